@@ -13,7 +13,7 @@ use bytes::Bytes;
 use duramen_env::Env;
 use duramen_log::LogOptions;
 use duramen_raft::{
-    FailStop, Group, GroupId, GroupSpec, LocalNode, Proposal, ProposalKind, RaftHost,
+    FailStop, GroupId, GroupSpec, NodeIdentity, Proposal, ProposalKind, RaftGroup, RaftHost,
 };
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef};
 use duramen_types::{
@@ -71,7 +71,7 @@ fn run<T>(work: impl Future<Output = T>) -> T {
 
 fn open_host(dir: &Path) -> (Arc<RaftHost>, Env) {
     let env = Env::real();
-    let local = LocalNode {
+    let local = NodeIdentity {
         cluster: ClusterId::from_bytes([1; 16]),
         node: NODE,
         incarnation: REPLICA,
@@ -85,7 +85,7 @@ fn log_options() -> LogOptions {
     LogOptions { segment_bytes: 32 << 20, ..LogOptions::default() }
 }
 
-async fn open_group(host: &RaftHost) -> Arc<Group> {
+async fn open_group(host: &RaftHost) -> Arc<RaftGroup> {
     let spec = GroupSpec {
         id: PARTITION,
         replica: REPLICA,

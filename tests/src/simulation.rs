@@ -62,9 +62,9 @@ pub fn run(seed: u64, kinds: &[FaultKind], keep_trace: bool) -> Outcome {
     duramen_raft::seed_elections(seed);
     let world = World::new(Plan::draw(seed, kinds), keep_trace);
     let hearing = Rc::clone(&world);
-    duramen_env::witness::set_witness(Some(Box::new(move |group, replica, deed| {
-        hearing.note(format_args!("{replica} of {group} {deed:?}"));
-        let heard = hearing.witness.borrow_mut().hear(group, replica, deed);
+    duramen_env::witness::set_witness(Some(Box::new(move |group, replica, event| {
+        hearing.note(format_args!("{replica} of {group} {event:?}"));
+        let heard = hearing.witness.borrow_mut().hear(group, replica, event);
         if let Err(broken) = heard {
             hearing.violated(broken);
         }

@@ -18,10 +18,10 @@ use tokio::time::Instant;
 
 pub(crate) use form::FormServer;
 
-use crate::broker::StartOptions;
 use crate::error::BrokerError;
 use crate::identity::{Founder, Phase};
 use crate::limits;
+use crate::options::StartOptions;
 use crate::shared_identity::SharedIdentity;
 use calls::form;
 pub(crate) use calls::identify;
@@ -35,7 +35,7 @@ enum Decision {
     Join(ClusterId, Vec<String>),
     /// This node is the first seed, and all seeds agree. It creates a cluster with this feature
     /// level.
-    Found(Vec<Founder>, FeatureLevel),
+    Form(Vec<Founder>, FeatureLevel),
 }
 
 /// Waits until this node forms, joins or belongs to a cluster. Returns the cluster's id.
@@ -57,7 +57,7 @@ pub(crate) async fn run(
                 return current.cluster().ok_or_else(unreadable_cluster);
             }
             Phase::Forming { first: true, founders, level, .. } => {
-                Decision::Found(founders.clone(), FeatureLevel::new(*level))
+                Decision::Form(founders.clone(), FeatureLevel::new(*level))
             }
             Phase::Empty => decide(env, options, identity).await,
         };
@@ -72,10 +72,12 @@ pub(crate) async fn run(
                 tracing::info!(%cluster, "joining an existing cluster as a new member");
                 continue;
             }
-            Decision::Found(founders, level) => match found(env, identity, founders, level).await {
-                Ok(cluster) => return Ok(cluster),
-                Err(reason) => reason,
-            },
+            Decision::Form(founders, level) => {
+                match form_cluster(env, identity, founders, level).await {
+                    Ok(cluster) => return Ok(cluster),
+                    Err(reason) => reason,
+                }
+            }
         };
         status(reason.clone());
         let due = noticed
@@ -153,7 +155,7 @@ fn judge(
         );
     }
     match seeds.first() {
-        Some((_, first)) if first.incarnation == own_incarnation => Decision::Found(
+        Some((_, first)) if first.incarnation == own_incarnation => Decision::Form(
             seeds
                 .iter()
                 .map(|(_, answer)| Founder {
@@ -173,7 +175,7 @@ fn judge(
 }
 
 /// Forms the cluster: chooses its id, then asks every founder to agree.
-async fn found(
+async fn form_cluster(
     env: &Env,
     identity: &SharedIdentity,
     founders: Vec<Founder>,
@@ -230,7 +232,7 @@ mod tests {
     fn first_seed_forms_the_cluster_if_all_seeds_are_empty_and_agree() {
         let list = list();
         let seeds: Vec<_> = (1..=3).map(|n| ("x", answer(n, &[], &list))).collect();
-        assert!(matches!(judge(101, &list, &seeds, &[]), Decision::Found(f, _) if f.len() == 3));
+        assert!(matches!(judge(101, &list, &seeds, &[]), Decision::Form(f, _) if f.len() == 3));
         assert!(matches!(judge(102, &list, &seeds, &[]), Decision::Wait(_)));
     }
 
@@ -239,7 +241,7 @@ mod tests {
         let list = list();
         let mut seeds: Vec<_> = (1..=3).map(|n| ("x", answer(n, &[], &list))).collect();
         let level = |seeds: &[_]| match judge(101, &list, seeds, &[]) {
-            Decision::Found(_, level) => level,
+            Decision::Form(_, level) => level,
             other => panic!("{other:?}"),
         };
         assert_eq!(level(&seeds), FeatureLevel::ONE);

@@ -5,108 +5,32 @@
 //! forms or joins the cluster, and then manages replicas, retention and voters until the node is
 //! stopped.
 
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use duramen_env::{Env, Listener};
-use duramen_group::Assignor;
 use duramen_net::ClientMemory;
 use duramen_proto::internal::peer_service_server::PeerServiceServer;
 use duramen_proto::v1;
-use duramen_raft::{FailStop, GroupId, GroupSpec, HostError, LocalNode, RaftHost, release_spare};
-use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, ReplicaId};
+use duramen_raft::{FailStop, GroupId, GroupSpec, NodeIdentity, RaftHost, release_spare};
+use duramen_types::{ClusterId, MetadataIndex, NodeId, ReplicaId};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
 use crate::authorize::{self, AllowAll, Authorizer, Caller, Operation, Resource};
+use crate::background;
 use crate::bootstrap::{self, FormServer};
 use crate::error::BrokerError;
 use crate::files;
-use crate::identity::{Founder, IdentityError, Phase};
-use crate::member::Member;
+use crate::identity::{Founder, Phase};
+use crate::local_node::{LocalNode, metadata_log};
 use crate::metadata::{MetadataCopy, MetadataWriter};
+use crate::node_error::NodeError;
+use crate::options::StartOptions;
+use crate::peer_calls;
 use crate::produce::Checks;
 use crate::quarantine;
 use crate::shared_identity::SharedIdentity;
-
-/// The options of a node.
-#[derive(Clone, Debug)]
-pub struct StartOptions {
-    /// The node's id.
-    pub node: NodeId,
-    /// The data directory.
-    pub dir: PathBuf,
-    /// Client addresses of the founding nodes. The list must be the same on every node.
-    pub seeds: Vec<String>,
-    /// The address for clients.
-    pub client_address: String,
-    /// The address for other nodes.
-    pub peer_address: String,
-    /// The address of the metrics; empty if there are none.
-    pub http_address: String,
-    /// The address for Kafka clients; empty if there is none.
-    pub kafka_address: String,
-    /// How long the first rebalance of an empty group of Kafka clients waits for more members.
-    pub group_initial_delay: Duration,
-    /// The node's rack.
-    pub rack: String,
-    /// The version of the software.
-    pub version: String,
-    /// The newest feature level that the node supports: [`FeatureLevel::NEWEST`], or a lower one in
-    /// tests that need a node with an earlier version.
-    pub level: FeatureLevel,
-    /// Free disk space in bytes below which the node accepts no records.
-    pub disk_reserve_bytes: u64,
-    /// Number of files that the process may open.
-    pub files_max: usize,
-    /// Entries after which the state of the metadata, or of a group shard, is written as a
-    /// snapshot; `None` for the default.
-    pub snapshot_entries: Option<u64>,
-    /// Number of consumer group shards if this node creates them; `None` for the default.
-    pub group_shards: Option<u32>,
-    /// Computes the assignments of the groups that this node coordinates.
-    pub group_assignor: &'static dyn Assignor,
-}
-
-/// Why a node cannot start or has to stop.
-#[derive(Debug, thiserror::Error)]
-pub enum NodeError {
-    /// The data directory cannot be used.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// Another process uses the data directory.
-    #[error("could not lock {dir}: another process uses it")]
-    Locked {
-        /// The directory.
-        dir: PathBuf,
-        /// The error of the operating system.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The votes or directories of the replicas cannot be read.
-    #[error(transparent)]
-    Host(#[from] HostError),
-    /// The replica of the metadata cannot be opened.
-    #[error("could not open this node's replica of the metadata")]
-    Metadata(#[source] duramen_raft::GroupOpenError),
-    /// An operation that is required for the start has failed.
-    #[error(transparent)]
-    Broker(#[from] BrokerError),
-    /// The data directory belongs to a node that is no longer a member of the cluster.
-    #[error(
-        "this node is no longer a member of the cluster: it was removed, or replaced by a node \
-         with the same --id and another data directory (was the disk mounted too late?). To let it \
-         join as a new member, move {dir} away and start the node with an empty directory"
-    )]
-    Retired {
-        /// The data directory.
-        dir: PathBuf,
-    },
-    /// A failure while the node was running endangered its data.
-    #[error("{0}")]
-    Failed(String),
-}
 
 /// The operations of a node.
 #[derive(Debug)]
@@ -118,7 +42,7 @@ pub struct Broker {
     pub(crate) checks: Checks,
     fail_stop: FailStop,
     status: watch::Sender<String>,
-    member: OnceLock<Arc<Member>>,
+    local: OnceLock<Arc<LocalNode>>,
     shutdown: watch::Sender<bool>,
     /// Shared by the connections of the Kafka listener.
     places: Arc<()>,
@@ -147,7 +71,7 @@ impl Broker {
             checks: Checks::new(env.tasks.clone()),
             fail_stop: FailStop::new(),
             status: watch::Sender::new("opening".to_owned()),
-            member: OnceLock::new(),
+            local: OnceLock::new(),
             shutdown: watch::Sender::new(false),
             places: Arc::new(()),
             client_memory: ClientMemory::new(duramen_net::limits::CLIENT_BYTES_MAX),
@@ -183,34 +107,34 @@ impl Broker {
     /// # Errors
     /// Returns [`BrokerError::Starting`] until the node is a member, and
     /// [`BrokerError::ShuttingDown`] after it was stopped.
-    pub(crate) fn member(&self) -> Result<&Arc<Member>, BrokerError> {
+    pub(crate) fn local(&self) -> Result<&Arc<LocalNode>, BrokerError> {
         if *self.shutdown.borrow() {
             return Err(BrokerError::ShuttingDown);
         }
         // A node that is not registered may have no metadata yet. It must not report that a topic
         // does not exist.
-        let member = self.member.get().filter(|member| member.is_registered());
+        let local = self.local.get().filter(|local| local.is_registered());
         let starting = || BrokerError::Starting { reason: self.status.borrow().clone() };
-        let member = member.ok_or_else(starting)?;
+        let local = local.ok_or_else(starting)?;
         // Without topics there is nothing to serve. Clients should try the nodes of the other
         // cluster.
-        match member.claimed_by() {
-            Some(reason) if member.metadata().state().topic_count() == 0 => {
+        match local.claimed_by() {
+            Some(reason) if local.metadata().state().topic_count() == 0 => {
                 Err(BrokerError::Starting { reason })
             }
-            _ => Ok(member),
+            _ => Ok(local),
         }
     }
 
-    /// Authorizes a call and returns the member that serves it. Every operation calls this first.
+    /// Authorizes a call and returns the state that serves it. Every operation calls this first.
     pub(crate) fn admit(
         &self,
         caller: &Caller,
         operation: Operation,
         resource: Resource<'_>,
-    ) -> Result<&Arc<Member>, BrokerError> {
+    ) -> Result<&Arc<LocalNode>, BrokerError> {
         authorize::check(&*self.authorizer, caller, operation, resource)?;
-        self.member()
+        self.local()
     }
 
     /// Like [`Broker::admit`], but also waits until this node knows the metadata up to `index`.
@@ -220,10 +144,10 @@ impl Broker {
         operation: Operation,
         resource: Resource<'_>,
         index: MetadataIndex,
-    ) -> Result<&Arc<Member>, BrokerError> {
-        let member = self.admit(caller, operation, resource)?;
-        member.metadata().wait_for(index).await?;
-        Ok(member)
+    ) -> Result<&Arc<LocalNode>, BrokerError> {
+        let local = self.admit(caller, operation, resource)?;
+        local.metadata().wait_for(index).await?;
+        Ok(local)
     }
 
     /// Whether the node is a member of a running cluster and its partitions are served; otherwise
@@ -232,7 +156,7 @@ impl Broker {
     /// # Errors
     /// Returns a description of what the node is waiting for.
     pub fn ready(&self) -> Result<(), String> {
-        self.member().map_err(|error| error.to_string())?.ready()
+        self.local().map_err(|error| error.to_string())?.ready()
     }
 
     /// Returns the memory that the clients of all listeners share.
@@ -248,7 +172,7 @@ impl Broker {
     }
 
     fn all_connections_max(&self) -> usize {
-        let replicas = self.member.get().map_or(0, |member| member.replica_count());
+        let replicas = self.local.get().map_or(0, |local| local.replicas.count());
         files::connections_max(self.options.files_max, replicas)
     }
 
@@ -291,9 +215,10 @@ impl Broker {
             exchanged = self.identity.exchanged(&self.env.tasks) => return Err(exchanged.into()),
             cluster = self.bootstrap(Arc::clone(&peers)) => cluster?,
         };
-        let member = self.become_member(cluster).await?;
+        let local = self.open_or_rejoin(cluster).await?;
         let served = {
-            let routes = member.peer_routes();
+            let routes =
+                local.host.peer_routes(Arc::new(peer_calls::Handler::new(Arc::clone(&local))));
             let mut stopping = self.shutdown.subscribe();
             let stopped = async move { drop(stopping.wait_for(|stop| *stop).await) };
             let options = duramen_net::ServerOptions::default();
@@ -302,11 +227,11 @@ impl Broker {
             self.env.tasks.critical("peer-listener", serving)
         };
         self.status.send_replace("joining the metadata group".to_owned());
-        let keeping = member.keep(self);
+        let background = background::run(&local, &self.identity, &self.status);
         let outcome = tokio::select! {
             biased;
             reason = self.fail_stop.failed() => Err(NodeError::Failed(reason)),
-            kept = keeping => kept,
+            outcome = background => outcome,
             _ = stopping.wait_for(|stop| *stop) => Ok(()),
             exchanged = self.identity.exchanged(&self.env.tasks) => {
                 self.stop();
@@ -316,7 +241,7 @@ impl Broker {
         };
         self.stop();
         drop(served);
-        member.shutdown().await;
+        local.shutdown().await;
         outcome
     }
 
@@ -338,32 +263,38 @@ impl Broker {
         Ok(cluster)
     }
 
-    /// Opens the member. If its files are damaged, the node joins the cluster again as a new
+    /// Opens the node's state. If its files are damaged, the node joins the cluster again as a new
     /// member.
-    async fn become_member(self: &Arc<Self>, cluster: ClusterId) -> Result<Arc<Member>, NodeError> {
+    async fn open_or_rejoin(
+        self: &Arc<Self>,
+        cluster: ClusterId,
+    ) -> Result<Arc<LocalNode>, NodeError> {
         loop {
-            let error = match self.open_member(cluster).await {
-                Ok(member) => return Ok(member),
+            let error = match self.open_local_node(cluster).await {
+                Ok(local) => return Ok(local),
                 Err(error) => error,
             };
             let place = (self.options.dir.as_path(), self.options.peer_address.as_str());
-            if !quarantine::begin_anew(&self.env, place, &self.identity, &error)? {
+            if !quarantine::rejoin_as_new(&self.env, place, &self.identity, &error)? {
                 return Err(error);
             }
         }
     }
 
     /// Opens the node's votes and its replica of the metadata.
-    async fn open_member(self: &Arc<Self>, cluster: ClusterId) -> Result<Arc<Member>, NodeError> {
+    async fn open_local_node(
+        self: &Arc<Self>,
+        cluster: ClusterId,
+    ) -> Result<Arc<LocalNode>, NodeError> {
         let identity = self.identity.get();
-        let local = LocalNode {
+        let own = NodeIdentity {
             cluster,
             node: identity.node(),
             incarnation: identity.incarnation(),
             boot_id: self.env.random.next_u64(),
             level: self.options.level,
         };
-        let host = RaftHost::open(&self.env, &self.options.dir, local, self.fail_stop.clone())?;
+        let host = RaftHost::open(&self.env, &self.options.dir, own, self.fail_stop.clone())?;
         for founder in identity.founders().iter().filter(|founder| founder.node != 0) {
             host.set_node_address(NodeId::new(founder.node), &founder.peer_address);
         }
@@ -371,15 +302,14 @@ impl Broker {
         let group = GroupId::Metadata;
         let was_member = matches!(identity.phase(), Phase::Member { .. });
         if !was_member {
-            let created =
-                host.create_replica(group, local.incarnation, crate::member::metadata_log());
+            let created = host.create_replica(group, own.incarnation, metadata_log());
             created.await.map_err(NodeError::Metadata)?;
         }
         let spec = GroupSpec {
             id: group,
-            replica: local.incarnation,
+            replica: own.incarnation,
             members: founders_by_replica(identity.founders()),
-            log: crate::member::metadata_log(),
+            log: metadata_log(),
             machine: Some(copy.machine(self.fail_stop.clone())),
             snapshot_entries: self.options.snapshot_entries,
         };
@@ -401,38 +331,14 @@ impl Broker {
         let founders = identity.founders().to_vec();
         let (host_of, copy_of) = (Arc::clone(&host), Arc::clone(&copy));
         let writer = MetadataWriter { host: host_of, copy: copy_of, env, cluster, founders };
-        let member = Member::new(
+        let local = LocalNode::new(
             self.env.clone(),
             host,
             writer,
             self.options.clone(),
             self.fail_stop.clone(),
         );
-        Ok(Arc::clone(self.member.get_or_init(|| member)))
-    }
-
-    /// Records durably that the cluster has accepted this node.
-    pub(crate) fn taken_in(&self) -> Result<(), IdentityError> {
-        let identity = self.identity.get();
-        let (Some(cluster), false) =
-            (identity.cluster(), matches!(identity.phase(), Phase::Member { .. }))
-        else {
-            return Ok(());
-        };
-        let founders = identity.founders().to_vec();
-        self.identity.enter(Phase::Member { cluster: cluster.to_string(), founders })
-    }
-
-    pub(crate) fn phase(&self) -> Phase {
-        self.identity.get().phase().clone()
-    }
-
-    pub(crate) fn founders(&self) -> Vec<Founder> {
-        self.identity.get().founders().to_vec()
-    }
-
-    pub(crate) fn report(&self, status: String) {
-        self.status.send_replace(status);
+        Ok(Arc::clone(self.local.get_or_init(|| local)))
     }
 }
 

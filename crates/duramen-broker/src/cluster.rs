@@ -9,7 +9,7 @@ use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, TopicPartiti
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::member::Found;
+use crate::local_node::ResolvedPartition;
 use crate::topics::refused;
 
 /// The state of the cluster, as known to one node.
@@ -80,9 +80,9 @@ impl Broker {
         index: MetadataIndex,
     ) -> Result<ClusterDescription, BrokerError> {
         let operation = Operation::DescribeCluster;
-        let member = self.admit_at(caller, operation, Resource::Cluster, index).await?;
-        let state = member.metadata().state().clone();
-        let voters = member
+        let local = self.admit_at(caller, operation, Resource::Cluster, index).await?;
+        let state = local.metadata().state().clone();
+        let voters = local
             .host
             .group(GroupId::Metadata)
             .map(|group| group.membership().voters)
@@ -92,31 +92,31 @@ impl Broker {
         for topic in state.topics() {
             for (partition, _) in topic.partitions() {
                 let id = TopicPartition { topic: topic.id, partition };
-                let found = Found { topic: topic.clone(), id };
-                match member.leader_of(&found) {
+                let found = ResolvedPartition { topic: topic.clone(), id };
+                match local.leader_of(&found) {
                     Some((node, _)) => *leaders.entry(node).or_default() += 1,
-                    None if member.partition(id).is_some() => leaderless += 1,
+                    None if local.replicas.get(id).is_some() => leaderless += 1,
                     None => {}
                 }
             }
         }
-        let clocks = member.clocks();
+        let clocks = local.clocks();
         let is_time_known = clocks.state != ClockState::Unknown;
         let nodes = state.nodes().map(|node| NodeDescription {
             node: node.clone(),
             metadata_voter: voters.contains(&node.incarnation),
-            alive: member.host.is_node_up(node.id),
+            alive: local.host.is_node_up(node.id),
             leaders: leaders.get(&node.id).copied().unwrap_or(0),
             replicas: state.replicas_on(node.id).count(),
-            level: member.host.node_level(node.id),
+            level: local.host.node_level(node.id),
             leaving: state.is_leaving(node.id),
             clock_ahead_ms: clocks.ahead_ms.get(&node.id).copied().filter(|_| is_time_known),
         });
         Ok(ClusterDescription {
-            cluster: member.writer.cluster,
+            cluster: local.writer.cluster,
             nodes: nodes.collect(),
-            this_node: member.host.local().node,
-            controller: member.controller(),
+            this_node: local.host.identity().node,
+            controller: local.controller(),
             metadata_index: state.applied(),
             topics: state.topic_count(),
             partitions: state.partition_count(),
@@ -130,15 +130,15 @@ impl Broker {
     /// # Errors
     /// [`BrokerError::Finalize`] if a node is too old or cannot be reached.
     pub async fn finalize_cluster(&self, caller: &Caller) -> Result<Finalized, BrokerError> {
-        let member = self.admit(caller, Operation::AlterCluster, Resource::Cluster)?;
-        let state = member.metadata().state().clone();
+        let local = self.admit(caller, Operation::AlterCluster, Resource::Cluster)?;
+        let state = local.metadata().state().clone();
         let (previous, metadata_index) = (state.level(), state.applied());
         let nodes = state.nodes().map(|node| node.id);
-        let supported = nodes.filter_map(|node| Some((node, member.host.node_level(node)?)));
+        let supported = nodes.filter_map(|node| Some((node, local.host.node_level(node)?)));
         let Some(command) = plan_finalize(&state, &supported.collect())? else {
             return Ok(Finalized { level: previous, previous, metadata_index });
         };
-        match member.writer.propose(&command).await? {
+        match local.writer.propose(&command).await? {
             (metadata_index, Outcome::LevelFinalized { level }) => {
                 tracing::info!(%level, %previous, "the cluster's feature level was raised");
                 Ok(Finalized { level, previous, metadata_index })
@@ -158,13 +158,13 @@ impl Broker {
         caller: &Caller,
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let member = self.admit(caller, Operation::AlterCluster, Resource::Cluster)?;
+        let local = self.admit(caller, Operation::AlterCluster, Resource::Cluster)?;
         let command = {
-            let state = member.metadata().state();
-            plan_remove_node(&state, node, &member.nodes_down(&state))?
+            let state = local.metadata().state();
+            plan_remove_node(&state, node, &local.nodes_down(&state))?
         };
-        let Some(command) = command else { return Ok(member.metadata().applied()) };
-        match member.writer.propose(&command).await? {
+        let Some(command) = command else { return Ok(local.metadata().applied()) };
+        match local.writer.propose(&command).await? {
             (index, Outcome::NodeRemoved { .. }) => {
                 tracing::info!(%node, "the node is being removed from the cluster");
                 Ok(index)

@@ -26,7 +26,7 @@ impl Broker {
     ) -> Result<Offset, BrokerError> {
         let resource = Resource::Topic(&name.topic);
         let index = name.metadata_index;
-        let member = self.admit_at(caller, Operation::Delete, resource, index).await?;
+        let local = self.admit_at(caller, Operation::Delete, resource, index).await?;
         let reader = self.reader(caller, name).await?;
         reader.lease()?;
         let now = reader.progress();
@@ -37,7 +37,7 @@ impl Broker {
         reader.check_range(first_offset, now)?;
         let partition = TopicPartition { topic: reader.topic_id(), partition: name.partition };
         let command = Command::DeleteRecords { partition, first_offset };
-        match member.writer.propose(&command).await?.1 {
+        match local.writer.propose(&command).await?.1 {
             Outcome::TopicAltered { .. } => Ok(reader.progress().log_start_offset),
             outcome => Err(refused(outcome)),
         }

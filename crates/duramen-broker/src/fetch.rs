@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_log::LogError;
 use duramen_net::{Account, Charge};
-use duramen_raft::{FetchedBatches, Group, Progress};
+use duramen_raft::{FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
 use duramen_types::{MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition};
 use tokio::time::Instant;
@@ -15,7 +15,7 @@ use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::member::{Found, Member};
+use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::metrics;
 use crate::partition::PartitionHandle;
 use crate::record::{PlainRecords, plain_records};
@@ -143,7 +143,7 @@ pub struct ListedOffset {
 /// A partition that a caller may read and that this node leads.
 #[derive(Debug)]
 pub struct Reader {
-    member: Arc<Member>,
+    local: Arc<LocalNode>,
     id: TopicPartition,
     handle: Arc<PartitionHandle>,
     topic_id: TopicId,
@@ -161,18 +161,18 @@ impl Broker {
         name: &PartitionName,
     ) -> Result<Reader, BrokerError> {
         let resource = Resource::Topic(&name.topic);
-        let member = self.admit_at(caller, Operation::Fetch, resource, name.metadata_index).await?;
-        let found = member.find_for_clients(&name.topic, name.topic_id, name.partition)?;
-        Reader::open(member, &found)
+        let local = self.admit_at(caller, Operation::Fetch, resource, name.metadata_index).await?;
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
+        Reader::open(local, &found)
     }
 }
 
 impl Reader {
-    fn open(member: &Arc<Member>, found: &Found) -> Result<Self, BrokerError> {
-        let handle = member.led(found)?;
+    fn open(local: &Arc<LocalNode>, found: &ResolvedPartition) -> Result<Self, BrokerError> {
+        let handle = local.led(found)?;
         let (term, _) = handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
-        let member = Arc::clone(member);
-        Ok(Self { member, id: found.id, handle, topic_id: found.id.topic, term })
+        let local = Arc::clone(local);
+        Ok(Self { local, id: found.id, handle, topic_id: found.id.topic, term })
     }
 
     /// Returns the term in which this node leads the partition.
@@ -181,7 +181,7 @@ impl Reader {
         self.term
     }
 
-    pub(crate) fn group(&self) -> &Arc<Group> {
+    pub(crate) fn group(&self) -> &Arc<RaftGroup> {
         &self.handle.group
     }
 
@@ -265,8 +265,8 @@ impl Reader {
         W: FnOnce() -> T + Send + 'static,
     {
         // The semaphore is never closed.
-        let _turn = self.member.opening_reads.acquire().await;
-        self.member.env.tasks.compute("open-batches", work).await
+        let _turn = self.local.opening_reads.acquire().await;
+        self.local.env.tasks.compute("open-batches", work).await
     }
 
     /// Reads batches from an offset. Waits for records if there are none yet, and for memory if the
@@ -369,7 +369,7 @@ impl Reader {
     pub(crate) fn storage(&self, error: &LogError) -> BrokerError {
         let reason = error.to_string();
         if error.kind() == duramen_log::ErrorKind::Corrupt {
-            self.member.take_out(self.id, self.handle.group.replica(), reason.clone());
+            self.local.replicas.take_out(self.id, self.handle.group.replica(), reason.clone());
             return BrokerError::CorruptReplica { reason };
         }
         BrokerError::Storage { reason }
@@ -382,7 +382,7 @@ impl Reader {
 
     /// Hides the records that a client has deleted and that are still in the log.
     fn visible(&self, progress: Progress) -> Progress {
-        let first = self.member.first_offset(self.id);
+        let first = self.local.first_offset(self.id);
         Progress { log_start_offset: progress.log_start_offset.max(first), ..progress }
     }
 }

@@ -4,16 +4,16 @@
 //! moved and replaced like those of other partitions. Their Raft groups use the state machine of
 //! `duramen-group`. The topic is created when the first group is requested.
 
-mod bounds;
+pub(crate) mod bounds;
 mod classic;
 mod consumer;
-mod coordinator;
+pub(crate) mod coordinator;
 mod describe;
 mod due;
-mod metrics;
+pub(crate) mod metrics;
 mod resolve;
 mod session;
-mod shard;
+pub(crate) mod shard;
 
 use std::sync::Arc;
 
@@ -27,20 +27,17 @@ use duramen_metadata::{
 };
 use duramen_types::{PartitionId, ReplicaId, Term, TopicId, TopicPartition};
 
-pub(crate) use self::bounds::{answer as answer_bounds, find_leaders};
 pub use self::classic::ClassicDescription;
 pub use self::consumer::{ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState};
-pub(crate) use self::coordinator::ShardHandle;
 pub use self::describe::{GroupDescription, GroupPartition, Lag, MemberDescription};
-pub(crate) use self::metrics::run as keep_metrics;
 pub use self::session::{Assignment, Beat, Done, Granted, GroupSession, JoinRequest, MemberAction};
-pub(crate) use self::shard::{Shard, ShardCopy};
 
+use self::shard::Shard;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::identity::Founder;
-use crate::member::Member;
+use crate::local_node::LocalNode;
 use crate::topics::{refused, wait_formed};
 
 /// A summary of a group.
@@ -82,7 +79,7 @@ pub struct Coordinator {
 
 /// A shard that this node coordinates.
 struct Led {
-    member: Arc<Member>,
+    local: Arc<LocalNode>,
     shard: Arc<Shard>,
     term: Term,
 }
@@ -97,12 +94,12 @@ impl Broker {
         caller: &Caller,
         group: &GroupName,
     ) -> Result<Coordinator, BrokerError> {
-        let member = self.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
-        make_topic(member).await?;
-        let shard = shard_of(member, group)?;
-        match find(member, shard) {
+        let local = self.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
+        make_topic(local).await?;
+        let shard = shard_of(local, group)?;
+        match find(local, shard) {
             Ok(_) => {
-                let own = member.metadata().state().node(member.host.local().node).cloned();
+                let own = local.metadata().state().node(local.host.identity().node).cloned();
                 own.map(|node| Coordinator { node, shard }).ok_or(BrokerError::NoLeader)
             }
             Err(BrokerError::NotLeader { leader: Some(node), .. }) => {
@@ -125,7 +122,7 @@ impl Broker {
         if let Some(pattern) = &request.join.subscription.pattern {
             check_pattern(pattern)?;
         }
-        GroupSession::open(&led.member, led.shard, request).await
+        GroupSession::open(&led.local, led.shard, request).await
     }
 
     /// Returns the groups that this node coordinates.
@@ -133,12 +130,12 @@ impl Broker {
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied.
     pub fn list_groups(&self, caller: &Caller) -> Result<GroupList, BrokerError> {
-        let member = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
         let mut list = GroupList::default();
-        if let Some(topic) = member.metadata().state().topic(GROUPS_TOPIC) {
+        if let Some(topic) = local.metadata().state().topic(GROUPS_TOPIC) {
             list.shard_count = topic.partitions.len();
         }
-        for (_, handle) in member.partitions() {
+        for (_, handle) in local.replicas.all() {
             let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else {
                 continue;
             };
@@ -170,8 +167,8 @@ impl Broker {
         group: &GroupName,
     ) -> Result<(GroupDescription, Option<Node>), BrokerError> {
         let led = self.group_led(caller, Operation::Describe, group).await?;
-        let described = describe::describe(&led.member, &led.shard, group).await?;
-        let own = led.member.metadata().state().node(led.member.host.local().node).cloned();
+        let described = describe::describe(&led.local, &led.shard, group).await?;
+        let own = led.local.metadata().state().node(led.local.host.identity().node).cloned();
         Ok((described, own))
     }
 
@@ -270,9 +267,9 @@ impl Broker {
         id: TopicId,
         partition: PartitionId,
     ) -> Result<TopicPartition, BrokerError> {
-        let member = self.member()?;
+        let local = self.local()?;
         if id.is_nil() {
-            return Ok(member.find_for_clients(name, id, partition)?.id);
+            return Ok(local.find_for_clients(name, id, partition)?.id);
         }
         // The topic may have been deleted while its offsets still exist.
         Ok(TopicPartition { topic: id, partition })
@@ -284,7 +281,7 @@ impl Broker {
         &self,
         topics: impl IntoIterator<Item = TopicId>,
     ) -> std::collections::BTreeMap<TopicId, String> {
-        self.member().map(|member| member.topic_names(topics)).unwrap_or_default()
+        self.local().map(|local| local.topic_names(topics)).unwrap_or_default()
     }
 
     async fn act(
@@ -305,11 +302,11 @@ impl Broker {
         operation: Operation,
         group: &GroupName,
     ) -> Result<Led, BrokerError> {
-        let member = self.admit(caller, operation, Resource::Group(group.as_str()))?;
-        make_topic(member).await?;
-        let shard = find(member, shard_of(member, group)?)?;
+        let local = self.admit(caller, operation, Resource::Group(group.as_str()))?;
+        make_topic(local).await?;
+        let shard = find(local, shard_of(local, group)?)?;
         let term = shard.term().ok_or(BrokerError::NoLeader)?;
-        Ok(Led { member: Arc::clone(member), shard, term })
+        Ok(Led { local: Arc::clone(local), shard, term })
     }
 }
 
@@ -327,8 +324,8 @@ fn unexpected(outcome: &Outcome) -> BrokerError {
 }
 
 /// Returns the shard of a group, which depends on its name.
-fn shard_of(member: &Member, group: &GroupName) -> Result<PartitionId, BrokerError> {
-    let state = member.metadata().state();
+fn shard_of(local: &LocalNode, group: &GroupName) -> Result<PartitionId, BrokerError> {
+    let state = local.metadata().state();
     let topic = state.topic(GROUPS_TOPIC).ok_or(BrokerError::NoLeader)?;
     let shards = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
     let hash = crc32fast::hash(group.as_str().as_bytes());
@@ -336,9 +333,9 @@ fn shard_of(member: &Member, group: &GroupName) -> Result<PartitionId, BrokerErr
 }
 
 /// Returns the shard if this node is its coordinator, otherwise an error with the leader if known.
-fn find(member: &Member, shard: PartitionId) -> Result<Arc<Shard>, BrokerError> {
-    let found = member.find(GROUPS_TOPIC, TopicId::NIL, shard)?;
-    let handle = member.led(&found)?;
+fn find(local: &LocalNode, shard: PartitionId) -> Result<Arc<Shard>, BrokerError> {
+    let found = local.find(GROUPS_TOPIC, TopicId::NIL, shard)?;
+    let handle = local.led(&found)?;
     // An isolated coordinator would return outdated offsets.
     handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
     let shard = handle.shard().filter(|shard| shard.term().is_some());
@@ -346,34 +343,34 @@ fn find(member: &Member, shard: PartitionId) -> Result<Arc<Shard>, BrokerError> 
 }
 
 /// Creates the topic of the shards if it does not exist.
-async fn make_topic(member: &Member) -> Result<(), BrokerError> {
-    if member.metadata().state().topic(GROUPS_TOPIC).is_some() {
+async fn make_topic(local: &LocalNode) -> Result<(), BrokerError> {
+    if local.metadata().state().topic(GROUPS_TOPIC).is_some() {
         return Ok(());
     }
     let command = {
-        let state = member.metadata().state();
+        let state = local.metadata().state();
         let replicas = usize::try_from(REPLICATION_FACTOR_DEFAULT).unwrap_or(usize::MAX);
         // Founders that have not registered yet are waited for; removed ones are not.
         let is_expected =
             |founder: &&Founder| !state.is_retired(ReplicaId::new(founder.incarnation));
-        let wanted = member.writer.founders.iter().filter(is_expected).count().min(replicas);
+        let wanted = local.writer.founders.iter().filter(is_expected).count().min(replicas);
         if state.nodes().count() < wanted {
             let reason = format!("consumer groups require {wanted} registered nodes");
             return Err(BrokerError::MetadataUnavailable { reason });
         }
-        let avoid = member.nodes_down(&state);
-        let (now, shards) = (member.host.time().now(), member.options.group_shards);
-        let mut draw = || member.env.random.next_u64();
+        let avoid = local.nodes_down(&state);
+        let (now, shards) = (local.host.time().now(), local.options.group_shards);
+        let mut draw = || local.env.random.next_u64();
         match plan_create_groups_topic(&state, shards, avoid, now, &mut draw) {
             Err(PlanError::TopicExists { .. }) => return Ok(()),
             planned => planned?,
         }
     };
-    let (index, outcome) = member.writer.propose(&command).await?;
+    let (index, outcome) = local.writer.propose(&command).await?;
     match outcome {
         Made::TopicCreated { topic } => {
             tracing::info!("created the shards of the consumer groups");
-            wait_formed(member, topic, index).await;
+            wait_formed(local, topic, index).await;
             Ok(())
         }
         // Another node has already created it.

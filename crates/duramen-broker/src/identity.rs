@@ -328,7 +328,7 @@ impl Identity {
     ///
     /// # Errors
     /// Returns [`IdentityError::Io`] if it cannot be written. The identity is then unchanged.
-    pub(crate) fn begin_anew(
+    pub(crate) fn rejoin_as_new(
         &mut self,
         disk: &dyn Disk,
         random: &dyn Random,
@@ -427,13 +427,13 @@ mod tests {
         let mut identity = open(dir.path(), 1, 1).unwrap();
         let random = SeededRandom::new(2);
         let before = identity.clone();
-        identity.begin_anew(&RealDisk, &random, dir.path()).unwrap();
+        identity.rejoin_as_new(&RealDisk, &random, dir.path()).unwrap();
         assert_eq!(identity, before, "no effect on a node without a cluster");
         let cluster = ClusterId::from_random([5; 16]);
         let founders = vec![Founder { node: 2, incarnation: 2, peer_address: "a:1".into() }];
         let phase = Phase::Member { cluster: cluster.to_string(), founders: founders.clone() };
         identity.enter(&RealDisk, dir.path(), phase).unwrap();
-        identity.begin_anew(&RealDisk, &random, dir.path()).unwrap();
+        identity.rejoin_as_new(&RealDisk, &random, dir.path()).unwrap();
         assert_eq!(open(dir.path(), 1, 9).unwrap(), identity);
         assert_ne!(identity.incarnation(), before.incarnation());
         assert!(matches!(identity.phase(), Phase::Joining { .. }));

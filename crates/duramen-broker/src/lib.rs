@@ -3,6 +3,7 @@
 //! listeners translate.
 
 mod authorize;
+mod background;
 mod bootstrap;
 mod broker;
 mod cluster;
@@ -16,17 +17,22 @@ mod files;
 pub mod fuzz;
 mod groups;
 mod identity;
+mod leader_transfer;
 mod leadership;
 pub mod limits;
-mod member;
+mod local_node;
 mod metadata;
 pub mod metrics;
 mod moves;
+mod node_error;
+mod options;
 mod partition;
+mod peer_calls;
 mod produce;
 mod producer_ids;
 mod quarantine;
 mod record;
+mod replicas;
 mod room;
 mod routes;
 mod shared_identity;
@@ -34,7 +40,7 @@ mod sizes;
 mod topics;
 
 pub use authorize::{AllowAll, Authorizer, Caller, Operation, Resource};
-pub use broker::{Broker, NodeError, StartOptions};
+pub use broker::Broker;
 pub use cluster::{ClusterDescription, Finalized, NodeDescription};
 pub use error::{BrokerError, ErrorKind};
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
@@ -47,6 +53,8 @@ pub use groups::{
 };
 pub use identity::{Founder, Identity, IdentityError, Phase};
 pub use moves::{MoveRequest, ReplacementDescription, ReplacementState};
+pub use node_error::NodeError;
+pub use options::StartOptions;
 pub use partition::Produced;
 pub use produce::{ProducePayload, ProduceRequest, Queued};
 pub use record::{PlainRecord, PlainRecords};

@@ -91,15 +91,15 @@ pub const METADATA_WAIT: Duration = Duration::from_secs(10);
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Raft groups that a node creates at the same time.
-pub const FOUND_AT_ONCE: usize = 64;
+pub const GROUPS_CREATED_AT_ONCE: usize = 64;
 
 /// How long the node waits for the leaders of these groups before it creates more.
-pub const FOUND_WAIT: Duration = Duration::from_secs(1);
+pub const FIRST_LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// How long the creation of a partition's Raft group waits for the logs of replicas whose nodes are
 /// up, once a majority of the logs exist. Creating a log takes milliseconds, so a node that needs
 /// longer has a full or broken disk.
-pub const FOUND_PATIENCE: Duration = Duration::from_secs(3);
+pub const GROUP_CREATOR_WAIT: Duration = Duration::from_secs(3);
 /// Replicas and Raft groups that one metadata command marks as formed. With hundreds of thousands
 /// of replicas, a single command would exceed the size of an entry.
 pub const MARKS_MAX: usize = 10_000;

@@ -11,7 +11,7 @@ use duramen_net::Channel;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_raft::{
-    ClusterLevel, FailStop, Group, GroupId, Proposal, ProposalKind, ProposeError, RaftHost,
+    ClusterLevel, FailStop, GroupId, Proposal, ProposalKind, ProposeError, RaftGroup, RaftHost,
     RestoreError, StateImage, StateMachine, check_entry_bytes,
 };
 use duramen_types::{
@@ -291,7 +291,7 @@ impl MetadataWriter {
     }
 }
 
-async fn propose_here(group: &Group, command: Bytes) -> Attempt {
+async fn propose_here(group: &RaftGroup, command: Bytes) -> Attempt {
     let status = group.status();
     let Some(term) = group.serving_term() else { return Attempt::Elsewhere(status.leader) };
     let proposal = Proposal {
@@ -321,7 +321,7 @@ async fn propose_here(group: &Group, command: Bytes) -> Attempt {
 
 /// Handles the request of another node to propose a command.
 pub(crate) async fn answer_propose(
-    group: Option<Arc<Group>>,
+    group: Option<Arc<RaftGroup>>,
     command: Bytes,
 ) -> pb::ProposeMetadataResponse {
     use pb::propose_metadata_response::Result as Wire;

@@ -6,7 +6,7 @@ use duramen_group::GroupName;
 use duramen_raft::ClockState;
 use duramen_types::{PartitionId, TopicPartition};
 
-use crate::member::Member;
+use crate::local_node::LocalNode;
 use crate::partition::PartitionHandle;
 
 /// Duration of produce requests in seconds, from arrival to acknowledgement.
@@ -77,9 +77,8 @@ pub(crate) fn replicas_out(count: usize) {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 is far away")]
-pub(crate) fn partition(member: &Member, id: TopicPartition, handle: &PartitionHandle) {
-    let Some(topic) = member.metadata().state().topic_by_id(id.topic).map(|t| t.name.clone())
-    else {
+pub(crate) fn partition(local: &LocalNode, id: TopicPartition, handle: &PartitionHandle) {
+    let Some(topic) = local.metadata().state().topic_by_id(id.topic).map(|t| t.name.clone()) else {
         return;
     };
     let labels = [("topic", topic), ("partition", id.partition.to_string())];
@@ -102,15 +101,16 @@ pub(crate) fn group_lag(
     group: &GroupName,
     topic: &str,
     partition: PartitionId,
-    lag: crate::groups::Lag,
+    records: u64,
+    millis: u64,
 ) {
     let labels = [
         ("group", group.to_string()),
         ("topic", topic.to_owned()),
         ("partition", partition.to_string()),
     ];
-    metrics::gauge!(GROUP_LAG_RECORDS, &labels).set(lag.records as f64);
-    metrics::gauge!(GROUP_LAG_SECONDS, &labels).set(lag.millis as f64 / 1_000.0);
+    metrics::gauge!(GROUP_LAG_RECORDS, &labels).set(records as f64);
+    metrics::gauge!(GROUP_LAG_SECONDS, &labels).set(millis as f64 / 1_000.0);
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 is far away")]

@@ -9,7 +9,7 @@ use duramen_types::{MetadataIndex, NodeId, PartitionId, TopicId};
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::member::{Found, Member};
+use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::topics::{TopicDescription, describe, refused};
 
 /// A client's request to move a replica.
@@ -55,10 +55,10 @@ pub enum ReplacementState {
 }
 
 impl ReplacementDescription {
-    pub(crate) fn of(member: &Member, found: &Found) -> Option<Self> {
+    pub(crate) fn of(local: &LocalNode, found: &ResolvedPartition) -> Option<Self> {
         let partition = found.topic.partition(found.id.partition)?;
         let now = partition.replacement.as_ref()?;
-        let replication = member.partition(found.id).and_then(|open| open.group.replication());
+        let replication = local.replicas.get(found.id).and_then(|open| open.group.replication());
         let lag = |new: &Replica| {
             let lag = replication.as_ref()?.get(&new.id).copied();
             lag.filter(|lag| lag.matched.is_some()).map(|lag| lag.entries)
@@ -87,24 +87,24 @@ impl Broker {
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.topic.as_str();
         let (resource, index) = (Resource::Topic(name), request.metadata_index);
-        let member = self.admit_at(caller, Operation::Move, resource, index).await?;
-        member.find(name, TopicId::NIL, request.partition)?;
+        let local = self.admit_at(caller, Operation::Move, resource, index).await?;
+        local.find(name, TopicId::NIL, request.partition)?;
         let (place, nodes) = ((name, request.partition), (request.from, request.to));
         let command = {
-            let state = member.metadata().state();
+            let state = local.metadata().state();
             if request.cancel {
                 Some(plan_cancel_move(&state, place, nodes)?)
             } else {
-                let mut random = || member.env.random.next_u64();
+                let mut random = || local.env.random.next_u64();
                 plan_move_replica(&state, place, nodes, &mut random)?
             }
         };
-        let mut index = member.metadata().applied();
+        let mut index = local.metadata().applied();
         if let Some(command) = command {
-            index = replace(member, &command).await?;
+            index = replace(local, &command).await?;
         }
-        let topic = member.find_topic(name, TopicId::NIL)?;
-        Ok((describe(member, &topic), index))
+        let topic = local.find_topic(name, TopicId::NIL)?;
+        Ok((describe(local, &topic), index))
     }
 
     /// Moves the replicas of a partition to exactly these nodes, in the background. `None` cancels
@@ -118,26 +118,26 @@ impl Broker {
         (topic, partition): (&str, PartitionId),
         nodes: Option<&[NodeId]>,
     ) -> Result<(), BrokerError> {
-        let member = self.admit(caller, Operation::Move, Resource::Topic(topic))?;
+        let local = self.admit(caller, Operation::Move, Resource::Topic(topic))?;
         let command = {
-            let state = member.metadata().state();
-            let mut random = || member.env.random.next_u64();
+            let state = local.metadata().state();
+            let mut random = || local.env.random.next_u64();
             match nodes {
                 Some(nodes) => plan_reassign(&state, (topic, partition), nodes, &mut random)?,
                 None => Some(plan_cancel_change(&state, (topic, partition))?),
             }
         };
         if let Some(command) = command {
-            replace(member, &command).await?;
+            replace(local, &command).await?;
         }
         Ok(())
     }
 }
 
 /// Starts or cancels a change of replicas. Returns the index from which on this node knows it.
-async fn replace(member: &Member, command: &Command) -> Result<MetadataIndex, BrokerError> {
-    let (index, outcome) = member.writer.propose(command).await?;
+async fn replace(local: &LocalNode, command: &Command) -> Result<MetadataIndex, BrokerError> {
+    let (index, outcome) = local.writer.propose(command).await?;
     let Outcome::ReplacementSet { .. } = outcome else { return Err(refused(outcome)) };
-    member.metadata().wait_for(index).await?;
+    local.metadata().wait_for(index).await?;
     Ok(index)
 }

@@ -11,12 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::{Env, TaskHandle};
-use duramen_raft::{BatchId, Group};
+use duramen_raft::{BatchId, RaftGroup};
 use duramen_types::{Offset, Term, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::BrokerError;
-use crate::groups::{Shard, ShardHandle};
+use crate::groups::coordinator::ShardHandle;
+use crate::groups::shard::Shard;
 use crate::limits;
 
 /// Validated batches of one produce request.
@@ -107,7 +108,7 @@ fn fits((waiting, others): (usize, usize), size: usize, refused_for: Duration) -
 /// A replica of a partition, and its queue. The queue has limits for requests and for bytes.
 #[derive(Debug)]
 pub(crate) struct PartitionHandle {
-    pub(crate) group: Arc<Group>,
+    pub(crate) group: Arc<RaftGroup>,
     queue: mpsc::Sender<ProduceItem>,
     bytes: Arc<QueuedBytes>,
     _actor: TaskHandle<()>,
@@ -119,7 +120,7 @@ impl PartitionHandle {
     /// Starts the actor of a replica. `queued` counts the bytes in the queues of all partitions.
     pub(crate) fn start(
         env: &Env,
-        group: Arc<Group>,
+        group: Arc<RaftGroup>,
         shard: Option<ShardHandle>,
         queued: &Arc<AtomicUsize>,
     ) -> Arc<Self> {

@@ -111,18 +111,18 @@ impl Broker {
     ) -> Result<Queued, BrokerError> {
         let started = tokio::time::Instant::now();
         let resource = Resource::Topic(&request.topic);
-        let member = self.admit(caller, Operation::Produce, resource)?;
+        let local = self.admit(caller, Operation::Produce, resource)?;
         // Plain records need many times the memory of a batch, so they must not wait.
         let batches = match request.payload {
             ProducePayload::Batches(batches) => batches,
             ProducePayload::Records { records, producer } => {
-                build(&records, producer, member.host.time().now())?
+                build(&records, producer, local.host.time().now())?
             }
         };
-        member.metadata().wait_for(request.metadata_index).await?;
-        let found = member.find_for_clients(&request.topic, request.topic_id, request.partition)?;
-        let handle = member.led(&found)?;
-        if !member.host.may_lead_records(&handle.group) {
+        local.metadata().wait_for(request.metadata_index).await?;
+        let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
+        let handle = local.led(&found)?;
+        if !local.host.may_lead_records(&handle.group) {
             return Err(BrokerError::DiskFull);
         }
         let bytes_max = found.topic.config().max_message_bytes;
@@ -134,7 +134,7 @@ impl Broker {
         let Checked { records, max_timestamp, producer } =
             self.checks.check(&batches, bytes_max).await?;
         if let Some(run) = producer {
-            member.metadata().check_issued(run.producer).await?;
+            local.metadata().check_issued(run.producer).await?;
         }
         let (reply, answer) = oneshot::channel();
         let bytes = batches.len();

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use duramen_env::{Disk, Env};
 use duramen_raft::{GroupOpenError, HardStateError, HostError};
 
-use crate::broker::NodeError;
 use crate::identity::{Identity, IdentityError, Phase};
+use crate::node_error::NodeError;
 use crate::shared_identity::SharedIdentity;
 
 /// Files and directories that contain votes and replicas.
@@ -52,7 +52,7 @@ fn damage(error: &NodeError) -> Option<Damage> {
 ///
 /// # Errors
 /// [`IdentityError`]. Files that were already moved are not moved back.
-pub(crate) fn begin_anew(
+pub(crate) fn rejoin_as_new(
     env: &Env,
     (dir, own_address): (&Path, &str),
     identity: &SharedIdentity,
@@ -68,7 +68,7 @@ pub(crate) fn begin_anew(
     let io = |source| IdentityError::Io { action: "move aside files of", path: dir.into(), source };
     let aside = put_aside(&*env.disk, dir, &before, names).map_err(io)?;
     before.copy_to(&*env.disk, &aside)?;
-    identity.begin_anew(&*env.random)?;
+    identity.rejoin_as_new(&*env.random)?;
     let now = identity.get();
     tracing::error!(
         reason = crate::error::with_causes(error),

@@ -17,9 +17,9 @@ impl Broker {
     ) {
         let started = Instant::now();
         while Instant::now() < deadline {
-            let found = self.member().and_then(|member| {
-                let found = member.find_for_clients(name, id, partition)?;
-                Ok(member.partition(found.id))
+            let found = self.local().and_then(|local| {
+                let found = local.find_for_clients(name, id, partition)?;
+                Ok(local.replicas.get(found.id))
             });
             let Ok(Some(handle)) = found else { return };
             // The usable reserve grows with the duration of the wait.

@@ -10,8 +10,8 @@ use duramen_types::{ClusterId, NodeId, PartitionId, Term, TopicId, TopicPartitio
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::groups::find_leaders;
-use crate::member::{Found, Member};
+use crate::groups::bounds::find_leaders;
+use crate::local_node::{LocalNode, ResolvedPartition};
 
 /// The nodes of the cluster, as known to one of them.
 #[derive(Clone, Debug)]
@@ -56,13 +56,13 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub fn cluster_routes(&self, caller: &Caller) -> Result<ClusterRoutes, BrokerError> {
-        let member = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
-        let (state, this_node) = (member.metadata().state(), member.host.local().node);
-        let is_up = |node: &&Node| node.id == this_node || member.host.is_node_up(node.id);
+        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let (state, this_node) = (local.metadata().state(), local.host.identity().node);
+        let is_up = |node: &&Node| node.id == this_node || local.host.is_node_up(node.id);
         Ok(ClusterRoutes {
-            cluster: member.writer.cluster,
+            cluster: local.writer.cluster,
             nodes: state.nodes().filter(is_up).cloned().collect(),
-            controller: member.controller(),
+            controller: local.controller(),
             this_node,
         })
     }
@@ -72,8 +72,8 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub fn topic_ids(&self, caller: &Caller) -> Result<Vec<(String, TopicId)>, BrokerError> {
-        let member = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
-        let state = member.metadata().state();
+        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let state = local.metadata().state();
         let topics = state.topics().filter(|topic| !topic.is_internal());
         Ok(topics.map(|topic| (topic.name.clone(), topic.id)).collect())
     }
@@ -88,7 +88,7 @@ impl Broker {
         topics: &[(String, TopicId)],
     ) -> Result<Vec<Result<TopicRoutes, BrokerError>>, BrokerError> {
         let mut found = Vec::with_capacity(topics.len());
-        let mut member = None;
+        let mut local = None;
         for (name, id) in topics {
             let admitted = match self.admit(caller, Operation::Describe, Resource::Topic(name)) {
                 Err(error @ BrokerError::Denied { .. }) => {
@@ -100,11 +100,11 @@ impl Broker {
             let unknown = || BrokerError::UnknownTopic { name: name.clone() };
             let topic = admitted.find_topic(name, *id);
             found.push(topic.and_then(|it| if it.is_internal() { Err(unknown()) } else { Ok(it) }));
-            member = Some(admitted);
+            local = Some(admitted);
         }
-        let Some(member) = member else { return Ok(found.into_iter().map(no_routes).collect()) };
-        let elsewhere = find_remote_leaders(member, found.iter().flatten()).await;
-        let routes = |topic: Arc<Topic>| routes(member, &topic, &elsewhere);
+        let Some(local) = local else { return Ok(found.into_iter().map(no_routes).collect()) };
+        let elsewhere = find_remote_leaders(local, found.iter().flatten()).await;
+        let routes = |topic: Arc<Topic>| routes(local, &topic, &elsewhere);
         Ok(found.into_iter().map(|topic| topic.map(routes)).collect())
     }
 }
@@ -120,29 +120,29 @@ fn no_routes(topic: Result<Arc<Topic>, BrokerError>) -> Result<TopicRoutes, Brok
 
 /// Finds the leaders of partitions without a replica on this node.
 async fn find_remote_leaders(
-    member: &Arc<Member>,
+    local: &Arc<LocalNode>,
     topics: impl Iterator<Item = &Arc<Topic>>,
 ) -> BTreeMap<TopicPartition, NodeId> {
     let partitions = topics.flat_map(|topic| {
         topic.partitions().map(|(partition, _)| TopicPartition { topic: topic.id, partition })
     });
-    let remote: Vec<_> = partitions.filter(|id| member.partition(*id).is_none()).collect();
-    if remote.is_empty() { BTreeMap::new() } else { find_leaders(member, remote).await }
+    let remote: Vec<_> = partitions.filter(|id| local.replicas.get(*id).is_none()).collect();
+    if remote.is_empty() { BTreeMap::new() } else { find_leaders(local, remote).await }
 }
 
 fn routes(
-    member: &Member,
+    local: &LocalNode,
     topic: &Arc<Topic>,
     elsewhere: &BTreeMap<TopicPartition, NodeId>,
 ) -> TopicRoutes {
-    let this_node = member.host.local().node;
+    let this_node = local.host.identity().node;
     let partitions = topic.partitions().map(|(id, partition)| {
         let place = TopicPartition { topic: topic.id, partition: id };
-        let found = Found { topic: Arc::clone(topic), id: place };
-        let here = member.leader_of(&found).map(|(node, term)| (node, Some(term)));
+        let found = ResolvedPartition { topic: Arc::clone(topic), id: place };
+        let here = local.leader_of(&found).map(|(node, term)| (node, Some(term)));
         let leader = here.or_else(|| elsewhere.get(&place).map(|node| (*node, None)));
         let replicas: Vec<NodeId> = partition.replicas.iter().map(|replica| replica.node).collect();
-        let is_up = |node: &&NodeId| **node == this_node || member.host.is_node_up(**node);
+        let is_up = |node: &&NodeId| **node == this_node || local.host.is_node_up(**node);
         let reachable = replicas.iter().filter(is_up).copied().collect();
         PartitionRoute { id, leader, replicas, reachable }
     });

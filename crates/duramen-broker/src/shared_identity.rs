@@ -55,12 +55,24 @@ impl SharedIdentity {
 
     /// Restarts in the joining phase with a new incarnation. This is durable when the function
     /// returns.
-    pub(crate) fn begin_anew(&self, random: &dyn Random) -> Result<(), IdentityError> {
-        self.lock().begin_anew(&*self.disk, random, &self.dir)
+    pub(crate) fn rejoin_as_new(&self, random: &dyn Random) -> Result<(), IdentityError> {
+        self.lock().rejoin_as_new(&*self.disk, random, &self.dir)
     }
 
     fn lock(&self) -> MutexGuard<'_, Identity> {
         self.identity.lock().unwrap_or_else(poisoned)
+    }
+
+    /// Records durably that the cluster has accepted this node.
+    pub(crate) fn record_accepted(&self) -> Result<(), IdentityError> {
+        let identity = self.get();
+        let (Some(cluster), false) =
+            (identity.cluster(), matches!(identity.phase(), Phase::Member { .. }))
+        else {
+            return Ok(());
+        };
+        let founders = identity.founders().to_vec();
+        self.enter(Phase::Member { cluster: cluster.to_string(), founders })
     }
 }
 

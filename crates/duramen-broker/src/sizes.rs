@@ -23,9 +23,9 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub fn replica_sizes(&self, caller: &Caller) -> Result<Vec<ReplicaSize>, BrokerError> {
-        let member = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
-        let replicas = member.partitions();
-        let names = member.topic_names(replicas.iter().map(|(id, _)| id.topic));
+        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let replicas = local.replicas.all();
+        let names = local.topic_names(replicas.iter().map(|(id, _)| id.topic));
         let sizes = replicas.into_iter().filter(|(_, handle)| handle.shard().is_none());
         let mut sizes: Vec<ReplicaSize> = sizes
             .filter_map(|(id, handle)| {

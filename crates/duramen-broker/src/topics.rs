@@ -15,7 +15,7 @@ use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::member::{Found, Member};
+use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::moves::ReplacementDescription;
 
 /// A description of a topic.
@@ -85,23 +85,23 @@ impl Broker {
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.name.clone();
-        let member = self.admit(caller, Operation::Create, Resource::Topic(&name))?;
+        let local = self.admit(caller, Operation::Create, Resource::Topic(&name))?;
         let command = {
-            let state = member.metadata().state();
-            request.avoid = member.nodes_down(&state);
-            let now = member.host.time().now();
-            plan_create_topic(&state, &request, now, &mut || member.env.random.next_u64())?
+            let state = local.metadata().state();
+            request.avoid = local.nodes_down(&state);
+            let now = local.host.time().now();
+            plan_create_topic(&state, &request, now, &mut || local.env.random.next_u64())?
         };
         if validate_only {
             let Command::CreateTopic(new) = command else { return Err(unexpected(&command)) };
             let topic = Arc::new(Topic::from(new));
-            return Ok((describe(member, &topic), member.metadata().applied()));
+            return Ok((describe(local, &topic), local.metadata().applied()));
         }
-        let (index, outcome) = member.writer.propose(&command).await?;
+        let (index, outcome) = local.writer.propose(&command).await?;
         let Outcome::TopicCreated { topic } = outcome else { return Err(refused(outcome)) };
-        let index = wait_formed(member, topic, index).await;
-        let topic = member.find_topic(&name, topic)?;
-        Ok((describe(member, &topic), index))
+        let index = wait_formed(local, topic, index).await;
+        let topic = local.find_topic(&name, topic)?;
+        Ok((describe(local, &topic), index))
     }
 
     /// Changes a topic's configuration and its number of replicas, which follow in the background.
@@ -115,16 +115,16 @@ impl Broker {
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = edit.name.as_str();
-        let member = self.admit(caller, Operation::Alter, Resource::Topic(name))?;
-        let command = plan_alter_topic(&member.metadata().state(), edit)?;
-        let mut index = member.metadata().applied();
+        let local = self.admit(caller, Operation::Alter, Resource::Topic(name))?;
+        let command = plan_alter_topic(&local.metadata().state(), edit)?;
+        let mut index = local.metadata().applied();
         if !validate_only {
-            let (at, outcome) = member.writer.propose(&command).await?;
+            let (at, outcome) = local.writer.propose(&command).await?;
             let Outcome::TopicAltered { .. } = outcome else { return Err(refused(outcome)) };
             index = at;
         }
-        let topic = member.find_topic(name, TopicId::NIL)?;
-        Ok((describe(member, &topic), index))
+        let topic = local.find_topic(name, TopicId::NIL)?;
+        Ok((describe(local, &topic), index))
     }
 
     /// Adds partitions to a topic, up to a total number. Then waits for a limited time until they
@@ -138,17 +138,17 @@ impl Broker {
         mut request: PartitionsRequest,
         validate_only: bool,
     ) -> Result<MetadataIndex, BrokerError> {
-        let member = self.admit(caller, Operation::Alter, Resource::Topic(&request.name))?;
+        let local = self.admit(caller, Operation::Alter, Resource::Topic(&request.name))?;
         let command = {
-            let state = member.metadata().state();
-            request.avoid = member.nodes_down(&state);
-            plan_add_partitions(&state, &request, &mut || member.env.random.next_u64())?
+            let state = local.metadata().state();
+            request.avoid = local.nodes_down(&state);
+            plan_add_partitions(&state, &request, &mut || local.env.random.next_u64())?
         };
         if validate_only {
-            return Ok(member.metadata().applied());
+            return Ok(local.metadata().applied());
         }
-        match member.writer.propose(&command).await? {
-            (index, Outcome::TopicAltered { topic }) => Ok(wait_formed(member, topic, index).await),
+        match local.writer.propose(&command).await? {
+            (index, Outcome::TopicAltered { topic }) => Ok(wait_formed(local, topic, index).await),
             (_, outcome) => Err(refused(outcome)),
         }
     }
@@ -163,9 +163,9 @@ impl Broker {
         name: &str,
         id: TopicId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let member = self.admit(caller, Operation::Delete, Resource::Topic(name))?;
-        let command = plan_delete_topic(&member.metadata().state(), name, id)?;
-        let (index, outcome) = member.writer.propose(&command).await?;
+        let local = self.admit(caller, Operation::Delete, Resource::Topic(name))?;
+        let command = plan_delete_topic(&local.metadata().state(), name, id)?;
+        let (index, outcome) = local.writer.propose(&command).await?;
         match outcome {
             Outcome::TopicDeleted { .. } => Ok(index),
             outcome => Err(refused(outcome)),
@@ -182,10 +182,10 @@ impl Broker {
         index: MetadataIndex,
     ) -> Result<(Vec<TopicDescription>, MetadataIndex), BrokerError> {
         let operation = Operation::DescribeCluster;
-        let member = self.admit_at(caller, operation, Resource::Cluster, index).await?;
-        let topics: Vec<_> = member.metadata().state().topics().cloned().collect();
-        let described = topics.iter().map(|topic| describe(member, topic)).collect();
-        Ok((described, member.metadata().applied()))
+        let local = self.admit_at(caller, operation, Resource::Cluster, index).await?;
+        let topics: Vec<_> = local.metadata().state().topics().cloned().collect();
+        let described = topics.iter().map(|topic| describe(local, topic)).collect();
+        Ok((described, local.metadata().applied()))
     }
 
     /// Returns one topic.
@@ -199,9 +199,9 @@ impl Broker {
         index: MetadataIndex,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let resource = Resource::Topic(name);
-        let member = self.admit_at(caller, Operation::Describe, resource, index).await?;
-        let topic = member.find_topic(name, TopicId::NIL)?;
-        Ok((describe(member, &topic), member.metadata().applied()))
+        let local = self.admit_at(caller, Operation::Describe, resource, index).await?;
+        let topic = local.find_topic(name, TopicId::NIL)?;
+        Ok((describe(local, &topic), local.metadata().applied()))
     }
 
     /// Returns an unused producer id.
@@ -209,8 +209,8 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
-        let member = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
-        member.producer_ids.next().await
+        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        local.producer_ids.next().await
     }
 }
 
@@ -228,15 +228,15 @@ fn unexpected(command: &Command) -> BrokerError {
 /// Waits until all partitions of a topic are formed, or until a timeout. They will be formed
 /// eventually.
 pub(crate) async fn wait_formed(
-    member: &Member,
+    local: &LocalNode,
     topic: TopicId,
     created: MetadataIndex,
 ) -> MetadataIndex {
     let formed = || {
-        let state = member.metadata().state();
+        let state = local.metadata().state();
         state.topic_by_id(topic).is_none_or(|topic| topic.partitions.iter().all(|p| p.formed))
     };
-    let mut changes = member.metadata().changes();
+    let mut changes = local.metadata().changes();
     let waited = changes.wait_for(|_| formed());
     match tokio::time::timeout(limits::FORM_WAIT, waited).await {
         Ok(Ok(index)) => *index,
@@ -244,23 +244,23 @@ pub(crate) async fn wait_formed(
     }
 }
 
-pub(crate) fn describe(member: &Member, topic: &Arc<Topic>) -> TopicDescription {
+pub(crate) fn describe(local: &LocalNode, topic: &Arc<Topic>) -> TopicDescription {
     let partitions = topic.partitions().map(|(id, partition)| {
-        let found = Found {
+        let found = ResolvedPartition {
             topic: Arc::clone(topic),
             id: TopicPartition { topic: topic.id, partition: id },
         };
         PartitionDescription {
             id,
-            leader: member.leader_of(&found),
+            leader: local.leader_of(&found),
             replicas: partition.replicas.iter().map(|replica| replica.node).collect(),
-            in_sync: in_sync(member, &found),
-            offsets: member.partition(found.id).map(|handle| {
+            in_sync: in_sync(local, &found),
+            offsets: local.replicas.get(found.id).map(|handle| {
                 let progress = *handle.group.progress().borrow();
                 (progress.log_start_offset.max(partition.first_offset), progress.high_watermark)
             }),
-            replacement: ReplacementDescription::of(member, &found),
-            problem: member.problem(found.id),
+            replacement: ReplacementDescription::of(local, &found),
+            problem: local.problem(found.id),
         }
     });
     let config = ConfigKey::ALL.iter().map(|key| ConfigValue {
@@ -285,8 +285,8 @@ pub(crate) fn describe(member: &Member, topic: &Arc<Topic>) -> TopicDescription 
 }
 
 /// Returns the nodes whose replicas are caught up, if this node is the leader.
-fn in_sync(member: &Member, found: &Found) -> Vec<NodeId> {
-    let Some(handle) = member.partition(found.id) else { return Vec::new() };
+fn in_sync(local: &LocalNode, found: &ResolvedPartition) -> Vec<NodeId> {
+    let Some(handle) = local.replicas.get(found.id) else { return Vec::new() };
     if handle.group.serving_term().is_none() {
         return Vec::new();
     }

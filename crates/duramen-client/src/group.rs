@@ -6,6 +6,7 @@ mod lease;
 mod member;
 mod options;
 mod part;
+mod part_task;
 mod place;
 mod progress;
 mod record;

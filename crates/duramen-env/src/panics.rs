@@ -12,8 +12,8 @@ use std::any::Any;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
 use std::pin::Pin;
-use std::sync::PoisonError;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll};
 
 static ENDS_PROCESS: AtomicBool = AtomicBool::new(!cfg!(debug_assertions));
@@ -63,6 +63,11 @@ impl<F: Future> Future for Critical<F> {
         let polled = std::panic::catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(context)));
         polled.unwrap_or_else(|panic| critical_panic(self.name, panic))
     }
+}
+
+/// Locks a mutex. See [`poisoned`] for a mutex that a thread held when it panicked.
+pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(poisoned)
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use duramen_types::{LogIndex, NodeId, ReplicaId, Term};
 
 /// An event that binds the replica from then on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum ReplicaEvent {
     /// The replica told Raft that all entries up to this index are durable.
     Acknowledged {
         /// The last index.
@@ -56,19 +56,19 @@ pub enum Deed {
 /// group.
 #[cfg(not(feature = "sim"))]
 #[inline]
-pub fn tell(_group: &dyn std::fmt::Display, _replica: ReplicaId, _deed: Deed) {}
+pub fn report(_group: &dyn std::fmt::Display, _replica: ReplicaId, _event: ReplicaEvent) {}
 
 #[cfg(feature = "sim")]
-pub use on::{Witness, set_witness, tell};
+pub use on::{Witness, report, set_witness};
 
 #[cfg(feature = "sim")]
 mod on {
     use std::cell::RefCell;
 
-    use super::{Deed, ReplicaId};
+    use super::{ReplicaEvent, ReplicaId};
 
     /// Callback that receives the group, the replica and the event.
-    pub type Witness = Box<dyn FnMut(&str, ReplicaId, Deed)>;
+    pub type Witness = Box<dyn FnMut(&str, ReplicaId, ReplicaEvent)>;
 
     thread_local! {
         static WITNESS: RefCell<Option<Witness>> = const { RefCell::new(None) };
@@ -81,10 +81,10 @@ mod on {
 
     /// Reports an event to this thread's witness, if any. `group` is the readable name of the Raft
     /// group.
-    pub fn tell(group: &dyn std::fmt::Display, replica: ReplicaId, deed: Deed) {
+    pub fn report(group: &dyn std::fmt::Display, replica: ReplicaId, event: ReplicaEvent) {
         WITNESS.with_borrow_mut(|witness| {
             if let Some(witness) = witness {
-                witness(&group.to_string(), replica, deed);
+                witness(&group.to_string(), replica, event);
             }
         });
     }

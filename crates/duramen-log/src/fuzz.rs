@@ -17,7 +17,7 @@ use crate::format::meta::MetaRecord;
 use crate::format::segment::SegmentHead;
 use crate::format::start::StartFile;
 use crate::format::{frame, meta, segment, start};
-use crate::segment::SegmentId;
+use crate::segment_id::SegmentId;
 use crate::{FrameHeader, LogIdentity, LogStart, verify};
 
 /// Recovery reads files in chunks of up to 1 MiB. The simulated disk stores written and durable

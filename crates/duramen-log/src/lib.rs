@@ -36,6 +36,7 @@ mod recovery;
 mod report;
 mod scan;
 mod segment;
+mod segment_id;
 mod segment_writer;
 mod sparse;
 mod start;

@@ -14,7 +14,8 @@ use crate::format::frame::{FRAME_ALIGN, FRAME_MAGIC};
 use crate::format::segment::{self, SEGMENT_HEAD_BYTES, SegmentHead};
 use crate::frame::FrameHeader;
 use crate::limits::{ATOMIC_BYTES, FRAME_OVERHEAD_BYTES, SCAN_CHUNK_BYTES};
-use crate::segment::{SegmentId, Spacing, Summary};
+use crate::segment::{Spacing, Summary};
+use crate::segment_id::SegmentId;
 use crate::window::Window;
 
 /// The arguments of a scan.

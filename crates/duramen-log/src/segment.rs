@@ -1,6 +1,5 @@
 //! A segment: its state in memory, and its file, which is opened and mapped on demand.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -18,18 +17,9 @@ use crate::format::index::{self, INDEX_HEAD_BYTES, IndexHead};
 use crate::format::segment::SEGMENT_HEAD_BYTES;
 use crate::frame::FrameHeader;
 use crate::limits::HEADER_CHUNK_BYTES;
+use crate::segment_id::SegmentId;
 use crate::sparse::{SparseEntry, SparseIndex, Target};
 use crate::window::Window;
-
-/// A random id, renewed for each use of a file, so that old frames in a reused file are not valid.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SegmentId(pub(crate) [u8; 16]);
-
-impl fmt::Debug for SegmentId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
 
 /// A description of a segment for retention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

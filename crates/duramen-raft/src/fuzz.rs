@@ -18,9 +18,8 @@ use openraft::vote::leader_id_std::LeaderId;
 use crate::hard_state::format::{Head, Owner, Record};
 use crate::hard_state::{recover, scan};
 use crate::producers::{BatchId, Check};
-use crate::snapshot::SnapshotFile;
 use crate::tracker::{Checkpoint, Tracker};
-use crate::types::{GroupId, LogId, Membership, StoredMembership, Vote};
+use crate::types::{GroupId, LogId, Membership, SnapshotFile, StoredMembership, Vote};
 use crate::version::is_newer;
 use crate::{checkpoint, entry, wire};
 

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_env::TaskHandle;
+use duramen_env::panics::lock;
 use duramen_types::{FeatureLevel, LogIndex, ReplicaId, Term};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
@@ -118,7 +119,7 @@ fn not_leader(forward: &ForwardToLeader<TypeConfig>) -> ProposeError {
 }
 
 /// One replica of one group.
-pub struct Group {
+pub struct RaftGroup {
     pub(crate) replica: Arc<Replica>,
     raft: RaftHandle,
     watched: Watched,
@@ -133,7 +134,7 @@ pub struct Group {
     end_when_opened: LogIndex,
 }
 
-impl std::fmt::Debug for Group {
+impl std::fmt::Debug for RaftGroup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Group").field("id", &self.replica.group).finish_non_exhaustive()
     }
@@ -146,7 +147,7 @@ struct Watched {
     server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
 }
 
-impl Group {
+impl RaftGroup {
     pub(crate) fn new(
         replica: Arc<Replica>,
         raft: RaftHandle,
@@ -183,7 +184,7 @@ impl Group {
     pub(crate) fn start(self: &Arc<Self>) {
         let (replica, raft) = (Arc::clone(&self.replica), self.raft.clone());
         let task = replica.env.tasks.critical("group-maintenance", maintain(replica.clone(), raft));
-        *crate::replica::lock(&self.maintenance) = Some(task);
+        *lock(&self.maintenance) = Some(task);
     }
 
     /// The group.
@@ -418,7 +419,7 @@ impl Group {
     /// adds is a fast next start.
     pub(crate) async fn close(&self) {
         self.hibernation.resign();
-        drop(crate::replica::lock(&self.maintenance).take());
+        drop(lock(&self.maintenance).take());
         if self.raft.shutdown().await.is_err() {
             tracing::warn!(group = %self.id(), "the group's task had failed before its shutdown");
         }

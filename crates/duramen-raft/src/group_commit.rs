@@ -22,7 +22,7 @@ pub(crate) enum Synced {
 }
 
 /// A file or log that can be synced.
-pub(crate) trait Sync: Send + std::marker::Sync + 'static {
+pub(crate) trait Syncable: Send + Sync + 'static {
     /// Makes everything durable that was written before the call.
     fn sync(&self) -> io::Result<Synced>;
 
@@ -30,9 +30,9 @@ pub(crate) trait Sync: Send + std::marker::Sync + 'static {
     fn after_sync(&self) {}
 }
 
-impl<S> Sync for S
+impl<S> Syncable for S
 where
-    S: Fn() -> io::Result<Synced> + Send + std::marker::Sync + 'static,
+    S: Fn() -> io::Result<Synced> + Send + Sync + 'static,
 {
     fn sync(&self) -> io::Result<Synced> {
         self()
@@ -50,7 +50,7 @@ struct Shared {
     tasks: Tasks,
     /// Limits the number of concurrent syncs of all logs in a data directory.
     permits: Arc<Semaphore>,
-    file: Box<dyn Sync>,
+    file: Box<dyn Syncable>,
     state: Mutex<State>,
 }
 
@@ -74,7 +74,7 @@ impl GroupCommit {
         name: &'static str,
         tasks: Tasks,
         permits: Arc<Semaphore>,
-        file: impl Sync,
+        file: impl Syncable,
     ) -> Self {
         let state = Mutex::new(State::default());
         let shared = Shared { name, tasks, permits, file: Box::new(file), state };
@@ -215,7 +215,7 @@ mod tests {
     /// Records its calls in order.
     struct Noted(tokio::sync::mpsc::Sender<&'static str>);
 
-    impl Sync for Noted {
+    impl Syncable for Noted {
         fn sync(&self) -> io::Result<Synced> {
             self.0.try_send("synced").unwrap();
             Ok(Synced::Done)

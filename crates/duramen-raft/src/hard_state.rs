@@ -23,6 +23,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_env::{Disk, DiskFile, OpenMode, Tasks};
 use duramen_types::{ClusterId, NodeId, ReplicaId};
@@ -33,7 +34,6 @@ use self::format::{HEAD_BYTES, Head, RECORD_BYTES, Record, SLOT_BYTES, Slot, Vot
 pub use self::vote_store::{SavedVote, VoteStore};
 use crate::disk_room::is_full;
 use crate::group_commit::{GroupCommit, Synced};
-use crate::replica::lock;
 use crate::types::{GroupId, Vote};
 
 const FILE: &str = "hardstate";

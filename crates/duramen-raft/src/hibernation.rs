@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use duramen_env::panics::lock;
 use duramen_types::{LogIndex, NodeId, ReplicaId};
 use tokio::time::Instant;
 
@@ -36,7 +37,6 @@ pub(crate) use self::follower::Sleepers;
 pub(crate) use self::follower::call_from_wire;
 pub(crate) use self::leader::Beats;
 use crate::limits;
-use crate::replica::lock;
 use crate::types::{LogId, Vote};
 
 /// The stage of hibernation that a leader is in.
@@ -88,12 +88,12 @@ pub(crate) struct Ask {
     pub(crate) vote: Vote,
     pub(crate) last: LogId,
     /// All members except the leader.
-    pub(crate) members: Vec<Member>,
+    pub(crate) members: Vec<Follower>,
 }
 
 /// A member of the group and its node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Member {
+pub(crate) struct Follower {
     pub(crate) replica: ReplicaId,
     pub(crate) node: NodeId,
     pub(crate) is_voter: bool,
@@ -183,7 +183,7 @@ impl Hibernation {
         lock(&self.asked).term
     }
 
-    fn ask(&self, term: u64, members: &[Member]) {
+    fn ask(&self, term: u64, members: &[Follower]) {
         let voters = members.iter().filter(|member| member.is_voter).count();
         let vouchers = BTreeMap::new();
         let asked = Asked { term, members: members.len(), voters, vouchers, vouched_at: None };
@@ -271,8 +271,8 @@ impl Hibernation {
 mod tests {
     use super::*;
 
-    fn members(voters: u64, learners: u64) -> Vec<Member> {
-        let member = |number| Member {
+    fn members(voters: u64, learners: u64) -> Vec<Follower> {
+        let member = |number| Follower {
             replica: ReplicaId::new(number),
             node: NodeId::new(number),
             is_voter: number <= voters,
@@ -280,7 +280,7 @@ mod tests {
         (1..=voters + learners).map(member).collect()
     }
 
-    fn agree(hibernation: &Hibernation, member: &Member, answered: &Arc<Answered>) {
+    fn agree(hibernation: &Hibernation, member: &Follower, answered: &Arc<Answered>) {
         let answered = Arc::clone(answered);
         hibernation.agreed(member.replica, Voucher { is_voter: member.is_voter, answered });
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, RwLock};
 
-use duramen_env::panics::poisoned;
+use duramen_env::panics::{lock, poisoned};
 use duramen_env::planted::{Planted, is_planted};
 use duramen_env::{Env, TaskHandle};
 use duramen_log::{Log, LogError, LogIdentity, LogOptions, OpenError};
@@ -22,47 +22,20 @@ pub use self::error::{GroupOpenError, HostError};
 use self::files::{PARTITIONS, has_replicas};
 use self::sync::LogSync;
 use crate::fail_stop::FailStop;
-use crate::group::Group;
+use crate::group::RaftGroup;
 use crate::group_commit::GroupCommit;
 use crate::hard_state::{HardState, Owner};
 use crate::level::ClusterLevel;
-use crate::machine::{Machine, StateMachine};
+use crate::machine::Machine;
 use crate::network::{GroupNetworkFactory, Links, PeerHandler, PeerServer};
+use crate::registry::RaftGroups;
 use crate::replica::{Replica, ReplicaParts};
+use crate::state_machine::StateMachine;
 use crate::store::LogStore;
 use crate::time::{Clocks, ClusterTime};
 use crate::types::GroupId;
 use crate::version::is_newer;
-use crate::{DiskRoom, LocalNode, config, limits, ticker};
-
-/// The groups of a node by id.
-#[derive(Debug, Default)]
-pub(crate) struct Groups {
-    by_id: RwLock<BTreeMap<GroupId, Arc<Group>>>,
-}
-
-impl Groups {
-    pub(crate) fn get(&self, id: GroupId) -> Option<Arc<Group>> {
-        self.by_id.read().unwrap_or_else(poisoned).get(&id).cloned()
-    }
-
-    pub(crate) fn all(&self) -> Vec<Arc<Group>> {
-        self.by_id.read().unwrap_or_else(poisoned).values().cloned().collect()
-    }
-
-    pub(crate) fn each(&self, visit: impl FnMut(&Arc<Group>)) {
-        self.by_id.read().unwrap_or_else(poisoned).values().for_each(visit);
-    }
-
-    pub(crate) fn insert(&self, group: Arc<Group>) {
-        let mut by_id = self.by_id.write().unwrap_or_else(poisoned);
-        by_id.insert(group.id(), group);
-    }
-
-    fn remove(&self, id: GroupId) -> Option<Arc<Group>> {
-        self.by_id.write().unwrap_or_else(poisoned).remove(&id)
-    }
-}
+use crate::{DiskRoom, NodeIdentity, config, limits, ticker};
 
 /// A replica to open.
 pub struct GroupSpec {
@@ -100,9 +73,9 @@ fn last_term(log: &Log) -> Result<Term, LogError> {
 pub struct RaftHost {
     env: Env,
     dir: PathBuf,
-    local: LocalNode,
+    local: NodeIdentity,
     links: Arc<Links>,
-    groups: Arc<Groups>,
+    groups: Arc<RaftGroups>,
     hard_state: Arc<HardState>,
     syncs: Arc<Semaphore>,
     room: watch::Sender<DiskRoom>,
@@ -128,7 +101,7 @@ impl RaftHost {
     pub fn open(
         env: &Env,
         dir: &Path,
-        local: LocalNode,
+        local: NodeIdentity,
         fail_stop: FailStop,
     ) -> Result<Arc<Self>, HostError> {
         let partitions = dir.join(PARTITIONS);
@@ -139,7 +112,7 @@ impl RaftHost {
         let owner = Owner { cluster: local.cluster, node: local.node };
         let tasks = env.tasks.clone();
         let hard_state = HardState::open(&env.disk, dir, owner, has_replicas, tasks)?;
-        let groups = Arc::new(Groups::default());
+        let groups = Arc::new(RaftGroups::default());
         let links = Arc::new(Links::new(env, local));
         let ticking = ticker::run(Arc::clone(&groups), Arc::clone(&links));
         let ticker = env.tasks.critical("group-ticker", ticking);
@@ -170,7 +143,7 @@ impl RaftHost {
 
     /// The identity of this node.
     #[must_use]
-    pub const fn local(&self) -> &LocalNode {
+    pub const fn identity(&self) -> &NodeIdentity {
         &self.local
     }
 
@@ -238,7 +211,7 @@ impl RaftHost {
     /// Whether a replica may accept new records if it leads: this node and a majority of the
     /// replicas' nodes must have room for them. If no majority can be reached, Raft decides.
     #[must_use]
-    pub fn may_lead_records(&self, group: &Group) -> bool {
+    pub fn may_lead_records(&self, group: &RaftGroup) -> bool {
         self.disk_room() == DiskRoom::Enough
             && (!self.links.is_any_short_of_space()
                 || group.has_majority(|node| self.has_room(node))
@@ -248,7 +221,7 @@ impl RaftHost {
     /// The replica that should lead a group instead of this one, because this node is short of
     /// space and a majority of the replicas' nodes is not.
     #[must_use]
-    pub fn successor_with_room(&self, group: &Group) -> Option<ReplicaId> {
+    pub fn successor_with_room(&self, group: &RaftGroup) -> Option<ReplicaId> {
         let has_room = |node| self.has_room(node);
         let is_needed = self.disk_room() != DiskRoom::Enough && group.has_majority(has_room);
         if is_needed { group.successor(has_room) } else { None }
@@ -266,13 +239,13 @@ impl RaftHost {
 
     /// The replica of a group, if it is open here.
     #[must_use]
-    pub fn group(&self, id: GroupId) -> Option<Arc<Group>> {
+    pub fn group(&self, id: GroupId) -> Option<Arc<RaftGroup>> {
         self.groups.get(id)
     }
 
     /// Returns all replicas that are open on this node.
     #[must_use]
-    pub fn groups(&self) -> Vec<Arc<Group>> {
+    pub fn groups(&self) -> Vec<Arc<RaftGroup>> {
         self.groups.all()
     }
 
@@ -280,7 +253,7 @@ impl RaftHost {
     ///
     /// # Errors
     /// [`GroupOpenError`]; the replica is not started.
-    pub async fn open_group(&self, spec: GroupSpec) -> Result<Arc<Group>, GroupOpenError> {
+    pub async fn open_group(&self, spec: GroupSpec) -> Result<Arc<RaftGroup>, GroupOpenError> {
         let id = spec.id;
         let io = |action| {
             move |source: Box<dyn std::error::Error + Send + Sync>| GroupOpenError::Io {
@@ -339,7 +312,7 @@ impl RaftHost {
             None => io("start")(Box::new(error)),
         })?;
         let room = self.room.subscribe();
-        let group = Arc::new(Group::new(replica, raft, members, acknowledged, room));
+        let group = Arc::new(RaftGroup::new(replica, raft, members, acknowledged, room));
         group.start();
         self.groups.insert(Arc::clone(&group));
         if is_partition {
@@ -377,7 +350,7 @@ impl RaftHost {
     }
 
     /// Finishes a partition's purge, if a crash interrupted it after its snapshot was written.
-    async fn finish_purge(&self, group: &Group) {
+    async fn finish_purge(&self, group: &RaftGroup) {
         let replica = Arc::clone(&group.replica);
         let reading = move || replica.snapshot();
         let Ok(Some(snapshot)) = self.env.tasks.blocking("snapshot-read", reading).await else {
@@ -398,7 +371,7 @@ impl RaftHost {
         options: LogOptions,
     ) -> Result<Arc<Log>, GroupOpenError> {
         let (env, path) = (self.env.clone(), self.replica_dir(group, replica));
-        let identity = self.identity(replica);
+        let identity = self.log_identity(replica);
         let dir = path.clone();
         let opening = move || Log::open(&env.disk, &env.random, &dir, identity, options);
         let opened = self.env.tasks.blocking("log-open", opening).await;
@@ -421,7 +394,7 @@ impl RaftHost {
         Ok(log)
     }
 
-    fn identity(&self, replica: ReplicaId) -> LogIdentity {
+    fn log_identity(&self, replica: ReplicaId) -> LogIdentity {
         LogIdentity { cluster: self.local.cluster, replica }
     }
 
@@ -457,7 +430,7 @@ impl RaftHost {
     /// If the group exists already or the replica has stopped.
     pub async fn initialize(
         &self,
-        group: &Group,
+        group: &RaftGroup,
         voters: &BTreeSet<ReplicaId>,
     ) -> Result<(), GroupOpenError> {
         let voters: BTreeMap<u64, ()> = voters.iter().map(|id| (id.get(), ())).collect();
@@ -493,7 +466,7 @@ impl RaftHost {
 
     /// Stops all replicas cleanly.
     pub async fn shutdown(&self) {
-        drop(crate::replica::lock(&self.ticker).take());
+        drop(lock(&self.ticker).take());
         let closing = self.groups.all().into_iter().map(|group| self.close_group(group.id()));
         futures::future::join_all(closing).await;
     }

@@ -1,7 +1,7 @@
 //! openraft bound to the segment log: log storage, state machines, and many groups over one
 //! network. The only crate that names openraft.
 //!
-//! - [`RaftHost`] holds all groups of a node; [`Group`] is one replica of one of them.
+//! - [`RaftHost`] holds all groups of a node; [`RaftGroup`] is one replica of one of them.
 //! - A partition's Raft log *is* its data: there is no second write.
 //! - A replica acknowledges an entry once the entry and everything before it are on its disk. An
 //!   entry is committed once a majority has acknowledged it.
@@ -31,9 +31,11 @@ pub mod metrics;
 mod network;
 mod partition;
 mod producers;
+mod registry;
 mod replica;
 mod runtime;
 mod snapshot;
+mod state_machine;
 mod state_transfer;
 mod store;
 mod ticker;
@@ -47,18 +49,17 @@ mod wire;
 
 pub use disk_room::{DiskRoom, keep_spare, release_spare};
 pub use fail_stop::FailStop;
-pub use group::{Group, GroupStatus, ProposeError, Proposed, check_entry_bytes};
+pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
 pub use host::{GroupOpenError, GroupSpec, HostError, RaftHost};
 pub use level::ClusterLevel;
-pub use machine::{RestoreError, StateMachine};
 pub use membership::{ChangeError, GroupMembers, ReplicaLag, TransferError};
-pub use network::{LocalNode, Loss, PeerHandler};
+pub use network::{Loss, NodeIdentity, PeerHandler};
 pub use partition::{Expiry, FetchedBatches, TrimTarget};
 pub use producers::{BatchId, Check};
 pub use replica::Progress;
 pub use runtime::seed_elections;
-pub use snapshot::StateImage;
+pub use state_machine::{RestoreError, StateImage, StateMachine};
 pub use time::{ClockState, Clocks, ClusterTime};
 pub use tracker::batch_id;
 pub use types::{Applied, GroupId, Proposal, ProposalKind};

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_env::panics::lock;
 use duramen_log::{Frame, FrameKind};
 use duramen_types::MetadataIndex;
 use futures::{Stream, StreamExt as _};
@@ -14,48 +15,14 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use crate::entry;
 use crate::limits;
-use crate::replica::{Replica, lock};
-use crate::snapshot::{SnapshotFile, StateImage};
+use crate::replica::Replica;
+use crate::snapshot::Growth;
+use crate::state_machine::StateImage;
 use crate::store;
-use crate::types::{Applied, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig, log_id};
+use crate::types::{
+    Applied, LogId, Snapshot, SnapshotFile, SnapshotMeta, StoredMembership, TypeConfig, log_id,
+};
 use crate::version::NewerVersion;
-
-/// The state machine of a group other than a partition.
-///
-/// All calls for one group are made in order.
-pub trait StateMachine: Send + 'static {
-    /// Applies a committed command and returns its encoded outcome. The outcome must not depend on
-    /// a clock or on randomness. An unreadable command has an outcome, too.
-    fn apply(&mut self, index: MetadataIndex, command: &[u8]) -> Bytes;
-
-    /// Returns the current state. This must be fast, because commands wait for it.
-    fn snapshot(&self) -> StateImage;
-
-    /// Checks that an encoded state is readable, without changing anything.
-    ///
-    /// # Errors
-    /// If [`Self::restore`] would fail.
-    fn check(&self, state: &[u8]) -> Result<(), RestoreError>;
-
-    /// Replaces the state with an encoded one.
-    ///
-    /// # Errors
-    /// If it is not readable; the node stops.
-    fn restore(&mut self, state: &[u8]) -> Result<(), RestoreError>;
-
-    /// Called after each batch of entries, when everything up to this index is applied. The batch
-    /// may contain entries that are not commands.
-    fn advanced(&mut self, index: MetadataIndex);
-}
-
-/// An encoded state is not readable.
-#[derive(Debug, thiserror::Error)]
-#[error("could not read the snapshot of a state machine")]
-pub struct RestoreError {
-    /// The cause.
-    #[source]
-    pub source: Box<dyn std::error::Error + Send + Sync>,
-}
 
 /// The state machine of one replica, as openraft sees it.
 pub(crate) struct Machine {
@@ -63,13 +30,6 @@ pub(crate) struct Machine {
     /// The last applied entry, in the form of a snapshot without a state.
     at: SnapshotFile,
     growth: Growth,
-}
-
-/// The amount of entries applied since the last snapshot was started.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Growth {
-    pub(crate) entries: u64,
-    pub(crate) bytes: u64,
 }
 
 impl Machine {

@@ -14,7 +14,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::{ClientWriteResponse, Precondition};
 
-use crate::group::Group;
+use crate::group::RaftGroup;
 use crate::limits;
 use crate::types::{LogId, TypeConfig};
 
@@ -120,7 +120,7 @@ pub struct ReplicaLag {
 type Answer =
     Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
-impl Group {
+impl RaftGroup {
     /// The members according to the last membership entry in this replica's log, committed or not.
     /// While the voters change, contains both the old and the new voters.
     #[must_use]

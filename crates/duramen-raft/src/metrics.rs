@@ -44,13 +44,13 @@ pub(crate) fn election() {
 
 /// Groups of a node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Groups {
+pub(crate) struct RaftGroups {
     pub(crate) all: usize,
     pub(crate) led: usize,
     pub(crate) hibernating: usize,
 }
 
-impl Groups {
+impl RaftGroups {
     #[expect(clippy::cast_precision_loss, reason = "a node has far fewer than 2^52 groups")]
     pub(crate) fn report(self) {
         metrics::gauge!(GROUPS).set(self.all as f64);

@@ -10,6 +10,7 @@ mod acknowledged;
 mod append_stream;
 mod client;
 mod commits;
+mod handshake;
 mod link;
 mod links;
 mod receiver;
@@ -18,8 +19,8 @@ mod service;
 pub(crate) use acknowledged::Acknowledged;
 pub use acknowledged::Loss;
 pub(crate) use client::{GroupNetworkFactory, Members};
+pub use handshake::NodeIdentity;
 pub(crate) use links::Links;
-pub use links::LocalNode;
 #[cfg(test)]
 pub(crate) use receiver::{answer, answer_heartbeats};
 #[cfg(feature = "fuzz")]

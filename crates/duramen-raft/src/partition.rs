@@ -9,7 +9,7 @@ use duramen_log::{Frame, FrameHeader, LogError, LogOptions, SegmentInfo};
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::group::Group;
+use crate::group::RaftGroup;
 use crate::producers::{BatchId, Check};
 
 /// Stored batches of a partition.
@@ -50,7 +50,7 @@ impl Expiry {
     }
 }
 
-impl Group {
+impl RaftGroup {
     /// Reads committed batches, starting with the one that contains `offset`. Returns at least one
     /// batch if there is any, and otherwise at most `bytes_max` bytes. May read the disk.
     ///

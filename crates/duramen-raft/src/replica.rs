@@ -18,8 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use duramen_env::Env;
-use duramen_env::panics::poisoned;
-use duramen_env::witness::{self, Deed};
+use duramen_env::panics::{lock, poisoned};
+use duramen_env::witness::{self, ReplicaEvent};
 use duramen_log::{ErrorKind, Log, LogError, LogStart};
 use duramen_types::{FeatureLevel, LogIndex, NodeId, Offset, ReplicaId, Term, Timestamp};
 use tokio::sync::{Notify, watch};
@@ -32,12 +32,11 @@ use crate::group_commit::GroupCommit;
 use crate::hard_state::HardState;
 use crate::level::ClusterLevel;
 use crate::limits;
-use crate::machine::StateMachine;
-use crate::snapshot::SnapshotFile;
+use crate::state_machine::StateMachine;
 use crate::state_transfer::StateInbox;
 use crate::time::ClusterTime;
 use crate::tracker::{Checkpoint, Tracker};
-use crate::types::{GroupId, LogId, log_id, term_of};
+use crate::types::{GroupId, LogId, SnapshotFile, log_id_before, term_of};
 use crate::wire::WireError;
 
 /// Bytes read at a time when the log is scanned to rebuild the tracker.
@@ -265,7 +264,7 @@ impl Replica {
     /// it is applied. Called while the tracked state does not include the new entry yet.
     pub(crate) fn segment_begins(&self, first: LogIndex) -> io::Result<()> {
         let start = self.log.log_start_at(first).map_err(io::Error::other)?;
-        let Some(log_id) = before(&start) else { return Ok(()) };
+        let Some(log_id) = log_id_before(&start) else { return Ok(()) };
         let (chain, end_offset) = (start.prev_chain, start.base_offset);
         let tracker = self.lock().tracker.clone();
         self.offer_checkpoint(Checkpoint { log_id, chain, end_offset, tracker });
@@ -348,7 +347,7 @@ impl Replica {
 
     /// The last entry that Raft has purged, even if the log is not trimmed yet.
     pub(crate) fn purged(&self) -> Option<LogId> {
-        before(&self.log.start()).max(self.lock().purged)
+        log_id_before(&self.log.start()).max(self.lock().purged)
     }
 
     /// Trims the log up to where Raft has purged it, and deletes the files of that part. Accesses
@@ -423,13 +422,13 @@ impl Replica {
 
     /// Reports an event to the witness of a simulation, which checks that the replica keeps its
     /// promises.
-    pub(crate) fn tell(&self, deed: Deed) {
-        witness::tell(&self.group, self.id, deed);
+    pub(crate) fn report(&self, event: ReplicaEvent) {
+        witness::report(&self.group, self.id, event);
     }
 
     fn tell_opened(&self) {
         let vote = self.hard_state.get(self.group, self.id);
-        self.tell(Deed::Opened {
+        self.report(ReplicaEvent::Opened {
             node: self.node,
             start: self.log.start().first_index,
             end: self.log.end_index(),
@@ -476,15 +475,4 @@ impl Replica {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(poisoned)
     }
-}
-
-/// Locks a mutex, even if another thread panicked while holding it. In that case, the process is
-/// ending.
-pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(poisoned)
-}
-
-/// The log id of the entry before a log start, if there is one.
-pub(crate) fn before(start: &LogStart) -> Option<LogId> {
-    Some(log_id(start.prev_term?, start.first_index.prev()?))
 }

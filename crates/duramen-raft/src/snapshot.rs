@@ -6,7 +6,6 @@
 
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::Disk;
@@ -17,80 +16,21 @@ use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint};
 
 use crate::checkpoint;
+use crate::state_machine::StateImage;
 use crate::tracker::{TrackError, Tracker};
-use crate::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, term_of};
-use crate::{replica, wire};
+use crate::types::{Snapshot, SnapshotFile, SnapshotMeta, log_id_before, term_of};
+use crate::wire;
 
 const NAME: &str = "snapshot";
 
 /// Number of the field `state` in the message `SnapshotFile`.
 const STATE_FIELD: u32 = 6;
 
-/// The state of a state machine at one index. It is encoded while it is written, and is not
-/// affected by commands that are applied in the meantime.
-#[derive(Clone)]
-pub struct StateImage(Arc<WriteState>);
-
-type WriteState = dyn Fn(&mut dyn io::Write) -> io::Result<()> + Send + Sync;
-
-impl StateImage {
-    /// Creates an image from a function that writes the state. The function is called more than
-    /// once and must write the same bytes each time.
-    pub fn new(
-        write: impl Fn(&mut dyn io::Write) -> io::Result<()> + Send + Sync + 'static,
-    ) -> Self {
-        Self(Arc::new(write))
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        let mut count = Count(0);
-        (self.0)(&mut count)?;
-        Ok(count.0)
-    }
-}
-
-impl From<Bytes> for StateImage {
-    fn from(state: Bytes) -> Self {
-        Self::new(move |to| to.write_all(&state))
-    }
-}
-
-impl std::fmt::Debug for StateImage {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StateImage").finish_non_exhaustive()
-    }
-}
-
-/// Counts bytes.
-struct Count(u64);
-
-impl io::Write for Count {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0 += bytes.len() as u64;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// A decoded snapshot. A large state is mapped from its file and uses no memory.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct SnapshotFile {
-    pub(crate) last_log_id: Option<LogId>,
-    pub(crate) membership: StoredMembership,
-    pub(crate) next_offset: Offset,
-    pub(crate) chain: u64,
-    pub(crate) append_time: Timestamp,
-    pub(crate) state: Bytes,
-}
-
 impl SnapshotFile {
     /// Returns the snapshot at a partition's log start.
     pub(crate) fn of_log_start(start: &LogStart) -> Result<Self, TrackError> {
         Ok(Self {
-            last_log_id: replica::before(start),
+            last_log_id: log_id_before(start),
             membership: Tracker::decode(&start.state)?.membership,
             next_offset: start.base_offset,
             chain: start.prev_chain,
@@ -152,7 +92,7 @@ impl SnapshotFile {
                 encode_varint(bytes, &mut head);
             }
             file.write_all(&head)?;
-            (state.0)(file)
+            state.write_to(file)
         })?;
         Ok(bytes)
     }
@@ -194,12 +134,20 @@ impl SnapshotFile {
     }
 }
 
+/// The amount of entries applied since the last snapshot was started.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Growth {
+    pub(crate) entries: u64,
+    pub(crate) bytes: u64,
+}
+
 #[cfg(test)]
 mod tests {
     use duramen_env::RealDisk;
     use duramen_types::{ClusterId, ReplicaId};
 
     use super::*;
+    use crate::types::{LogId, StoredMembership};
 
     const OWNER: LogIdentity =
         LogIdentity { cluster: ClusterId::from_bytes([1; 16]), replica: ReplicaId::new(2) };

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_env::panics::lock;
 use duramen_env::{Disk, DiskFile, OpenMode};
 use duramen_proto::internal as pb;
 
 use crate::limits;
-use crate::replica::lock;
 use crate::types::{LogId, Vote};
 use crate::wire::{self, WireError};
 

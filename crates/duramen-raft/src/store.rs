@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use duramen_env::planted::{Planted, is_planted};
-use duramen_env::witness::Deed;
+use duramen_env::witness::ReplicaEvent;
 use duramen_log::{Frame, FrameHeader, FrameKind, NewFrame};
 use duramen_record::{BatchHeader, stamp};
 use duramen_types::{LogIndex, Offset, ReplicaId, Term, Timestamp};
@@ -21,10 +21,12 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use crate::entry;
 use crate::limits;
 use crate::metrics;
-use crate::replica::{self, Replica};
-use crate::snapshot::SnapshotFile;
+use crate::replica::Replica;
 use crate::tracker::{self, Tracker};
-use crate::types::{Entry, LogId, LogPayload, Proposal, TypeConfig, Vote, log_id, term_of};
+use crate::types::{
+    Entry, LogId, LogPayload, Proposal, SnapshotFile, TypeConfig, Vote, log_id, log_id_before,
+    term_of,
+};
 use crate::wire;
 
 /// Headers read at a time when entries are applied.
@@ -88,7 +90,7 @@ impl LogStore {
         let log = &self.replica.log;
         let new = self.new_frame(entry)?;
         if matches!(new.kind, FrameKind::Internal(entry::BLANK)) {
-            self.replica.tell(Deed::Led { term: new.term });
+            self.replica.report(ReplicaEvent::Led { term: new.term });
         }
         let bytes = new.payload.len();
         let index = new.index;
@@ -324,7 +326,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         })?;
         let candidate = ReplicaId::new(vote.leader_id.voted_for);
         let (term, elected) = (Term::new(vote.leader_id.term), vote.committed);
-        replica.tell(Deed::Voted { term, candidate, elected });
+        replica.report(ReplicaEvent::Voted { term, candidate, elected });
         Ok(())
     }
 
@@ -344,7 +346,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         let index = committed.min(last);
         if index < log.start().first_index {
-            return Ok(replica::before(&log.start()));
+            return Ok(log_id_before(&log.start()));
         }
         let header = log.header_at(index).map_err(|error| self.replica.io_error(error))?;
         Ok(Some(log_id(header.term, index)))
@@ -362,7 +364,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let report = move |outcome: Result<(), Arc<io::Error>>| {
             if let (Ok(()), Some(id)) = (&outcome, last) {
                 let (last, term) = (LogIndex::new(id.index), term_of(&id));
-                replica.tell(Deed::Acknowledged { last, term });
+                replica.report(ReplicaEvent::Acknowledged { last, term });
             }
             let outcome = outcome.map_err(|error| {
                 let group = replica.group;
@@ -385,7 +387,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last = last.map(|id| LogIndex::new(id.index));
         let truncating = move || {
             let from = last.map_or(LogIndex::ZERO, LogIndex::next);
-            replica.tell(Deed::Truncated { from });
+            replica.report(ReplicaEvent::Truncated { from });
             replica.log.truncate_after(last).map_err(|error| replica.io_error(error))?;
             let tracker = replica.tracker_before(replica.log.end_index())?;
             replica.truncated(tracker);
@@ -426,7 +428,7 @@ fn reset_after(replica: &Replica, id: LogId) -> io::Result<()> {
 pub(crate) fn reset(replica: &Replica, snapshot: &SnapshotFile) -> io::Result<()> {
     let start = snapshot.log_start(replica.machine.is_none());
     let tracker = Tracker::decode(&start.state).map_err(io::Error::other)?;
-    replica.tell(Deed::Truncated { from: start.first_index });
+    replica.report(ReplicaEvent::Truncated { from: start.first_index });
     replica.log.reset_to(start).map_err(|error| replica.io_error(error))?;
     replica.truncated(tracker);
     replica.log_start_moved();

@@ -5,12 +5,12 @@ use std::sync::{Arc, Weak};
 
 use tokio::time::Instant;
 
-use crate::group::Group;
+use crate::group::RaftGroup;
 use crate::hibernation::Beats;
-use crate::host::Groups;
 use crate::limits;
 use crate::metrics;
 use crate::network::Links;
+use crate::registry::RaftGroups;
 
 /// Returns how many bytes of its latest frames each awake log may keep. The value has few steps, so
 /// that it rarely changes.
@@ -20,13 +20,13 @@ fn tail_share(awake: usize) -> u64 {
 }
 
 /// Ticks all groups until it is dropped, and sends beats for hibernating groups.
-pub(crate) async fn run(groups: Arc<Groups>, links: Arc<Links>) {
+pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
     let mut interval = tokio::time::interval(limits::TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut beats = Beats::new(links);
     // The awake groups at the time of the last beat. The others are only checked with each beat,
     // because their election timeouts are longer.
-    let mut awake: Vec<Weak<Group>> = Vec::new();
+    let mut awake: Vec<Weak<RaftGroup>> = Vec::new();
     let mut beaten = Instant::now();
     loop {
         interval.tick().await;
@@ -41,7 +41,7 @@ pub(crate) async fn run(groups: Arc<Groups>, links: Arc<Links>) {
         }
         beaten = now;
         awake.clear();
-        let mut counts = metrics::Groups::default();
+        let mut counts = metrics::RaftGroups::default();
         groups.each(|group| {
             counts.all += 1;
             counts.led += usize::from(group.tick(now, &mut campaigns));

@@ -3,14 +3,13 @@
 use std::fmt;
 
 use bytes::Bytes;
-use duramen_log::Frame;
+use duramen_log::{Frame, LogStart};
 use duramen_types::{LogIndex, MetadataIndex, Offset, Term, Timestamp, TopicPartition};
 use openraft::entry::{RaftEntry, RaftPayload};
 use openraft::impls::OneshotResponder;
 use openraft::vote::leader_id_std;
 
 use crate::runtime::EnvRuntime;
-use crate::snapshot::SnapshotFile;
 
 /// openraft's node id: the incarnation of a replica.
 pub(crate) type RaftNodeId = u64;
@@ -28,6 +27,17 @@ pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeader, R
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeader, RaftNodeId, ()>;
 /// A snapshot: metadata and content.
 pub(crate) type Snapshot = openraft::Snapshot<CommittedLeader, RaftNodeId, (), SnapshotFile>;
+
+/// A decoded snapshot. A large state is mapped from its file and uses no memory.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct SnapshotFile {
+    pub(crate) last_log_id: Option<LogId>,
+    pub(crate) membership: StoredMembership,
+    pub(crate) next_offset: Offset,
+    pub(crate) chain: u64,
+    pub(crate) append_time: Timestamp,
+    pub(crate) state: Bytes,
+}
 
 /// The instantiation of openraft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +68,11 @@ impl openraft::RaftTypeConfig for TypeConfig {
 /// Makes a log id of a term and an index.
 pub(crate) fn log_id(term: Term, index: LogIndex) -> LogId {
     LogId::new_term_index(term.get(), index.get())
+}
+
+/// The log id of the entry before a log start, if there is one.
+pub(crate) fn log_id_before(start: &LogStart) -> Option<LogId> {
+    Some(log_id(start.prev_term?, start.first_index.prev()?))
 }
 
 /// The term of a log id.

@@ -5,7 +5,7 @@ use std::io;
 
 use duramen_log::OpenError;
 
-use crate::machine::RestoreError;
+use crate::state_machine::RestoreError;
 
 /// A newer version of Duramen wrote the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

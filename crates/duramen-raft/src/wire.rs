@@ -250,8 +250,8 @@ mod tests {
     use duramen_proto::internal as pb;
 
     use super::*;
-    use crate::snapshot::SnapshotFile;
     use crate::tracker::Checkpoint;
+    use crate::types::SnapshotFile;
 
     const LARGEST: pb::LogId = pb::LogId { term: 1, index: u64::MAX };
 

@@ -1,13 +1,13 @@
 //! The command line: global options and all commands.
 
-use clap::{ArgAction, Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
 use crate::commands::{
     bench, cluster, consume, dev, dump, group, import, produce, replay, topic, verify,
 };
 use crate::context::Context;
 use crate::error::CliError;
-use crate::logging::LogFormat;
+use crate::global_args::GlobalArgs;
 use crate::server;
 
 const EXAMPLES: &str = "\
@@ -28,24 +28,6 @@ pub(crate) struct Cli {
     pub(crate) global: GlobalArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
-}
-
-/// Options of all commands.
-#[derive(Clone, Debug, Default, Args)]
-#[command(next_help_heading = "Global options")]
-pub(crate) struct GlobalArgs {
-    /// Print results as JSON
-    #[arg(long, global = true)]
-    pub(crate) json: bool,
-    /// Log filter: a level, or a list such as "info,duramen_raft=debug"; default: RUST_LOG
-    #[arg(long, global = true, value_name = "FILTER")]
-    pub(crate) log: Option<String>,
-    /// Format of log lines
-    #[arg(long, global = true, value_enum)]
-    pub(crate) log_format: Option<LogFormat>,
-    /// Print more on stderr
-    #[arg(short, long, global = true, action = ArgAction::Count)]
-    pub(crate) verbose: u8,
 }
 
 /// The commands.

@@ -3,8 +3,8 @@
 use duramen_env::Env;
 use duramen_types::Timestamp;
 
-use crate::cli::GlobalArgs;
 use crate::error::CliError;
+use crate::global_args::GlobalArgs;
 use crate::logging::{self, LogOptions};
 
 /// The environment of a command.

@@ -9,6 +9,7 @@ mod error;
 mod faults;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod global_args;
 mod limits;
 mod logging;
 mod nodes;

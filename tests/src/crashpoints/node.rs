@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duramen_env::{CrashMode, Disk as _, Random as _, SeededRandom, SimDisk};
-use duramen_raft::{Applied, Group, GroupId, Proposal, ProposalKind};
+use duramen_raft::{Applied, GroupId, Proposal, ProposalKind, RaftGroup};
 use duramen_record::{BatchBuilder, Compression, RecordRef};
 use duramen_types::{LogIndex, NodeId, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition};
 
@@ -227,7 +227,7 @@ impl NodeStory {
     }
 }
 
-async fn propose(group: &Group, proposal: Proposal) -> Result<Applied, String> {
+async fn propose(group: &RaftGroup, proposal: Proposal) -> Result<Applied, String> {
     let term = group.serving_term().ok_or("the replica does not serve")?;
     let proposed = group.propose(proposal, term).await.map_err(|error| error.to_string())?;
     let applied = within(proposed.outcome()).await?.map_err(|error| error.to_string());

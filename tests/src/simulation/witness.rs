@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_env::witness::Deed;
+use duramen_env::witness::ReplicaEvent;
 use duramen_types::{LogIndex, NodeId, ReplicaId, Term};
 
 /// Number of acknowledged entries per replica whose terms are remembered.
@@ -66,7 +66,7 @@ impl Witness {
         &mut self,
         group: &str,
         replica: ReplicaId,
-        deed: Deed,
+        event: ReplicaEvent,
     ) -> Result<(), String> {
         let name = group;
         if !self.groups.contains_key(group) {
@@ -75,8 +75,8 @@ impl Witness {
         let Some(group) = self.groups.get_mut(group) else { return Ok(()) };
         let book = group.replicas.entry(replica).or_default();
         let broken = |what: String| Err(format!("replica {replica} of {name}: {what}"));
-        match deed {
-            Deed::Acknowledged { last, term } => {
+        match event {
+            ReplicaEvent::Acknowledged { last, term } => {
                 // Syncs are reported in order, so this one may concern entries that were truncated
                 // in the meantime.
                 if book.cut.is_some_and(|(from, vote)| last >= from && term < vote) {
@@ -89,7 +89,7 @@ impl Witness {
                     self.leader_synced = group.replicas.get(&replica).and_then(|book| book.node);
                 }
             }
-            Deed::Truncated { from } => {
+            ReplicaEvent::Truncated { from } => {
                 self.truncations += u64::from(from < book.end);
                 book.reset_to = Some(from).filter(|from| *from > book.end);
                 // A truncation beyond the end means that a snapshot is about to replace the log.
@@ -98,7 +98,7 @@ impl Witness {
                 drop(book.points.split_off(&from));
                 book.cut = Some((from, book.vote));
             }
-            Deed::Opened { node, start, end, terms, vote } => {
+            ReplicaEvent::Opened { node, start, end, terms, vote } => {
                 self.openings += 1;
                 (book.node, book.opened) = (Some(node), self.openings);
                 book.reset_to = None;
@@ -113,12 +113,12 @@ impl Witness {
                     book.vouch(last, *term);
                 }
             }
-            Deed::Voted { term, candidate, elected } => {
+            ReplicaEvent::Voted { term, candidate, elected } => {
                 if let Err(what) = book.vote(term, candidate, elected) {
                     return broken(what);
                 }
             }
-            Deed::Led { term } => {
+            ReplicaEvent::Led { term } => {
                 self.leaders += 1;
                 let first = *group.leaders.entry(term).or_insert(replica);
                 if first != replica {
@@ -222,9 +222,9 @@ mod tests {
 
     const GROUP: &str = "topic-0";
 
-    fn opened(end: u64, terms: &[(u64, u64)], vote: u64) -> Deed {
+    fn opened(end: u64, terms: &[(u64, u64)], vote: u64) -> ReplicaEvent {
         let terms = terms.iter().map(|(term, first)| (Term::new(*term), LogIndex::new(*first)));
-        Deed::Opened {
+        ReplicaEvent::Opened {
             node: NodeId::new(1),
             start: LogIndex::ZERO,
             end: LogIndex::new(end),
@@ -233,14 +233,14 @@ mod tests {
         }
     }
 
-    fn acknowledged(last: u64, term: u64) -> Deed {
-        Deed::Acknowledged { last: LogIndex::new(last), term: Term::new(term) }
+    fn acknowledged(last: u64, term: u64) -> ReplicaEvent {
+        ReplicaEvent::Acknowledged { last: LogIndex::new(last), term: Term::new(term) }
     }
 
-    fn hear(deeds: impl IntoIterator<Item = (u64, Deed)>) -> Result<(), String> {
+    fn hear(deeds: impl IntoIterator<Item = (u64, ReplicaEvent)>) -> Result<(), String> {
         let mut witness = Witness::default();
-        for (replica, deed) in deeds {
-            witness.hear(GROUP, ReplicaId::new(replica), deed)?;
+        for (replica, event) in deeds {
+            witness.hear(GROUP, ReplicaId::new(replica), event)?;
         }
         Ok(())
     }
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn truncated_entries_need_not_survive() {
-        let truncated = Deed::Truncated { from: LogIndex::new(6) };
+        let truncated = ReplicaEvent::Truncated { from: LogIndex::new(6) };
         let short = opened(6, &[(1, 0)], 2);
         assert!(hear([(1, acknowledged(9, 1)), (1, truncated.clone()), (1, short)]).is_ok());
         let shorter = opened(5, &[(1, 0)], 2);
@@ -264,19 +264,19 @@ mod tests {
 
     #[test]
     fn unfinished_snapshot_does_not_replace_acknowledgements() {
-        let reset = Deed::Truncated { from: LogIndex::new(50) };
+        let reset = ReplicaEvent::Truncated { from: LogIndex::new(50) };
         let story = |end| [acknowledged(9, 1), reset.clone(), opened(end, &[(1, 0)], 2)];
-        assert!(hear(story(10).map(|deed| (1, deed))).is_ok());
-        assert!(hear(story(9).map(|deed| (1, deed))).is_err());
+        assert!(hear(story(10).map(|event| (1, event))).is_ok());
+        assert!(hear(story(9).map(|event| (1, event))).is_err());
     }
 
     #[test]
     fn replica_ends_where_its_snapshot_ends() {
-        let reset = Deed::Truncated { from: LogIndex::new(50) };
-        let end = |deeds: &[Deed]| {
+        let reset = ReplicaEvent::Truncated { from: LogIndex::new(50) };
+        let end = |deeds: &[ReplicaEvent]| {
             let mut witness = Witness::default();
-            for deed in deeds {
-                witness.hear("g", ReplicaId::new(1), deed.clone()).unwrap();
+            for event in deeds {
+                witness.hear("g", ReplicaId::new(1), event.clone()).unwrap();
             }
             witness.replicas("g").values().map(|(_, end)| end.get()).collect::<Vec<_>>()
         };
@@ -290,12 +290,13 @@ mod tests {
 
     #[test]
     fn late_sync_of_truncated_entries_is_ignored() {
-        let vote = Deed::Voted { term: Term::new(3), candidate: ReplicaId::new(2), elected: true };
-        let truncated = Deed::Truncated { from: LogIndex::new(6) };
+        let vote =
+            ReplicaEvent::Voted { term: Term::new(3), candidate: ReplicaId::new(2), elected: true };
+        let truncated = ReplicaEvent::Truncated { from: LogIndex::new(6) };
         let story = |end| {
             let deeds = [vote.clone(), truncated.clone(), acknowledged(9, 2), acknowledged(7, 3)];
             let opened = opened(end, &[(1, 0), (3, 6)], 3);
-            deeds.into_iter().chain([opened]).map(|deed| (1, deed))
+            deeds.into_iter().chain([opened]).map(|event| (1, event))
         };
         assert!(hear(story(8)).is_ok());
         assert!(hear(story(7)).is_err());
@@ -303,7 +304,7 @@ mod tests {
 
     #[test]
     fn votes_never_decrease_and_terms_have_one_leader() {
-        let vote = |term, candidate, elected| Deed::Voted {
+        let vote = |term, candidate, elected| ReplicaEvent::Voted {
             term: Term::new(term),
             candidate: ReplicaId::new(candidate),
             elected,
@@ -315,7 +316,7 @@ mod tests {
         assert!(hear([(1, voted(3, 1)), (1, voted(3, 2))]).is_err());
         assert!(hear([(1, voted(3, 1)), (1, voted(2, 1))]).is_err());
         assert!(hear([(1, voted(3, 1)), (1, opened(0, &[], 2))]).is_err());
-        let led = |term| Deed::Led { term: Term::new(term) };
+        let led = |term| ReplicaEvent::Led { term: Term::new(term) };
         assert!(hear([(1, led(1)), (2, led(2))]).is_ok());
         assert!(hear([(1, led(1)), (2, led(1))]).is_err());
     }

@@ -10,7 +10,7 @@ use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_types::{NodeId, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
 
 use crate::limits;
-use crate::member::Member;
+use crate::local_node::LocalNode;
 
 /// The offset range of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,19 +31,19 @@ pub(super) type Answers = BTreeMap<(TopicPartition, Offset), Bounds>;
 
 /// Asks the leaders of the partitions. The result does not contain partitions whose leader does not
 /// respond.
-pub(super) async fn ask(member: &Arc<Member>, questions: &Questions) -> Answers {
+pub(super) async fn ask(local: &Arc<LocalNode>, questions: &Questions) -> Answers {
     let mut found = BTreeMap::new();
     let mut open: BTreeMap<NodeId, Questions> = BTreeMap::new();
     for (partition, offset) in questions {
-        if let Some(bounds) = here(member, *partition, *offset).await {
+        if let Some(bounds) = here(local, *partition, *offset).await {
             found.insert((*partition, *offset), bounds);
-        } else if let Some(node) = likely_leader(member, *partition) {
+        } else if let Some(node) = likely_leader(local, *partition) {
             open.entry(node).or_default().insert((*partition, *offset));
         }
     }
     // One or two redirects, because this node's information about leaders may be outdated.
     for _ in 0..2 {
-        let asked = open.iter().map(|(node, questions)| ask_node(member, *node, questions));
+        let asked = open.iter().map(|(node, questions)| ask_node(local, *node, questions));
         let answers = futures::future::join_all(asked).await;
         let mut redirected: BTreeMap<NodeId, Questions> = BTreeMap::new();
         for ((node, questions), answer) in open.iter().zip(answers) {
@@ -66,12 +66,12 @@ pub(super) async fn ask(member: &Arc<Member>, questions: &Questions) -> Answers 
 
 /// Finds the leaders of partitions that have no replica here.
 pub(crate) async fn find_leaders(
-    member: &Arc<Member>,
+    local: &Arc<LocalNode>,
     partitions: impl IntoIterator<Item = TopicPartition>,
 ) -> BTreeMap<TopicPartition, NodeId> {
     // There is no record at this offset, so the other nodes do not read their logs.
     let questions = partitions.into_iter().map(|id| (id, Offset::new(u64::MAX))).collect();
-    let found = ask(member, &questions).await;
+    let found = ask(local, &questions).await;
     found.into_iter().map(|((id, _), bounds)| (id, bounds.leader)).collect()
 }
 
@@ -85,26 +85,26 @@ fn from_wire(leader: NodeId, bounds: &pb::Bounds) -> Bounds {
 }
 
 /// Returns the node that probably leads a partition, or one with a replica that can redirect.
-fn likely_leader(member: &Member, id: TopicPartition) -> Option<NodeId> {
-    let state = member.metadata().state();
+fn likely_leader(local: &LocalNode, id: TopicPartition) -> Option<NodeId> {
+    let state = local.metadata().state();
     let partition = state.partition(id)?;
-    let known = member.partition(id).and_then(|handle| handle.group.status().leader);
+    let known = local.replicas.get(id).and_then(|handle| handle.group.status().leader);
     if let Some(replica) = known.and_then(|leader| partition.member(leader)) {
         return Some(replica.node);
     }
-    let own = member.host.local().node;
+    let own = local.host.identity().node;
     let others = partition.members().map(|replica| replica.node).filter(|node| *node != own);
     let others: Vec<NodeId> = others.collect();
-    let up = others.iter().find(|node| member.host.is_node_up(**node));
+    let up = others.iter().find(|node| local.host.is_node_up(**node));
     up.or(others.first()).copied()
 }
 
 /// Returns the offset range of a partition that this node leads.
-async fn here(member: &Member, id: TopicPartition, offset: Offset) -> Option<Bounds> {
-    let handle = member.partition(id)?;
+async fn here(local: &LocalNode, id: TopicPartition, offset: Offset) -> Option<Bounds> {
+    let handle = local.replicas.get(id)?;
     handle.group.read_lease()?;
     let progress = *handle.group.progress().borrow();
-    let log_start = progress.log_start_offset.max(member.first_offset(id));
+    let log_start = progress.log_start_offset.max(local.first_offset(id));
     let high_watermark = progress.high_watermark;
     let next = offset.max(log_start);
     let appended_at = if next < high_watermark {
@@ -112,14 +112,14 @@ async fn here(member: &Member, id: TopicPartition, offset: Offset) -> Option<Bou
     } else {
         None
     };
-    let leader = member.host.local().node;
+    let leader = local.host.identity().node;
     Some(Bounds { log_start, high_watermark, appended_at, leader })
 }
 
 /// Queries a node. The responses are in the order of the questions, and may be incomplete.
-async fn ask_node(member: &Member, node: NodeId, questions: &Questions) -> Vec<pb::Bounds> {
-    let Some(address) = member.host.node_address(node) else { return Vec::new() };
-    let mut client = PeerServiceClient::new(Channel::new(&member.env, &address));
+async fn ask_node(local: &LocalNode, node: NodeId, questions: &Questions) -> Vec<pb::Bounds> {
+    let Some(address) = local.host.node_address(node) else { return Vec::new() };
+    let mut client = PeerServiceClient::new(Channel::new(&local.env, &address));
     let queries = questions.iter().map(|(id, offset)| pb::BoundsQuery {
         topic_id: Bytes::copy_from_slice(id.topic.as_bytes()),
         partition: id.partition.get(),
@@ -128,7 +128,7 @@ async fn ask_node(member: &Member, node: NodeId, questions: &Questions) -> Vec<p
     let queries: Vec<pb::BoundsQuery> = queries.collect();
     let mut bounds = Vec::with_capacity(queries.len());
     for queries in queries.chunks(limits::BOUNDS_QUERIES_MAX) {
-        let cluster_id = Bytes::copy_from_slice(member.writer.cluster.as_bytes());
+        let cluster_id = Bytes::copy_from_slice(local.writer.cluster.as_bytes());
         let asked = client.bounds(pb::BoundsRequest { cluster_id, queries: queries.to_vec() });
         match tokio::time::timeout(limits::BOUNDS_TIMEOUT, asked).await {
             Ok(Ok(answer)) if answer.get_ref().bounds.len() == queries.len() => {
@@ -145,18 +145,18 @@ async fn ask_node(member: &Member, node: NodeId, questions: &Questions) -> Vec<p
 }
 
 /// Answers a request of another node.
-pub(crate) async fn answer(member: &Member, request: pb::BoundsRequest) -> pb::BoundsResponse {
+pub(crate) async fn answer(local: &LocalNode, request: pb::BoundsRequest) -> pb::BoundsResponse {
     let mut bounds = Vec::new();
     for query in request.queries.into_iter().take(limits::BOUNDS_QUERIES_MAX) {
-        bounds.push(answer_one(member, &query).await);
+        bounds.push(answer_one(local, &query).await);
     }
     pb::BoundsResponse { bounds }
 }
 
-async fn answer_one(member: &Member, query: &pb::BoundsQuery) -> pb::Bounds {
+async fn answer_one(local: &LocalNode, query: &pb::BoundsQuery) -> pb::Bounds {
     let Some(topic) = TopicId::from_slice(&query.topic_id) else { return pb::Bounds::default() };
     let id = TopicPartition { topic, partition: PartitionId::new(query.partition) };
-    match here(member, id, Offset::new(query.offset)).await {
+    match here(local, id, Offset::new(query.offset)).await {
         Some(bounds) => pb::Bounds {
             known: true,
             log_start_offset: bounds.log_start.get(),
@@ -165,7 +165,7 @@ async fn answer_one(member: &Member, query: &pb::BoundsQuery) -> pb::Bounds {
             leader_node: 0,
         },
         None => pb::Bounds {
-            leader_node: likely_leader(member, id).map_or(0, NodeId::get),
+            leader_node: likely_leader(local, id).map_or(0, NodeId::get),
             ..pb::Bounds::default()
         },
     }

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use duramen_env::TaskHandle;
 use duramen_group::{Action, Assignor, Change, Effect, GroupName, Phase};
-use duramen_raft::Group;
-use duramen_types::{MetadataIndex, PartitionId, Term, TopicId};
+use duramen_types::{MetadataIndex, Term, TopicId};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -20,10 +19,9 @@ use tokio::sync::watch;
 use super::classic;
 use super::due::Due;
 use super::resolve::{Patterns, Topics, racks};
-use super::shard::{Effects, Shard, ShardCopy, is_stale};
+use super::shard::{Effects, Shard, is_stale};
 use crate::error::BrokerError;
 use crate::limits;
-use crate::member::Member;
 use crate::metadata::MetadataCopy;
 
 /// A shard, and the task that coordinates it while this node is the leader.
@@ -34,22 +32,16 @@ pub(crate) struct ShardHandle {
 }
 
 impl ShardHandle {
-    pub(crate) fn start(
-        member: &Member,
-        id: PartitionId,
-        group: Arc<Group>,
-        copy: Arc<ShardCopy>,
-    ) -> Self {
-        let shard = Arc::new(Shard::new(member, id, group, copy));
-        let metadata = Arc::clone(&member.writer.copy);
-        let run = run(Arc::clone(&shard), metadata, member.options.group_assignor);
-        let coordinator = member.env.tasks.critical("group-coordinator", run);
+    pub(crate) fn start(shard: Shard, assignor: &'static dyn Assignor) -> Self {
+        let shard = Arc::new(shard);
+        let run = run(Arc::clone(&shard), assignor);
+        let coordinator = shard.env.tasks.critical("group-coordinator", run);
         Self { shard, _coordinator: coordinator }
     }
 }
 
 /// Runs until the replica stops. A new task is started when the replica is reopened.
-async fn run(shard: Arc<Shard>, metadata: Arc<MetadataCopy>, assignor: &'static dyn Assignor) {
+async fn run(shard: Arc<Shard>, assignor: &'static dyn Assignor) {
     let mut progress = shard.group.progress();
     loop {
         let status = shard.group.status();
@@ -60,7 +52,7 @@ async fn run(shard: Arc<Shard>, metadata: Arc<MetadataCopy>, assignor: &'static 
             let lead = Leading::begin(&shard, term);
             tokio::select! {
                 biased;
-                () = Coordinator::new(&shard, &metadata, assignor, term).run() => {}
+                () = Coordinator::new(&shard, &shard.metadata, assignor, term).run() => {}
                 () = classic::run(&shard, term) => {}
             }
             drop(lead);

@@ -13,7 +13,7 @@ use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 use super::bounds::{self, Answers, Bounds, Questions};
 use super::shard::Shard;
 use crate::error::BrokerError;
-use crate::member::Member;
+use crate::local_node::LocalNode;
 
 /// A description of a group.
 #[derive(Clone, Debug)]
@@ -102,7 +102,7 @@ impl GroupDescription {
 
 /// Describes a group of a shard that this node coordinates.
 pub(super) async fn describe(
-    member: &Arc<Member>,
+    local: &Arc<LocalNode>,
     shard: &Shard,
     name: &GroupName,
 ) -> Result<GroupDescription, BrokerError> {
@@ -111,7 +111,7 @@ pub(super) async fn describe(
         let unknown = BrokerError::Group(duramen_group::Refusal::UnknownGroup);
         questions(state.group(name).ok_or(unknown)?)
     };
-    let bounds = by_partition(&questions, &bounds::ask(member, &questions).await);
+    let bounds = by_partition(&questions, &bounds::ask(local, &questions).await);
     let term = shard.term().ok_or(BrokerError::NoLeader)?;
     let described = shard.with_lead(term, |state, lead| {
         let group = state.group(name)?;
@@ -139,7 +139,7 @@ pub(super) async fn describe(
             fence: group.fence(),
             shard: shard.id,
             members: members(name, group, &lead.sessions, now),
-            names: member.topic_names(topics),
+            names: local.topic_names(topics),
             reasons: explainer.group(name),
             partitions,
         })

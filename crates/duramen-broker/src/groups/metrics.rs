@@ -10,26 +10,26 @@ use super::bounds::{self, Questions};
 use super::describe::{by_partition, lag, questions};
 use super::shard::Shard;
 use crate::limits;
-use crate::member::Member;
+use crate::local_node::LocalNode;
 use crate::metrics;
 
 /// Runs forever. If a group was deleted or has another coordinator, its gauges expire.
-pub(crate) async fn run(member: &Arc<Member>) {
+pub(crate) async fn run(local: &Arc<LocalNode>) {
     let mut interval = tokio::time::interval(limits::LAG_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        tell(member).await;
+        report(local).await;
     }
 }
 
 /// The groups of a shard, with the partitions whose bounds are needed.
 type Asked = Vec<(GroupName, Questions)>;
 
-async fn tell(member: &Arc<Member>) {
+async fn report(local: &Arc<LocalNode>) {
     let mut room = limits::LAG_METRICS_MAX;
     let mut asked: BTreeMap<PartitionId, (Arc<Shard>, Asked)> = BTreeMap::new();
-    for (_, handle) in member.partitions() {
+    for (_, handle) in local.replicas.all() {
         if let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) {
             let groups = ask(shard, &mut room);
             asked.insert(shard.id, (Arc::clone(shard), groups));
@@ -39,8 +39,8 @@ async fn tell(member: &Arc<Member>) {
     // unresponsive node then causes only one timeout.
     let of_groups = asked.values().flat_map(|(_, groups)| groups);
     let all: Questions = of_groups.flat_map(|(_, questions)| questions).copied().collect();
-    let answers = bounds::ask(member, &all).await;
-    let topics = member.topic_names(all.iter().map(|(partition, _)| partition.topic));
+    let answers = bounds::ask(local, &all).await;
+    let topics = local.topic_names(all.iter().map(|(partition, _)| partition.topic));
     for (shard, groups) in asked.into_values() {
         let state = shard.state();
         for (name, questions) in groups {
@@ -48,7 +48,7 @@ async fn tell(member: &Arc<Member>) {
             for (partition, bounds) in by_partition(&questions, &answers) {
                 let Some(topic) = topics.get(&partition.topic) else { continue };
                 let lag = lag(&shard, &bounds, group.committed(partition));
-                metrics::group_lag(&name, topic, partition.partition, lag);
+                metrics::group_lag(&name, topic, partition.partition, lag.records, lag.millis);
             }
         }
     }

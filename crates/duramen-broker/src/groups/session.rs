@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::shard::{Shard, Submitted};
 use crate::error::BrokerError;
-use crate::member::Member;
+use crate::local_node::LocalNode;
 
 /// The assignment of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ pub enum MemberAction {
 /// The stream of a member at its coordinator. Dropping it does not remove the member.
 #[derive(Debug)]
 pub struct GroupSession {
-    member: Arc<Member>,
+    local: Arc<LocalNode>,
     shard: Arc<Shard>,
     term: Term,
     at: (GroupName, MemberId),
@@ -99,7 +99,7 @@ impl Drop for GroupSession {
 
 impl GroupSession {
     pub(super) async fn open(
-        member: &Arc<Member>,
+        local: &Arc<LocalNode>,
         shard: Arc<Shard>,
         request: JoinRequest,
     ) -> Result<Self, BrokerError> {
@@ -113,8 +113,8 @@ impl GroupSession {
         }
         let opened = shard.open_stream(term, at.clone());
         let (stream, changes) = opened.ok_or(BrokerError::NoLeader)?;
-        let member = Arc::clone(member);
-        Ok(Self { member, shard, term, at, stream, changes, due: true, told: None })
+        let local = Arc::clone(local);
+        Ok(Self { local, shard, term, at, stream, changes, due: true, told: None })
     }
 
     /// Waits for a new assignment. The first call returns immediately.
@@ -162,7 +162,7 @@ impl GroupSession {
         let granted: Vec<Granted> = granted.collect();
         let revoked: Vec<TopicPartition> = found.revoked.into_iter().collect();
         let topics = granted.iter().map(|granted| granted.partition).chain(revoked.iter().copied());
-        let names = self.member.topic_names(topics.map(|partition| partition.topic));
+        let names = self.local.topic_names(topics.map(|partition| partition.topic));
         let (session_ms, revocation_ms) = (member.session_ms, member.revocation_ms);
         let epoch = found.epoch;
         Ok(Assignment { epoch, granted, revoked, names, session_ms, revocation_ms })

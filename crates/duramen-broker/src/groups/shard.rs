@@ -2,19 +2,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::Env;
-use duramen_env::panics::poisoned;
+use duramen_env::panics::{lock, poisoned};
 use duramen_group::classic::Timing;
 use duramen_group::{
     Action, Change, Command, Effect, GroupName, MemberEpoch, MemberId, Outcome, Refusal, Sessions,
     State,
 };
 use duramen_raft::{
-    FailStop, Group, Proposal, ProposalKind, Proposed, RestoreError, StateImage, StateMachine,
+    FailStop, Proposal, ProposalKind, Proposed, RaftGroup, RestoreError, StateImage, StateMachine,
 };
 use duramen_types::{FeatureLevel, MetadataIndex, PartitionId, Term, Timestamp};
 use tokio::sync::{Notify, watch};
@@ -22,8 +22,8 @@ use tokio::sync::{Notify, watch};
 use super::classic::ClassicGroups;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::member::Member;
-use crate::metadata::MetadataCopy;
+use crate::metadata::{MetadataCopy, MetadataWriter};
+use crate::options::StartOptions;
 
 /// The applied state of a shard.
 #[derive(Debug)]
@@ -144,12 +144,12 @@ pub(super) struct Lead {
 pub(crate) struct Shard {
     pub(super) id: PartitionId,
     pub(super) env: Env,
-    pub(super) group: Arc<Group>,
+    pub(super) group: Arc<RaftGroup>,
     pub(super) copy: Arc<ShardCopy>,
     lead: Mutex<Option<Lead>>,
     streams_made: AtomicU64,
     timing: Timing,
-    metadata: Arc<MetadataCopy>,
+    pub(super) metadata: Arc<MetadataCopy>,
     /// Wakes up the task that applies the effects of classic groups.
     pub(super) classic_wake: Notify,
 }
@@ -176,21 +176,22 @@ impl Submitted {
 }
 
 impl Shard {
-    pub(super) fn new(
-        member: &Member,
+    pub(crate) fn new(
+        writer: &MetadataWriter,
+        options: &StartOptions,
         id: PartitionId,
-        group: Arc<Group>,
+        group: Arc<RaftGroup>,
         copy: Arc<ShardCopy>,
     ) -> Self {
         Self {
             id,
-            env: member.env.clone(),
+            env: writer.env.clone(),
             group,
             copy,
             lead: Mutex::new(None),
             streams_made: AtomicU64::new(0),
-            timing: Timing { initial_delay: member.options.group_initial_delay },
-            metadata: Arc::clone(&member.writer.copy),
+            timing: Timing { initial_delay: options.group_initial_delay },
+            metadata: Arc::clone(&writer.copy),
             classic_wake: Notify::new(),
         }
     }
@@ -342,8 +343,4 @@ pub(super) const fn is_stale(error: &BrokerError) -> bool {
             Refusal::StaleMetadata { .. } | Refusal::StaleTarget { .. } | Refusal::UnknownGroup
         )
     )
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(poisoned)
 }

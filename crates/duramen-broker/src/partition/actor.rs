@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_raft::{
-    Applied, Check, Group, Progress, Proposal, ProposalKind, ProposeError, Proposed,
+    Applied, Check, Progress, Proposal, ProposalKind, ProposeError, Proposed, RaftGroup,
 };
 use duramen_types::{Offset, Term, Timestamp};
 use futures::StreamExt as _;
@@ -25,33 +25,33 @@ use crate::error::BrokerError;
 use crate::limits;
 
 /// A completed entry: its outcome, and the requests that wait for it.
-struct Flight {
+struct CompletedEntry {
     number: u64,
     term: Term,
     items: Vec<ProduceItem>,
     outcome: Result<Applied, ProposeError>,
 }
 
-type Flying = Pin<Box<dyn Future<Output = Flight> + Send>>;
-type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
+type InFlightEntry = Pin<Box<dyn Future<Output = CompletedEntry> + Send>>;
+type PendingDuplicate = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 pub(super) struct Actor {
-    group: Arc<Group>,
+    group: Arc<RaftGroup>,
     items: mpsc::Receiver<ProduceItem>,
     bytes: Arc<QueuedBytes>,
     overlay: Overlay,
     term: Term,
     next_number: u64,
-    flights: FuturesUnordered<Flying>,
+    in_flight: FuturesUnordered<InFlightEntry>,
     /// Retries of batches that are appended but not committed yet.
-    duplicates: FuturesUnordered<Waiting>,
+    duplicates: FuturesUnordered<PendingDuplicate>,
     /// Requests for the next entry.
     gathered: Gathering,
 }
 
 impl Actor {
     pub(super) fn new(
-        group: Arc<Group>,
+        group: Arc<RaftGroup>,
         items: mpsc::Receiver<ProduceItem>,
         bytes: Arc<QueuedBytes>,
     ) -> Self {
@@ -62,7 +62,7 @@ impl Actor {
             overlay: Overlay::default(),
             term: Term::ZERO,
             next_number: 0,
-            flights: FuturesUnordered::new(),
+            in_flight: FuturesUnordered::new(),
             duplicates: FuturesUnordered::new(),
             gathered: Gathering::default(),
         }
@@ -71,16 +71,16 @@ impl Actor {
     pub(super) async fn run(mut self) {
         loop {
             let is_disk_behind = self.group.is_disk_behind();
-            let may_fly = !is_disk_behind && self.flights.len() < limits::ENTRIES_IN_FLIGHT;
-            if may_fly && !self.gathered.is_empty() {
-                self.take_off().await;
+            let may_propose = !is_disk_behind && self.in_flight.len() < limits::ENTRIES_IN_FLIGHT;
+            if may_propose && !self.gathered.is_empty() {
+                self.propose_gathered().await;
                 continue;
             }
             let room = self.gathered.has_room();
             tokio::select! {
                 biased;
-                Some(flight) = self.flights.next(), if !self.flights.is_empty() => {
-                    self.land(flight);
+                Some(entry) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    self.complete(entry);
                 }
                 Some(()) = self.duplicates.next(), if !self.duplicates.is_empty() => {}
                 item = self.items.recv(), if room => match item {
@@ -184,7 +184,7 @@ impl Actor {
     }
 
     /// Proposes the gathered requests as one entry.
-    async fn take_off(&mut self) {
+    async fn propose_gathered(&mut self) {
         let (mut items, records) = self.gathered.take();
         let max_timestamp =
             items.iter().map(|item| item.max_timestamp).max().unwrap_or(Timestamp::MIN);
@@ -194,26 +194,30 @@ impl Actor {
         let (term, number) = (self.term, self.next_number);
         self.next_number += 1;
         match self.group.propose(proposal, term).await {
-            Ok(proposed) => self.flights.push(Box::pin(fly(number, term, items, proposed))),
-            Err(error) => self.land(Flight { number, term, items, outcome: Err(error) }),
+            Ok(proposed) => {
+                self.in_flight.push(Box::pin(await_commit(number, term, items, proposed)))
+            }
+            Err(error) => {
+                self.complete(CompletedEntry { number, term, items, outcome: Err(error) })
+            }
         }
     }
 
     /// Answers all requests of an entry.
-    fn land(&mut self, flight: Flight) {
-        let current = flight.term == self.term;
+    fn complete(&mut self, entry: CompletedEntry) {
+        let current = entry.term == self.term;
         if current {
-            for batch in flight.items.iter().filter_map(|item| item.producer) {
+            for batch in entry.items.iter().filter_map(|item| item.producer) {
                 self.overlay.settled(&batch);
             }
         }
-        match flight.outcome {
+        match entry.outcome {
             Ok(applied) if !applied.rejected => {
                 let mut base_offset = applied.base_offset;
-                for item in flight.items {
+                for item in entry.items {
                     let records = item.records;
                     let place = Place { base_offset, records, duplicate: false };
-                    let answer = produced(&self.group, flight.term, place, applied.append_time);
+                    let answer = produced(&self.group, entry.term, place, applied.append_time);
                     base_offset = base_offset.saturating_add(u64::from(records));
                     self.answer(item, Ok(answer));
                 }
@@ -222,11 +226,11 @@ impl Actor {
                 let error = outcome.err().unwrap_or(ProposeError::Stopped);
                 tracing::debug!(
                     group = %self.group.id(),
-                    entry = flight.number,
+                    entry = entry.number,
                     %error,
                     "an entry of batches was not committed"
                 );
-                for item in flight.items {
+                for item in entry.items {
                     self.answer(item, Err(error.into()));
                 }
             }
@@ -262,8 +266,13 @@ async fn is_committed(
     decided && is_there()
 }
 
-async fn fly(number: u64, term: Term, items: Vec<ProduceItem>, proposed: Proposed) -> Flight {
-    Flight { number, term, items, outcome: proposed.outcome().await }
+async fn await_commit(
+    number: u64,
+    term: Term,
+    items: Vec<ProduceItem>,
+    proposed: Proposed,
+) -> CompletedEntry {
+    CompletedEntry { number, term, items, outcome: proposed.outcome().await }
 }
 
 struct Place {
@@ -272,7 +281,7 @@ struct Place {
     duplicate: bool,
 }
 
-fn produced(group: &Group, term: Term, place: Place, append_time: Timestamp) -> Produced {
+fn produced(group: &RaftGroup, term: Term, place: Place, append_time: Timestamp) -> Produced {
     let (synced_replicas, replicas) = group.quorum();
     Produced {
         base_offset: place.base_offset,

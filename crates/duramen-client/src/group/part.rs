@@ -1,20 +1,16 @@
-//! An assigned partition, and the task that finds its position and fetches it.
+//! The state of a partition that is assigned to this consumer.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use duramen_env::TaskHandle;
-use duramen_proto::v1::ErrorCode;
-use duramen_types::{Offset, PartitionId, Term, TopicPartition};
+use duramen_types::{Offset, Term, TopicPartition};
 use futures::task::AtomicWaker;
-use tokio::time::Instant;
 
 use super::progress::Progress;
-use super::shared::Shared;
 use crate::cluster::{Cluster, PinnedTopic};
-use crate::consumer::fetcher::{Credit, Fetcher};
+use crate::consumer::fetcher::Credit;
 use crate::consumer::slot::Slot;
-use crate::retry::Backoff;
-use crate::{ClientError, GroupOptions, NamedPartition, OutOfRange, Start};
+use crate::{GroupOptions, NamedPartition, OutOfRange, Start};
 
 /// An assigned partition.
 #[derive(Debug)]
@@ -86,7 +82,7 @@ impl Part {
     }
 }
 
-fn pinned(name: &NamedPartition) -> PinnedTopic {
+pub(super) fn pinned(name: &NamedPartition) -> PinnedTopic {
     let partitions = name.partition.get().saturating_add(1);
     PinnedTopic { name: Arc::clone(&name.topic), id: name.topic_id, partitions }
 }
@@ -115,72 +111,4 @@ impl Terms {
         let (start, out_of_range) = (options.start, options.out_of_range);
         Self { cluster, credit: Credit::default(), start, out_of_range }
     }
-}
-
-/// Finds the position of a partition and fetches it until the task is aborted.
-pub(super) async fn run(terms: Terms, shared: Weak<Shared>, start: StartPart) {
-    let topic = pinned(&start.name);
-    match locate(&terms, &topic, &start).await {
-        Ok(Located { offset, leader_epoch }) => {
-            let is_wanted = shared.upgrade().is_some_and(|shared| {
-                let fresh = start.committed.is_none();
-                shared.located(&start, fresh.then_some((offset, leader_epoch)))
-            });
-            // Otherwise, the position was changed by a seek.
-            if is_wanted {
-                let at_first = start.committed.is_none() && terms.start == Start::First;
-                start.slot.begin(offset, at_first);
-            }
-        }
-        Err(error) => start.slot.fail(error),
-    }
-    let Terms { cluster, credit, out_of_range, .. } = terms;
-    Fetcher { cluster, topic, slot: start.slot, credit, out_of_range }.run().await;
-}
-
-struct Located {
-    offset: Offset,
-    leader_epoch: Term,
-}
-
-/// Refreshes the topic's metadata and returns the position to start from. Retries until the request
-/// timeout, because nodes that do not know a new topic yet may respond with errors.
-async fn locate(
-    terms: &Terms,
-    topic: &PinnedTopic,
-    start: &StartPart,
-) -> Result<Located, ClientError> {
-    let cluster = &terms.cluster;
-    let deadline = Instant::now() + cluster.options.request_timeout;
-    let mut backoff = Backoff::default();
-    loop {
-        let error = match locate_once(terms, topic, start).await {
-            Ok(located) => return Ok(located),
-            Err(error) => error,
-        };
-        let wait = backoff.next(cluster.random());
-        if error.code() == Some(ErrorCode::Denied) || Instant::now() + wait >= deadline {
-            return Err(error);
-        }
-        tracing::debug!(%error, "could not find the start position of a partition, retrying");
-        tokio::time::sleep(wait).await;
-    }
-}
-
-async fn locate_once(
-    terms: &Terms,
-    topic: &PinnedTopic,
-    start: &StartPart,
-) -> Result<Located, ClientError> {
-    terms.cluster.refresh(topic).await?;
-    if let Some(offset) = start.committed {
-        return Ok(Located { offset, leader_epoch: Term::ZERO });
-    }
-    let partition: PartitionId = start.name.partition;
-    let asked = [(partition, terms.start)].into();
-    let found = terms.cluster.list_offsets(topic, &asked).await?;
-    let found =
-        found.get(&partition).ok_or(ClientError::Protocol { what: "no offset of a partition" })?;
-    // The leader epoch would be that of the previous record, which was not read.
-    Ok(Located { offset: found.offset, leader_epoch: Term::ZERO })
 }

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use super::core::Core;
 use super::part::{self, Stage, StartPart, Terms};
+use super::part_task;
 use super::progress::Progress;
 use crate::limits;
 
@@ -46,7 +47,7 @@ impl Shared {
     pub(super) fn start(self: &Arc<Self>, parts: Vec<StartPart>) {
         for start in parts {
             let (key, life) = (start.key, start.life);
-            let run = part::run(self.terms.clone(), Arc::downgrade(self), start);
+            let run = part_task::run(self.terms.clone(), Arc::downgrade(self), start);
             let task = self.terms.cluster.env.tasks.critical("client-group-partition", run);
             // Otherwise, the partition was lost again, and dropping the handle stops its task.
             if let Some(part) = self.lock().parts.get_mut(&key).filter(|part| part.life == life) {

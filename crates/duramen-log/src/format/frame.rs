@@ -32,7 +32,7 @@ use super::{Input, Output};
 use crate::error::FrameFault;
 use crate::frame::{FrameHeader, FrameKind};
 use crate::limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES};
-use crate::segment::SegmentId;
+use crate::segment_id::SegmentId;
 
 /// The first four bytes of every frame.
 pub(crate) const FRAME_MAGIC: [u8; 4] = *b"DFRM";

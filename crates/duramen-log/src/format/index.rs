@@ -25,7 +25,7 @@ use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use super::{Input, Output};
 use crate::boundary::Boundary;
-use crate::segment::SegmentId;
+use crate::segment_id::SegmentId;
 use crate::sparse::SparseEntry;
 
 /// The length of the fixed part.

@@ -18,7 +18,7 @@ use duramen_types::{LogIndex, Offset, Term, Timestamp};
 use super::{Input, Output};
 use crate::boundary::Boundary;
 use crate::error::FrameFault;
-use crate::segment::SegmentId;
+use crate::segment_id::SegmentId;
 
 /// The length of the head. The first frame follows it.
 pub(crate) const SEGMENT_HEAD_BYTES: usize = 128;

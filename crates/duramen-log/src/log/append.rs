@@ -19,7 +19,8 @@ use crate::format::segment::{SEGMENT_HEAD_BYTES, SegmentHead};
 use crate::frame::{Frame, FrameHeader, HasPayload, NewFrame};
 use crate::limits::{FRAME_OVERHEAD_BYTES, PAYLOAD_BYTES_MAX};
 use crate::options::LogOptions;
-use crate::segment::{Segment, SegmentFile, SegmentId, Spacing, Summary};
+use crate::segment::{Segment, SegmentFile, Spacing, Summary};
+use crate::segment_id::SegmentId;
 use crate::segment_writer::{PendingWrite, PlacedFrame, WriteKind};
 
 /// The result of an append.

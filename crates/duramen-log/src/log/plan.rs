@@ -11,7 +11,8 @@ use super::State;
 use crate::error::{FrameFault, LogError};
 use crate::frame::FrameHeader;
 use crate::report::DamagedRange;
-use crate::segment::{Segment, SegmentFile, SegmentId};
+use crate::segment::{Segment, SegmentFile};
+use crate::segment_id::SegmentId;
 use crate::sparse::{Target, seek};
 use crate::window::Window;
 

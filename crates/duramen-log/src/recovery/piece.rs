@@ -12,7 +12,8 @@ use crate::format::index::IndexHead;
 use crate::format::segment::{self, SEGMENT_HEAD_BYTES, SegmentHead};
 use crate::limits::SCAN_CHUNK_BYTES;
 use crate::scan::{BadSpot, ScanOutcome};
-use crate::segment::{SegmentFile, SegmentId, Summary};
+use crate::segment::{SegmentFile, Summary};
+use crate::segment_id::SegmentId;
 
 /// A segment file during recovery.
 pub(super) struct Piece {

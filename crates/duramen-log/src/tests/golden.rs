@@ -12,7 +12,7 @@ use crate::format::meta::MetaRecord;
 use crate::format::segment::SegmentHead;
 use crate::format::start::StartFile;
 use crate::format::{index, meta, segment, start};
-use crate::segment::SegmentId;
+use crate::segment_id::SegmentId;
 use crate::sparse::SparseEntry;
 use crate::{FrameFault, FrameHeader, FrameKind, LogStart};
 

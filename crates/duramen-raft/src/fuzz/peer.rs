@@ -17,10 +17,9 @@ use prost::Message as _;
 use super::{membership, partition, snapshot_file, stored_membership, vote};
 use crate::hibernation::call_from_wire;
 use crate::network::append_request;
-use crate::snapshot::SnapshotFile;
 use crate::state_transfer::StatePart;
 use crate::tracker::Tracker;
-use crate::types::LogId;
+use crate::types::{LogId, SnapshotFile};
 use crate::{entry, wire};
 
 const LOSSY: Verdict = Verdict::Broken("a message changes when it is decoded and encoded");

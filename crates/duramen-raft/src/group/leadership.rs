@@ -7,10 +7,10 @@ use duramen_types::{NodeId, Term, Timestamp};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use super::Group;
+use super::RaftGroup;
 use crate::limits;
 
-impl Group {
+impl RaftGroup {
     /// Time since this replica, as the leader, sent the last request that a majority answered.
     /// There was no other leader when it sent the request. `None` if this replica does not lead or
     /// has had no answer yet.

@@ -8,11 +8,11 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::Group;
+use super::RaftGroup;
 use crate::hibernation::Stage;
 use crate::{limits, metrics};
 
-impl Group {
+impl RaftGroup {
     /// Called by the shared ticker. The leader sends heartbeats. Another replica starts an election
     /// if its election timeout has passed and `campaigns` is not zero. Returns whether this replica
     /// is the leader. Never waits: a group that cannot take a message immediately is busy, and

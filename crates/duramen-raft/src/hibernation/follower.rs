@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 use duramen_proto::internal as pb;
 use tokio::time::Instant;
 
-use crate::group::Group;
-use crate::host::Groups;
+use crate::group::RaftGroup;
+use crate::registry::RaftGroups;
 use crate::types::{GroupId, LogId, Vote};
 use crate::wire::{self, WireError};
 
@@ -22,7 +22,7 @@ pub(crate) struct Sleepers {
 #[derive(Debug)]
 struct Sleeper {
     /// Weak, because closed replicas need no beats.
-    group: Weak<Group>,
+    group: Weak<RaftGroup>,
     vote: Vote,
     address: pb::GroupAddress,
 }
@@ -57,7 +57,7 @@ impl Sleeper {
 
 impl Sleepers {
     /// Handles a beat: it confirms the leaders of all hibernating groups.
-    pub(crate) fn beat(&mut self, groups: &Groups, beat: pb::Beat) -> pb::BeatReply {
+    pub(crate) fn beat(&mut self, groups: &RaftGroups, beat: pb::Beat) -> pb::BeatReply {
         let id = beat.id;
         if beat.seq == 0 {
             self.clear();
@@ -94,7 +94,7 @@ impl Sleepers {
         pb::BeatReply { id, lost: false, awake }
     }
 
-    fn agree(&mut self, groups: &Groups, call: Call) -> bool {
+    fn agree(&mut self, groups: &RaftGroups, call: Call) -> bool {
         let Some(group) = groups.get(call.group) else { return false };
         let is_meant = group.replica().get() == call.address.to_replica;
         if !is_meant || !group.follows(&call.vote) || !group.ends_with(&call.last) {

@@ -6,13 +6,13 @@ use duramen_env::panics::poisoned;
 use duramen_types::LogIndex;
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use super::{Ask, Member, Stage};
-use crate::group::Group;
+use super::{Ask, Follower, Stage};
+use crate::group::RaftGroup;
 use crate::limits;
 use crate::network::Links;
 use crate::types::{GroupId, LogId, Vote};
 
-impl Group {
+impl RaftGroup {
     /// Whether this replica hibernates, as leader or follower.
     #[must_use]
     pub fn hibernates(&self) -> bool {
@@ -87,7 +87,7 @@ impl Group {
             let is_equal = matched.get(&member.get()).is_some_and(|have| *have == Some(last));
             let node = nodes.get(&member).copied().filter(|node| is_equal && links.is_up(*node))?;
             let is_voter = membership.voters.contains(&member);
-            Some(Member { replica: member, node, is_voter })
+            Some(Follower { replica: member, node, is_voter })
         });
         let members = ready.collect::<Option<_>>()?;
         Some(Ask { vote, last, members })

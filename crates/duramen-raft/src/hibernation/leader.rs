@@ -9,11 +9,11 @@ use duramen_types::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Answered, Ask, Member, Stage, Voucher};
-use crate::group::Group;
-use crate::host::Groups;
+use super::{Answered, Ask, Follower, Stage, Voucher};
+use crate::group::RaftGroup;
 use crate::limits;
 use crate::network::Links;
+use crate::registry::RaftGroups;
 use crate::types::GroupId;
 use crate::wire;
 
@@ -36,8 +36,8 @@ struct Peer {
 }
 
 struct Vouched {
-    group: Arc<Group>,
-    member: Member,
+    group: Arc<RaftGroup>,
+    member: Follower,
     address: pb::GroupAddress,
 }
 
@@ -61,7 +61,7 @@ impl Beats {
     }
 
     /// Lets idle groups hibernate, and confirms the leaders of hibernating groups.
-    pub(crate) fn beat(&mut self, groups: &Groups) {
+    pub(crate) fn beat(&mut self, groups: &RaftGroups) {
         self.take_answers();
         groups.each(|group| {
             let hibernation = group.hibernation();
@@ -84,7 +84,7 @@ impl Beats {
     }
 }
 
-fn ask_members(peers: &mut BTreeMap<NodeId, Peer>, group: &Arc<Group>, ask: &Ask) {
+fn ask_members(peers: &mut BTreeMap<NodeId, Peer>, group: &Arc<RaftGroup>, ask: &Ask) {
     group.hibernation().ask(ask.vote.leader_id.term, &ask.members);
     for member in &ask.members {
         let (from, to) = (group.replica().get(), member.replica.get());
@@ -145,7 +145,7 @@ impl Peer {
         for id in &beat.asked {
             if let Some(vouched) = self.groups.get(id) {
                 let answered = Arc::clone(&self.answered);
-                let Member { replica, is_voter, .. } = vouched.member;
+                let Follower { replica, is_voter, .. } = vouched.member;
                 let voucher = Voucher { is_voter, answered };
                 vouched.group.hibernation().agreed(replica, voucher);
             }

@@ -42,7 +42,7 @@ impl RaftHost {
     ) -> Result<(), GroupOpenError> {
         let (env, path) = (self.env.clone(), self.replica_dir(id, replica));
         let dir = path.clone();
-        let identity = self.identity(replica);
+        let identity = self.log_identity(replica);
         let took_part = self.hard_state.get(id, replica).is_some();
         let creating = move || {
             if env.disk.exists(&path)? {

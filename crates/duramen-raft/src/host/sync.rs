@@ -6,7 +6,7 @@ use std::sync::Arc;
 use duramen_env::Clock;
 use duramen_log::{Log, LogError};
 
-use crate::group_commit::{Sync, Synced};
+use crate::group_commit::{Syncable, Synced};
 use crate::metrics;
 
 /// The log of one replica.
@@ -15,7 +15,7 @@ pub(super) struct LogSync {
     pub(super) clock: Arc<dyn Clock>,
 }
 
-impl Sync for LogSync {
+impl Syncable for LogSync {
     fn sync(&self) -> io::Result<Synced> {
         let started = self.clock.monotonic();
         let synced = match self.log.sync_frames() {

@@ -23,9 +23,8 @@ use super::append_stream::pipelined;
 use super::link::{Link, LinkError};
 use super::links::Links;
 use crate::limits;
-use crate::snapshot::SnapshotFile;
 use crate::state_transfer::{StateId, StatePart, install_timeout};
-use crate::types::{GroupId, LogId, RaftNodeId, Snapshot, TypeConfig, Vote};
+use crate::types::{GroupId, LogId, RaftNodeId, Snapshot, SnapshotFile, TypeConfig, Vote};
 use crate::wire;
 
 /// The node of each replica of a group.

@@ -18,8 +18,7 @@ use duramen_types::{FeatureLevel, NodeId, Timestamp};
 use futures::Stream;
 use tokio::sync::{mpsc, oneshot};
 
-use super::links::LocalNode;
-use super::service::LINK_PATH;
+use super::handshake::{LINK_PATH, NodeIdentity};
 use crate::limits;
 use crate::time::millis;
 
@@ -57,7 +56,7 @@ struct Waiting {
 
 struct Shared {
     env: Env,
-    local: LocalNode,
+    local: NodeIdentity,
     to: NodeId,
     class: pb::LinkClass,
     channel: Channel,
@@ -87,7 +86,7 @@ impl Link {
     /// Starts a link to a node. It connects at once and reconnects whenever the connection is lost.
     pub(super) fn start(
         env: &Env,
-        local: LocalNode,
+        local: NodeIdentity,
         (to, address): (NodeId, &str),
         class: pb::LinkClass,
     ) -> Self {

@@ -6,47 +6,17 @@ use std::sync::{Arc, Mutex};
 use duramen_env::Env;
 use duramen_env::panics::poisoned;
 use duramen_proto::internal as pb;
-use duramen_types::{ClusterId, FeatureLevel, NodeId, ReplicaId, Timestamp};
+use duramen_types::{FeatureLevel, NodeId, Timestamp};
 use tokio::sync::oneshot;
 
+use super::handshake::NodeIdentity;
 use super::link::Link;
-
-/// How this node identifies itself to its peers.
-#[derive(Clone, Copy, Debug)]
-pub struct LocalNode {
-    /// The cluster it belongs to.
-    pub cluster: ClusterId,
-    /// Its node id.
-    pub node: NodeId,
-    /// The incarnation of its data directory.
-    pub incarnation: ReplicaId,
-    /// A random number for each start of the process.
-    pub boot_id: u64,
-    /// The newest feature level that it supports: [`FeatureLevel::NEWEST`], or a lower one in
-    /// tests.
-    pub level: FeatureLevel,
-}
-
-impl LocalNode {
-    pub(super) fn hello(&self, class: pb::LinkClass, to: NodeId) -> pb::PeerFrame {
-        let hello = pb::Hello {
-            cluster_id: bytes::Bytes::copy_from_slice(self.cluster.as_bytes()),
-            node_id: self.node.get(),
-            incarnation: self.incarnation.get(),
-            boot_id: self.boot_id,
-            class: class.into(),
-            level: self.level.get(),
-            to_node: to.get(),
-        };
-        pb::PeerFrame { frame: Some(pb::peer_frame::Frame::Hello(hello)) }
-    }
-}
 
 /// All links of this node.
 #[derive(Debug)]
 pub(crate) struct Links {
     env: Env,
-    local: LocalNode,
+    local: NodeIdentity,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
 
@@ -58,7 +28,7 @@ struct Peer {
 }
 
 impl Links {
-    pub(crate) fn new(env: &Env, local: LocalNode) -> Self {
+    pub(crate) fn new(env: &Env, local: NodeIdentity) -> Self {
         Self { env: env.clone(), local, peers: Mutex::new(BTreeMap::new()) }
     }
 

@@ -22,10 +22,10 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::DiskRoom;
-use crate::group::Group;
+use crate::group::RaftGroup;
 use crate::hibernation::Sleepers;
-use crate::host::Groups;
 use crate::limits;
+use crate::registry::RaftGroups;
 use crate::state_transfer::{StateId, StatePart, install_timeout};
 use crate::types::{LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use crate::wire::{self, WireError};
@@ -36,7 +36,7 @@ pub(crate) type Replies = Pin<Box<dyn Stream<Item = Frame> + Send>>;
 /// Serves one link until it is lost. `room` is set if the sender must know whether this node's disk
 /// has room. It is notified of every change, and at the start if there is not enough room.
 pub(super) async fn serve(
-    groups: Arc<Groups>,
+    groups: Arc<RaftGroups>,
     clock: Arc<dyn Clock>,
     mut incoming: Messages<pb::PeerFrame>,
     out: mpsc::Sender<Result<pb::PeerFrame, Status>>,
@@ -105,7 +105,7 @@ async fn next_status(room: &mut Option<watch::Receiver<DiskRoom>>) -> Option<Fra
 }
 
 /// Returns the work for a frame, if there is any.
-fn park(groups: &Arc<Groups>, frame: Frame) -> Option<Parked> {
+fn park(groups: &Arc<RaftGroups>, frame: Frame) -> Option<Parked> {
     let groups = Arc::clone(groups);
     match frame {
         Frame::Append(request) => Some(append(groups, request).boxed()),
@@ -133,7 +133,7 @@ fn late<E>(_: E) -> String {
     "the replica did not respond in time".to_owned()
 }
 
-fn find(groups: &Groups, address: Option<&pb::GroupAddress>) -> Result<Arc<Group>, String> {
+fn find(groups: &RaftGroups, address: Option<&pb::GroupAddress>) -> Result<Arc<RaftGroup>, String> {
     let address = address.ok_or_else(|| "the group is not named".to_owned())?;
     let id = wire::group_from_wire(address).map_err(|error| error.to_string())?;
     let group = groups.get(id).ok_or_else(|| format!("no replica of {id} is served here"))?;
@@ -148,7 +148,7 @@ fn refused(reason: String) -> pb::AppendResult {
     pb::AppendResult { result: Some(pb::append_result::Result::Refused(reason)) }
 }
 
-async fn append(groups: Arc<Groups>, request: pb::AppendRequest) -> Frame {
+async fn append(groups: Arc<RaftGroups>, request: pb::AppendRequest) -> Frame {
     let (stream, seq) = (request.stream, request.seq);
     let result = match find(&groups, request.group.as_ref()) {
         Ok(group) => match append_request(request) {
@@ -176,7 +176,10 @@ pub(crate) fn append_request(
     })
 }
 
-async fn append_to(group: &Group, request: AppendEntriesRequest<TypeConfig>) -> pb::AppendResult {
+async fn append_to(
+    group: &RaftGroup,
+    request: AppendEntriesRequest<TypeConfig>,
+) -> pb::AppendResult {
     // Only records are rejected: a full node must still accept a new leader, new members and a new
     // log start.
     let bytes: usize = request.entries.iter().map(|entry| entry.record_bytes()).sum();
@@ -196,7 +199,7 @@ async fn append_to(group: &Group, request: AppendEntriesRequest<TypeConfig>) -> 
 
 /// Returns the replies to a batch of heartbeats. All groups that are ready at the same time share
 /// one.
-pub(crate) fn answer_heartbeats(groups: &Arc<Groups>, batch: pb::HeartbeatBatch) -> Replies {
+pub(crate) fn answer_heartbeats(groups: &Arc<RaftGroups>, batch: pb::HeartbeatBatch) -> Replies {
     let pb::HeartbeatBatch { id, heartbeats, in_parts } = batch;
     let count = heartbeats.len();
     let answers = (0_u32..).zip(heartbeats).map(|(place, beat)| {
@@ -222,7 +225,7 @@ pub(crate) fn answer_heartbeats(groups: &Arc<Groups>, batch: pb::HeartbeatBatch)
     replies.boxed()
 }
 
-async fn heartbeat(groups: &Groups, beat: pb::Heartbeat) -> pb::AppendResult {
+async fn heartbeat(groups: &RaftGroups, beat: pb::Heartbeat) -> pb::AppendResult {
     let group = match find(groups, beat.group.as_ref()) {
         Ok(group) => group,
         Err(reason) => return refused(reason),
@@ -239,7 +242,7 @@ async fn heartbeat(groups: &Groups, beat: pb::Heartbeat) -> pb::AppendResult {
     }
 }
 
-async fn call_group(groups: Arc<Groups>, call: pb::RaftCall) -> Frame {
+async fn call_group(groups: Arc<RaftGroups>, call: pb::RaftCall) -> Frame {
     let reply = match find(&groups, call.group.as_ref()) {
         Ok(group) => {
             let time = match &call.call {
@@ -260,7 +263,7 @@ async fn call_group(groups: Arc<Groups>, call: pb::RaftCall) -> Frame {
 
 /// Returns a replica's response to a call, or the reason why the call was rejected.
 pub(crate) async fn answer(
-    group: &Group,
+    group: &RaftGroup,
     call: Option<pb::raft_call::Call>,
 ) -> Result<pb::raft_reply::Reply, String> {
     use pb::raft_call::Call;
@@ -312,7 +315,7 @@ pub(crate) async fn answer(
 
 /// Decodes the snapshot of a call. A large state was sent before it.
 async fn read_snapshot(
-    group: &Group,
+    group: &RaftGroup,
     vote: Vote,
     call: pb::SnapshotCall,
 ) -> Result<Snapshot, String> {
@@ -338,7 +341,7 @@ pub(crate) fn lost_call(call: pb::LostCall) -> Result<(Vote, LogId), WireError> 
     Ok((wire::vote_from_wire(call.vote)?, wire::log_id_from_wire(missing)?))
 }
 
-async fn transfer(group: &Group, call: pb::TransferCall) -> Result<pb::TransferReply, String> {
+async fn transfer(group: &RaftGroup, call: pb::TransferCall) -> Result<pb::TransferReply, String> {
     use pb::transfer_reply::Result as Wire;
     let from = wire::vote_from_wire(call.from_leader).map_err(text)?;
     let last = call.last_log_id.map(wire::log_id_from_wire).transpose().map_err(text)?;

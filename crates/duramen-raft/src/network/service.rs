@@ -19,14 +19,11 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::links::LocalNode;
+use super::handshake::{LINK_PATH, NodeIdentity};
 use super::receiver;
 use crate::DiskRoom;
-use crate::host::Groups;
 use crate::limits;
-
-/// The path of requests that open a link.
-pub(super) const LINK_PATH: &str = "/duramen.internal.v1.PeerService/Link";
+use crate::registry::RaftGroups;
 
 type HttpRequest = http::Request<Body>;
 type Served = Result<Direct, Box<HttpRequest>>;
@@ -59,8 +56,8 @@ pub trait PeerHandler: Send + Sync + 'static {
 /// The peer service of a node that belongs to a cluster.
 pub(crate) struct PeerServer {
     env: Env,
-    local: LocalNode,
-    groups: Arc<Groups>,
+    local: NodeIdentity,
+    groups: Arc<RaftGroups>,
     room: watch::Receiver<DiskRoom>,
     handler: Arc<dyn PeerHandler>,
 }
@@ -68,8 +65,8 @@ pub(crate) struct PeerServer {
 impl PeerServer {
     pub(crate) fn routes(
         env: &Env,
-        local: LocalNode,
-        groups: Arc<Groups>,
+        local: NodeIdentity,
+        groups: Arc<RaftGroups>,
         room: watch::Receiver<DiskRoom>,
         handler: Arc<dyn PeerHandler>,
     ) -> Routes {

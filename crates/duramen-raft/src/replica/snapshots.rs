@@ -4,15 +4,16 @@ use std::io;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use duramen_env::panics::lock;
 use duramen_log::LogError;
 use duramen_types::LogIndex;
 
-use super::{Replica, lock};
+use super::Replica;
 use crate::limits;
-use crate::machine::Growth;
-use crate::snapshot::{SnapshotFile, StateImage};
+use crate::snapshot::Growth;
+use crate::state_machine::StateImage;
 use crate::tracker::Tracker;
-use crate::types::LogId;
+use crate::types::{LogId, SnapshotFile};
 use crate::wire::WireError;
 
 /// A stored snapshot with a large state, which remains mapped after it has been read and checked.

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use duramen_env::CrashMode;
+use duramen_env::panics::lock;
 use duramen_log::LogOptions;
 use duramen_types::{LogIndex, Offset, PartitionId, ReplicaId, TopicId, TopicPartition};
 use futures::FutureExt as _;
@@ -14,9 +15,8 @@ use turmoil::Sim;
 use super::content::{command, proposal, records, value};
 use super::node::{Node, Plan, name, replica};
 use crate::limits;
-use crate::replica::lock;
 use crate::types::Applied;
-use crate::{Group, GroupId, ProposeError, RaftHost};
+use crate::{GroupId, ProposeError, RaftGroup, RaftHost};
 
 /// The partition used in the tests.
 pub(super) const PARTITION: GroupId = GroupId::Partition(TopicPartition {
@@ -165,11 +165,11 @@ impl Cluster {
         &self.nodes[&node]
     }
 
-    pub(super) fn group(&self, node: u64, id: GroupId) -> Arc<Group> {
+    pub(super) fn group(&self, node: u64, id: GroupId) -> Arc<RaftGroup> {
         self.try_group(node, id).expect("the node serves the group")
     }
 
-    pub(super) fn try_group(&self, node: u64, id: GroupId) -> Option<Arc<Group>> {
+    pub(super) fn try_group(&self, node: u64, id: GroupId) -> Option<Arc<RaftGroup>> {
         self.nodes[&node].host()?.group(id)
     }
 

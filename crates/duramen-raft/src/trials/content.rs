@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef, split_batches};
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-use crate::{Group, Proposal, ProposalKind};
+use crate::{Proposal, ProposalKind, RaftGroup};
 
 /// The size of a record's value.
 const VALUE_BYTES: usize = 200;
@@ -54,7 +54,7 @@ pub(super) fn command(number: u64) -> Proposal {
 }
 
 /// Reads all committed records of a partition.
-pub(super) async fn records(group: &Group) -> BTreeMap<Offset, String> {
+pub(super) async fn records(group: &RaftGroup) -> BTreeMap<Offset, String> {
     let mut records = BTreeMap::new();
     let mut next = group.progress().borrow().log_start_offset;
     loop {

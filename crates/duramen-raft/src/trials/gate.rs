@@ -8,11 +8,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
+use duramen_env::panics::lock;
 use duramen_env::{Connection, Listener, Net, SimNet};
 use futures::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-
-use crate::replica::lock;
 
 /// The gates of one node, by the target address.
 #[derive(Clone, Debug, Default)]

@@ -194,7 +194,7 @@ fn voter_elects_no_other_leader_while_its_own_may_serve_reads() {
         let request = wire::vote_call_to_wire(&request);
         drop(group);
         let is_granted = |cluster: &mut Cluster| {
-            let call = raft_call::Call::Vote(request.clone());
+            let call = raft_call::Call::Vote(request);
             let reply = cluster.call(voter, move |host| async move {
                 let group = host.group(PARTITION).unwrap();
                 // The connection to the leader is lost.

@@ -15,9 +15,9 @@ use futures::StreamExt as _;
 
 use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::{address, replica};
-use crate::host::Groups;
 use crate::limits;
 use crate::network::answer_heartbeats;
+use crate::registry::RaftGroups;
 use crate::wire;
 use crate::{ChangeError, GroupId, ProposeError, TransferError};
 
@@ -383,7 +383,7 @@ fn group_with_slow_syncs_does_not_cost_other_groups_their_leases() {
     });
     let batch = pb::HeartbeatBatch { id: 1, heartbeats: heartbeats.into(), in_parts: true };
     let reply = cluster.call(followers[1], move |host| async move {
-        let groups = Arc::new(Groups::default());
+        let groups = Arc::new(RaftGroups::default());
         host.groups().into_iter().for_each(|group| groups.insert(group));
         answer_heartbeats(&groups, batch).next().await
     });

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use duramen_env::panics::lock;
 use duramen_env::{Env, SimDisk, TokioClock};
 use duramen_log::LogOptions;
 use duramen_proto::internal as pb;
@@ -15,10 +16,9 @@ use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
 use super::gate::{Gate, GateNet};
-use crate::replica::lock;
 use crate::{
-    FailStop, GroupId, GroupOpenError, GroupSpec, LocalNode, PeerHandler, RaftHost, RestoreError,
-    StateImage, StateMachine,
+    FailStop, GroupId, GroupOpenError, GroupSpec, NodeIdentity, PeerHandler, RaftHost,
+    RestoreError, StateImage, StateMachine,
 };
 
 pub(super) const DIR: &str = "/data";
@@ -155,7 +155,7 @@ impl Node {
         let seed = self.seed ^ (self.id << 32) ^ (starts << 40);
         let env =
             Env { net: Arc::new(GateNet(self.gate.clone())), ..Env::sim(seed, &self.disk, clock) };
-        let local = LocalNode {
+        let local = NodeIdentity {
             cluster: CLUSTER,
             node: NodeId::new(self.id),
             incarnation: replica(self.id, 1),

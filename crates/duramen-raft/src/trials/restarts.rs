@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use duramen_env::panics::lock;
 use duramen_env::{CrashMode, Disk as _, DiskCall, Fault};
 use duramen_types::LogIndex;
 
 use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::replica;
-use crate::Group;
+use crate::RaftGroup;
 use crate::checkpoints;
 use crate::tracker::{Checkpoint, Tracker};
 use crate::types::LogId;
@@ -20,7 +21,7 @@ fn dir(cluster: &Cluster, node: u64) -> PathBuf {
     host.replica_dir(PARTITION, replica(node, 1))
 }
 
-fn applied_end(group: &Group) -> LogIndex {
+fn applied_end(group: &RaftGroup) -> LogIndex {
     group.progress().borrow().applied_end
 }
 
@@ -243,8 +244,7 @@ fn log_of_another_replica_is_rejected() {
     let to = cluster.node(node).host().unwrap().replica_dir(PARTITION, replica(node, 2));
     cluster.crash(node, None);
     cluster.node(node).disk.rename(&from, &to).unwrap();
-    crate::replica::lock(&cluster.node(node).plans).get_mut(&PARTITION).unwrap().replica =
-        replica(node, 2);
+    lock(&cluster.node(node).plans).get_mut(&PARTITION).unwrap().replica = replica(node, 2);
     cluster.start(node);
     assert!(cluster.try_group(node, PARTITION).is_none());
     let refusal = cluster.node(node).refusal(PARTITION).unwrap();

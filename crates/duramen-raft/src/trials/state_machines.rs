@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::CrashMode;
+use duramen_env::panics::lock;
 use duramen_proto::internal as pb;
 use duramen_types::{LogIndex, Offset, Timestamp};
 
@@ -12,9 +13,7 @@ use super::content::{command, value};
 use super::node::replica;
 use crate::limits;
 use crate::network::answer;
-use crate::replica::lock;
-use crate::snapshot::SnapshotFile;
-use crate::types::{LogId, StoredMembership};
+use crate::types::{LogId, SnapshotFile, StoredMembership};
 use crate::wire::{self, WireError};
 use crate::{GroupId, Proposal, ProposeError};
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use duramen_env::{Env, NoNet, SeededRandom, SimClock, SimDisk, Tasks};
 use duramen_log::LogOptions;
 use duramen_raft::{
-    FailStop, Group, GroupId, GroupSpec, LocalNode, RaftHost, RestoreError, StateImage,
+    FailStop, GroupId, GroupSpec, NodeIdentity, RaftGroup, RaftHost, RestoreError, StateImage,
     StateMachine,
 };
 use duramen_record::split_batches;
@@ -61,7 +61,7 @@ impl Running {
             net: Arc::new(NoNet),
             tasks: Tasks::inline(),
         };
-        let local = LocalNode {
+        let local = NodeIdentity {
             cluster: ClusterId::from_bytes([7 + u8::try_from(node.get()).unwrap_or(0); 16]),
             node,
             incarnation: INCARNATION,
@@ -78,7 +78,7 @@ impl Running {
         self.runtime.block_on(future)
     }
 
-    pub(super) fn group(&self, id: GroupId) -> Result<Arc<Group>, String> {
+    pub(super) fn group(&self, id: GroupId) -> Result<Arc<RaftGroup>, String> {
         self.host.group(id).ok_or_else(|| format!("{id} is not open"))
     }
 
@@ -101,7 +101,7 @@ impl Running {
         let lines = Arc::clone(&self.book);
         let machine = (id == GroupId::Metadata)
             .then(|| Box::new(BookMachine { lines }) as Box<dyn StateMachine>);
-        let members = BTreeMap::from([(replica, self.host.local().node)]);
+        let members = BTreeMap::from([(replica, self.host.identity().node)]);
         let spec =
             GroupSpec { id, replica, members, log: options(), machine, snapshot_entries: None };
         self.host.open_group(spec).await.map(drop)

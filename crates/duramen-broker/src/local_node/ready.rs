@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use duramen_raft::{Group, GroupId};
+use duramen_raft::{GroupId, RaftGroup};
 use duramen_types::NodeId;
 
-use super::Member;
+use super::LocalNode;
 use crate::limits;
 
 /// Partitions of this node that are not served yet.
@@ -41,7 +41,7 @@ impl Unserved {
     }
 }
 
-impl Member {
+impl LocalNode {
     /// Whether this node's partitions have been served since it started.
     ///
     /// # Errors
@@ -63,7 +63,7 @@ impl Member {
     }
 
     fn unserved(&self) -> Unserved {
-        let own = self.host.local().node;
+        let own = self.host.identity().node;
         let state = self.metadata().state().clone();
         let mut unserved = Unserved::default();
         if let Some(group) = self.host.group(GroupId::Metadata) {
@@ -73,8 +73,8 @@ impl Member {
         }
         for (id, partition) in state.partitions().filter(|(_, partition)| partition.formed) {
             let Some(replica) = partition.served_on(own) else { continue };
-            match self.partition(id) {
-                _ if self.is_out(id, replica.id) => {}
+            match self.replicas.get(id) {
+                _ if self.replicas.is_out(id, replica.id) => {}
                 None => unserved.closed += 1,
                 Some(handle) => {
                     let nodes = partition.replicas.iter().map(|replica| Some(replica.node));
@@ -89,7 +89,7 @@ impl Member {
     /// reachable or may still be starting.
     fn could_be_led(
         &self,
-        group: &Group,
+        group: &RaftGroup,
         nodes: impl ExactSizeIterator<Item = Option<NodeId>>,
     ) -> bool {
         if group.has_serving_leader() {

@@ -9,17 +9,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_log::SegmentInfo;
-use duramen_raft::{DiskRoom, Expiry, Group, TrimTarget};
+use duramen_raft::{DiskRoom, Expiry, RaftGroup, TrimTarget};
 use duramen_types::{LogIndex, Offset, Term, TopicPartition};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use super::Member;
 use crate::limits;
+use crate::local_node::LocalNode;
 
 /// Never returns. A partition that cannot commit does not delay the others: each partition has at
 /// most one proposal in flight, and each proposal has a deadline.
-pub(super) async fn run(member: &Member) {
+pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::RETENTION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut under_way = BTreeSet::new();
@@ -31,9 +31,9 @@ pub(super) async fn run(member: &Member) {
                 under_way.remove(&id);
             }
             _ = interval.tick() => {
-                for (id, handle) in member.partitions() {
+                for (id, handle) in local.replicas.all() {
                     if !under_way.contains(&id)
-                        && let Some((target, term)) = decide(member, id, &handle.group)
+                        && let Some((target, term)) = decide(local, id, &handle.group)
                     {
                         under_way.insert(id);
                         proposals.push(propose(id, Arc::clone(&handle.group), target, term));
@@ -46,13 +46,13 @@ pub(super) async fn run(member: &Member) {
 
 /// Seals the active segment if it is too old. Returns the new log start that this replica should
 /// propose, if it is the leader.
-fn decide(member: &Member, id: TopicPartition, group: &Group) -> Option<(TrimTarget, Term)> {
+fn decide(local: &LocalNode, id: TopicPartition, group: &RaftGroup) -> Option<(TrimTarget, Term)> {
     let (config, first_offset) = {
-        let state = member.metadata().state();
+        let state = local.metadata().state();
         let topic = state.topic_by_id(id.topic).filter(|topic| !topic.is_internal())?;
         (topic.config(), topic.partition(id.partition)?.first_offset)
     };
-    let now = member.host.time().confirmed();
+    let now = local.host.time().confirmed();
     let expiry = now.zip(config.retention_ms).map(|(now, ms)| {
         let ms = i64::try_from(ms).unwrap_or(i64::MAX);
         Expiry { now, before: now.saturating_add_millis(-ms) }
@@ -63,7 +63,7 @@ fn decide(member: &Member, id: TopicPartition, group: &Group) -> Option<(TrimTar
         tracing::debug!(partition = %id, %error, "could not roll a segment for retention");
         return None;
     }
-    let is_exhausted = member.host.disk_room() == DiskRoom::Exhausted;
+    let is_exhausted = local.host.disk_room() == DiskRoom::Exhausted;
     let term = group.serving_term();
     if term.is_none() && !is_exhausted {
         return None;
@@ -98,7 +98,7 @@ fn deleted_target(segments: &[SegmentInfo], first_offset: Offset) -> Option<Trim
 
 async fn propose(
     id: TopicPartition,
-    group: Arc<Group>,
+    group: Arc<RaftGroup>,
     target: TrimTarget,
     term: Term,
 ) -> TopicPartition {

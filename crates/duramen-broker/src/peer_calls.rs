@@ -7,42 +7,42 @@ use duramen_proto::internal as pb;
 use duramen_raft::{GroupId, PeerHandler};
 use duramen_types::{FeatureLevel, NodeId, ReplicaId};
 
-use super::{Member, locate};
-use crate::groups::answer_bounds;
-use crate::leadership;
+use crate::groups::bounds;
+use crate::leader_transfer;
 use crate::limits;
+use crate::local_node::LocalNode;
 use crate::metadata::{answer_propose, check_level};
 
-/// Answers peers on behalf of a member.
-pub(super) struct Handler {
-    member: Arc<Member>,
+/// Answers the calls of other nodes.
+pub(crate) struct Handler {
+    local: Arc<LocalNode>,
 }
 
 impl Handler {
-    pub(super) const fn new(member: Arc<Member>) -> Self {
-        Self { member }
+    pub(crate) const fn new(local: Arc<LocalNode>) -> Self {
+        Self { local }
     }
 
     /// Adds the replica as a learner, if this node leads the metadata group.
-    async fn take_in(&self, joining: &pb::Member, supported: u32) -> Result<(), Refused> {
-        let group = self.member.host.group(GroupId::Metadata);
+    async fn add_learner(&self, joining: &pb::Member, supported: u32) -> Result<(), Refused> {
+        let group = self.local.host.group(GroupId::Metadata);
         let group = group.ok_or_else(|| Refused::now("no metadata replica here"))?;
         if group.serving_term().is_none() {
             return Err(Refused::now("the metadata group's leader is another node, or none"));
         }
         let (node, replica) = (NodeId::new(joining.node_id), ReplicaId::new(joining.incarnation));
-        if self.member.metadata().state().is_retired(replica) {
+        if self.local.metadata().state().is_retired(replica) {
             return Err(Refused::now("this incarnation was replaced by a later one"));
         }
         if let Some(reason) = self.holder_of_id(joining) {
             return Err(Refused { reason, id_in_use: true });
         }
-        let level = self.member.metadata().level();
+        let level = self.local.metadata().level();
         check_level(level, FeatureLevel::new(supported))
             .map_err(|error| Refused::now(error.to_string()))?;
-        self.member.host.set_node_address(node, &joining.peer_address);
-        self.member.is_joining(replica, node);
-        self.member.host.set_members(GroupId::Metadata, self.member.metadata_members());
+        self.local.host.set_node_address(node, &joining.peer_address);
+        self.local.add_joining(replica, node);
+        self.local.host.set_members(GroupId::Metadata, self.local.metadata_members());
         let known = group.membership();
         if known.voters.contains(&replica) || known.learners.contains(&replica) {
             return Ok(());
@@ -55,12 +55,12 @@ impl Handler {
     /// is considered dead. Otherwise, it would evict a node that is only restarting.
     fn holder_of_id(&self, joining: &pb::Member) -> Option<String> {
         let id = NodeId::new(joining.node_id);
-        let holder = self.member.metadata().state().node(id).cloned()?;
+        let holder = self.local.metadata().state().node(id).cloned()?;
         if holder.incarnation.get() == joining.incarnation {
             return None;
         }
-        let address = self.member.moved.address(id, &holder.peer_address);
-        let silence = self.member.silence.of(holder.incarnation);
+        let address = self.local.moved.address(id, &holder.peer_address);
+        let silence = self.local.silence.of(holder.incarnation);
         let is_free = if address == joining.peer_address {
             !silence.is_zero()
         } else {
@@ -92,38 +92,38 @@ impl Refused {
 #[async_trait]
 impl PeerHandler for Handler {
     async fn propose(&self, request: pb::ProposeMetadataRequest) -> pb::ProposeMetadataResponse {
-        answer_propose(self.member.host.group(GroupId::Metadata), request.command).await
+        answer_propose(self.local.host.group(GroupId::Metadata), request.command).await
     }
 
     async fn form(&self, request: pb::FormRequest) -> pb::FormResponse {
-        let own = self.member.host.local().incarnation.get();
+        let own = self.local.host.identity().incarnation.get();
         let agrees = request.members.iter().any(|founder| founder.incarnation == own);
         let reason = if agrees { "" } else { "this node's data directory has been replaced" };
         pb::FormResponse { accepted: agrees, reason: reason.to_owned() }
     }
 
     fn claimed(&self, hello: &pb::Hello) {
-        self.member.claim.note(hello);
+        self.local.claim.note(hello);
     }
 
     async fn locate(&self, request: pb::LocateRequest) -> pb::LocateResponse {
-        locate::answer(&self.member, request.from)
+        answer_locate(&self.local, request.from)
     }
 
     async fn bounds(&self, request: pb::BoundsRequest) -> pb::BoundsResponse {
-        answer_bounds(&self.member, request).await
+        bounds::answer(&self.local, request).await
     }
 
     async fn lead(&self, request: pb::LeadRequest) -> pb::LeadResponse {
-        leadership::answer(&self.member, request).await
+        leader_transfer::answer(&self.local, request).await
     }
 
     async fn join(&self, request: pb::JoinRequest) -> pb::JoinResponse {
         let outcome = match &request.member {
-            Some(joining) => self.take_in(joining, request.level).await,
+            Some(joining) => self.add_learner(joining, request.level).await,
             None => Err(Refused::now("the request names no member")),
         };
-        let leader = self.member.host.group(GroupId::Metadata).and_then(|g| g.status().leader);
+        let leader = self.local.host.group(GroupId::Metadata).and_then(|g| g.status().leader);
         let accepted = outcome.is_ok();
         let refused = outcome.err().unwrap_or_else(|| Refused::now(""));
         pb::JoinResponse {
@@ -131,7 +131,18 @@ impl PeerHandler for Handler {
             reason: refused.reason,
             id_in_use: refused.id_in_use,
             leader_replica: leader.map_or(0, ReplicaId::get),
-            members: self.member.cluster_members(),
+            members: self.local.cluster_members(),
         }
+    }
+}
+
+/// Answers a node that searches for the others.
+fn answer_locate(local: &Arc<LocalNode>, from: Option<pb::Member>) -> pb::LocateResponse {
+    let Some(from) = from else { return pb::LocateResponse::default() };
+    local.note_address(&from);
+    pb::LocateResponse {
+        retired: local.metadata().state().is_retired(ReplicaId::new(from.incarnation)),
+        members: local.cluster_members(),
+        own: Some(local.own_address()),
     }
 }

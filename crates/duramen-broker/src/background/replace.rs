@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use duramen_metadata::{
     AdvanceReplacement, Command, Outcome, Partition, Replacement, ReplacementStep, Replica,
 };
-use duramen_raft::{Group, GroupId, GroupMembers, ReplicaLag};
+use duramen_raft::{GroupId, GroupMembers, RaftGroup, ReplicaLag};
 use duramen_types::{ReplicaId, TopicPartition};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
-use super::Member;
 use crate::limits;
+use crate::local_node::LocalNode;
 
 /// The next step of a replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,15 +80,15 @@ impl View {
 }
 
 /// Never returns.
-pub(super) async fn run(member: &Member) {
-    let mut changes = member.metadata().changes();
+pub(super) async fn run(local: &LocalNode) {
+    let mut changes = local.metadata().changes();
     // Since when promoted replicas have been lagging.
     let mut waiting: BTreeMap<(TopicPartition, ReplicaId), Instant> = BTreeMap::new();
     loop {
         changes.borrow_and_update();
-        let (due, is_under_way) = due(member, &mut waiting);
+        let (due, is_under_way) = due(local, &mut waiting);
         let is_idle = due.is_empty();
-        let steps = due.into_iter().map(|due| take(member, due));
+        let steps = due.into_iter().map(|due| take(local, due));
         futures::stream::iter(steps)
             .buffer_unordered(limits::REPLACED_IN_PARALLEL)
             .collect::<()>()
@@ -105,7 +105,7 @@ pub(super) async fn run(member: &Member) {
 /// A step that is due, and its partition.
 struct Due {
     id: TopicPartition,
-    group: std::sync::Arc<Group>,
+    group: std::sync::Arc<RaftGroup>,
     partition: Partition,
     step: Step,
 }
@@ -113,14 +113,14 @@ struct Due {
 /// Returns the steps that are due for the partitions that this node leads, and whether any of them
 /// has a replacement or a learner.
 fn due(
-    member: &Member,
+    local: &LocalNode,
     waiting: &mut BTreeMap<(TopicPartition, ReplicaId), Instant>,
 ) -> (Vec<Due>, bool) {
-    let state = member.metadata().state().clone();
+    let state = local.metadata().state().clone();
     let mut due = Vec::new();
     let mut is_under_way = false;
     let mut awaited = BTreeSet::new();
-    for (id, handle) in member.partitions() {
+    for (id, handle) in local.replicas.all() {
         let group = &handle.group;
         let Some(partition) = state.partition(id) else { continue };
         if (partition.replacement.is_none() && !group.has_learners())
@@ -208,19 +208,19 @@ fn next(partition: &Partition, view: &View, is_removed: &dyn Fn(ReplicaId) -> bo
 }
 
 /// Executes a step. If it fails, the next pass determines the step again.
-async fn take(member: &Member, due: Due) {
+async fn take(local: &LocalNode, due: Due) {
     let (id, group, step) = (due.id, &due.group, &due.step);
     let members = due.partition.members().map(|held| (held.id, held.node)).collect();
-    member.host.set_members(GroupId::Partition(id), members);
+    local.host.set_members(GroupId::Partition(id), members);
     let done = async {
         match step {
             Step::Nothing => Ok(()),
             Step::Forget(replica) => text(group.remove_learner(*replica).await),
             Step::Invite(replica) => text(group.add_learner(*replica).await),
-            Step::Promote => advance(member, &due, ReplacementStep::Promote).await,
+            Step::Promote => advance(local, &due, ReplacementStep::Promote).await,
             Step::HandOver => hand_over(&due).await,
             Step::Change { from, to } => text(group.change_voters_from(from, to).await),
-            Step::Finish => advance(member, &due, ReplacementStep::Finish).await,
+            Step::Finish => advance(local, &due, ReplacementStep::Finish).await,
         }
     };
     match tokio::time::timeout(limits::REPLACE_STEP, done).await {
@@ -236,18 +236,18 @@ fn text<E: std::fmt::Display>(done: Result<(), E>) -> Result<(), String> {
     done.map_err(|error| error.to_string())
 }
 
-async fn advance(member: &Member, due: &Due, step: ReplacementStep) -> Result<(), String> {
+async fn advance(local: &LocalNode, due: &Due, step: ReplacementStep) -> Result<(), String> {
     let Some(now) = &due.partition.replacement else { return Ok(()) };
     let (topic, partition, (old, new)) = (due.id.topic, due.id.partition, now.key());
     let advance = AdvanceReplacement { topic, partition, old, new, step };
-    let proposed = member.writer.propose(&Command::AdvanceReplacement(advance)).await;
+    let proposed = local.writer.propose(&Command::AdvanceReplacement(advance)).await;
     match proposed {
         Ok((_, Outcome::Refused(refusal))) => Err(refusal.to_string()),
         Ok((index, _)) => {
             if step == ReplacementStep::Finish {
                 crate::metrics::replaced();
             }
-            text(member.metadata().wait_for(index).await)
+            text(local.metadata().wait_for(index).await)
         }
         Err(error) => Err(error.to_string()),
     }

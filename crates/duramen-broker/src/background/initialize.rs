@@ -12,28 +12,28 @@ use duramen_metadata::{FormedMark, Partition};
 use duramen_types::{NodeId, ReplicaId, Term, TopicPartition};
 use tokio::time::Instant;
 
-use super::Member;
 use super::reconcile::{Placed, mark};
 use crate::limits;
+use crate::local_node::LocalNode;
 use crate::partition::PartitionHandle;
 
 /// Creates groups, and remembers since when this has been possible for each of them.
 #[derive(Default)]
-pub(super) struct Founding {
+pub(super) struct Initializer {
     possible_since: BTreeMap<TopicPartition, Instant>,
 }
 
 /// A group that this node created or leads, but that the metadata does not record as formed yet.
-struct Founded {
+struct NewGroup {
     id: TopicPartition,
     handle: Arc<PartitionHandle>,
 }
 
-impl Founding {
+impl Initializer {
     /// Processes this node's replicas once. Returns whether all of their groups are formed.
-    pub(super) async fn run(&mut self, member: &Member, placed: &[Placed]) -> bool {
-        let state = member.metadata().state().clone();
-        let (mut marks, mut founded) = (Vec::new(), Vec::new());
+    pub(super) async fn run(&mut self, local: &LocalNode, placed: &[Placed]) -> bool {
+        let state = local.metadata().state().clone();
+        let (mut marks, mut created) = (Vec::new(), Vec::new());
         let mut unformed = 0;
         self.possible_since.retain(|id, _| state.partition(*id).is_some_and(|p| !p.formed));
         for placed in placed {
@@ -41,9 +41,9 @@ impl Founding {
                 continue;
             };
             unformed += 1;
-            let Some(handle) = member.partition(placed.id) else { continue };
+            let Some(handle) = local.replicas.get(placed.id) else { continue };
             if handle.group.serving_term().is_none() {
-                if !self.is_founder(member, partition, placed) {
+                if !self.is_creator(local, partition, placed) {
                     continue;
                 }
                 // Two nodes can do this at the same time, if one of them has a full disk or a slow link.
@@ -51,26 +51,26 @@ impl Founding {
                 if let (Some(first), Some(created_at)) = (partition.replicas.first(), created_at) {
                     handle.group.set_first_entry(first.node, created_at);
                 }
-                initialize(member, partition, &handle).await;
+                initialize(local, partition, &handle).await;
             }
-            founded.push(Founded { id: placed.id, handle });
-            if founded.len() >= limits::FOUND_AT_ONCE {
-                marks.extend(await_leaders(&mut founded).await);
+            created.push(NewGroup { id: placed.id, handle });
+            if created.len() >= limits::GROUPS_CREATED_AT_ONCE {
+                marks.extend(await_leaders(&mut created).await);
             }
         }
-        marks.extend(await_leaders(&mut founded).await);
+        marks.extend(await_leaders(&mut created).await);
         let marked = marks.len();
-        mark(member, marks).await && marked == unformed
+        mark(local, marks).await && marked == unformed
     }
 
-    fn is_founder(&mut self, member: &Member, partition: &Partition, placed: &Placed) -> bool {
+    fn is_creator(&mut self, local: &LocalNode, partition: &Partition, placed: &Placed) -> bool {
         if !has_majority_of_logs(partition) {
             return false;
         }
         let since = *self.possible_since.entry(placed.id).or_insert_with(Instant::now);
-        let is_up = |node| member.host.is_node_up(node);
-        since.elapsed() >= limits::FOUND_PATIENCE
-            || founder(partition, &is_up) == Some(placed.replica)
+        let is_up = |node| local.host.is_node_up(node);
+        since.elapsed() >= limits::GROUP_CREATOR_WAIT
+            || creator(partition, &is_up) == Some(placed.replica)
     }
 }
 
@@ -82,38 +82,41 @@ fn has_majority_of_logs(partition: &Partition) -> bool {
 /// Returns the replica that should create the group: the first one whose node is up, as soon as all
 /// of these replicas have their logs. The first replica is the preferred leader, and the replica
 /// that creates a group becomes its leader.
-fn founder(partition: &Partition, is_up: &dyn Fn(NodeId) -> bool) -> Option<ReplicaId> {
+fn creator(partition: &Partition, is_up: &dyn Fn(NodeId) -> bool) -> Option<ReplicaId> {
     let mut up = partition.replicas.iter().filter(|replica| is_up(replica.node));
     let first = up.next()?;
     (first.formed && up.all(|replica| replica.formed)).then_some(first.id)
 }
 
-async fn initialize(member: &Member, partition: &Partition, handle: &PartitionHandle) {
+async fn initialize(local: &LocalNode, partition: &Partition, handle: &PartitionHandle) {
     // A replica that knows the voters has been initialized before, by this node or another one.
     if !handle.group.membership().voters.is_empty() {
         return;
     }
-    if let Err(error) = member.host.initialize(&handle.group, &partition.replica_ids()).await {
+    if let Err(error) = local.host.initialize(&handle.group, &partition.replica_ids()).await {
         tracing::debug!(group = %handle.group.id(), %error, "the group exists already");
     }
 }
 
 /// Waits for the leaders of new groups, and returns the marks of groups that have one. Too many
 /// elections at the same time would delay each other.
-async fn await_leaders(founded: &mut Vec<Founded>) -> Vec<FormedMark> {
+async fn await_leaders(created: &mut Vec<NewGroup>) -> Vec<FormedMark> {
     let has_leader =
-        |founded: &Founded| founded.handle.group.progress().borrow().leader_term > Term::ZERO;
+        |created: &NewGroup| created.handle.group.progress().borrow().leader_term > Term::ZERO;
     let elected = async {
-        for Founded { handle, .. } in founded.iter() {
+        for NewGroup { handle, .. } in created.iter() {
             let mut progress = handle.group.progress();
             // This fails if the group has stopped. Then there is no leader to wait for.
             drop(progress.wait_for(|progress| progress.leader_term > Term::ZERO).await);
         }
     };
-    drop(tokio::time::timeout(limits::FOUND_WAIT, elected).await);
-    let formed = founded.drain(..).filter(has_leader);
-    let mark =
-        |Founded { id, .. }| FormedMark { topic: id.topic, partition: id.partition, replica: None };
+    drop(tokio::time::timeout(limits::FIRST_LEADER_WAIT, elected).await);
+    let formed = created.drain(..).filter(has_leader);
+    let mark = |NewGroup { id, .. }| FormedMark {
+        topic: id.topic,
+        partition: id.partition,
+        replica: None,
+    };
     formed.map(mark).collect()
 }
 
@@ -133,30 +136,30 @@ mod tests {
         Partition { replicas: [1, 2, 3].map(replica).to_vec(), ..Partition::default() }
     }
 
-    fn founder_of(formed: &[u64], up: &[u64]) -> Option<u64> {
+    fn creator_of(formed: &[u64], up: &[u64]) -> Option<u64> {
         let partition = partition(formed);
         if !has_majority_of_logs(&partition) {
             return None;
         }
-        founder(&partition, &|node| up.contains(&node.get())).map(ReplicaId::get)
+        creator(&partition, &|node| up.contains(&node.get())).map(ReplicaId::get)
     }
 
     #[test]
     fn first_replica_creates_the_group_when_all_logs_exist() {
-        assert_eq!(founder_of(&[1, 2, 3], &[1, 2, 3]), Some(1));
-        assert_eq!(founder_of(&[1, 2], &[1, 2, 3]), None, "replica 3 will have its log soon");
+        assert_eq!(creator_of(&[1, 2, 3], &[1, 2, 3]), Some(1));
+        assert_eq!(creator_of(&[1, 2], &[1, 2, 3]), None, "replica 3 will have its log soon");
     }
 
     #[test]
     fn node_that_is_down_does_not_delay_the_creation() {
-        assert_eq!(founder_of(&[2, 3], &[2, 3]), Some(2));
-        assert_eq!(founder_of(&[1, 3], &[1, 3]), Some(1));
-        assert_eq!(founder_of(&[1, 2], &[1, 2]), Some(1));
+        assert_eq!(creator_of(&[2, 3], &[2, 3]), Some(2));
+        assert_eq!(creator_of(&[1, 3], &[1, 3]), Some(1));
+        assert_eq!(creator_of(&[1, 2], &[1, 2]), Some(1));
     }
 
     #[test]
     fn group_is_not_created_with_a_minority_of_logs() {
-        assert_eq!(founder_of(&[1], &[1]), None);
-        assert_eq!(founder_of(&[], &[1, 2, 3]), None);
+        assert_eq!(creator_of(&[1], &[1]), None);
+        assert_eq!(creator_of(&[], &[1, 2, 3]), None);
     }
 }

@@ -10,31 +10,38 @@ use duramen_net::Channel;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_types::{FeatureLevel, NodeId};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Member, locate};
-use crate::broker::{Broker, NodeError};
+use super::locate;
 use crate::error::BrokerError;
 use crate::identity::Phase;
 use crate::limits;
+use crate::local_node::LocalNode;
+use crate::node_error::NodeError;
+use crate::shared_identity::SharedIdentity;
 
 /// Runs until this node is registered, and then corrects its registration whenever the metadata
 /// differs.
-pub(super) async fn run(member: &Arc<Member>, broker: &Broker) -> Result<(), NodeError> {
-    let mut changes = member.metadata().changes();
+pub(super) async fn run(
+    local: &Arc<LocalNode>,
+    identity: &SharedIdentity,
+    status: &watch::Sender<String>,
+) -> Result<(), NodeError> {
+    let mut changes = local.metadata().changes();
     let mut noticed = Instant::now();
     loop {
-        if let Err(error) = step(member, broker).await {
+        if let Err(error) = step(local, identity).await {
             if matches!(error, BrokerError::Refused(Refusal::IncarnationRetired)) {
-                return Err(NodeError::Retired { dir: member.options.dir.clone() });
+                return Err(NodeError::Retired { dir: local.options.dir.clone() });
             }
             if let BrokerError::Refused(refusal) = &error {
                 return Err(NodeError::Failed(format!(
                     "the cluster rejected this node: {refusal}"
                 )));
             }
-            let reason = waiting(member, broker, &error);
-            broker.report(reason.clone());
+            let reason = waiting(local, identity, &error);
+            status.send_replace(reason.clone());
             if noticed.elapsed() >= limits::BOOTSTRAP_NOTICE {
                 noticed = Instant::now();
                 tracing::warn!(reason, "not serving yet");
@@ -42,8 +49,8 @@ pub(super) async fn run(member: &Arc<Member>, broker: &Broker) -> Result<(), Nod
             tokio::time::sleep(limits::BOOTSTRAP_INTERVAL).await;
             continue;
         }
-        broker.taken_in()?;
-        if !member.registered.swap(true, Ordering::Relaxed) {
+        identity.record_accepted()?;
+        if !local.registered.swap(true, Ordering::Relaxed) {
             tracing::info!("this node is a member of the cluster");
         }
         if changes.changed().await.is_err() {
@@ -53,12 +60,12 @@ pub(super) async fn run(member: &Arc<Member>, broker: &Broker) -> Result<(), Nod
 }
 
 /// Describes what a node that is not registered is waiting for.
-fn waiting(member: &Member, broker: &Broker, error: &BrokerError) -> String {
-    let cluster = member.writer.cluster;
+fn waiting(local: &LocalNode, identity: &SharedIdentity, error: &BrokerError) -> String {
+    let cluster = local.writer.cluster;
     if let BrokerError::Starting { reason } = error {
         return reason.clone();
     }
-    match broker.phase() {
+    match identity.get().phase() {
         Phase::Joining { .. } => format!(
             "this node's data directory is new, and cluster {cluster} exists: it joins as a new \
              member, which needs a majority of the cluster's metadata voters ({error}). If their \
@@ -68,24 +75,24 @@ fn waiting(member: &Member, broker: &Broker, error: &BrokerError) -> String {
     }
 }
 
-async fn step(member: &Member, broker: &Broker) -> Result<(), BrokerError> {
+async fn step(local: &LocalNode, identity: &SharedIdentity) -> Result<(), BrokerError> {
     // Repeated until the node is registered. The entry that adds this node may already be here and
     // still be truncated by the next leader, which then does not know this node.
-    if matches!(broker.phase(), Phase::Joining { .. }) {
-        ask_to_join(member, broker).await?;
+    if matches!(identity.get().phase(), Phase::Joining { .. }) {
+        ask_to_join(local, identity).await?;
     }
-    if member.metadata().state().cluster_id().is_none() {
-        let level = match broker.phase() {
-            Phase::Forming { level, .. } => FeatureLevel::new(level),
+    if local.metadata().state().cluster_id().is_none() {
+        let level = match identity.get().phase() {
+            Phase::Forming { level, .. } => FeatureLevel::new(*level),
             _ => FeatureLevel::BASE,
         };
-        let command = Command::FormCluster { cluster: member.writer.cluster, level };
-        settle(member.writer.propose(&command).await?.1)?;
+        let command = Command::FormCluster { cluster: local.writer.cluster, level };
+        settle(local.writer.propose(&command).await?.1)?;
     }
     // The registration depends on the cluster's feature level.
-    let register = plan_register_node(&member.metadata().state(), &member.node());
+    let register = plan_register_node(&local.metadata().state(), &local.node());
     match register {
-        Some(register) => settle(member.writer.propose(&register).await?.1),
+        Some(register) => settle(local.writer.propose(&register).await?.1),
         None => Ok(()),
     }
 }
@@ -99,17 +106,18 @@ fn settle(outcome: Outcome) -> Result<(), BrokerError> {
 
 /// Asks the known members to add this node. If none of them responds, asks the members that the
 /// seeds report.
-async fn ask_to_join(member: &Member, broker: &Broker) -> Result<(), BrokerError> {
-    let known = broker.founders().into_iter().map(|founder| founder.peer_address).collect();
-    let mut asked = ask_each(member, known).await;
-    if matches!(asked, Asked::Nobody(_)) {
-        let seeds = locate::members_among_seeds(member).await;
-        asked = ask_each(member, seeds.into_iter().map(|seed| seed.peer_address).collect()).await;
+async fn ask_to_join(local: &LocalNode, identity: &SharedIdentity) -> Result<(), BrokerError> {
+    let known =
+        identity.get().founders().iter().map(|founder| founder.peer_address.clone()).collect();
+    let mut asked = ask_each(local, known).await;
+    if matches!(asked, Asked::NoResponse(_)) {
+        let seeds = locate::members_among_seeds(local).await;
+        asked = ask_each(local, seeds.into_iter().map(|seed| seed.peer_address).collect()).await;
     }
     let reason = match asked {
         Asked::Accepted => return Ok(()),
         Asked::IdInUse(reason) => return Err(BrokerError::Starting { reason }),
-        Asked::Refused(reason) | Asked::Nobody(reason) => reason,
+        Asked::Refused(reason) | Asked::NoResponse(reason) => reason,
     };
     Err(BrokerError::MetadataUnavailable { reason })
 }
@@ -122,26 +130,26 @@ enum Asked {
     /// None of them leads the metadata group, or the leader could not add this node now.
     Refused(String),
     /// None of them responded.
-    Nobody(String),
+    NoResponse(String),
 }
 
 /// Asks members one after another. Their responses name further members, which are asked as well.
-async fn ask_each(member: &Member, mut addresses: Vec<String>) -> Asked {
-    let mut outcome = Asked::Nobody("no member responded".to_owned());
+async fn ask_each(local: &LocalNode, mut addresses: Vec<String>) -> Asked {
+    let mut outcome = Asked::NoResponse("no member responded".to_owned());
     let mut at = 0;
     while let Some(address) = addresses.get(at).cloned() {
         at += 1;
-        let answer = match join(member, &address).await {
+        let answer = match join(local, &address).await {
             Ok(answer) => answer,
             Err(reason) => {
-                if let Asked::Nobody(last) = &mut outcome {
+                if let Asked::NoResponse(last) = &mut outcome {
                     *last = reason;
                 }
                 continue;
             }
         };
         for known in answer.members {
-            member.host.set_node_address(NodeId::new(known.node_id), &known.peer_address);
+            local.host.set_node_address(NodeId::new(known.node_id), &known.peer_address);
             if !addresses.contains(&known.peer_address) {
                 addresses.push(known.peer_address);
             }
@@ -157,17 +165,17 @@ async fn ask_each(member: &Member, mut addresses: Vec<String>) -> Asked {
     outcome
 }
 
-async fn join(member: &Member, address: &str) -> Result<pb::JoinResponse, String> {
-    let mut client = PeerServiceClient::new(Channel::new(&member.env, address));
-    let local = member.host.local();
+async fn join(local: &LocalNode, address: &str) -> Result<pb::JoinResponse, String> {
+    let mut client = PeerServiceClient::new(Channel::new(&local.env, address));
+    let own = local.host.identity();
     let request = pb::JoinRequest {
-        cluster_id: Bytes::copy_from_slice(local.cluster.as_bytes()),
+        cluster_id: Bytes::copy_from_slice(own.cluster.as_bytes()),
         member: Some(pb::Member {
-            node_id: local.node.get(),
-            incarnation: local.incarnation.get(),
-            peer_address: member.options.peer_address.clone(),
+            node_id: own.node.get(),
+            incarnation: own.incarnation.get(),
+            peer_address: local.options.peer_address.clone(),
         }),
-        level: local.level.get(),
+        level: own.level.get(),
     };
     match tokio::time::timeout(limits::BOOTSTRAP_CALL, client.join(request)).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),

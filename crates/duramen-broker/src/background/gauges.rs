@@ -1,21 +1,21 @@
 //! Reports the state of this node's replicas as metrics. This is separate from repairs, which may
 //! block, because gauges that are not updated regularly are removed.
 
-use super::Member;
 use crate::limits;
+use crate::local_node::LocalNode;
 use crate::metrics;
 
 /// Runs forever.
-pub(super) async fn run(member: &Member) {
+pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::GAUGES_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        metrics::replicas_out(member.problem_count());
-        let state = member.metadata().state().clone();
+        metrics::replicas_out(local.replicas.problem_count());
+        let state = local.metadata().state().clone();
         let mut replacements = 0;
-        for (id, handle) in member.partitions() {
-            metrics::partition(member, id, &handle);
+        for (id, handle) in local.replicas.all() {
+            metrics::partition(local, id, &handle);
             let is_changing = state.partition(id).is_some_and(|found| found.replacement.is_some());
             let is_led = || handle.group.serving_term().is_some();
             replacements += usize::from(is_changing && is_led());

@@ -1,21 +1,8 @@
-//! A node that belongs to a running cluster: its replicas and its background work.
+//! The state of a node that belongs to a running cluster. Client calls and background loops share it.
 
 mod claim;
-mod clock;
-mod disk;
-mod found;
-mod gauges;
-mod join;
-mod locate;
 mod peers;
 mod ready;
-mod reconcile;
-mod repair;
-mod replace;
-mod replication;
-mod retention;
-mod scrub;
-mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,25 +10,23 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use duramen_env::Env;
 use duramen_env::panics::poisoned;
-use duramen_env::planted::{Planted, is_planted};
 use duramen_log::LogOptions;
 use duramen_metadata::{Node, State, Topic};
 use duramen_raft::{Clocks, FailStop, GroupId, RaftHost};
 use duramen_types::{
     MetadataIndex, NodeId, Offset, PartitionId, ReplicaId, TopicId, TopicPartition,
 };
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
-use tonic::service::Routes;
 
-use crate::broker::{Broker, NodeError, StartOptions};
 use crate::error::BrokerError;
 use crate::files;
-use crate::groups;
 use crate::limits;
 use crate::metadata::{MetadataCopy, MetadataWriter};
+use crate::options::StartOptions;
 use crate::partition::PartitionHandle;
 use crate::producer_ids::ProducerIds;
+use crate::replicas::LocalReplicas;
 
 /// Options of the metadata group's log. Its segments are small because snapshots trim it.
 pub(crate) fn metadata_log() -> LogOptions {
@@ -64,51 +49,47 @@ pub(crate) fn partition_log(topic: &Topic) -> LogOptions {
 
 /// A node that belongs to a running cluster.
 #[derive(Debug)]
-pub(crate) struct Member {
+pub(crate) struct LocalNode {
     pub(crate) env: Env,
     pub(crate) host: Arc<RaftHost>,
     pub(crate) writer: MetadataWriter,
     pub(crate) options: StartOptions,
     pub(crate) producer_ids: ProducerIds,
-    fail_stop: FailStop,
-    partitions: RwLock<BTreeMap<TopicPartition, Arc<PartitionHandle>>>,
-    /// Replicas that are out of service, and the reasons.
-    problems: RwLock<BTreeMap<(TopicPartition, ReplicaId), String>>,
+    pub(crate) fail_stop: FailStop,
+    pub(crate) replicas: LocalReplicas,
     /// The applied metadata when the files of replaced replicas were last removed.
-    swept: watch::Sender<MetadataIndex>,
+    pub(crate) swept: watch::Sender<MetadataIndex>,
     /// Whether the copy of the metadata includes everything that earlier processes of this node
     /// did.
-    is_fresh: AtomicBool,
-    registered: AtomicBool,
+    pub(crate) is_fresh: AtomicBool,
+    pub(crate) registered: AtomicBool,
     /// The nodes of metadata learners that are not registered yet. Only the node that added a
     /// learner knows this.
     joining: Mutex<BTreeMap<ReplicaId, NodeId>>,
-    silence: voters::Silence,
-    claim: claim::Claim,
+    pub(crate) silence: peers::Silence,
+    pub(crate) claim: claim::Claim,
     /// Addresses of nodes that have moved and could not register the new address yet.
-    moved: locate::MovedNodes,
+    pub(crate) moved: peers::MovedNodes,
     /// The last comparison of the nodes' clocks.
     clocks: RwLock<Clocks>,
-    /// A replica was found damaged while it was open.
-    damage: Notify,
     /// When this process became a member, and whether its partitions have been served since.
     started: Instant,
     has_served: AtomicBool,
     /// Bytes that are waiting or in flight in the produce queues of all partitions.
-    queued_bytes: Arc<AtomicUsize>,
+    pub(crate) queued_bytes: Arc<AtomicUsize>,
     /// Replicas that are not open because the process may not open enough files.
-    without_files: AtomicUsize,
+    pub(crate) without_files: AtomicUsize,
     /// Limits how many reads decompress batches at the same time.
     pub(crate) opening_reads: Semaphore,
 }
 
 /// The topic and the partition that a call names.
-pub(crate) struct Found {
+pub(crate) struct ResolvedPartition {
     pub(crate) topic: Arc<Topic>,
     pub(crate) id: TopicPartition,
 }
 
-impl Member {
+impl LocalNode {
     pub(crate) fn new(
         env: Env,
         host: Arc<RaftHost>,
@@ -123,17 +104,15 @@ impl Member {
             writer,
             options,
             fail_stop,
-            partitions: RwLock::new(BTreeMap::new()),
-            problems: RwLock::new(BTreeMap::new()),
+            replicas: LocalReplicas::default(),
             swept: watch::Sender::new(MetadataIndex::ZERO),
             is_fresh: AtomicBool::new(false),
             registered: AtomicBool::new(false),
             joining: Mutex::new(BTreeMap::new()),
-            silence: voters::Silence::default(),
+            silence: peers::Silence::default(),
             claim: claim::Claim::default(),
-            moved: locate::MovedNodes::default(),
+            moved: peers::MovedNodes::default(),
             clocks: RwLock::default(),
-            damage: Notify::new(),
             started: Instant::now(),
             has_served: AtomicBool::new(false),
             queued_bytes: Arc::default(),
@@ -156,16 +135,16 @@ impl Member {
         self.clocks.read().unwrap_or_else(poisoned).clone()
     }
 
-    fn set_clocks(&self, clocks: Clocks) {
+    pub(crate) fn set_clocks(&self, clocks: Clocks) {
         *self.clocks.write().unwrap_or_else(poisoned) = clocks;
     }
 
-    /// This node as the metadata is to name it.
-    fn node(&self) -> Node {
-        let local = self.host.local();
+    /// Returns the registration that the metadata should have for this node.
+    pub(crate) fn node(&self) -> Node {
+        let own = self.host.identity();
         Node {
-            id: local.node,
-            incarnation: local.incarnation,
+            id: own.node,
+            incarnation: own.incarnation,
             client_address: self.options.client_address.clone(),
             peer_address: self.options.peer_address.clone(),
             http_address: self.options.http_address.clone(),
@@ -176,54 +155,9 @@ impl Member {
         }
     }
 
-    pub(crate) fn peer_routes(self: &Arc<Self>) -> Routes {
-        let handler = peers::Handler::new(Arc::clone(self));
-        self.host.peer_routes(Arc::new(handler))
-    }
-
-    /// Does the node's background work. Returns only if the node cannot continue.
-    pub(crate) async fn keep(self: &Arc<Self>, broker: &Broker) -> Result<(), NodeError> {
-        tokio::select! {
-            biased;
-            failed = join::run(self, broker) => failed,
-            failed = self.metadata_stopped() => failed,
-            failed = locate::run(self) => Err(failed),
-            () = reconcile::run(self) => Ok(()),
-            () = replace::run(self) => Ok(()),
-            () = replication::run(self) => Ok(()),
-            () = retention::run(self) => Ok(()),
-            () = scrub::run(self) => Ok(()),
-            () = disk::run(self) => Ok(()),
-            () = clock::run(self) => Ok(()),
-            () = gauges::run(self) => Ok(()),
-            () = voters::run(self) => Ok(()),
-            () = groups::keep_metrics(self) => Ok(()),
-        }
-    }
-
-    /// Waits until the metadata replica stops by itself, after which the node cannot continue. If
-    /// the replica's log is damaged, the next start must not use it.
-    async fn metadata_stopped(&self) -> Result<(), NodeError> {
-        let Some(group) = self.host.group(GroupId::Metadata) else {
-            return std::future::pending().await;
-        };
-        let mut interval = tokio::time::interval(limits::STOPPED_INTERVAL);
-        while !group.status().stopped {
-            interval.tick().await;
-        }
-        let mut reason = "the replica of the metadata stopped".to_owned();
-        if let Some(damage) = group.damage() {
-            reason = format!("{reason}: {damage}");
-            if let Err(error) = self.host.give_up_metadata().await {
-                tracing::error!(%error, "could not set the damaged metadata aside");
-            }
-        }
-        Err(NodeError::Failed(reason))
-    }
-
     /// Stops all replicas cleanly.
     pub(crate) async fn shutdown(&self) {
-        self.partitions.write().unwrap_or_else(poisoned).clear();
+        self.replicas.clear();
         self.host.shutdown().await;
     }
 
@@ -253,14 +187,14 @@ impl Member {
         name: &str,
         id: TopicId,
         partition: PartitionId,
-    ) -> Result<Found, BrokerError> {
+    ) -> Result<ResolvedPartition, BrokerError> {
         let topic = self.find_topic(name, id)?;
         if topic.partition(partition).is_none() {
             let (name, partitions) = (topic.name.clone(), topic.partitions.len());
             return Err(BrokerError::UnknownPartition { name, partition, partitions });
         }
         let id = TopicPartition { topic: topic.id, partition };
-        Ok(Found { topic, id })
+        Ok(ResolvedPartition { topic, id })
     }
 
     /// Like [`Self::find`], for calls that read or write records. Internal topics have none.
@@ -269,7 +203,7 @@ impl Member {
         name: &str,
         id: TopicId,
         partition: PartitionId,
-    ) -> Result<Found, BrokerError> {
+    ) -> Result<ResolvedPartition, BrokerError> {
         let found = self.find(name, id, partition)?;
         if found.topic.is_internal() {
             return Err(BrokerError::invalid("topic", "a topic with records"));
@@ -288,65 +222,26 @@ impl Member {
         topics.into_iter().filter_map(named).collect()
     }
 
-    /// Returns this node's replica of a partition, if it is in service.
-    pub(crate) fn partition(&self, id: TopicPartition) -> Option<Arc<PartitionHandle>> {
-        self.partitions.read().unwrap_or_else(poisoned).get(&id).cloned()
-    }
-
     /// Returns the offset of the first record that no client has deleted.
     pub(crate) fn first_offset(&self, id: TopicPartition) -> Offset {
         let state = self.metadata().state();
         state.partition(id).map_or(Offset::ZERO, |partition| partition.first_offset)
     }
 
-    /// Number of replicas that are open on this node.
-    pub(crate) fn replica_count(&self) -> usize {
-        self.partitions.read().unwrap_or_else(poisoned).len()
-    }
-
-    pub(crate) fn partitions(&self) -> Vec<(TopicPartition, Arc<PartitionHandle>)> {
-        let partitions = self.partitions.read().unwrap_or_else(poisoned);
-        partitions.iter().map(|(id, handle)| (*id, Arc::clone(handle))).collect()
-    }
-
     /// Describes what is wrong with this node's replica of a partition, and what can be done.
     pub(crate) fn problem(&self, id: TopicPartition) -> Option<String> {
-        let reason = {
-            let problems = self.problems.read().unwrap_or_else(poisoned);
-            let first = (id, ReplicaId::ZERO);
-            let last = (id, ReplicaId::new(u64::MAX));
-            problems.range(first..=last).next().map(|(_, reason)| reason.clone())
-        }?;
-        let way_out = repair::way_out(&self.metadata().state(), id);
-        Some(format!("{reason}; {way_out}"))
-    }
-
-    pub(crate) fn is_out(&self, id: TopicPartition, replica: ReplicaId) -> bool {
-        let problems = self.problems.read().unwrap_or_else(poisoned);
-        problems.contains_key(&(id, replica))
-    }
-
-    /// Takes a damaged replica out of service.
-    pub(crate) fn take_out(&self, id: TopicPartition, replica: ReplicaId, problem: String) {
-        if is_planted(Planted::VoteWhenDamaged) {
-            return;
-        }
-        let mut problems = self.problems.write().unwrap_or_else(poisoned);
-        if problems.insert((id, replica), problem.clone()).as_ref() != Some(&problem) {
-            tracing::error!(partition = %id, %replica, problem, "a replica is out of service");
-        }
-        drop(problems);
-        self.damage.notify_one();
-    }
-
-    pub(crate) fn problem_count(&self) -> usize {
-        self.problems.read().unwrap_or_else(poisoned).len()
+        let reason = self.replicas.problem(id)?;
+        let repair_advice = repair_advice(&self.metadata().state(), id);
+        Some(format!("{reason}; {repair_advice}"))
     }
 
     /// Returns this node's replica of a partition, if it may serve clients as the leader.
     /// Otherwise, the error refers to the leader.
-    pub(crate) fn led(&self, found: &Found) -> Result<Arc<PartitionHandle>, BrokerError> {
-        let Some(handle) = self.partition(found.id) else {
+    pub(crate) fn led(
+        &self,
+        found: &ResolvedPartition,
+    ) -> Result<Arc<PartitionHandle>, BrokerError> {
+        let Some(handle) = self.replicas.get(found.id) else {
             // Report this instead of a redirect. If all replicas are damaged, clients must learn
             // about it.
             if let Some(reason) = self.problem(found.id) {
@@ -371,15 +266,15 @@ impl Member {
         Err(BrokerError::NotLeader { leader: node, leader_epoch: status.term })
     }
 
-    fn node_of_replica(&self, found: &Found, replica: ReplicaId) -> Option<Node> {
+    fn node_of_replica(&self, found: &ResolvedPartition, replica: ReplicaId) -> Option<Node> {
         let partition = found.topic.partition(found.id.partition)?;
         let node = partition.member(replica)?.node;
         self.metadata().state().node(node).cloned()
     }
 
     /// Returns a redirect to another replica's node, if this node has no replica.
-    fn elsewhere(&self, found: &Found) -> Option<BrokerError> {
-        let own = self.host.local().node;
+    fn elsewhere(&self, found: &ResolvedPartition) -> Option<BrokerError> {
+        let own = self.host.identity().node;
         let partition = found.topic.partition(found.id.partition)?;
         let others = partition.members().filter(|replica| replica.node != own);
         let nodes: Vec<_> = others.map(|replica| replica.node).collect();
@@ -390,8 +285,11 @@ impl Member {
     }
 
     /// The current leader of a partition, if known.
-    pub(crate) fn leader_of(&self, found: &Found) -> Option<(NodeId, duramen_types::Term)> {
-        let handle = self.partition(found.id)?;
+    pub(crate) fn leader_of(
+        &self,
+        found: &ResolvedPartition,
+    ) -> Option<(NodeId, duramen_types::Term)> {
+        let handle = self.replicas.get(found.id)?;
         let status = handle.group.status();
         let node = self.node_of_replica(found, status.leader?)?;
         Some((node.id, status.term))
@@ -401,5 +299,27 @@ impl Member {
     pub(crate) fn controller(&self) -> Option<NodeId> {
         let leader = self.host.group(GroupId::Metadata)?.status().leader?;
         self.metadata().state().node_of_incarnation(leader).map(|node| node.id)
+    }
+}
+
+/// Describes what happens to a partition's damaged replica.
+fn repair_advice(state: &State, id: TopicPartition) -> String {
+    let Some(partition) = state.partition(id) else { return "its topic was deleted".to_owned() };
+    let count = partition.replicas.len();
+    match &partition.replacement {
+        Some(_) => {
+            "the partition's replicas are being replaced, which needs a majority of them: if \
+                    others are damaged as well, restore their files"
+                .to_owned()
+        }
+        None if count >= 3 => {
+            "it will be replaced by a new replica, which needs a majority of the partition's \
+             replicas: if others are damaged as well, restore their files"
+                .to_owned()
+        }
+        None => format!(
+            "the partition has {count} replicas, so there is no majority to add a new \
+             one: restore its files, or delete the topic"
+        ),
     }
 }

@@ -5,17 +5,17 @@
 use duramen_metadata::{Command, Outcome, Reachability, plan_replication};
 use duramen_raft::GroupId;
 
-use super::Member;
 use crate::limits;
+use crate::local_node::LocalNode;
 
 /// Runs for ever.
-pub(super) async fn run(member: &Member) {
+pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::REPLICATION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        while let Some(command) = plan(member) {
-            match member.writer.propose(&command).await {
+        while let Some(command) = plan(local) {
+            match local.writer.propose(&command).await {
                 Ok((_, Outcome::Refused(refusal))) => {
                     tracing::debug!(?command, %refusal, "a planned change was refused");
                     break;
@@ -31,11 +31,11 @@ pub(super) async fn run(member: &Member) {
 }
 
 /// The next change, if this node leads the metadata group.
-fn plan(member: &Member) -> Option<Command> {
-    let group = member.host.group(GroupId::Metadata)?;
+fn plan(local: &LocalNode) -> Option<Command> {
+    let group = local.host.group(GroupId::Metadata)?;
     group.serving_term()?;
     let voters = group.membership().voters;
-    let state = member.metadata().state();
-    let nodes = Reachability { down: member.nodes_down(&state), voters };
-    plan_replication(&state, &nodes, &mut || member.env.random.next_u64())
+    let state = local.metadata().state();
+    let nodes = Reachability { down: local.nodes_down(&state), voters };
+    plan_replication(&state, &nodes, &mut || local.env.random.next_u64())
 }

@@ -8,24 +8,24 @@ use duramen_raft::{ClockState, Clocks};
 use duramen_types::NodeId;
 use tokio::time::Instant;
 
-use super::Member;
 use crate::limits;
+use crate::local_node::LocalNode;
 use crate::metrics;
 
 /// Runs forever.
-pub(super) async fn run(member: &Member) {
+pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::CLOCK_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let own = member.host.local().node;
+    let own = local.host.identity().node;
     loop {
         interval.tick().await;
-        let nodes = member.metadata().state().nodes().count();
-        let clocks = member.host.compare_clocks(nodes).await;
-        report(own, member.clocks().state, &clocks);
+        let nodes = local.metadata().state().nodes().count();
+        let clocks = local.host.compare_clocks(nodes).await;
+        report(own, local.clocks().state, &clocks);
         if clocks.state == ClockState::Wrong {
-            hand_over(member, &clocks).await;
+            hand_over(local, &clocks).await;
         }
-        member.set_clocks(clocks);
+        local.set_clocks(clocks);
     }
 }
 
@@ -51,16 +51,16 @@ fn report(own: NodeId, before: ClockState, clocks: &Clocks) {
 /// Transfers the leadership of this node's partitions to nodes whose clocks are right and whose disks
 /// have room: a node without room would transfer it back. What takes too long is left for the next
 /// comparison.
-async fn hand_over(member: &Member, clocks: &Clocks) {
+async fn hand_over(local: &LocalNode, clocks: &Clocks) {
     let until = Instant::now() + limits::CLOCK_INTERVAL;
-    for (id, handle) in member.partitions() {
+    for (id, handle) in local.replicas.all() {
         if Instant::now() >= until {
             return;
         }
         if handle.group.serving_term().is_none() {
             continue;
         }
-        let is_suitable = |node| clocks.is_right(node) && member.host.has_room(node);
+        let is_suitable = |node| clocks.is_right(node) && local.host.has_room(node);
         let Some(to) = handle.group.successor(is_suitable) else { continue };
         match handle.group.transfer_leader(to).await {
             Ok(()) => tracing::info!(partition = %id, "another node leads, whose clock is right"),

@@ -4,18 +4,16 @@
 //! All other nodes are learners and have the same metadata, so a learner can replace a dead voter
 //! at once. If the replaced node comes back, it is a learner.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use duramen_env::panics::poisoned;
 use duramen_metadata::Node;
-use duramen_raft::{Group, GroupId, GroupMembers, ReplicaLag};
+use duramen_raft::{GroupId, GroupMembers, RaftGroup, ReplicaLag};
 use duramen_types::ReplicaId;
 use tokio::time::Instant;
 
-use super::Member;
 use crate::limits;
+use crate::local_node::LocalNode;
 
 /// Largest number of entries that a learner may lack when it becomes a voter.
 const LAG_MAX: u64 = 64;
@@ -23,34 +21,18 @@ const LAG_MAX: u64 = 64;
 /// A member that answered within this time is alive: a few heartbeats.
 const ALIVE_SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// Since when members of the metadata group have not responded to this node, while it is the
-/// leader.
-#[derive(Debug, Default)]
-pub(super) struct Silence(Mutex<BTreeMap<ReplicaId, Instant>>);
-
-impl Silence {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Instant>> {
-        self.0.lock().unwrap_or_else(poisoned)
-    }
-
-    /// How long a member has been silent; zero if it responds.
-    pub(super) fn of(&self, replica: ReplicaId) -> Duration {
-        self.lock().get(&replica).map_or(Duration::ZERO, Instant::elapsed)
-    }
-}
-
 /// Never returns.
-pub(super) async fn run(member: &Member) {
+pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::VOTERS_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        let group = member.host.group(GroupId::Metadata);
+        let group = local.host.group(GroupId::Metadata);
         let Some(group) = group.filter(|group| group.serving_term().is_some()) else {
-            member.silence.lock().clear();
+            local.silence.lock().clear();
             continue;
         };
-        let view = look(member, &group);
+        let view = look(local, &group);
         if let Some(voters) = target(&view) {
             match group.exchange_voters(&voters).await {
                 Ok(()) => tracing::info!(?voters, "the voters of the metadata group changed"),
@@ -91,7 +73,7 @@ struct View {
     dead: BTreeSet<ReplicaId>,
 }
 
-fn look(member: &Member, group: &Group) -> View {
+fn look(local: &LocalNode, group: &RaftGroup) -> View {
     let own = group.replica();
     let members = group.membership();
     let replication = group.replication().unwrap_or_default();
@@ -103,16 +85,16 @@ fn look(member: &Member, group: &Group) -> View {
     let caught_up = answering.filter(|(_, lag)| is_close(lag)).map(|(id, _)| *id).collect();
     let all = members.voters.union(&members.learners);
     {
-        let mut silence = member.silence.lock();
+        let mut silence = local.silence.lock();
         let silent: BTreeSet<_> = all.clone().filter(|id| !alive.contains(*id)).copied().collect();
         silence.retain(|id, _| silent.contains(id));
         for id in silent {
             silence.entry(id).or_insert_with(Instant::now);
         }
     }
-    let is_dead = |id: &&ReplicaId| member.silence.of(**id) >= limits::DEAD_NODE_AFTER;
+    let is_dead = |id: &&ReplicaId| local.silence.of(**id) >= limits::DEAD_NODE_AFTER;
     let dead = members.voters.iter().filter(is_dead).copied().collect();
-    let state = member.metadata().state();
+    let state = local.metadata().state();
     let (leaving, staying): (Vec<&Node>, Vec<&Node>) =
         state.nodes().partition(|node| state.is_leaving(node.id));
     let incarnations = |nodes: Vec<&Node>| nodes.iter().map(|node| node.incarnation).collect();

@@ -8,16 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use duramen_raft::Group;
+use duramen_raft::RaftGroup;
 use duramen_types::{LogIndex, TopicPartition};
 use tokio::time::Instant;
 
-use super::Member;
 use crate::limits;
+use crate::local_node::LocalNode;
 
 /// The progress in an open replica.
 struct Scrubbed {
-    group: Weak<Group>,
+    group: Weak<RaftGroup>,
     pass: Pass,
 }
 
@@ -38,10 +38,10 @@ impl Pass {
 }
 
 /// Runs forever.
-pub(super) async fn run(member: &Member) {
+pub(super) async fn run(local: &LocalNode) {
     let mut scrubbed: BTreeMap<TopicPartition, Scrubbed> = BTreeMap::new();
     loop {
-        let open = member.partitions();
+        let open = local.replicas.all();
         // Forget closed replicas, even if they were reopened.
         scrubbed.retain(|_, scrubbed| scrubbed.group.strong_count() > 0);
         for (id, handle) in open {
@@ -51,7 +51,7 @@ pub(super) async fn run(member: &Member) {
                 *pass = Pass::to(group.log_end());
             }
             if let Pass::Reading { next, end } = pass
-                && scrub(member, id, group, (next, *end)).await
+                && scrub(local, id, group, (next, *end)).await
             {
                 *pass = Pass::Done(Instant::now());
             }
@@ -65,7 +65,7 @@ pub(super) async fn run(member: &Member) {
 fn pass_of<'a>(
     scrubbed: &'a mut BTreeMap<TopicPartition, Scrubbed>,
     id: TopicPartition,
-    group: &Arc<Group>,
+    group: &Arc<RaftGroup>,
 ) -> &'a mut Pass {
     let first =
         || Scrubbed { group: Arc::downgrade(group), pass: Pass::to(group.end_when_opened()) };
@@ -78,9 +78,9 @@ fn pass_of<'a>(
 
 /// Reads the committed part of a replica. Returns whether it has reached the end.
 async fn scrub(
-    member: &Member,
+    local: &LocalNode,
     id: TopicPartition,
-    group: &Group,
+    group: &RaftGroup,
     (next, end): (&mut LogIndex, LogIndex),
 ) -> bool {
     loop {
@@ -90,7 +90,7 @@ async fn scrub(
             Ok(None) => return true,
             Err(error) => {
                 if error.kind() == duramen_log::ErrorKind::Corrupt {
-                    member.take_out(id, group.replica(), error.to_string());
+                    local.replicas.take_out(id, group.replica(), error.to_string());
                 } else {
                     tracing::debug!(partition = %id, %error, "a scrub was cancelled");
                 }

@@ -2,21 +2,21 @@
 
 use duramen_raft::{DiskRoom, keep_spare, release_spare};
 
-use super::Member;
 use crate::limits;
+use crate::local_node::LocalNode;
 
 /// Never returns.
-pub(super) async fn run(member: &Member) {
-    tokio::join!(watch(member), hand_over(member));
+pub(super) async fn run(local: &LocalNode) {
+    tokio::join!(watch(local), hand_over(local));
 }
 
 /// Determines the free space and informs the replicas and the other nodes.
-async fn watch(member: &Member) {
+async fn watch(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::DISK_INTERVAL);
-    let reserve = member.options.disk_reserve_bytes;
+    let reserve = local.options.disk_reserve_bytes;
     loop {
         interval.tick().await;
-        let (disk, dir) = (member.env.disk.clone(), member.options.dir.clone());
+        let (disk, dir) = (local.env.disk.clone(), local.options.dir.clone());
         let looking = move || {
             let free = release_spare(&*disk, &dir, reserve)?;
             if DiskRoom::of(free, reserve) == DiskRoom::Enough {
@@ -24,10 +24,10 @@ async fn watch(member: &Member) {
             }
             Ok::<_, std::io::Error>(free)
         };
-        match member.env.tasks.blocking("disk-space", looking).await {
+        match local.env.tasks.blocking("disk-space", looking).await {
             Ok(free) => {
                 crate::metrics::disk_free(free);
-                member.host.set_disk_room(DiskRoom::of(free, reserve));
+                local.host.set_disk_room(DiskRoom::of(free, reserve));
             }
             Err(error) => tracing::warn!(%error, "could not determine the free disk space"),
         }
@@ -36,16 +36,16 @@ async fn watch(member: &Member) {
 
 /// While this node is short of space, transfers the leadership of its partitions to replicas that
 /// can accept records.
-async fn hand_over(member: &Member) {
+async fn hand_over(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::DISK_HAND_OVER_INTERVAL);
     loop {
         interval.tick().await;
-        for (id, handle) in member.partitions() {
+        for (id, handle) in local.replicas.all() {
             let is_internal = {
-                let state = member.metadata().state();
+                let state = local.metadata().state();
                 state.topic_by_id(id.topic).is_none_or(|topic| topic.is_internal())
             };
-            let successor = member.host.successor_with_room(&handle.group);
+            let successor = local.host.successor_with_room(&handle.group);
             let Some(to) = successor.filter(|_| !is_internal) else { continue };
             match handle.group.transfer_leader(to).await {
                 Ok(()) => tracing::info!(partition = %id, %to, "the disk is full: another leads"),

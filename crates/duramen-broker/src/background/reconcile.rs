@@ -5,23 +5,24 @@
 //! replica is taken out of service, reported, and replaced (`repair`). To decide whether a replica
 //! is new, the node needs metadata that includes all marks of its earlier processes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use duramen_env::panics::poisoned;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_metadata::{Command, FormedMark, Node, Topic};
+use duramen_metadata::{Command, FormedMark, Topic};
 use duramen_raft::{GroupId, GroupOpenError, GroupSpec, StateMachine};
-use duramen_types::{NodeId, ReplicaId, TopicPartition};
+use duramen_types::{ReplicaId, TopicPartition};
 use futures::StreamExt as _;
 
-use super::{Member, found, partition_log, repair};
+use super::{initialize, repair};
 use crate::error::with_causes;
 use crate::files;
-use crate::groups::{ShardCopy, ShardHandle};
+use crate::groups::coordinator::ShardHandle;
+use crate::groups::shard::{Shard, ShardCopy};
 use crate::limits;
+use crate::local_node::{LocalNode, partition_log};
 use crate::partition::PartitionHandle;
 
 /// Wait before the next attempt if some work could not be done.
@@ -37,21 +38,21 @@ pub(super) struct Placed {
 }
 
 /// Never returns.
-pub(super) async fn run(member: &Member) {
-    let mut changes = member.metadata().changes();
-    let mut founding = found::Founding::default();
+pub(super) async fn run(local: &LocalNode) {
+    let mut changes = local.metadata().changes();
+    let mut initializer = initialize::Initializer::default();
     loop {
         changes.borrow_and_update();
-        member.follow_nodes();
-        let settled = reconcile(member, &mut founding).await;
+        local.follow_nodes();
+        let settled = reconcile(local, &mut initializer).await;
         loop {
             tokio::select! {
                 biased;
                 changed = changes.changed() => if changed.is_err() { return } else { break },
-                () = member.damage.notified() => break,
+                () = local.replicas.damaged() => break,
                 () = tokio::time::sleep(if settled { RETRY * 2 } else { RETRY }) => {}
             }
-            if !settled || !repair::run(member).await || has_stopped(member) {
+            if !settled || !repair::run(local).await || has_stopped(local) {
                 break;
             }
         }
@@ -59,29 +60,29 @@ pub(super) async fn run(member: &Member) {
 }
 
 /// Whether a replica has stopped by itself.
-fn has_stopped(member: &Member) -> bool {
+fn has_stopped(local: &LocalNode) -> bool {
     let is_stopped =
         |handle: &PartitionHandle| handle.group.damage().is_some() || handle.group.status().stopped;
-    member.partitions().iter().any(|(_, handle)| is_stopped(handle))
+    local.replicas.all().iter().any(|(_, handle)| is_stopped(handle))
 }
 
 /// Does one pass. Returns whether everything matches the metadata.
-async fn reconcile(member: &Member, founding: &mut found::Founding) -> bool {
-    let placed = member.placed();
-    close_damaged(member).await;
-    let removed = remove_deleted(member, &placed).await;
-    let formed = form(member, &placed).await;
-    let opened = open_all(member, &placed).await;
-    let founded = founding.run(member, &placed).await;
-    let repaired = repair::run(member).await;
-    apply_configuration(member, &placed);
-    removed && formed && opened && founded && repaired
+async fn reconcile(local: &LocalNode, initializer: &mut initialize::Initializer) -> bool {
+    let placed = local.placed();
+    close_damaged(local).await;
+    let removed = remove_deleted(local, &placed).await;
+    let formed = form(local, &placed).await;
+    let opened = open_all(local, &placed).await;
+    let created = initializer.run(local, &placed).await;
+    let repaired = repair::run(local).await;
+    apply_configuration(local, &placed);
+    removed && formed && opened && created && repaired
 }
 
-impl Member {
+impl LocalNode {
     /// Returns all replicas that the metadata places on this node.
     fn placed(&self) -> Vec<Placed> {
-        let node = self.host.local().node;
+        let node = self.host.identity().node;
         let state = self.metadata().state();
         let topics = state.topics().flat_map(|topic| {
             topic.partitions().filter_map(move |(partition, placement)| {
@@ -95,48 +96,6 @@ impl Member {
             })
         });
         topics.collect()
-    }
-
-    /// Updates Raft's addresses of the nodes, and the nodes of the metadata replicas.
-    pub(super) fn follow_nodes(&self) {
-        let addresses: Vec<_> = {
-            let state = self.metadata().state();
-            let address = |node: &Node| self.moved.address(node.id, &node.peer_address);
-            state.nodes().map(|node| (node.id, address(node))).collect()
-        };
-        for (node, address) in addresses {
-            self.host.set_node_address(node, &address);
-        }
-        let members = self.metadata_members();
-        if self.is_registered() {
-            // Before, the copy of the metadata may not have all members yet.
-            self.host.retain_nodes(&members.values().copied().collect());
-        }
-        self.host.set_members(GroupId::Metadata, members);
-    }
-
-    /// Returns the node of each metadata replica.
-    pub(super) fn metadata_members(&self) -> BTreeMap<ReplicaId, NodeId> {
-        let state = self.metadata().state();
-        let founders = self.writer.founders.iter().filter(|founder| founder.node != 0);
-        let mut members: BTreeMap<_, _> = founders
-            .map(|founder| (ReplicaId::new(founder.incarnation), NodeId::new(founder.node)))
-            .filter(|(incarnation, _)| !state.is_retired(*incarnation))
-            .collect();
-        let mut joining = self.joining.lock().unwrap_or_else(poisoned);
-        let is_new = |replica: ReplicaId| {
-            !state.is_retired(replica) && state.node_of_incarnation(replica).is_none()
-        };
-        joining.retain(|replica, _| is_new(*replica));
-        members.extend(joining.iter());
-        members.extend(state.nodes().map(|node| (node.incarnation, node.id)));
-        members
-    }
-
-    /// Remembers the node of a metadata learner until the node is registered.
-    pub(super) fn is_joining(&self, replica: ReplicaId, node: NodeId) {
-        let mut joining = self.joining.lock().unwrap_or_else(poisoned);
-        joining.insert(replica, node);
     }
 
     /// Waits once until the copy of the metadata includes everything that earlier processes of this
@@ -163,41 +122,41 @@ impl Member {
 }
 
 /// Closes replicas that were found damaged while they were open, and keeps their files.
-async fn close_damaged(member: &Member) {
-    for (id, handle) in member.partitions() {
+async fn close_damaged(local: &LocalNode) {
+    for (id, handle) in local.replicas.all() {
         let replica = handle.group.replica();
         if let Some(damage) = handle.group.damage()
-            && !member.is_out(id, replica)
+            && !local.replicas.is_out(id, replica)
         {
-            member.take_out(id, replica, damage);
+            local.replicas.take_out(id, replica, damage);
         }
-        if member.is_out(id, replica) {
-            member.partitions.write().unwrap_or_else(poisoned).remove(&id);
+        if local.replicas.is_out(id, replica) {
+            local.replicas.remove(id);
             drop(handle);
-            member.host.close_group(GroupId::Partition(id)).await;
+            local.host.close_group(GroupId::Partition(id)).await;
         }
     }
 }
 
 /// Closes and removes replicas of deleted topics.
-async fn remove_deleted(member: &Member, placed: &[Placed]) -> bool {
+async fn remove_deleted(local: &LocalNode, placed: &[Placed]) -> bool {
     let wanted: BTreeSet<_> = placed.iter().map(|placed| (placed.id, placed.replica)).collect();
     let mut settled = true;
-    for (id, handle) in member.partitions() {
+    for (id, handle) in local.replicas.all() {
         let replica = handle.group.replica();
         if wanted.contains(&(id, replica)) {
             continue;
         }
-        member.partitions.write().unwrap_or_else(poisoned).remove(&id);
+        local.replicas.remove(id);
         drop(handle);
         let is_kept = {
-            let state = member.metadata().state();
+            let state = local.metadata().state();
             state.partition(id).is_some_and(|partition| partition.member(replica).is_some())
         };
         if is_kept {
             // The replica is being replaced. Its files are removed after that.
-            member.host.close_group(GroupId::Partition(id)).await;
-        } else if let Err(error) = member.host.remove_replica(GroupId::Partition(id), replica).await
+            local.host.close_group(GroupId::Partition(id)).await;
+        } else if let Err(error) = local.host.remove_replica(GroupId::Partition(id), replica).await
         {
             tracing::warn!(partition = %id, %error, "could not remove a deleted replica yet");
             settled = false;
@@ -207,14 +166,14 @@ async fn remove_deleted(member: &Member, placed: &[Placed]) -> bool {
 }
 
 /// Creates the logs of new replicas, and marks them as formed before they join their groups.
-async fn form(member: &Member, placed: &[Placed]) -> bool {
+async fn form(local: &LocalNode, placed: &[Placed]) -> bool {
     if placed.iter().all(|placed| placed.formed) {
         return true;
     }
-    if !member.freshen().await {
+    if !local.freshen().await {
         return false;
     }
-    let state = member.metadata().state().clone();
+    let state = local.metadata().state().clone();
     let is_unformed = |placed: &&Placed| {
         let partition = state.partition(placed.id);
         partition.and_then(|p| p.member(placed.replica)).is_some_and(|found| !found.formed)
@@ -225,8 +184,8 @@ async fn form(member: &Member, placed: &[Placed]) -> bool {
         // A directory without a mark comes from an interrupted attempt. It has never been used, and
         // may be incomplete.
         let (group, options) = (GroupId::Partition(new.id), partition_log(&new.topic));
-        if let Err(error) = member.host.create_replica(group, new.replica, options).await {
-            stop_if_newer(member, &error);
+        if let Err(error) = local.host.create_replica(group, new.replica, options).await {
+            stop_if_newer(local, &error);
             let error = with_causes(&error);
             tracing::warn!(partition = %new.id, error, "could not create a replica yet");
             settled = false;
@@ -235,13 +194,13 @@ async fn form(member: &Member, placed: &[Placed]) -> bool {
         let (topic, partition) = (new.id.topic, new.id.partition);
         marks.push(FormedMark { topic, partition, replica: Some(new.replica) });
     }
-    mark(member, marks).await && settled
+    mark(local, marks).await && settled
 }
 
 /// Records marks in the metadata. Returns whether they are recorded.
-pub(super) async fn mark(member: &Member, marks: Vec<FormedMark>) -> bool {
+pub(super) async fn mark(local: &LocalNode, marks: Vec<FormedMark>) -> bool {
     for part in marks.chunks(limits::MARKS_MAX) {
-        if let Err(error) = member.writer.propose(&Command::MarkFormed(part.to_vec())).await {
+        if let Err(error) = local.writer.propose(&Command::MarkFormed(part.to_vec())).await {
             tracing::warn!(%error, "could not record that replicas are formed");
             return false;
         }
@@ -250,27 +209,27 @@ pub(super) async fn mark(member: &Member, marks: Vec<FormedMark>) -> bool {
 }
 
 /// Opens replicas that are formed but not open, and reopens those that have stopped by themselves.
-async fn open_all(member: &Member, placed: &[Placed]) -> bool {
-    let state = member.metadata().state().clone();
+async fn open_all(local: &LocalNode, placed: &[Placed]) -> bool {
+    let state = local.metadata().state().clone();
     let due = placed.iter().filter(|placed| {
         let partition = state.partition(placed.id);
         let formed = partition.and_then(|partition| partition.member(placed.replica));
         formed.is_some_and(|replica| replica.formed)
     });
-    let mut due: Vec<_> = due.filter(|placed| is_due(member, placed)).cloned().collect();
-    let has_files = leave_without_files(member, &mut due);
-    let opening = due.into_iter().map(|placed| open(member, placed));
+    let mut due: Vec<_> = due.filter(|placed| is_due(local, placed)).cloned().collect();
+    let has_files = leave_without_files(local, &mut due);
+    let opening = due.into_iter().map(|placed| open(local, placed));
     let opened = futures::stream::iter(opening).buffer_unordered(limits::OPENED_IN_PARALLEL);
     opened.all(|opened| async move { opened }).await && has_files
 }
 
 /// Removes replicas from `due` for which the process may not open enough files. Returns `false` if
 /// there are any.
-fn leave_without_files(member: &Member, due: &mut Vec<Placed>) -> bool {
-    let files_max = member.options.files_max;
-    let room = files::replicas_max(files_max).saturating_sub(member.replica_count());
+fn leave_without_files(local: &LocalNode, due: &mut Vec<Placed>) -> bool {
+    let files_max = local.options.files_max;
+    let room = files::replicas_max(files_max).saturating_sub(local.replicas.count());
     let without = due.len().saturating_sub(room);
-    if member.without_files.swap(without, Ordering::Relaxed) != without && without > 0 {
+    if local.without_files.swap(without, Ordering::Relaxed) != without && without > 0 {
         tracing::error!(
             replicas = without,
             files_max,
@@ -282,46 +241,47 @@ fn leave_without_files(member: &Member, due: &mut Vec<Placed>) -> bool {
     without == 0
 }
 
-fn is_due(member: &Member, placed: &Placed) -> bool {
-    match member.partition(placed.id) {
+fn is_due(local: &LocalNode, placed: &Placed) -> bool {
+    match local.replicas.get(placed.id) {
         Some(handle) => handle.group.status().stopped,
         // A lost or damaged replica cannot be repaired by opening it again.
-        None => !member.is_out(placed.id, placed.replica),
+        None => !local.replicas.is_out(placed.id, placed.replica),
     }
 }
 
-async fn open(member: &Member, placed: Placed) -> bool {
+async fn open(local: &LocalNode, placed: Placed) -> bool {
     let group = GroupId::Partition(placed.id);
-    if member.partition(placed.id).is_some() {
+    if local.replicas.get(placed.id).is_some() {
         tracing::warn!(partition = %placed.id, "a replica stopped by itself: opening it again");
-        member.partitions.write().unwrap_or_else(poisoned).remove(&placed.id);
-        member.host.close_group(group).await;
+        local.replicas.remove(placed.id);
+        local.host.close_group(group).await;
     }
     let shard = placed.topic.is_internal().then(ShardCopy::new);
-    let machine = || shard.as_ref().map(|shard| shard.machine(member.fail_stop.clone()));
-    let mut opened = member.host.open_group(spec(member, &placed, machine())).await;
+    let machine = || shard.as_ref().map(|shard| shard.machine(local.fail_stop.clone()));
+    let mut opened = local.host.open_group(spec(local, &placed, machine())).await;
     if is_planted(Planted::ReuseReplicaId) && matches!(opened, Err(GroupOpenError::Lost { .. })) {
         let log = partition_log(&placed.topic);
-        drop(member.host.remove_replica(group, placed.replica).await);
-        drop(member.host.create_replica(group, placed.replica, log).await);
-        opened = member.host.open_group(spec(member, &placed, machine())).await;
+        drop(local.host.remove_replica(group, placed.replica).await);
+        drop(local.host.create_replica(group, placed.replica, log).await);
+        opened = local.host.open_group(spec(local, &placed, machine())).await;
     }
     match opened {
         Ok(group) => {
             let shard = shard.map(|copy| {
-                ShardHandle::start(member, placed.id.partition, Arc::clone(&group), copy)
+                let (id, group) = (placed.id.partition, Arc::clone(&group));
+                let shard = Shard::new(&local.writer, &local.options, id, group, copy);
+                ShardHandle::start(shard, local.options.group_assignor)
             });
-            let handle = PartitionHandle::start(&member.env, group, shard, &member.queued_bytes);
-            let mut partitions = member.partitions.write().unwrap_or_else(poisoned);
-            partitions.insert(placed.id, handle);
+            let handle = PartitionHandle::start(&local.env, group, shard, &local.queued_bytes);
+            local.replicas.insert(placed.id, handle);
             true
         }
         Err(error) if error.is_loss() => {
-            member.take_out(placed.id, placed.replica, with_causes(&error));
+            local.replicas.take_out(placed.id, placed.replica, with_causes(&error));
             true
         }
         Err(error) => {
-            stop_if_newer(member, &error);
+            stop_if_newer(local, &error);
             tracing::warn!(partition = %placed.id, error = with_causes(&error), "not opened yet");
             false
         }
@@ -329,13 +289,13 @@ async fn open(member: &Member, placed: Placed) -> bool {
 }
 
 /// Stops the node if a newer version of Duramen wrote a replica.
-fn stop_if_newer(member: &Member, error: &GroupOpenError) {
+fn stop_if_newer(local: &LocalNode, error: &GroupOpenError) {
     if matches!(error, GroupOpenError::Newer { .. }) {
-        member.fail_stop.fail(with_causes(error));
+        local.fail_stop.fail(with_causes(error));
     }
 }
 
-fn spec(member: &Member, placed: &Placed, machine: Option<Box<dyn StateMachine>>) -> GroupSpec {
+fn spec(local: &LocalNode, placed: &Placed, machine: Option<Box<dyn StateMachine>>) -> GroupSpec {
     let replicas = placed.topic.partition(placed.id.partition);
     let members = replicas.into_iter().flat_map(duramen_metadata::Partition::members);
     GroupSpec {
@@ -344,18 +304,18 @@ fn spec(member: &Member, placed: &Placed, machine: Option<Box<dyn StateMachine>>
         members: members.map(|replica| (replica.id, replica.node)).collect(),
         log: partition_log(&placed.topic),
         machine,
-        snapshot_entries: member.options.snapshot_entries,
+        snapshot_entries: local.options.snapshot_entries,
     }
 }
 
 /// Applies changed topic configurations to the logs, and changed placements to Raft.
-fn apply_configuration(member: &Member, placed: &[Placed]) {
-    let state = member.metadata().state().clone();
+fn apply_configuration(local: &LocalNode, placed: &[Placed]) {
+    let state = local.metadata().state().clone();
     for placed in placed {
-        if let Some(handle) = member.partition(placed.id) {
+        if let Some(handle) = local.replicas.get(placed.id) {
             if let Some(partition) = state.partition(placed.id) {
                 let members = partition.members().map(|held| (held.id, held.node)).collect();
-                member.host.set_members(GroupId::Partition(placed.id), members);
+                local.host.set_members(GroupId::Partition(placed.id), members);
             }
             handle.group.set_log_options(partition_log(&placed.topic));
         }

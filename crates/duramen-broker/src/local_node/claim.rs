@@ -13,12 +13,12 @@ use duramen_proto::internal as pb;
 use duramen_types::{ClusterId, NodeId};
 use tokio::time::Instant;
 
-use super::Member;
+use super::LocalNode;
 use crate::limits;
 
 /// The last call from another cluster's node that considers this node a member of that cluster.
 #[derive(Debug, Default)]
-pub(super) struct Claim {
+pub(crate) struct Claim {
     is_noted: AtomicBool,
     last: Mutex<Option<Claimant>>,
 }
@@ -31,7 +31,7 @@ struct Claimant {
 }
 
 impl Claim {
-    pub(super) fn note(&self, hello: &pb::Hello) {
+    pub(crate) fn note(&self, hello: &pb::Hello) {
         let Some(cluster) = ClusterId::from_slice(&hello.cluster_id) else { return };
         let claimant = Claimant { cluster, node: NodeId::new(hello.node_id), at: Instant::now() };
         *self.last.lock().unwrap_or_else(poisoned) = Some(claimant);
@@ -51,7 +51,7 @@ impl Claim {
     }
 }
 
-impl Member {
+impl LocalNode {
     /// Returns a description of the cluster that this node should belong to, if it is the only node
     /// of its own cluster.
     pub(crate) fn claimed_by(&self) -> Option<String> {
@@ -59,7 +59,7 @@ impl Member {
         if self.metadata().state().nodes().count() > 1 {
             return None;
         }
-        let (own, id) = (self.writer.cluster, self.host.local().node);
+        let (own, id) = (self.writer.cluster, self.host.identity().node);
         Some(format!(
             "this node created cluster {own} by itself, but node {node} of cluster {cluster} knows \
              it as node {id}. Was its data directory lost? To let it join cluster {cluster} again, \

@@ -1,0 +1,46 @@
+//! The options with which a node is started.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use duramen_group::Assignor;
+use duramen_types::{FeatureLevel, NodeId};
+
+/// The options of a node.
+#[derive(Clone, Debug)]
+pub struct StartOptions {
+    /// The node's id.
+    pub node: NodeId,
+    /// The data directory.
+    pub dir: PathBuf,
+    /// Client addresses of the founding nodes. The list must be the same on every node.
+    pub seeds: Vec<String>,
+    /// The address for clients.
+    pub client_address: String,
+    /// The address for other nodes.
+    pub peer_address: String,
+    /// The address of the metrics; empty if there are none.
+    pub http_address: String,
+    /// The address for Kafka clients; empty if there is none.
+    pub kafka_address: String,
+    /// How long the first rebalance of an empty group of Kafka clients waits for more members.
+    pub group_initial_delay: Duration,
+    /// The node's rack.
+    pub rack: String,
+    /// The version of the software.
+    pub version: String,
+    /// The newest feature level that the node supports: [`FeatureLevel::NEWEST`], or a lower one in
+    /// tests that need a node with an earlier version.
+    pub level: FeatureLevel,
+    /// Free disk space in bytes below which the node accepts no records.
+    pub disk_reserve_bytes: u64,
+    /// Number of files that the process may open.
+    pub files_max: usize,
+    /// Entries after which the state of the metadata, or of a group shard, is written as a
+    /// snapshot; `None` for the default.
+    pub snapshot_entries: Option<u64>,
+    /// Number of consumer group shards if this node creates them; `None` for the default.
+    pub group_shards: Option<u32>,
+    /// Computes the assignments of the groups that this node coordinates.
+    pub group_assignor: &'static dyn Assignor,
+}

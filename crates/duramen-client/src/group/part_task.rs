@@ -1,0 +1,82 @@
+//! The task that finds the position of an assigned partition and fetches it.
+
+use std::sync::Weak;
+
+use duramen_proto::v1::ErrorCode;
+use duramen_types::{Offset, PartitionId, Term};
+use tokio::time::Instant;
+
+use super::part::{StartPart, Terms, pinned};
+use super::shared::Shared;
+use crate::cluster::PinnedTopic;
+use crate::consumer::fetcher::Fetcher;
+use crate::retry::Backoff;
+use crate::{ClientError, Start};
+
+/// Finds the position of a partition and fetches it until the task is aborted.
+pub(super) async fn run(terms: Terms, shared: Weak<Shared>, start: StartPart) {
+    let topic = pinned(&start.name);
+    match locate(&terms, &topic, &start).await {
+        Ok(Located { offset, leader_epoch }) => {
+            let is_wanted = shared.upgrade().is_some_and(|shared| {
+                let fresh = start.committed.is_none();
+                shared.located(&start, fresh.then_some((offset, leader_epoch)))
+            });
+            // Otherwise, the position was changed by a seek.
+            if is_wanted {
+                let at_first = start.committed.is_none() && terms.start == Start::First;
+                start.slot.begin(offset, at_first);
+            }
+        }
+        Err(error) => start.slot.fail(error),
+    }
+    let Terms { cluster, credit, out_of_range, .. } = terms;
+    Fetcher { cluster, topic, slot: start.slot, credit, out_of_range }.run().await;
+}
+
+struct Located {
+    offset: Offset,
+    leader_epoch: Term,
+}
+
+/// Refreshes the topic's metadata and returns the position to start from. Retries until the request
+/// timeout, because nodes that do not know a new topic yet may respond with errors.
+async fn locate(
+    terms: &Terms,
+    topic: &PinnedTopic,
+    start: &StartPart,
+) -> Result<Located, ClientError> {
+    let cluster = &terms.cluster;
+    let deadline = Instant::now() + cluster.options.request_timeout;
+    let mut backoff = Backoff::default();
+    loop {
+        let error = match locate_once(terms, topic, start).await {
+            Ok(located) => return Ok(located),
+            Err(error) => error,
+        };
+        let wait = backoff.next(cluster.random());
+        if error.code() == Some(ErrorCode::Denied) || Instant::now() + wait >= deadline {
+            return Err(error);
+        }
+        tracing::debug!(%error, "could not find the start position of a partition, retrying");
+        tokio::time::sleep(wait).await;
+    }
+}
+
+async fn locate_once(
+    terms: &Terms,
+    topic: &PinnedTopic,
+    start: &StartPart,
+) -> Result<Located, ClientError> {
+    terms.cluster.refresh(topic).await?;
+    if let Some(offset) = start.committed {
+        return Ok(Located { offset, leader_epoch: Term::ZERO });
+    }
+    let partition: PartitionId = start.name.partition;
+    let asked = [(partition, terms.start)].into();
+    let found = terms.cluster.list_offsets(topic, &asked).await?;
+    let found =
+        found.get(&partition).ok_or(ClientError::Protocol { what: "no offset of a partition" })?;
+    // The leader epoch would be that of the previous record, which was not read.
+    Ok(Located { offset: found.offset, leader_epoch: Term::ZERO })
+}
