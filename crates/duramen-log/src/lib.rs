@@ -31,6 +31,8 @@ pub mod fuzz;
 mod limits;
 mod log;
 mod meta;
+#[cfg(any(test, feature = "model"))]
+pub mod model;
 mod options;
 mod recovery;
 mod report;

@@ -1,74 +1,34 @@
 //! A trace for a replica's log: random operations of all kinds, compared with a model of the log's
 //! content.
 
-mod model;
+mod recovery;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::{CrashMode, Disk, Random, SeededRandom, SimDisk};
+use duramen_log::model::{Model, ModelError, Operation};
 use duramen_log::{
-    Frame, FrameKind, Log, LogError, LogIdentity, LogOptions, LogStart, NewFrame, OpenError,
-    Recovery, verify_dir,
+    Frame, FrameKind, Log, LogError, LogOptions, LogStart, NewFrame, OpenError, Recovery,
 };
-use duramen_types::{ClusterId, LogIndex, NodeId, Offset, ReplicaId, Term, Timestamp};
+use duramen_types::{LogIndex, NodeId, Offset, Term, Timestamp};
 
 use super::subject::{Step, Story, Wrong, chain};
-use model::{History, Model};
-
-const DIR: &str = "/logs/p0";
-const IDENTITY: LogIdentity =
-    LogIdentity { cluster: ClusterId::from_bytes([9; 16]), replica: ReplicaId::new(7) };
+use recovery::{DIR, ExpectedLog, IDENTITY, open};
 
 /// A log with its model and the random generator of the trace.
 struct LogStory {
     sim: SimDisk,
-    place: Place,
+    options: LogOptions,
     random: SeededRandom,
     log: Option<Arc<Log>>,
     model: Model,
+    /// The model for a crash during the current operation.
+    during: Option<Model>,
     term: u64,
     /// Truncated frames that still continue the log, as another replica may send them.
     cut: Vec<Frame>,
-}
-
-/// The log's directory and options.
-#[derive(Clone, Debug)]
-struct Place {
-    options: LogOptions,
-}
-
-impl Place {
-    fn open(&self, sim: &SimDisk) -> Result<(Arc<Log>, Recovery), OpenError> {
-        let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-        let random: Arc<dyn Random> = Arc::new(SeededRandom::new(sim.mutations()));
-        Log::open(&disk, &random, Path::new(DIR), IDENTITY, self.options)
-    }
-
-    /// Adds the result of a verification to an error.
-    fn explain(&self, sim: &SimDisk, wrong: Wrong) -> Wrong {
-        let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-        let found = match verify_dir(&disk, Path::new(DIR), &mut |_| {}) {
-            Ok(report) => {
-                let (start, end) = (report.start_index, report.end_index);
-                let (durable_end, problems) = (report.durable_end, report.problems);
-                format!("log from {start} to {end}, durable up to {durable_end}: {problems:?}")
-            }
-            Err(error) => chain(&error),
-        };
-        let fault = self.open(sim).ok().and_then(|(log, _)| first_fault(&log));
-        let fault = fault.as_ref().map_or_else(String::new, |fault| chain(fault));
-        Wrong { what: format!("{}; {found} {fault}", wrong.what), ..wrong }
-    }
-}
-
-/// Returns the error of the first unreadable frame.
-fn first_fault(log: &Log) -> Option<LogError> {
-    let first = log.start().first_index.get();
-    (first..log.end_index().get())
-        .map(LogIndex::new)
-        .find_map(|index| log.read(index, index.next(), 1).err())
 }
 
 /// Creates a new log with these options. The seed determines the trace.
@@ -79,11 +39,10 @@ pub(super) fn begin(seed: u64, options: LogOptions) -> Box<dyn Story> {
     disk.create_dir_all(Path::new("/logs")).expect("no fault was injected yet");
     disk.sync_dir(Path::new("/")).expect("no fault was injected yet");
     let created = Log::create(&disk, &random, Path::new(DIR), IDENTITY, options);
-    let place = Place { options };
     let log = Some(created.expect("a log can be created in an empty directory"));
-    let model = Model::new(place.clone());
+    let model = Model::new(LogStart::origin());
     let random = SeededRandom::new(seed);
-    Box::new(LogStory { sim, place, random, log, model, term: 1, cut: Vec::new() })
+    Box::new(LogStory { sim, options, random, log, model, during: None, term: 1, cut: Vec::new() })
 }
 
 /// The result of an operation.
@@ -105,6 +64,15 @@ impl From<LogError> for Failed {
     }
 }
 
+impl From<ModelError> for Failed {
+    fn from(error: ModelError) -> Self {
+        match error {
+            ModelError::Log(error) => Self::Log(error),
+            difference => Self::Wrong(difference.into()),
+        }
+    }
+}
+
 impl From<OpenError> for Failed {
     fn from(error: OpenError) -> Self {
         Self::Open(error)
@@ -118,8 +86,7 @@ impl Story for LogStory {
 
     fn step(&mut self) -> Step {
         let before = self.model.clone();
-        let mut during = None;
-        let (operation, done) = self.operate(&mut during);
+        let (operation, done) = self.operate();
         let (is_over, wrong) = match done {
             Ok(()) => (false, None),
             Err(Failed::Log(LogError::Full)) => {
@@ -132,14 +99,9 @@ impl Story for LogStory {
             Err(Failed::Log(error)) => (true, Some(Wrong::refused(chain(&error)))),
             Err(Failed::Open(error)) => (true, Some(Wrong::refused(chain(&error)))),
         };
-        let during = during.unwrap_or(before);
-        Step {
-            operation,
-            during: Box::new(during),
-            after: Box::new(self.model.clone()),
-            is_over,
-            wrong,
-        }
+        let expect = |model| Box::new(ExpectedLog { model, options: self.options });
+        let during = expect(self.during.take().unwrap_or(before));
+        Step { operation, during, after: expect(self.model.clone()), is_over, wrong }
     }
 }
 
@@ -148,18 +110,22 @@ impl LogStory {
         Arc::clone(self.log.as_ref().expect("open between operations"))
     }
 
-    /// Runs a random operation. Sets `during` if the expected content while it runs differs from
-    /// the content before.
-    fn operate(&mut self, during: &mut Option<Model>) -> (&'static str, Done) {
+    fn apply(&mut self, operation: Operation) -> Done {
+        self.during = Some(self.model.during(&operation));
+        Ok(self.model.apply(&self.log(), operation)?)
+    }
+
+    /// Runs a random operation.
+    fn operate(&mut self) -> (&'static str, Done) {
         match self.random.below(100) {
-            0..38 => ("append", self.append(during)),
-            38..44 => ("append-canonical", self.append_canonical(during)),
-            44..66 => ("sync", self.sync()),
+            0..38 => ("append", self.append()),
+            38..44 => ("append-canonical", self.append_canonical()),
+            44..66 => ("sync", self.apply(Operation::Sync)),
             66..76 => ("commit", self.commit()),
-            76..83 => ("truncate", self.truncate(during)),
-            83..88 => ("trim", self.trim(during)),
+            76..83 => ("truncate", self.truncate()),
+            83..88 => ("trim", self.trim()),
             88..91 => ("roll", self.log().roll().map_err(Failed::from)),
-            91 => ("reset", self.reset(during)),
+            91 => ("reset", self.reset()),
             92 => ("shed", self.shed()),
             93..95 => ("close", self.close()),
             95..97 => ("kill", self.kill()),
@@ -167,12 +133,8 @@ impl LogStory {
         }
     }
 
-    fn end(&self) -> u64 {
-        self.model.now.end()
-    }
-
     fn payload(&self, index: u64) -> Bytes {
-        let options = &self.place.options;
+        let options = &self.options;
         let most = options.inflight_bytes_max.min(options.segment_bytes) / 8;
         let len = match self.random.below(24) {
             0 => 0,
@@ -190,10 +152,10 @@ impl LogStory {
         bytes.into()
     }
 
-    fn append(&mut self, during: &mut Option<Model>) -> Done {
+    fn append(&mut self) -> Done {
         self.term += u64::from(self.random.below(12) == 0);
         let count = 1 + self.random.below(5);
-        let frames: Vec<NewFrame> = (self.end()..self.end() + count)
+        let frames: Vec<NewFrame> = (self.model.end()..self.model.end() + count)
             .map(|index| {
                 let is_data = self.random.below(6) > 0;
                 let time = Timestamp::from_millis(1000 + i64::try_from(index).unwrap_or(0) * 10);
@@ -209,36 +171,27 @@ impl LogStory {
                 }
             })
             .collect();
-        let ghosts = frames.iter().map(|new| (new.index, new.term, new.payload.clone()));
-        self.model.ghosts.push(ghosts.collect());
-        *during = Some(self.model.clone());
-        let log = self.log();
-        log.append(&frames)?;
+        self.apply(Operation::Append(frames))?;
         self.cut.clear();
-        self.take_appended(&log)
+        Ok(())
     }
 
-    fn append_canonical(&mut self, during: &mut Option<Model>) -> Done {
-        let next = LogIndex::new(self.end());
+    fn append_canonical(&mut self) -> Done {
+        let next = LogIndex::new(self.model.end());
         if self.cut.first().is_none_or(|frame| frame.header.index != next) {
-            return self.append(during);
+            return self.append();
         }
         self.refuse_foreign()?;
         let count = 1 + usize::try_from(self.random.below(self.cut.len() as u64)).unwrap_or(0);
         // Do not exceed the limit of a single append.
-        let mut room = self.place.options.inflight_bytes_max;
+        let mut room = self.options.inflight_bytes_max;
         let fits = |frame: &&Frame| {
             let left = room.checked_sub(frame.header.frame_bytes());
             left.inspect(|left| room = *left).is_some()
         };
         let count = self.cut[..count].iter().take_while(fits).count().max(1);
         let frames: Vec<Frame> = self.cut.drain(..count).collect();
-        let ghost = |frame: &Frame| (frame.header.index, frame.header.term, frame.payload.clone());
-        self.model.ghosts.push(frames.iter().map(ghost).collect());
-        *during = Some(self.model.clone());
-        let log = self.log();
-        log.append_canonical(&frames)?;
-        self.take_appended(&log)
+        self.apply(Operation::AppendCanonical(frames))
     }
 
     /// Checks that a frame of another history is rejected and writes nothing.
@@ -252,83 +205,35 @@ impl LogStory {
         }
     }
 
-    /// Adds the appended frames to the model.
-    fn take_appended(&mut self, log: &Log) -> Done {
-        let end = LogIndex::new(self.end());
-        let mut next = end;
-        while next < log.end_index() {
-            let read = log.read(next, log.end_index(), u64::MAX)?;
-            next = read.last().map_or(next, |frame| frame.header.index.next());
-            self.model.now.frames.extend(read);
-        }
-        // The frames are now expected for certain. Frames of earlier failed appends remain
-        // possible.
-        self.model.ghosts.pop();
-        Ok(())
-    }
-
-    fn sync(&mut self) -> Done {
-        let durable = self.log().sync()?;
-        let end = self.end();
-        if durable.map_or(0, |last| last.get() + 1) < end {
-            return Err(Failed::Wrong(Wrong::lost("a sync did not cover all appended frames")));
-        }
-        self.model.now.durable_end = end;
-        self.model.ghosts.clear();
-        Ok(())
-    }
-
     fn commit(&mut self) -> Done {
-        let model = &mut self.model;
-        let (from, end) =
-            (model.committed_end.max(model.start().first_index.get()), model.now.end());
-        if end > from {
-            let end = from + 1 + self.random.below(end - from);
-            self.log.iter().for_each(|log| log.set_committed(LogIndex::new(end - 1)));
-            model.committed_end = end;
+        let (from, end) = (self.model.committed_end, self.model.end());
+        if end == from {
+            return Ok(());
         }
-        Ok(())
+        self.apply(Operation::Commit(from + 1 + self.random.below(end - from)))
     }
 
-    fn truncate(&mut self, during: &mut Option<Model>) -> Done {
-        let model = &mut self.model;
-        let least = model.committed_end.max(model.start().first_index.get());
-        let end = least + self.random.below(model.now.end() - least + 1);
-        let before = model.now.clone();
-        let cut = model.now.truncate(end);
-        if !cut.is_empty() {
-            let mut both = model.clone();
-            both.before = Some(before);
-            both.now_or_cut = true;
-            *during = Some(both);
-        }
-        self.log().truncate_after(end.checked_sub(1).map(LogIndex::new))?;
+    fn truncate(&mut self) -> Done {
+        let least = self.model.committed_end;
+        let end = least + self.random.below(self.model.end() - least + 1);
+        let cut = self.model.frames_from(end).to_vec();
+        self.apply(Operation::Truncate(end))?;
         if !cut.is_empty() {
             self.cut = cut;
-            // A truncation is durable. It also removes the frames of failed appends after the end.
-            self.model.ghosts.clear();
         }
         Ok(())
     }
 
-    fn trim(&mut self, during: &mut Option<Model>) -> Done {
-        let first = self.model.start().first_index.get();
-        let most = self.model.committed_end.max(first);
-        let index = first + self.random.below(most - first + 1);
-        let log = self.log();
+    fn trim(&mut self) -> Done {
+        let first = self.model.first();
+        let index = first + self.random.below(self.model.committed_end - first + 1);
         let state = Bytes::from(format!("state at {index}, {}", self.random.next_u64()));
-        let start = LogStart { state, ..log.log_start_at(LogIndex::new(index))? };
-        self.model.starts.push(start.clone());
-        *during = Some(self.model.clone());
-        log.trim_to(start.clone())?;
-        self.model.starts = vec![start];
-        self.model.now.durable_end = self.model.now.durable_end.max(index);
-        log.remove_garbage()?;
-        Ok(())
+        let start = LogStart { state, ..self.log().log_start_at(LogIndex::new(index))? };
+        self.apply(Operation::Trim(start))
     }
 
-    fn reset(&mut self, during: &mut Option<Model>) -> Done {
-        let end = self.end();
+    fn reset(&mut self) -> Done {
+        let end = self.model.end();
         let ahead = 1 + self.random.below(40);
         self.term += 1;
         let start = LogStart {
@@ -339,12 +244,8 @@ impl LogStory {
             prev_append_time: Timestamp::from_millis(0),
             state: Bytes::from(format!("reset {}", self.random.next_u64())),
         };
-        self.model.starts.push(start.clone());
-        self.model.resetting = Some(start.clone());
-        *during = Some(self.model.clone());
-        self.log().reset_to(start.clone())?;
+        self.apply(Operation::Reset(start))?;
         self.cut.clear();
-        self.model = Model::at(self.place.clone(), start);
         Ok(())
     }
 
@@ -354,10 +255,8 @@ impl LogStory {
     }
 
     fn close(&mut self) -> Done {
-        self.log().close()?;
+        self.apply(Operation::Close)?;
         self.log = None;
-        self.model.now.durable_end = self.end();
-        self.model.ghosts.clear();
         let recovery = self.reopen()?;
         if !recovery.clean && self.sim.faults_hit() == 0 {
             return Err(Failed::Wrong(Wrong::refused("a cleanly closed log needed recovery")));
@@ -383,12 +282,8 @@ impl LogStory {
 
     /// Opens the log again, checks its content and updates the model.
     fn reopen(&mut self) -> Result<Recovery, Failed> {
-        let (log, recovery) = self.place.open(&self.sim)?;
-        model::sound(&recovery).map_err(Failed::Wrong)?;
-        let found = History::read(&log).map_err(Failed::Log)?;
-        self.model.check(&log, &found).map_err(Failed::Wrong)?;
-        let committed = log.committed_index().map_or(0, |last| last.get() + 1);
-        self.model.settle(found, committed);
+        let (log, recovery) = open(&self.sim, self.options)?;
+        self.model = self.model.check(&log, &recovery)?;
         self.cut.clear();
         self.log = Some(log);
         Ok(recovery)

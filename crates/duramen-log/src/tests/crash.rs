@@ -5,178 +5,90 @@ use duramen_env::{CrashMode, DiskCall, Fault};
 use duramen_types::Offset;
 
 use super::{World, all, append, at, data, internal};
-use crate::{Frame, Log, LogError, LogStart, NewFrame, OpenError};
+use crate::model::Operation::{self, Append, Close, Commit, Reset, Trim, Truncate};
+use crate::model::{Model, ModelError};
+use crate::{Log, LogError, LogStart, OpenError};
 
-/// The frames and log starts that must or may exist after a crash.
-#[derive(Default)]
-struct Expected {
-    /// The frames that the scenario has appended, including trimmed ones.
-    frames: Vec<Frame>,
-    /// The end of the frames that must exist, exclusive.
-    durable_end: usize,
-    /// The frames before a truncation that is in progress.
-    before_cut: Option<Vec<Frame>>,
-    /// The log starts that are possible.
-    starts: Vec<LogStart>,
-    /// The index of `frames[0]`.
-    first: usize,
-    /// The start of the empty log after a reset that is in progress.
-    resetting: Option<LogStart>,
-    /// The frames of a failed append, which may exist.
-    pending: Vec<NewFrame>,
-}
-
-impl Expected {
-    fn append(&mut self, log: &Log, frames: &[NewFrame]) -> Result<(), LogError> {
-        self.pending = frames.to_vec();
-        log.append(frames)?;
-        let from = frames[0].index;
-        self.frames.extend(log.read(from, log.end_index(), u64::MAX)?);
-        self.pending.clear();
-        Ok(())
-    }
-
-    fn sync(&mut self, log: &Log) -> Result<(), LogError> {
-        log.sync()?;
-        self.durable_end = self.first + self.frames.len();
-        Ok(())
-    }
-
-    fn truncate(&mut self, log: &Log, end: usize) -> Result<(), LogError> {
-        self.before_cut = Some(self.frames.clone());
-        self.frames.truncate(end - self.first);
-        self.durable_end = self.durable_end.min(end);
-        log.truncate_after(Some(at(end as u64 - 1)))?;
-        self.before_cut = None;
-        Ok(())
-    }
-
-    fn trim(&mut self, log: &Log, index: u64) -> Result<(), LogError> {
-        let state = Bytes::from(format!("state at {index}"));
-        let start = LogStart { state, ..log.log_start_at(at(index))? };
-        self.starts.push(start.clone());
-        log.trim_to(start)?;
-        self.starts.drain(..self.starts.len() - 1);
-        log.remove_garbage().map(drop)
-    }
-
-    fn reset(&mut self, log: &Log, start: LogStart) -> Result<(), LogError> {
-        self.starts.push(start.clone());
-        self.resetting = Some(start.clone());
-        log.reset_to(start.clone())?;
-        let first = usize::try_from(start.first_index.get()).unwrap();
-        *self = Self { starts: vec![start], first, durable_end: first, ..Self::default() };
-        Ok(())
-    }
-
-    /// Checks a recovered log.
-    fn check(&self, log: &Log) {
-        let start = log.start();
-        assert!(self.starts.contains(&start), "{start:?}");
-        let first = usize::try_from(start.first_index.get()).unwrap();
-        let found = all(log);
-        if self.resetting.as_ref() == Some(&start) {
-            assert_eq!(found, [], "a frame from before the reset");
-            return;
-        }
-        let end = first + found.len();
-        assert!(end >= self.durable_end, "synced {} but found {end}", self.durable_end);
-        let is_prefix = |frames: &[Frame]| {
-            let Some(rest) = frames.get(first - self.first..) else { return false };
-            let known = rest.len().min(found.len());
-            let (found, more) = found.split_at(known);
-            let matches = |(one, new): (&Frame, &NewFrame)| {
-                one.header.index == new.index
-                    && one.header.term == new.term
-                    && one.payload == new.payload
-            };
-            rest.starts_with(found)
-                && more.len() <= self.pending.len()
-                && more.iter().zip(&self.pending).all(matches)
-        };
-        assert!(
-            is_prefix(&self.frames) || self.before_cut.as_deref().is_some_and(is_prefix),
-            "the log does not match any earlier state"
-        );
-    }
+fn trim(log: &Log, index: u64) -> Result<Operation, LogError> {
+    let state = Bytes::from(format!("state at {index}"));
+    Ok(Trim(LogStart { state, ..log.log_start_at(at(index))? }))
 }
 
 /// A short scenario that uses all operations.
-fn story(log: &Log, expected: &mut Expected) -> Result<(), LogError> {
+fn all_operations(log: &Log, model: &mut Model) -> Result<(), ModelError> {
     let batch = |range: std::ops::Range<u64>, term| {
         range.map(|index| data(index, term)).collect::<Vec<_>>()
     };
-    expected.append(log, &[internal(0, 1)])?;
-    expected.append(log, &batch(1..4, 1))?;
-    expected.sync(log)?;
-    expected.append(log, &batch(4..6, 1))?;
-    expected.append(log, &batch(6..16, 1))?;
-    expected.sync(log)?;
-    expected.append(log, &batch(16..19, 1))?;
-    log.set_committed(at(9));
-    expected.truncate(log, 17)?;
-    expected.append(log, &batch(17..26, 2))?;
-    expected.truncate(log, 11)?;
-    expected.append(log, &batch(11..14, 3))?;
+    model.apply(log, Append(vec![internal(0, 1)]))?;
+    model.apply(log, Append(batch(1..4, 1)))?;
+    model.apply(log, Operation::Sync)?;
+    model.apply(log, Append(batch(4..6, 1)))?;
+    model.apply(log, Append(batch(6..16, 1)))?;
+    model.apply(log, Operation::Sync)?;
+    model.apply(log, Append(batch(16..19, 1)))?;
+    model.apply(log, Commit(10))?;
+    model.apply(log, Truncate(17))?;
+    model.apply(log, Append(batch(17..26, 2)))?;
+    model.apply(log, Truncate(11))?;
+    model.apply(log, Append(batch(11..14, 3)))?;
     log.roll()?;
-    expected.append(log, &batch(14..20, 3))?;
-    expected.sync(log)?;
-    log.set_committed(at(19));
-    expected.trim(log, 9)?;
-    expected.append(log, &batch(20..22, 3))?;
-    expected.trim(log, 13)?;
-    expected.sync(log)?;
-    expected.append(log, &batch(22..23, 3))?;
-    log.close()
+    model.apply(log, Append(batch(14..20, 3)))?;
+    model.apply(log, Operation::Sync)?;
+    model.apply(log, Commit(20))?;
+    model.apply(log, trim(log, 9)?)?;
+    model.apply(log, Append(batch(20..22, 3)))?;
+    model.apply(log, trim(log, 13)?)?;
+    model.apply(log, Operation::Sync)?;
+    model.apply(log, Append(batch(22..23, 3)))?;
+    model.apply(log, Close)
 }
 
-fn world_and_log(seed: u64) -> (World, std::sync::Arc<Log>, Expected) {
+fn world_and_log(seed: u64) -> (World, std::sync::Arc<Log>, Model) {
     let world = World::new(seed);
     let log = world.create();
-    let expected = Expected { starts: vec![LogStart::origin()], ..Expected::default() };
-    (world, log, expected)
+    (world, log, Model::new(LogStart::origin()))
 }
 
 /// Runs a scenario, cuts the power at each mutating call, and checks the recovered log twice.
-fn at_every_point(seeds: u64, tell: &dyn Fn(&Log, &mut Expected) -> Result<(), LogError>) {
-    let (world, log, mut expected) = world_and_log(0);
+fn at_every_point(seeds: u64, scenario: &dyn Fn(&Log, &mut Model) -> Result<(), ModelError>) {
+    let (world, log, mut model) = world_and_log(0);
     let before = world.sim.mutations();
-    tell(&log, &mut expected).unwrap();
+    scenario(&log, &mut model).unwrap();
     let calls = world.sim.mutations() - before;
     assert!(calls > 5, "{calls}");
     for mode in CrashMode::ALL {
         for (seed, call) in (0..seeds).flat_map(|seed| (0..calls).map(move |call| (seed, call))) {
-            let (world, log, mut expected) = world_and_log(seed);
+            let (world, log, mut model) = world_and_log(seed);
             world.sim.crash_after(call, mode);
-            let told = tell(&log, &mut expected);
+            let result = scenario(&log, &mut model);
             if !world.sim.is_down() {
                 world.sim.crash(mode);
             }
-            drop(told);
+            assert!(matches!(result, Ok(()) | Err(ModelError::Log(_))), "{result:?}");
             drop(log);
             world.sim.cancel_crash();
             world.sim.reopen();
-            recover_twice(&world, &expected, (mode, seed, call));
+            recover_twice(&world, &model, (mode, seed, call));
         }
     }
 }
 
-fn recover_twice(world: &World, expected: &Expected, point: (CrashMode, u64, u64)) {
+fn recover_twice(world: &World, model: &Model, point: (CrashMode, u64, u64)) {
     let (log, recovery) = world.open();
-    assert_eq!((&recovery.damaged, recovery.end_lost), (&vec![], None), "{point:?}");
-    expected.check(&log);
-    let (found, start) = (all(&log), log.start());
+    let model = model.check(&log, &recovery).unwrap_or_else(|error| panic!("{point:?}: {error}"));
+    let (recovered, start) = (all(&log), log.start());
+    assert_eq!(recovered, model.frames_from(model.first()), "{point:?}");
     drop(log);
     world.sim.crash(CrashMode::KeepNone);
     world.sim.reopen();
     let (log, recovery) = world.open();
     assert_eq!((recovery.torn, &recovery.damaged), (None, &vec![]), "{point:?}");
-    assert_eq!((all(&log), log.start()), (found.clone(), start), "{point:?}");
+    assert_eq!((all(&log), log.start()), (recovered.clone(), start), "{point:?}");
     let end = log.end_index().get();
     append(&log, end..end + 12, 9).unwrap();
     log.sync().unwrap();
     let after = all(&log);
-    assert_eq!(after[..found.len()], found);
+    assert_eq!(after[..recovered.len()], recovered);
     drop(log);
     world.sim.crash(CrashMode::KeepNone);
     world.sim.reopen();
@@ -185,32 +97,32 @@ fn recover_twice(world: &World, expected: &Expected, point: (CrashMode, u64, u64
 
 #[test]
 fn synced_frames_survive_a_power_cut_at_every_point() {
-    at_every_point(4, &story);
+    at_every_point(4, &all_operations);
 }
 
 #[test]
 fn reset_is_atomic() {
-    at_every_point(4, &|log, expected| {
+    at_every_point(4, &|log, model| {
         let batch: Vec<_> = (0..12).map(|index| data(index, 1)).collect();
-        expected.append(log, &batch)?;
-        expected.sync(log)?;
+        model.apply(log, Append(batch))?;
+        model.apply(log, Operation::Sync)?;
         // Reset to an index within the log, but with another history.
-        log.set_committed(at(3));
+        model.apply(log, Commit(4))?;
         let start = LogStart {
             base_offset: Offset::new(99),
             prev_chain: 1,
             state: Bytes::from_static(b"one"),
             ..log.log_start_at(at(8))?
         };
-        expected.reset(log, start)?;
-        expected.append(log, &[data(8, 1), data(9, 1)])?;
-        expected.sync(log)?;
+        model.apply(log, Reset(start))?;
+        model.apply(log, Append(vec![data(8, 1), data(9, 1)]))?;
+        model.apply(log, Operation::Sync)?;
         // Reset to an index far beyond the log's end.
         let state = Bytes::from_static(b"two");
         let start = LogStart { first_index: at(50), state, ..log.log_start_at(at(10))? };
-        expected.reset(log, start)?;
-        expected.append(log, &[data(50, 1)])?;
-        expected.sync(log)
+        model.apply(log, Reset(start))?;
+        model.apply(log, Append(vec![data(50, 1)]))?;
+        model.apply(log, Operation::Sync)
     });
 }
 
@@ -219,18 +131,18 @@ fn failed_disk_call_loses_no_synced_frames() {
     use DiskCall::{Allocate, Open, Read, Remove, Rename, SetLen, Sync, SyncDir, Write};
     for call in [Allocate, Open, Read, Remove, Rename, SetLen, Sync, SyncDir, Write] {
         for (number, power_cut) in (0..400).flat_map(|number| [(number, true), (number, false)]) {
-            let (world, log, mut expected) = world_and_log(number);
+            let (world, log, mut model) = world_and_log(number);
             let fault = Fault::new(call).after(number);
             let fault = if call == Sync && power_cut { fault.lying() } else { fault.partial() };
             world.sim.inject(fault);
-            let told = story(&log, &mut expected);
+            let result = all_operations(&log, &mut model);
             if world.sim.faults_hit() == 0 {
-                assert!(told.is_ok() && number > 0, "{call:?} {number}");
+                assert!(result.is_ok() && number > 0, "{call:?} {number}");
                 break;
             }
             assert!(number < 399);
             world.sim.clear_faults();
-            if told.is_err() {
+            if result.is_err() {
                 // This process must not undo or repeat an operation with an unknown outcome.
                 let end = log.end_index();
                 if log.append(&[data(end.get(), 9)]).is_ok() {
@@ -244,7 +156,7 @@ fn failed_disk_call_loses_no_synced_frames() {
             } else {
                 world.sim.kill();
             }
-            recover_twice(&world, &expected, (CrashMode::KeepNone, number, number));
+            recover_twice(&world, &model, (CrashMode::KeepNone, number, number));
         }
     }
 }
@@ -276,8 +188,8 @@ fn creating_a_log_is_atomic() {
 
 #[test]
 fn killed_process_loses_no_written_frames() {
-    let (world, log, mut expected) = world_and_log(3);
-    story(&log, &mut expected).unwrap();
+    let (world, log, mut model) = world_and_log(3);
+    all_operations(&log, &mut model).unwrap();
     let (log, _) = world.open();
     append(&log, 23..30, 3).unwrap();
     log.write_out().unwrap();

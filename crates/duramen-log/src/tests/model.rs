@@ -1,4 +1,4 @@
-//! Compares the log with a vector, with random operations.
+//! Compares the log with its model, with random operations.
 
 use std::sync::Arc;
 
@@ -8,7 +8,8 @@ use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 use proptest::test_runner::Config;
 
 use super::{World, all, at, data_of, internal, start_at};
-use crate::{Frame, Log, NewFrame};
+use crate::model::{Model, Operation};
+use crate::{Frame, Log, LogStart, NewFrame};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -43,69 +44,52 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..40)
 }
 
-struct Model {
+/// A log with its model.
+struct Run {
     world: World,
     log: Arc<Log>,
-    /// All frames since the origin, including trimmed ones.
-    frames: Vec<Frame>,
-    start: usize,
-    durable_end: usize,
-    committed_end: usize,
+    model: Model,
+    /// The offset after the last trimmed record.
+    start_offset: Offset,
     term: u64,
 }
 
-impl Model {
+impl Run {
     fn new(seed: u64) -> Self {
         let world = World::new(seed);
-        let log = world.create();
-        let frames = Vec::new();
-        Self { world, log, frames, start: 0, durable_end: 0, committed_end: 0, term: 1 }
+        let (log, model) = (world.create(), Model::new(LogStart::origin()));
+        Self { world, log, model, start_offset: Offset::ZERO, term: 1 }
     }
 
-    fn end(&self) -> usize {
-        self.frames.len()
+    fn apply(&mut self, operation: Operation) {
+        self.model.apply(&self.log, operation).unwrap();
     }
 
     fn step(&mut self, step: Step) {
+        let (first, committed, end) =
+            (self.model.first(), self.model.committed_end, self.model.end());
         match step {
             Step::Append(frames, new_term) => self.append(&frames, new_term),
-            Step::Sync => {
-                self.log.sync().unwrap();
-                self.durable_end = self.end();
-            }
-            Step::Commit(at_most) => {
-                let end = scale(at_most, 0, self.end());
-                if end > 0 {
-                    self.log.set_committed(at(end as u64 - 1));
-                }
-                self.committed_end = self.committed_end.max(end);
-            }
-            Step::Truncate(to) => {
-                let end = scale(to, self.committed_end.max(self.start), self.end());
-                let last = (end > 0).then(|| at(end as u64 - 1));
-                self.log.truncate_after(last).unwrap();
-                self.frames.truncate(end);
-                self.durable_end = self.durable_end.min(end);
-            }
+            Step::Sync => self.apply(Operation::Sync),
+            Step::Commit(to) => self.apply(Operation::Commit(scale(to, 0, end))),
+            Step::Truncate(to) => self.apply(Operation::Truncate(scale(to, committed, end))),
             Step::Trim(to) => {
-                self.start = scale(to, self.start, self.committed_end.max(self.start));
-                self.log.trim_to(start_at(&self.log, self.start as u64)).unwrap();
-                self.durable_end = self.durable_end.max(self.start);
-                self.log.remove_garbage().unwrap();
+                let index = scale(to, first, committed);
+                if index > first {
+                    self.start_offset = self.model.frames_from(index - 1)[0].header.end_offset();
+                }
+                self.apply(Operation::Trim(start_at(&self.log, index)));
             }
             Step::Roll => self.log.roll().unwrap(),
             Step::Shed => self.log.shed(),
             Step::Close => {
-                self.log.close().unwrap();
-                self.durable_end = self.end();
-                let recovery = self.reopen();
-                assert!(recovery.clean);
+                self.apply(Operation::Close);
+                assert!(self.reopen().clean);
             }
             Step::Kill => {
                 self.world.sim.kill();
-                self.durable_end = self.end();
-                let recovery = self.reopen();
-                assert!(recovery.torn.is_none());
+                self.model.durable_end = end;
+                assert!(self.reopen().torn.is_none());
             }
             Step::Crash(mode) => {
                 self.world.sim.crash(mode);
@@ -117,7 +101,7 @@ impl Model {
 
     fn append(&mut self, frames: &[(u16, bool, i16)], new_term: bool) {
         self.term += u64::from(new_term);
-        let end = self.end() as u64;
+        let end = self.model.end();
         let frames: Vec<NewFrame> = (end..)
             .zip(frames)
             .map(|(index, (bytes, is_internal, time))| {
@@ -130,30 +114,23 @@ impl Model {
                 }
             })
             .collect();
-        self.log.append(&frames).unwrap();
-        self.frames.extend(self.log.read(at(end), self.log.end_index(), u64::MAX).unwrap());
+        self.apply(Operation::Append(frames));
     }
 
     fn reopen(&mut self) -> crate::Recovery {
         let (log, recovery) = self.world.open();
         self.log = log;
-        assert_eq!((&recovery.damaged, recovery.end_lost), (&vec![], None));
-        let end = usize::try_from(self.log.end_index().get()).unwrap();
-        assert!(end >= self.durable_end && end <= self.end());
-        self.frames.truncate(end);
-        self.durable_end = end;
-        let committed = self.log.committed_index().map_or(0, |index| index.get() + 1);
-        self.committed_end = usize::try_from(committed).unwrap();
+        self.model = self.model.check(&self.log, &recovery).unwrap();
         recovery
     }
 
     fn check(&self) {
-        let kept = &self.frames[self.start..];
+        let kept = self.model.frames_from(self.model.first());
         assert_eq!(all(&self.log), kept);
-        assert_eq!(self.log.end_index(), at(self.end() as u64));
-        let end_offset = self.frames.last().map_or(Offset::ZERO, |one| one.header.end_offset());
+        assert_eq!(self.log.end_index(), at(self.model.end()));
+        let end_offset = kept.last().map_or(self.start_offset, |one| one.header.end_offset());
         assert_eq!(self.log.end_offset(), end_offset);
-        let durable = self.durable_end.checked_sub(1).map(|last| at(last as u64));
+        let durable = at(self.model.durable_end).prev();
         assert!(self.log.durable_index() >= durable);
         let mut terms: Vec<(Term, _)> = Vec::new();
         for Frame { header, .. } in kept {
@@ -179,18 +156,18 @@ impl Model {
     }
 }
 
-fn scale(part: u8, from: usize, to: usize) -> usize {
-    from + (to - from) * usize::from(part) / 255
+fn scale(part: u8, from: u64, to: u64) -> u64 {
+    from + (to - from) * u64::from(part) / 255
 }
 
 proptest! {
     #![proptest_config(Config { cases: 192, failure_persistence: None, ..Config::default() })]
     #[test]
     fn log_behaves_like_a_durable_vector(seed: u64, steps in steps()) {
-        let mut model = Model::new(seed);
+        let mut run = Run::new(seed);
         for step in steps {
-            model.step(step);
-            model.check();
+            run.step(step);
+            run.check();
         }
     }
 }
