@@ -2,7 +2,7 @@
 //! clients.
 //!
 //! A [`run`](campaign::run) consists of rounds. In each round, a [`Nemesis`] injects a fault into
-//! an [`Arena`] of nodes under [`Load`] and then removes it. All partitions must then work again
+//! an [`Arena`] of nodes under load and then removes it. All partitions must then work again
 //! within a limited time. Occasionally, and at the end, all records are read from the beginning and
 //! checked, including the files on disk. There are also [`scenarios`], which repeat the failures of
 //! other systems.
@@ -16,9 +16,7 @@ mod load;
 pub mod namespaces;
 mod nemesis;
 mod observer;
-mod producer;
 mod reader;
-mod recorder;
 pub mod scenarios;
 mod strike;
 mod tally;
@@ -27,8 +25,7 @@ pub use arena::{Arena, ArenaOptions, Disks, Network};
 pub use audit::{Audit, audit};
 pub use disk::{NodeDisk, SmallDisk};
 pub use links::{Link, Links};
-pub use load::{Load, LoadOptions};
+pub use load::LOAD;
 pub use nemesis::Nemesis;
-pub use recorder::{Counts, Recorder};
 pub use strike::{Blow, strike};
 pub use tally::Tally;

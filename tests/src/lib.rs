@@ -18,3 +18,4 @@ pub mod powercut;
 pub mod processes;
 pub mod replacement;
 pub mod simulation;
+pub mod workload;

@@ -23,6 +23,7 @@ use duramen_client::NewTopic;
 use crate::campaign::{Figures, Finding, progress};
 use crate::faultfs::FaultFs;
 use crate::processes::{Failure, Load, LoadOptions, Outcome};
+use crate::workload::Recorder;
 
 use machines::Machines;
 use round::Round;
@@ -105,7 +106,7 @@ async fn live(
     let client = machines.cluster.client().await?;
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(3);
     client.admin().create_topic(topic).await?;
-    let mut round = Round { client, history: crate::processes::History::default(), sent: 0 };
+    let mut round = Round { client, history: Recorder::default() };
     for number in rounds {
         let strike = plan::draw(options, number);
         let lived = round.live(&mut machines, strike, tally).await;
@@ -126,11 +127,11 @@ async fn live(
     Ok(())
 }
 
-/// Starts the load on all partitions. `first` is the number of its first record.
-fn load(client: &duramen_client::Client, first: u64) -> Load {
+/// Starts the load on all partitions.
+fn load(client: &duramen_client::Client, history: &Recorder) -> Load {
     let options =
-        LoadOptions { partitions: PARTITIONS, value_bytes: 100, first, ..LoadOptions::default() };
-    Load::start(client, TOPIC, options)
+        LoadOptions { partitions: PARTITIONS, value_bytes: 100, ..LoadOptions::default() };
+    Load::resume(client, TOPIC, options, history)
 }
 
 /// Creates a failure from a message.

@@ -21,7 +21,6 @@ use std::io::Write as _;
 pub use cluster::Cluster;
 pub use damage::{append_garbage, flip_bit, segments};
 pub use duramen_checker::{Fate, Placed};
-pub use history::{Counts, History, now};
 pub use http::get;
 pub use load::{Load, LoadOptions};
 pub use member::{Member, coordinator};

@@ -19,7 +19,6 @@ mod network;
 mod node;
 mod outcome;
 mod plan;
-mod recorder;
 mod sweep;
 mod witness;
 mod world;
@@ -126,10 +125,8 @@ fn step_through(world: &World, sim: &mut Sim<'_>, director: &mut Director) {
 
 /// Lets the checker verify the histories of the clients and the content of the disks.
 fn judge(world: &World) {
-    let report = {
-        let recorder = world.recorder.borrow();
-        duramen_checker::check(&recorder.history, &Options::default())
-    };
+    let report =
+        world.recorder.with(|history| duramen_checker::check(history, &Options::default()));
     if !report.is_sound() {
         world.violated(report.to_string());
     }
@@ -137,16 +134,16 @@ fn judge(world: &World) {
 
 fn outcome(world: &World, losses: Losses) -> Outcome {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let (recorder, witness) = (world.recorder.borrow(), world.witness.borrow());
+    let (counts, witness) = (world.recorder.counts(), world.witness.borrow());
     let reached_healing = world.is_at_least(Phase::Healing);
     let faults = if reached_healing { world.plan.faults_for } else { Duration::ZERO };
     let figures = RunFigures {
         virtual_ms: millis(world.now()),
         faults_ms: millis(faults),
-        acknowledged: recorder.acknowledged,
-        refused: recorder.failed,
-        unknown: recorder.unknown,
-        read: recorder.read,
+        acknowledged: counts.acknowledged,
+        refused: counts.refused,
+        unknown: counts.unknown,
+        read: counts.read,
         faults: world.tally.borrow().clone(),
         losses,
         served_ms: world.served_after.get().map_or(0, millis),

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use duramen_tests::chaos::campaign::{RunOptions, run};
 use duramen_tests::chaos::scenarios::{ALL, play_one};
-use duramen_tests::chaos::{LoadOptions, Nemesis, Network, namespaces};
+use duramen_tests::chaos::{LOAD, Nemesis, Network, namespaces};
+use duramen_tests::processes::LoadOptions;
 use duramen_tests::processes::{say, size};
 
 /// Faults that are quick and have an effect even under little load.
@@ -40,7 +41,7 @@ async fn acknowledged_records_survive_all_faults() {
         seed: size("DURAMEN_CHAOS_SEED", 1),
         nemeses,
         audit_every: 25,
-        load: LoadOptions { pace: Duration::from_millis(5), ..LoadOptions::default() },
+        load: LoadOptions { pause: Duration::from_millis(5), ..LOAD },
         network: Network::Proxies,
     };
     let run = run(&options).await;

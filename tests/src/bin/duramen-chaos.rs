@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use duramen_tests::campaign::{Figures, Finding, finish, progress};
 use duramen_tests::chaos::campaign::{RunOptions, run};
-use duramen_tests::chaos::{LoadOptions, Nemesis, Network, namespaces, scenarios};
+use duramen_tests::chaos::{LOAD, Nemesis, Network, namespaces, scenarios};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -95,7 +95,7 @@ async fn rounds(arguments: &Arguments) -> (Figures, Vec<Finding>) {
         seed: arguments.seed,
         nemeses: if chosen.is_empty() { Nemesis::all() } else { chosen },
         audit_every: arguments.audit_every,
-        load: LoadOptions::default(),
+        load: LOAD,
         network: arguments.network,
     };
     let run = run(&options).await;

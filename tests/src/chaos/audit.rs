@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use duramen_checker::{Observation, Options, Report, check};
-use duramen_client::Client;
+use duramen_checker::{Observation, Options, ProducedBatch, Report, check};
+use duramen_client::{Client, ConsumerBatch};
 
-use super::reader::read_all;
-use super::{Arena, Recorder};
-use crate::processes::Outcome;
+use super::Arena;
+use crate::processes::{DEADLINE, Outcome};
+use crate::workload::{Reader, Recorder};
 
 /// An observer number that no node's observer uses.
 const FINAL_OBSERVER: u32 = u32::MAX;
@@ -75,7 +75,7 @@ pub async fn audit(
     recorder: &Recorder,
 ) -> Outcome<Audit> {
     arena.cluster.wait_ready().await?;
-    let stored = read_all(client, topic, recorder).await?;
+    let stored = Reader::new(recorder, 0).read_all(client, topic, DEADLINE).await?;
     let starts = client.admin().list_offsets(topic, &BTreeMap::new()).await?;
     arena.cluster.wait_in_sync(topic, arena.replicas()).await?;
     let mut audit = Audit::default();
@@ -90,15 +90,29 @@ pub async fn audit(
     }
     // Work on a copy: the content of the log may be recorded only once, and another audit may
     // follow.
-    let mut history = recorder.history();
+    let mut history = recorder.with(|history| history.clone());
     for (partition, offsets) in starts {
         let log_start = Some(offsets.log_start_offset.get());
         let seen = Observation { log_start, ..Observation::default() };
         history.observe(FINAL_OBSERVER, partition.get(), seen);
     }
-    for batch in stored {
+    for batch in stored.iter().filter_map(produced) {
         history.stored_batch(batch);
     }
     audit.report = check(&history, &Options::default());
     Ok(audit)
+}
+
+/// Returns the batch's producer data, if an idempotent producer sent it.
+fn produced(batch: &ConsumerBatch) -> Option<ProducedBatch> {
+    let header = batch.batch().header();
+    let stamp = header.producer?;
+    Some(ProducedBatch {
+        producer: stamp.id.get(),
+        epoch: stamp.epoch.get().into(),
+        key: batch.partition().get(),
+        sequence: stamp.base_sequence.get(),
+        records: header.record_count,
+        offset: header.base_offset.get(),
+    })
 }

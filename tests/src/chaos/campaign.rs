@@ -9,12 +9,11 @@ use duramen_client::{Client, NewTopic};
 use duramen_env::{Random, SeededRandom};
 use tokio::time::Instant;
 
-use super::{
-    Arena, ArenaOptions, Audit, Counts, Disks, Load, LoadOptions, Nemesis, Network, Recorder,
-    Tally, audit, strike,
-};
+use super::load::start_load;
+use super::{Arena, ArenaOptions, Audit, Disks, Nemesis, Network, Tally, audit, strike};
 use crate::campaign::{Figures, Finding, progress};
-use crate::processes::Outcome;
+use crate::processes::{Load, LoadOptions, Outcome};
+use crate::workload::{Counts, Recorder, now};
 
 const TOPIC: &str = "chaos";
 
@@ -139,8 +138,8 @@ async fn rounds(options: &RunOptions, arena: &mut Arena, run: &mut Run) -> Outco
     let recorder = Recorder::default();
     let deck = SeededRandom::new(options.seed);
     let mut left = Vec::new();
-    let mut load = Load::start(arena, &client, TOPIC, &recorder, options.load);
-    load.wait_serving(Instant::now(), SERVING_MAX).await?;
+    let mut load = start_load(arena, &client, TOPIC, &recorder, options.load);
+    load.wait_serving(now(), SERVING_MAX).await?;
     for number in 1..=options.rounds {
         let nemesis = next(&deck, &mut left, &options.nemeses);
         let outcome = round(options, arena, &load, (number, nemesis), run).await;
@@ -157,7 +156,7 @@ async fn rounds(options: &RunOptions, arena: &mut Arena, run: &mut Run) -> Outco
             let all = arena.ids().into_iter().collect();
             arena.start_nodes(&all)?;
             arena.cluster.wait_ready().await?;
-            load = Load::start(arena, &client, TOPIC, &recorder, options.load);
+            load = start_load(arena, &client, TOPIC, &recorder, options.load);
         }
     }
     Ok(())
@@ -186,7 +185,7 @@ async fn round(
     let blow = strike(arena, nemesis, leaders, &random).await?;
     // Wait for the intended duration of the fault.
     tokio::time::sleep(blow.hold).await;
-    let lifted = Instant::now();
+    let lifted = now();
     let felt = blow.lift(arena).await?;
     let recovery = load.wait_serving(lifted, SERVING_MAX).await?;
     run.tally.count(nemesis, felt, blow.hit_leader, recovery);

@@ -9,8 +9,8 @@ use std::time::Duration;
 use duramen_checker::Observation;
 use tokio::sync::watch;
 
-use super::recorder::Recorder;
 use crate::processes::Wire;
+use crate::workload::Recorder;
 
 /// Delay between two requests.
 const INTERVAL: Duration = Duration::from_millis(150);

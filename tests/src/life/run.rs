@@ -16,7 +16,8 @@ use super::offsets::{GROUPS, Offsets};
 use super::{Event, Machines, PARTITIONS, TOPIC, reader};
 use crate::campaign::{Figures, Finding, progress};
 use crate::groups::Book;
-use crate::processes::{History, Load, LoadOptions, Outcome};
+use crate::processes::{Load, LoadOptions, Outcome};
+use crate::workload::Recorder;
 
 /// Number of records that each partition must acknowledge before and after an event.
 const RECORDS: usize = 20;
@@ -24,9 +25,6 @@ const RECORDS: usize = 20;
 /// Delay of a producer after each record. The load must be present in every event, but a long run
 /// must not fill the disk.
 const PAUSE: Duration = Duration::from_millis(5);
-
-/// Distance between the numbers of the first records of two loads. No load sends so many.
-const LOAD_RECORDS: u64 = 1 << 32;
 
 /// Options of a run.
 #[derive(Clone, Debug)]
@@ -50,8 +48,7 @@ struct Clients {
 /// Everything that the clients of all rounds have seen, and the results of the checks.
 #[derive(Default)]
 struct Seen {
-    loads: u64,
-    history: History,
+    history: Recorder,
     offsets: Offsets,
     book: Arc<Book>,
     events: Vec<Event>,
@@ -65,22 +62,20 @@ impl Clients {
         let options = LoadOptions {
             partitions: PARTITIONS,
             window: 1,
-            first: seen.loads * LOAD_RECORDS,
             pause: PAUSE,
             ..LoadOptions::default()
         };
-        seen.loads += 1;
-        let load = Load::start(&client, TOPIC, options);
+        let load = Load::resume(&client, TOPIC, options, &seen.history);
         let (stop, mut tasks) = (watch::Sender::new(false), JoinSet::new());
         seen.offsets.commit(client.clone(), &mut tasks, stop.subscribe());
         reader::read(Arc::clone(&seen.book), client.clone(), &mut tasks, stop.subscribe());
         Ok(Self { client, load, stop, tasks })
     }
 
-    /// Stops all clients and adds the producers' history.
-    async fn finish(mut self, seen: &mut Seen) -> Outcome {
+    /// Stops all clients.
+    async fn finish(mut self) -> Outcome {
         self.stop.send_replace(true);
-        seen.history.extend(self.load.finish().await?);
+        self.load.finish().await?;
         while let Some(ended) = self.tasks.join_next().await {
             ended?;
         }
@@ -115,7 +110,7 @@ pub async fn run(options: &LifeOptions) -> Outcome<(Figures, Vec<Finding>)> {
         .set("rounds", seen.events.len())
         .set("seed", *seed)
         .set("events", serde_json::Map::from_iter(events))
-        .set("acknowledged", seen.history.fates().0)
+        .set("acknowledged", seen.history.counts().acknowledged)
         .set("lost", seen.lost_records)
         .set("processed", seen.book.counts().distinct)
         .set("commits", seen.offsets.count())
@@ -150,7 +145,7 @@ async fn round(
     let mut steps = Steps::new();
     if event == Event::Relocate {
         // Clients only know the old addresses, so others must follow.
-        clients.finish(seen).await?;
+        clients.finish().await?;
         machines.apply(event, random).await?;
         clients = Clients::start(machines, seen).await?;
     } else {
@@ -162,7 +157,7 @@ async fn round(
     let client = clients.client.clone();
     reader::wait_caught_up(&seen.book, &client).await?;
     steps.done("caught up");
-    clients.finish(seen).await?;
+    clients.finish().await?;
     steps.done("stopped");
     check(&client, seen).await?;
     steps.done("checked");

@@ -12,6 +12,7 @@ use super::{PARTITIONS, TOPIC, load};
 use crate::campaign::{Figures, Finding, progress};
 use crate::faultfs::FaultFs;
 use crate::processes::Outcome;
+use crate::workload::Recorder;
 
 /// Number of records per partition to be acknowledged while the disks lie.
 const LIES: usize = 50;
@@ -27,7 +28,7 @@ pub async fn control(program: &Path, seed: u64) -> Outcome<(Figures, Vec<Finding
     let client = machines.cluster.client().await?;
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(3);
     client.admin().create_topic(topic).await?;
-    let load = load(&client, 0);
+    let load = load(&client, &Recorder::default());
     load.wait_acknowledged(PARTITIONS, LIES).await?;
     let ids: Vec<u64> = machines.cluster.nodes.iter().map(|node| node.id).collect();
     for id in &ids {
@@ -46,7 +47,7 @@ pub async fn control(program: &Path, seed: u64) -> Outcome<(Figures, Vec<Finding
     let counts = machines.counts();
     let mut figures = Figures::default();
     figures
-        .set("acknowledged", told.fates().0)
+        .set("acknowledged", told.counts().acknowledged)
         .set("lost_as_it_must_be", lost(&report))
         .set("syncs_ignored", counts.syncs_ignored)
         .set("bytes_destroyed", counts.bytes_lost);

@@ -11,7 +11,8 @@ use super::failure;
 use super::plan::seed_of;
 use crate::campaign::progress;
 use crate::faultfs::{FaultCounts, FaultFs, FaultFsOptions};
-use crate::processes::{Cluster, Node, Outcome, free_addresses, now};
+use crate::processes::{Cluster, Node, Outcome, free_addresses};
+use crate::workload::now;
 
 /// Maximum time until a node stops after a failed sync.
 const STOP_MAX: Duration = Duration::from_secs(20);

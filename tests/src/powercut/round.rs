@@ -8,7 +8,8 @@ use super::machines::Machines;
 use super::plan::{Strike, Target};
 use super::tally::Tally;
 use super::{PARTITIONS, TOPIC, failure, load};
-use crate::processes::{History, Load, Outcome, now};
+use crate::processes::{Load, Outcome};
+use crate::workload::{Recorder, now};
 
 /// Maximum time until every partition is available again, without help.
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
@@ -22,9 +23,7 @@ const CALM: usize = 20;
 pub(super) struct Round {
     pub(super) client: Client,
     /// The responses to all producers so far.
-    pub(super) history: History,
-    /// Largest number of records in a partition, so that no value is used twice.
-    pub(super) sent: u64,
+    pub(super) history: Recorder,
 }
 
 impl Round {
@@ -35,7 +34,8 @@ impl Round {
         strike: Strike,
         tally: &mut Tally,
     ) -> Outcome<Option<String>> {
-        let load = load(&self.client, self.sent);
+        let before = self.history.counts();
+        let load = load(&self.client, &self.history);
         load.wait_acknowledged(PARTITIONS, strike.calm).await?;
         let recovery = match strike.target {
             Target::All | Target::Majority | Target::One | Target::Leader => {
@@ -51,16 +51,8 @@ impl Round {
         load.wait_acknowledged(PARTITIONS, CALM).await?;
         machines.cluster.wait_ready().await?;
         machines.cluster.wait_in_sync(TOPIC, 3).await?;
-        self.judge(load, tally).await
-    }
-
-    /// Stops the load and checks all records.
-    async fn judge(&mut self, load: Load, tally: &mut Tally) -> Outcome<Option<String>> {
-        let told = load.finish().await?;
-        let most = (0..PARTITIONS).map(|partition| told.of(partition).count()).max();
-        self.sent += u64::try_from(most.unwrap_or(0))?;
-        tally.count_acknowledged(&told);
-        self.history.extend(told);
+        load.finish().await?;
+        tally.count_records(before, self.history.counts());
         let report = self.history.judge(&self.client, TOPIC).await?;
         tally.count_anomalies(&report);
         Ok((!report.is_sound()).then(|| report.to_string()))

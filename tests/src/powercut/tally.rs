@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::plan::Target;
 use crate::campaign::Figures;
 use crate::faultfs::FaultCounts;
-use crate::processes::History;
+use crate::workload::Counts;
 
 /// The totals of all rounds so far.
 #[derive(Debug, Default)]
@@ -35,10 +35,9 @@ impl Tally {
         self.last = recovery;
     }
 
-    pub(super) fn count_acknowledged(&mut self, told: &History) {
-        let (acknowledged, unknown) = told.fates();
-        self.acknowledged += acknowledged;
-        self.unknown += unknown;
+    pub(super) fn count_records(&mut self, before: Counts, after: Counts) {
+        self.acknowledged += after.acknowledged - before.acknowledged;
+        self.unknown += after.unknown - before.unknown;
     }
 
     pub(super) fn count_anomalies(&mut self, report: &Report) {

@@ -1,21 +1,20 @@
 //! Producers that continue after errors and record all outcomes.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use duramen_checker::{Micros, OpId, Sent};
-use duramen_client::{
-    Client, ClientError, Delivery, ErrorKind, PartitionId, Producer, ProducerOptions,
-    ProducerRecord,
-};
+use duramen_checker::{Fate, Micros};
+use duramen_client::{Client, PartitionId, ProducerOptions};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{DEADLINE, Fate, History, Outcome, Placed, eventually};
+use super::{DEADLINE, Outcome, eventually};
+use crate::workload::{PendingSend, Recorder, Schedule, SendResult, Writer, now};
+
+/// Interval of the checks that measure a recovery time.
+const CHECK: Duration = Duration::from_millis(10);
 
 /// Delay before another attempt to create a producer.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY: Duration = Duration::from_millis(50);
 
 /// Options of the load.
 #[derive(Clone, Copy, Debug)]
@@ -24,15 +23,14 @@ pub struct LoadOptions {
     pub partitions: u32,
     /// Maximum number of records in flight per producer.
     pub window: usize,
-    /// Minimum size of a value in bytes.
+    /// Size of a value in bytes.
     pub value_bytes: usize,
-    /// Number of each producer's first record. A second load of the same topic must continue after
-    /// the first one.
-    pub first: u64,
-    /// The producers stop before the record with this number.
-    pub end: u64,
-    /// Delay of each producer after a record.
+    /// Number of records after which a producer stops.
+    pub records: u64,
+    /// Delay between two records of a producer.
     pub pause: Duration,
+    /// Returns the options for the producer of a partition.
+    pub producer: fn(u32) -> ProducerOptions,
 }
 
 impl Default for LoadOptions {
@@ -41,51 +39,88 @@ impl Default for LoadOptions {
             partitions: 1,
             window: 8,
             value_bytes: 40,
-            first: 0,
-            end: u64::MAX,
+            records: u64::MAX,
             pause: Duration::ZERO,
+            producer: |_| ProducerOptions::default(),
         }
     }
 }
 
-/// Running producers.
+/// The running clients of one topic.
 #[derive(Debug)]
 pub struct Load {
-    history: Arc<Mutex<History>>,
+    recorder: Recorder,
+    partitions: u32,
     stop: watch::Sender<bool>,
     tasks: JoinSet<()>,
-}
-
-fn lock(history: &Mutex<History>) -> MutexGuard<'_, History> {
-    history.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Load {
     /// Starts a producer for each partition.
     #[must_use]
     pub fn start(client: &Client, topic: &str, options: LoadOptions) -> Self {
-        let history = Arc::new(Mutex::default());
-        let stop = watch::Sender::new(false);
-        let mut tasks = JoinSet::new();
-        for partition in 0..options.partitions {
-            let feeder = Feeder {
-                client: client.clone(),
-                topic: topic.to_owned(),
-                partition,
-                options,
-                history: Arc::clone(&history),
-                stop: stop.subscribe(),
-                number: options.first,
-            };
-            tasks.spawn(feeder.run());
-        }
-        Self { history, stop, tasks }
+        Self::resume(client, topic, options, &Recorder::default())
     }
 
-    /// Returns the current history.
+    /// Like [`start`](Self::start), but continues an existing history.
     #[must_use]
-    pub fn history(&self) -> History {
-        lock(&self.history).clone()
+    pub fn resume(client: &Client, topic: &str, options: LoadOptions, recorder: &Recorder) -> Self {
+        let (stop, tasks) = (watch::Sender::new(false), JoinSet::new());
+        let mut load =
+            Self { recorder: recorder.clone(), partitions: options.partitions, stop, tasks };
+        for partition in 0..options.partitions {
+            load.spawn(|stop| {
+                let producer = PartitionLoad { partition, options, sent: 0, stop };
+                producer.run(client.clone(), topic.to_owned(), recorder.clone())
+            });
+        }
+        load
+    }
+
+    /// Adds a client, which must return once its receiver is `true`.
+    pub(crate) fn spawn<F>(&mut self, client: impl FnOnce(watch::Receiver<bool>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.tasks.spawn(client(self.stop.subscribe()));
+    }
+
+    /// Returns a copy of the current history.
+    #[must_use]
+    pub fn history(&self) -> Recorder {
+        self.recorder.snapshot()
+    }
+
+    /// Returns the leader epoch and the time of a partition's acknowledgements, in sending order.
+    fn acknowledgements(&self, partition: u32) -> Vec<(u64, Micros)> {
+        self.recorder.with(|history| {
+            let sent = history.sent().filter(|sent| sent.key == partition);
+            let acknowledged = sent.filter_map(|sent| match sent.fate {
+                Fate::Acknowledged(placed) => Some((placed.epoch, sent.completed?)),
+                Fate::Failed | Fate::Unknown => None,
+            });
+            acknowledged.collect()
+        })
+    }
+
+    /// Waits until every partition has acknowledged a record that was sent after `since`. Returns
+    /// the time from `since` until then.
+    ///
+    /// # Errors
+    /// Some partitions do not work in time.
+    pub async fn wait_serving(&self, since: Micros, within: Duration) -> Outcome<Duration> {
+        loop {
+            let unserved: Vec<u32> =
+                (0..self.partitions).filter(|key| !self.recorder.is_served(*key, since)).collect();
+            let waited = Duration::from_micros(now() - since);
+            if unserved.is_empty() {
+                return Ok(waited);
+            }
+            if waited > within {
+                return Err(format!("partitions {unserved:?} do not work after {within:?}").into());
+            }
+            tokio::time::sleep(CHECK).await;
+        }
     }
 
     /// Waits until every partition has acknowledged `more` further records.
@@ -93,16 +128,11 @@ impl Load {
     /// # Errors
     /// This does not happen in time.
     pub async fn wait_acknowledged(&self, partitions: u32, more: usize) -> Outcome {
-        let counts = |history: &History| -> Vec<usize> {
-            let count = |partition| {
-                let sent = history.of(partition);
-                sent.filter(|sent| matches!(sent.fate, Fate::Acknowledged(_))).count()
-            };
-            (0..partitions).map(count).collect()
-        };
-        let before = counts(&lock(&self.history));
+        let count = |partition| self.acknowledgements(partition).len();
+        let counts = || (0..partitions).map(count).collect::<Vec<_>>();
+        let before = counts();
         eventually(&format!("{more} more records of each partition"), async || {
-            let now = counts(&lock(&self.history));
+            let now = counts();
             let enough = now.iter().zip(&before).all(|(now, before)| *now >= before + more);
             if enough { Ok(()) } else { Err(format!("{before:?}, then {now:?}").into()) }
         })
@@ -116,12 +146,10 @@ impl Load {
     /// This does not happen in time.
     pub async fn wait_served(&self, partitions: u32, since: Micros) -> Outcome<Duration> {
         eventually("every partition acknowledges records", async || {
-            let history = lock(&self.history);
             let mut worst = since;
             for partition in 0..partitions {
-                let is_acknowledged = |sent: &Sent| matches!(sent.fate, Fate::Acknowledged(_));
-                let acknowledged = history.of(partition).filter(is_acknowledged);
-                let later = acknowledged.filter_map(|sent| sent.completed.filter(|at| *at > since));
+                let times = self.acknowledgements(partition).into_iter().map(|(_, at)| at);
+                let later = times.filter(|at| *at > since);
                 worst =
                     worst.max(later.min().ok_or_else(|| format!("partition {partition} has not"))?);
             }
@@ -137,13 +165,9 @@ impl Load {
     /// This does not happen in time.
     pub async fn wait_failover(&self, partition: u32, epoch: u64) -> Outcome<Duration> {
         eventually(&format!("partition {partition} has a leader after {epoch}"), async || {
-            let history = lock(&self.history);
             let mut last = None;
-            for sent in history.of(partition) {
-                let (Fate::Acknowledged(placed), Some(at)) = (sent.fate, sent.completed) else {
-                    continue;
-                };
-                if placed.epoch > epoch {
+            for (acknowledged_epoch, at) in self.acknowledgements(partition) {
+                if acknowledged_epoch > epoch {
                     let last = last.ok_or("no record was acknowledged before")?;
                     return Ok(Duration::from_micros(at.saturating_sub(last)));
                 }
@@ -154,23 +178,23 @@ impl Load {
         .await
     }
 
-    /// Stops the producers and waits for the records in flight. Returns the history.
+    /// Stops the clients and waits for the records in flight. Returns the history.
     ///
     /// # Errors
     /// A producer's task failed.
-    pub async fn finish(mut self) -> Outcome<History> {
+    pub async fn finish(mut self) -> Outcome<Recorder> {
         self.stop.send_replace(true);
         self.wait_done().await?;
-        Ok(self.history())
+        Ok(self.recorder)
     }
 
     /// Waits until every producer has sent all its records. Returns the history.
     ///
     /// # Errors
     /// A producer's task failed or timed out.
-    pub async fn complete(mut self) -> Outcome<History> {
+    pub async fn complete(mut self) -> Outcome<Recorder> {
         tokio::time::timeout(DEADLINE, self.wait_done()).await??;
-        Ok(self.history())
+        Ok(self.recorder)
     }
 
     async fn wait_done(&mut self) -> Outcome {
@@ -182,88 +206,41 @@ impl Load {
 }
 
 /// The producer of one partition.
-struct Feeder {
-    client: Client,
-    topic: String,
+struct PartitionLoad {
     partition: u32,
     options: LoadOptions,
-    history: Arc<Mutex<History>>,
+    sent: u64,
     stop: watch::Receiver<bool>,
-    number: u64,
 }
 
-impl Feeder {
-    async fn run(mut self) {
-        while !self.is_over() {
-            match self.client.producer(&self.topic, ProducerOptions::default()).await {
-                // A producer ends with its first error, and a new one takes over.
-                Ok(producer) => self.feed(&producer).await,
+impl PartitionLoad {
+    async fn run(mut self, client: Client, topic: String, recorder: Recorder) {
+        // All producers of a partition are one process, so the order is also checked between them.
+        let (process, value_bytes) = (self.partition, self.options.value_bytes);
+        while self.next_pause().is_some() {
+            match client.producer(&topic, (self.options.producer)(self.partition)).await {
+                Ok(producer) => {
+                    let recorder = recorder.clone();
+                    let writer = Writer { producer, recorder, process, first_key: 0, value_bytes };
+                    writer.run(self.options.window, &mut self).await;
+                }
                 Err(_) => tokio::time::sleep(RETRY).await,
             }
         }
     }
-
-    fn is_over(&self) -> bool {
-        *self.stop.borrow() || self.number >= self.options.end
-    }
-
-    async fn feed(&mut self, producer: &Producer) {
-        let mut window = VecDeque::new();
-        let mut healthy = true;
-        while healthy && !self.is_over() {
-            while window.len() < self.options.window && !self.is_over() && healthy {
-                let value = self.value();
-                let send = lock(&self.history).send(self.partition, value.as_bytes());
-                let record = ProducerRecord::new(value);
-                let record = record.partition(PartitionId::new(self.partition));
-                match producer.send(record).await {
-                    Ok(delivery) => window.push_back((send, delivery)),
-                    Err(error) => {
-                        lock(&self.history).settle(send, fate_of(&error));
-                        healthy = false;
-                    }
-                }
-            }
-            if let Some((send, delivery)) = window.pop_front() {
-                healthy &= self.settle(send, delivery).await;
-            }
-            if !self.options.pause.is_zero() {
-                tokio::time::sleep(self.options.pause).await;
-            }
-        }
-        self.settle_all(&mut window).await;
-    }
-
-    fn value(&mut self) -> String {
-        let name = format!("{}-{}-", self.partition, self.number);
-        self.number += 1;
-        let width = self.options.value_bytes;
-        format!("{name:=<width$}")
-    }
-
-    async fn settle_all(&self, window: &mut VecDeque<(OpId, Delivery)>) {
-        while let Some((send, delivery)) = window.pop_front() {
-            self.settle(send, delivery).await;
-        }
-    }
-
-    /// Waits for the outcome of one record. Returns whether the producer still works.
-    async fn settle(&self, send: OpId, delivery: Delivery) -> bool {
-        let (fate, healthy) = match delivery.await {
-            Ok(stored) => {
-                let (offset, epoch) = (Some(stored.offset.get()), stored.leader_epoch.get());
-                (Fate::Acknowledged(Placed { offset, epoch }), true)
-            }
-            Err(error) => (fate_of(&error), false),
-        };
-        lock(&self.history).settle(send, fate);
-        healthy
-    }
 }
 
-fn fate_of(error: &ClientError) -> Fate {
-    match error.kind() {
-        ErrorKind::UnknownOutcome => Fate::Unknown,
-        _ => Fate::Failed,
+impl Schedule for PartitionLoad {
+    fn next_pause(&mut self) -> Option<Duration> {
+        (!*self.stop.borrow() && self.sent < self.options.records).then_some(self.options.pause)
+    }
+
+    fn next_partition(&mut self) -> PartitionId {
+        self.sent += 1;
+        PartitionId::new(self.partition)
+    }
+
+    fn on_result(&mut self, _: PendingSend, result: &SendResult) -> bool {
+        result.is_ok()
     }
 }

@@ -73,10 +73,10 @@ impl Wire {
         &mut self,
         topic: &str,
         partition: u32,
-        value: &str,
+        value: &(impl AsRef<[u8]> + ?Sized),
     ) -> Outcome<Result<v1::ProduceAck, v1::Error>> {
         let record = v1::Record {
-            value: Some(bytes::Bytes::copy_from_slice(value.as_bytes())),
+            value: Some(bytes::Bytes::copy_from_slice(value.as_ref())),
             ..v1::Record::default()
         };
         let payload = v1::produce_request::Payload::Records(v1::RecordList::new(vec![record]));

@@ -11,15 +11,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_checker::Record;
-use duramen_client::{
-    Client, ClientError, ClientOptions, ConsumerBatch, ErrorKind, RecordMetadata,
-};
+use duramen_client::{Client, ClientOptions, Producer};
 use duramen_env::{Env, SimDisk, TokioClock};
 
 use super::SimError;
-use super::recorder::{SendOutcome, value_of};
 use super::world::{EPOCH, World};
+use crate::workload::{Recorder, Writer};
 
 /// Timeout of a client's call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -79,30 +76,8 @@ async fn connect(world: &World, number: u64) -> Option<Client> {
     }
 }
 
-/// Converts the records of a batch for the checker. A changed record is a violation.
-fn records_of(world: &World, key: u32, batch: &ConsumerBatch) -> Vec<Record> {
-    let views = batch.views().map(|view| {
-        let value = view.value.and_then(value_of);
-        if value.is_none() {
-            let offset = view.offset;
-            world.violated(format!("record {offset} of key {key} differs from the sent one"));
-        }
-        Record { key, offset: view.offset.get(), value: value.unwrap_or_default() }
-    });
-    views.collect()
-}
-
-/// Returns the outcome of a record.
-fn outcome_of(told: &Result<RecordMetadata, ClientError>) -> SendOutcome {
-    match told {
-        Ok(stored) => {
-            let (offset, epoch) = (stored.offset.get(), stored.leader_epoch.get());
-            SendOutcome::Stored { offset, epoch }
-        }
-        Err(error) => match error.kind() {
-            ErrorKind::Retry | ErrorKind::Invalid => SendOutcome::NotStored,
-            // Also for closed and fenced producers, because the record may have been sent before.
-            _ => SendOutcome::Unknown,
-        },
-    }
+/// Makes a producer of a topic a new process of the history.
+fn writer(world: &World, topic: usize, producer: Producer, value_bytes: usize) -> Writer {
+    let (recorder, process) = (world.recorder.clone(), Recorder::new_process());
+    Writer { producer, recorder, process, first_key: world.first_key(topic), value_bytes }
 }

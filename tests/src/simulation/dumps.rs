@@ -54,9 +54,8 @@ fn take_key(world: &World, key: u32, replicas: &[(&Rc<Node>, PathBuf)]) {
     }
     // All activity has ended, so all entries that every replica has are committed.
     let committed_end = dumps.iter().map(|dump| dump.committed_end).min().unwrap_or(0);
-    let mut recorder = world.recorder.borrow_mut();
     for dump in dumps {
-        recorder.history.dump(ReplicaDump { committed_end, ..dump });
+        world.recorder.with(|history| history.dump(ReplicaDump { committed_end, ..dump }));
     }
 }
 

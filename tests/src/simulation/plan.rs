@@ -62,7 +62,7 @@ pub(super) struct ProducerPlan {
     pub(super) pause_ms: u64,
     /// Maximum number of records in flight.
     pub(super) window: usize,
-    pub(super) value_bytes: u64,
+    pub(super) value_bytes: usize,
     pub(super) batch_bytes: usize,
     pub(super) requests_in_flight: usize,
     pub(super) compression: Compression,

@@ -16,8 +16,8 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::fault::Tally;
 use super::plan::Plan;
-use super::recorder::Recorder;
 use super::witness::Witness;
+use crate::workload::Recorder;
 
 /// Start of the simulated time: 2026-01-01T00:00:00Z.
 pub(super) const EPOCH: Timestamp = Timestamp::from_millis(1_767_225_600_000);
@@ -106,7 +106,7 @@ pub(super) struct World {
     pub(super) phase: Cell<Phase>,
     pub(super) entered: Cell<Duration>,
     pub(super) trace: RefCell<Trace>,
-    pub(super) recorder: RefCell<Recorder>,
+    pub(super) recorder: Recorder,
     pub(super) witness: RefCell<Witness>,
     pub(super) tally: RefCell<Tally>,
     pub(super) keys: RefCell<Vec<KeyName>>,
@@ -149,7 +149,7 @@ impl World {
             phase: Cell::new(Phase::Starting),
             entered: Cell::default(),
             trace: RefCell::new(trace),
-            recorder: RefCell::default(),
+            recorder: Recorder::default(),
             witness: RefCell::default(),
             tally: RefCell::default(),
             keys: RefCell::default(),
@@ -170,11 +170,6 @@ impl World {
     /// Returns the simulated time, on every host.
     pub(super) fn now(&self) -> Duration {
         turmoil::sim_elapsed().unwrap_or_else(|| self.outside.get())
-    }
-
-    /// Returns the simulated time in microseconds.
-    pub(super) fn micros(&self) -> u64 {
-        u64::try_from(self.now().as_micros()).unwrap_or(u64::MAX)
     }
 
     /// Sets the time for code that runs between two steps, outside of any host.
@@ -245,6 +240,16 @@ impl World {
         let keys = self.keys.borrow();
         let at = keys.iter().position(|key| key.topic == topic && key.partition == partition)?;
         u32::try_from(at).ok()
+    }
+
+    /// Returns the key of a topic's partition 0. Its other partitions have the following keys.
+    pub(super) fn first_key(&self, topic: usize) -> u32 {
+        self.plan.topics[..topic].iter().map(|topic| topic.partitions).sum()
+    }
+
+    /// Returns whether the clients must stop sending and polling.
+    pub(super) fn is_load_over(&self) -> bool {
+        self.is_at_least(Phase::Draining) || self.is_violated()
     }
 
     /// Returns the file with a flipped bit, if the damage has not been found yet.

@@ -2,8 +2,9 @@
 
 use duramen_client::{NewTopic, PartitionId};
 use duramen_tests::processes::{
-    Cluster, History, Load, LoadOptions, NodeAddresses, Outcome, free_addresses,
+    Cluster, Load, LoadOptions, NodeAddresses, Outcome, free_addresses,
 };
+use duramen_tests::workload::Recorder;
 
 use crate::cluster_with;
 
@@ -20,13 +21,13 @@ fn relocate(cluster: &mut Cluster, id: u64, addresses: &NodeAddresses, seeds: &[
 }
 
 /// Produces some more records and reads all of them.
-async fn check_it_serves(cluster: &Cluster, history: &mut History) -> Outcome {
+async fn check_it_serves(cluster: &Cluster, history: &Recorder) -> Outcome {
     cluster.wait_ready().await?;
     cluster.leader(TOPIC, PartitionId::new(0)).await?;
     let client = cluster.client().await?;
-    let (first, _) = history.fates();
-    let options = LoadOptions { first, end: first + 50, ..LoadOptions::default() };
-    history.extend(Load::start(&client, TOPIC, options).complete().await?);
+    let first = history.counts().acknowledged;
+    let options = LoadOptions { records: 50, ..LoadOptions::default() };
+    Load::resume(&client, TOPIC, options, history).complete().await?;
     assert_eq!(history.check(&client, TOPIC).await?.acknowledged, first + 50);
     cluster.wait_in_sync(TOPIC, 3).await
 }
@@ -35,7 +36,7 @@ async fn check_it_serves(cluster: &Cluster, history: &mut History) -> Outcome {
 async fn nodes_find_each_other_when_all_have_new_addresses() {
     let (mut cluster, _client) = cluster_with(NewTopic::new(TOPIC)).await.unwrap();
     let before: Vec<_> = cluster.nodes.iter().map(|node| node.addresses.clone()).collect();
-    let mut history = History::default();
+    let history = Recorder::default();
     cluster.terminate_all().await.unwrap();
 
     // All nodes have new addresses, and only the first one is a seed.
@@ -44,7 +45,7 @@ async fn nodes_find_each_other_when_all_have_new_addresses() {
         relocate(&mut cluster, id, addresses, &[&moved[0].client]);
     }
     cluster.start_all().unwrap();
-    check_it_serves(&cluster, &mut history).await.unwrap();
+    check_it_serves(&cluster, &history).await.unwrap();
 
     // Each node gets the previous address of another one.
     cluster.terminate_all().await.unwrap();
@@ -52,12 +53,12 @@ async fn nodes_find_each_other_when_all_have_new_addresses() {
         relocate(&mut cluster, id, &moved[place], &[&moved[1].client]);
     }
     cluster.start_all().unwrap();
-    check_it_serves(&cluster, &mut history).await.unwrap();
+    check_it_serves(&cluster, &history).await.unwrap();
 
     // Only one node moves, to its first address.
     cluster.node(2).terminate().await.unwrap();
     relocate(&mut cluster, 2, &before[1], &[&moved[1].client]);
     cluster.node(2).start().unwrap();
-    check_it_serves(&cluster, &mut history).await.unwrap();
+    check_it_serves(&cluster, &history).await.unwrap();
     cluster.passed();
 }

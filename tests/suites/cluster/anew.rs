@@ -140,7 +140,7 @@ async fn node_with_lost_votes_gets_new_replicas() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn majority_without_votes_waits_instead_of_founding_a_cluster() {
     let (mut cluster, client) = cluster_with(NewTopic::new(TOPIC)).await.unwrap();
-    let options = LoadOptions { end: 50, ..LoadOptions::default() };
+    let options = LoadOptions { records: 50, ..LoadOptions::default() };
     Load::start(&client, TOPIC, options).complete().await.unwrap();
     let cluster_id = cluster.node(3).wire().identify().await.unwrap().cluster_id;
     cluster.terminate_all().await.unwrap();

@@ -10,9 +10,9 @@ use duramen_client::{
 };
 use duramen_proto::v1::fetch_response::Data;
 use duramen_tests::processes::{
-    Cluster, History, Load, LoadOptions, Outcome, Wire, append_garbage, eventually, flip_bit,
-    segments,
+    Cluster, Load, LoadOptions, Outcome, Wire, append_garbage, eventually, flip_bit, segments,
 };
+use duramen_tests::workload::Recorder;
 use futures::StreamExt as _;
 
 use crate::{check_histories, cluster_with, small_segments, verify_all};
@@ -33,8 +33,8 @@ async fn follower(cluster: &Cluster) -> Outcome<u64> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn torn_end_is_truncated() {
     let (mut cluster, client) = cluster_with(NewTopic::new(TOPIC)).await.unwrap();
-    let options = LoadOptions { end: 100, ..LoadOptions::default() };
-    let mut history = Load::start(&client, TOPIC, options).complete().await.unwrap();
+    let options = LoadOptions { records: 100, ..LoadOptions::default() };
+    let history = Load::start(&client, TOPIC, options).complete().await.unwrap();
     cluster.wait_in_sync(TOPIC, 3).await.unwrap();
 
     let follower = follower(&cluster).await.unwrap();
@@ -48,8 +48,7 @@ async fn torn_end_is_truncated() {
 
     cluster.node(follower).start().unwrap();
     cluster.wait_in_sync(TOPIC, 3).await.unwrap();
-    let options = LoadOptions { first: 100, end: 200, ..options };
-    history.extend(Load::start(&client, TOPIC, options).complete().await.unwrap());
+    Load::resume(&client, TOPIC, options, &history).complete().await.unwrap();
     let counts = history.check(&client, TOPIC).await.unwrap();
     assert_eq!(counts.acknowledged, 200);
     cluster.terminate_all().await.unwrap();
@@ -60,9 +59,9 @@ async fn torn_end_is_truncated() {
 }
 
 /// Starts a cluster whose partition has several sealed segments. Returns its history.
-async fn cluster_with_segments() -> Outcome<(Cluster, Client, History)> {
+async fn cluster_with_segments() -> Outcome<(Cluster, Client, Recorder)> {
     let (cluster, client) = cluster_with(small_segments(TOPIC)).await?;
-    let options = LoadOptions { value_bytes: 1_000, end: 300, ..LoadOptions::default() };
+    let options = LoadOptions { value_bytes: 1_000, records: 300, ..LoadOptions::default() };
     let history = Load::start(&client, TOPIC, options).complete().await?;
     cluster.wait_in_sync(TOPIC, 3).await?;
     Ok((cluster, client, history))
@@ -100,7 +99,7 @@ async fn wait_replaced(cluster: &mut Cluster, node: u64, damaged: &Path) -> Outc
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_with_a_flipped_bit_is_excluded_and_replaced() {
-    let (mut cluster, client, mut history) = cluster_with_segments().await.unwrap();
+    let (mut cluster, client, history) = cluster_with_segments().await.unwrap();
     let victim = follower(&cluster).await.unwrap();
     let damaged = replica(&mut cluster, victim).unwrap();
     cluster.node(victim).terminate().await.unwrap();
@@ -122,18 +121,16 @@ async fn replica_with_a_flipped_bit_is_excluded_and_replaced() {
     let refusal = node.wire().fetch(TOPIC, 0, 0).await.unwrap().unwrap_err();
     let is_elsewhere = [ErrorCode::NotLeader, ErrorCode::CorruptReplica].contains(&refusal.code());
     assert!(is_elsewhere, "{refusal:?}");
-    let options =
-        LoadOptions { value_bytes: 1_000, first: 300, end: 400, ..LoadOptions::default() };
-    history.extend(Load::start(&client, TOPIC, options).complete().await.unwrap());
+    let options = LoadOptions { value_bytes: 1_000, records: 100, ..LoadOptions::default() };
+    Load::resume(&client, TOPIC, options, &history).complete().await.unwrap();
     wait_replaced(&mut cluster, victim, &damaged).await.unwrap();
 
     // The new replica must be a full voter: together with one other replica, it acknowledges
     // records.
     let other = (1..=3).find(|id| *id != victim).unwrap();
     cluster.node(other).kill().await.unwrap();
-    let options =
-        LoadOptions { value_bytes: 1_000, first: 400, end: 500, ..LoadOptions::default() };
-    history.extend(Load::start(&client, TOPIC, options).complete().await.unwrap());
+    let options = LoadOptions { value_bytes: 1_000, records: 100, ..LoadOptions::default() };
+    Load::resume(&client, TOPIC, options, &history).complete().await.unwrap();
     cluster.node(other).start().unwrap();
     cluster.wait_in_sync(TOPIC, 3).await.unwrap();
     let counts = history.check(&client, TOPIC).await.unwrap();
@@ -178,13 +175,13 @@ async fn replica_of_a_newer_version_stops_the_node_and_is_kept() {
 }
 
 /// Returns whether this value was acknowledged at this offset.
-fn was_acknowledged(history: &History, offset: u64, value: Option<Bytes>) -> bool {
+fn was_acknowledged(history: &Recorder, offset: u64, value: Option<Bytes>) -> bool {
     history.was_acknowledged(0, offset, &value.unwrap_or_default())
 }
 
 /// Fetches from one node until it rejects a request. Returns the error code. All returned records
 /// must match the acknowledged ones.
-async fn fetch_until_refused(mut wire: Wire, history: &History) -> Outcome<ErrorCode> {
+async fn fetch_until_refused(mut wire: Wire, history: &Recorder) -> Outcome<ErrorCode> {
     let mut next = 0;
     loop {
         let answer = match wire.fetch(TOPIC, 0, next).await? {
@@ -204,7 +201,7 @@ async fn fetch_until_refused(mut wire: Wire, history: &History) -> Outcome<Error
 
 /// Reads from the first record until an error. All returned records must match the acknowledged
 /// ones.
-async fn read_until_error(client: &Client, history: &History) -> Outcome<(u64, ErrorKind)> {
+async fn read_until_error(client: &Client, history: &Recorder) -> Outcome<(u64, ErrorKind)> {
     let options = ConsumerOptions::default().start(Start::First);
     let mut consumer = client.consumer(TOPIC, options).await?;
     let mut given = 0;

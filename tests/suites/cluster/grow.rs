@@ -94,8 +94,8 @@ async fn cluster_that_grew_from_one_node_loses_nothing_with_that_node() {
     let mut cluster = Cluster::of(&program(), dir, vec![first]).await.unwrap();
     let client = cluster.client().await.unwrap();
     client.admin().create_topic(NewTopic::new(TOPIC)).await.unwrap();
-    let options = LoadOptions { end: 100, ..LoadOptions::default() };
-    let mut history = Load::start(&client, TOPIC, options).complete().await.unwrap();
+    let options = LoadOptions { records: 100, ..LoadOptions::default() };
+    let history = Load::start(&client, TOPIC, options).complete().await.unwrap();
     commit(&client).await.unwrap();
     refuse(&cluster, &["topic", "alter", TOPIC, "--replicas", "3"], "there are only 1").await;
 
@@ -115,8 +115,7 @@ async fn cluster_that_grew_from_one_node_loses_nothing_with_that_node() {
     lose(&mut cluster, 1).await.unwrap();
     let client = cluster.client().await.unwrap();
     check_groups(&client).await.unwrap();
-    let options = LoadOptions { first: 100, end: 200, ..options };
-    history.extend(Load::start(&client, TOPIC, options).complete().await.unwrap());
+    Load::resume(&client, TOPIC, options, &history).complete().await.unwrap();
     refuse(&cluster, &["cluster", "remove-node", "1"], "add a node first").await;
     cluster.nodes.push(node(4, &addresses[1]));
     cluster.node(4).start().unwrap();
@@ -147,8 +146,8 @@ async fn cluster_that_grew_from_one_node_loses_nothing_with_that_node() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_of_three_machines_are_replaced_one_after_the_other() {
     let (mut cluster, client) = cluster_with(NewTopic::new(TOPIC)).await.unwrap();
-    let options = LoadOptions { end: 100, ..LoadOptions::default() };
-    let mut history = Load::start(&client, TOPIC, options).complete().await.unwrap();
+    let options = LoadOptions { records: 100, ..LoadOptions::default() };
+    let history = Load::start(&client, TOPIC, options).complete().await.unwrap();
     let home = cluster.dir().to_owned();
     for lost in [1, 2] {
         lose(&mut cluster, lost).await.unwrap();
@@ -164,8 +163,7 @@ async fn two_of_three_machines_are_replaced_one_after_the_other() {
     }
     cluster.wait_in_sync(TOPIC, 3).await.unwrap();
     let client = cluster.client().await.unwrap();
-    let options = LoadOptions { first: 100, end: 200, ..options };
-    history.extend(Load::start(&client, TOPIC, options).complete().await.unwrap());
+    Load::resume(&client, TOPIC, options, &history).complete().await.unwrap();
     assert_eq!(history.check(&client, TOPIC).await.unwrap().acknowledged, 200);
     cluster.passed();
 }

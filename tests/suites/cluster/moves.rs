@@ -120,8 +120,8 @@ async fn move_continues_after_a_crash_of_leader_and_target() {
 async fn move_to_a_stopped_node_can_be_cancelled() {
     let (mut cluster, client) = cluster_of_four(1).await.unwrap();
     let admin = client.admin();
-    let options = LoadOptions { end: 100, ..LoadOptions::default() };
-    let mut history = Load::start(&client, TOPIC, options).complete().await.unwrap();
+    let options = LoadOptions { records: 100, ..LoadOptions::default() };
+    let history = Load::start(&client, TOPIC, options).complete().await.unwrap();
     let from = holders(&admin).await.unwrap()[0];
     let to = spare(&admin).await.unwrap();
     cluster.node(to).kill().await.unwrap();
@@ -135,8 +135,7 @@ async fn move_to_a_stopped_node_can_be_cancelled() {
     admin.move_replica(&from_to(from, second)).await.unwrap();
     wait_over(&admin).await.unwrap();
     assert_eq!(holders(&admin).await.unwrap(), [second]);
-    let options = LoadOptions { first: 100, end: 200, ..options };
-    history.extend(Load::start(&client, TOPIC, options).complete().await.unwrap());
+    Load::resume(&client, TOPIC, options, &history).complete().await.unwrap();
     let counts = history.check(&client, TOPIC).await.unwrap();
     assert_eq!(counts.acknowledged, 200);
 

@@ -51,7 +51,7 @@ async fn values(client: &Client, topic: &str) -> Outcome<BTreeMap<u32, Vec<Strin
     let mut values = BTreeMap::<u32, Vec<String>>::new();
     while let Some(record) = consumer.next().await {
         let record = record?;
-        let value = String::from_utf8(record.value.unwrap_or_default().to_vec())?;
+        let value = String::from_utf8_lossy(&record.value.unwrap_or_default()).into_owned();
         if value.starts_with(PREFIX) {
             values.entry(record.partition.get()).or_default().push(value);
         }

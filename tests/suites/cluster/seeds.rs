@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use duramen_client::{Client, ClientOptions, ErrorCode, NewTopic, PartitionId};
-use duramen_tests::processes::{Cluster, Fate, History, Load, LoadOptions, Outcome, eventually};
+use duramen_tests::processes::{Cluster, Fate, Load, LoadOptions, Outcome, eventually};
+use duramen_tests::workload::{Recorder, content_of};
 
 use crate::cluster_with;
 
@@ -31,20 +32,20 @@ fn restore(cluster: &mut Cluster, id: u64) -> Outcome {
 }
 
 /// Checks that every node rejects a record. Adds the outcomes to the history.
-async fn refuse_all(cluster: &Cluster, history: &mut History, attempt: &str) -> Outcome {
+async fn refuse_all(cluster: &Cluster, history: &Recorder, attempt: &str) -> Outcome {
     for node in &cluster.nodes {
-        let value = format!("{attempt} to node {}", node.id);
-        let send = history.send(0, value.as_bytes());
-        let refusal = match node.wire().produce(TOPIC, 0, &value).await? {
-            Ok(ack) => return Err(format!("{value} was acknowledged: {ack:?}").into()),
+        let what = format!("{attempt} to node {}", node.id);
+        let send = history.begin_send(0, 0);
+        let refusal = match node.wire().produce(TOPIC, 0, &content_of(send.value, 40)).await? {
+            Ok(ack) => return Err(format!("{what} was acknowledged: {ack:?}").into()),
             Err(refusal) => refusal,
         };
         let fate = match refusal.code() {
             ErrorCode::UnknownOutcome | ErrorCode::Deadline => Fate::Unknown,
             ErrorCode::Unavailable | ErrorCode::NotLeader => Fate::Failed,
-            code => return Err(format!("{value}: {code:?}: {}", refusal.message).into()),
+            code => return Err(format!("{what}: {code:?}: {}", refusal.message).into()),
         };
-        history.settle(send, fate);
+        history.end_send(send, fate);
     }
     Ok(())
 }
@@ -73,8 +74,8 @@ async fn check_they_wait(cluster: &mut Cluster, cluster_id: &[u8]) -> Outcome {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_wiped_seeds_of_three_do_not_found_a_second_cluster() {
     let (mut cluster, client) = cluster_with(NewTopic::new(TOPIC)).await.unwrap();
-    let options = LoadOptions { end: 100, ..LoadOptions::default() };
-    let mut history = Load::start(&client, TOPIC, options).complete().await.unwrap();
+    let options = LoadOptions { records: 100, ..LoadOptions::default() };
+    let history = Load::start(&client, TOPIC, options).complete().await.unwrap();
     let cluster_id = cluster.node(3).wire().identify().await.unwrap().cluster_id;
 
     for id in [1, 2] {
@@ -83,7 +84,7 @@ async fn two_wiped_seeds_of_three_do_not_found_a_second_cluster() {
     }
     cluster.start_all().unwrap();
     check_they_wait(&mut cluster, &cluster_id).await.unwrap();
-    refuse_all(&cluster, &mut history, "with one remaining member").await.unwrap();
+    refuse_all(&cluster, &history, "with one remaining member").await.unwrap();
 
     // Neither while the last member is down nor after its restart.
     cluster.node(3).kill().await.unwrap();
@@ -96,7 +97,7 @@ async fn two_wiped_seeds_of_three_do_not_found_a_second_cluster() {
     .await
     .unwrap();
     check_they_wait(&mut cluster, &cluster_id).await.unwrap();
-    refuse_all(&cluster, &mut history, "with a restarted member").await.unwrap();
+    refuse_all(&cluster, &history, "with a restarted member").await.unwrap();
 
     // After the directories have been restored, as the message suggests, no records are lost.
     for id in [1, 2] {

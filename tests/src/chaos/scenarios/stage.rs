@@ -8,12 +8,11 @@ use std::time::Duration;
 use duramen_client::{Client, NewTopic, PartitionId};
 use duramen_proto::v1;
 use duramen_proto::v1::fetch_response::Data;
-use tokio::time::Instant;
 
-use crate::chaos::{
-    Arena, ArenaOptions, Counts, Disks, Load, LoadOptions, Network, Recorder, audit,
-};
-use crate::processes::{Outcome, eventually};
+use crate::chaos::load::{LOAD, start_load};
+use crate::chaos::{Arena, ArenaOptions, Disks, Network, audit};
+use crate::processes::{Load, Outcome, eventually};
+use crate::workload::{Counts, Recorder, now};
 
 /// The topic under load.
 pub(super) const TOPIC: &str = "chaos";
@@ -46,11 +45,9 @@ impl Stage {
             network: Network::Proxies,
         };
         let arena = Arena::start(&options).await?;
-        let options = LoadOptions::default();
-        let client =
-            arena.create_topic(NewTopic::new(TOPIC).partitions(options.partitions)).await?;
+        let client = arena.create_topic(NewTopic::new(TOPIC).partitions(LOAD.partitions)).await?;
         let recorder = Recorder::default();
-        let load = Load::start(&arena, &client, TOPIC, &recorder, options);
+        let load = start_load(&arena, &client, TOPIC, &recorder, LOAD);
         let slowest = Duration::ZERO;
         let mut stage = Self { arena, client, recorder, slowest, turns, load: Some(load) };
         stage.serves().await?;
@@ -66,7 +63,7 @@ impl Stage {
     /// Waits until every partition under load has acknowledged a record that is sent from now on.
     pub(super) async fn serves(&mut self) -> Outcome {
         let load = self.load.as_ref().ok_or("the load has ended")?;
-        let waited = load.wait_serving(Instant::now(), SERVING_MAX).await?;
+        let waited = load.wait_serving(now(), SERVING_MAX).await?;
         self.slowest = self.slowest.max(waited);
         Ok(())
     }
@@ -74,7 +71,7 @@ impl Stage {
     /// Stops the load and waits for its pending operations.
     pub(super) async fn end_load(&mut self) -> Outcome {
         match self.load.take() {
-            Some(load) => load.finish().await,
+            Some(load) => load.finish().await.map(drop),
             None => Ok(()),
         }
     }

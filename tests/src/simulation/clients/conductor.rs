@@ -7,18 +7,17 @@ use std::time::Duration;
 
 use duramen_checker::Observation;
 use duramen_client::{
-    Client, ConsumerOptions, NewTopic, PartitionId, PartitionOffsets, ProducerOptions,
-    ProducerRecord, ReplicaMove, Start,
+    Client, NewTopic, PartitionId, PartitionOffsets, ProducerOptions, ReplicaMove,
 };
 use duramen_types::NodeId;
 
 use super::super::dice::Dice;
 use super::super::fault::FaultKind;
 use super::super::outcome::ACKNOWLEDGED_MIN;
-use super::super::recorder::bytes_of;
 use super::super::witness::METADATA;
 use super::super::world::{CONVERGE_WITHIN, KeyName, Phase, World};
-use super::{RETRY, connect, outcome_of, records_of};
+use super::{RETRY, connect, writer};
+use crate::workload::{Reader, Writer};
 
 /// How long the load continues after the faults if too few records have been acknowledged.
 const LOAD_ON_WITHIN: Duration = Duration::from_secs(20);
@@ -105,8 +104,8 @@ async fn probe(world: Rc<World>, topic: usize) {
             tokio::time::sleep(RETRY).await;
             continue;
         };
-        let process = world.recorder.borrow_mut().process();
-        let probed = left.iter().map(|key| probe_one(&world, &producer, process, *key));
+        let writer = writer(&world, topic, producer, 100);
+        let probed = left.iter().map(|key| probe_one(&world, &writer, *key));
         let served = futures::future::join_all(probed).await;
         left = left.iter().zip(served).filter(|(_, ok)| !ok).map(|(key, _)| *key).collect();
         let mut unserved = world.unserved.borrow_mut();
@@ -115,29 +114,10 @@ async fn probe(world: Rc<World>, topic: usize) {
     }
 }
 
-async fn probe_one(
-    world: &World,
-    producer: &duramen_client::Producer,
-    process: u32,
-    key: u32,
-) -> bool {
+async fn probe_one(world: &World, writer: &Writer, key: u32) -> bool {
     let partition = world.keys.borrow()[key as usize].partition;
-    let (op, value) = {
-        let mut recorder = world.recorder.borrow_mut();
-        let value = recorder.value();
-        (recorder.send(process, world.micros(), key, value), value)
-    };
-    let record = ProducerRecord::new(bytes_of(value, 100)).partition(partition);
-    let told = match producer.send(record).await {
-        Ok(delivery) => delivery.await,
-        Err(error) => Err(error),
-    };
-    if let Err(error) = &told {
-        world.note(format_args!("probe of {key} failed: {error}"));
-    }
-    let outcome = outcome_of(&told);
-    world.recorder.borrow_mut().sent(op, world.micros(), outcome);
-    told.is_ok()
+    let (_, result) = writer.send(partition).await.await;
+    result.inspect_err(|error| world.note(format_args!("probe of {key} failed: {error}"))).is_ok()
 }
 
 /// Waits until all clients have finished.
@@ -216,35 +196,10 @@ async fn read_all(world: &World, client: &Client) {
 }
 
 async fn read(world: &World, client: &Client, topic: usize, name: &str) -> bool {
-    let options = ConsumerOptions::default().start(Start::First).until_high_watermark();
-    let Ok(mut consumer) = client.consumer(name, options).await else { return false };
-    let process = world.recorder.borrow_mut().process();
-    let key = |partition| world.key(topic, partition).unwrap_or(u32::MAX);
-    let keys: Vec<u32> = consumer.partitions().map(key).collect();
-    world.recorder.borrow_mut().assign(process, world.micros(), &keys, true);
-    loop {
-        let op = world.recorder.borrow_mut().poll(process, world.micros());
-        match tokio::time::timeout(Duration::from_secs(10), consumer.next_batch()).await {
-            Ok(Some(Ok(batch))) => {
-                let records = records_of(world, key(batch.partition()), &batch);
-                world.recorder.borrow_mut().polled(op, world.micros(), &records);
-            }
-            Ok(None) => {
-                world.recorder.borrow_mut().polled(op, world.micros(), &[]);
-                break;
-            }
-            Ok(Some(Err(error))) => {
-                world.note(format_args!("the final read failed: {error}"));
-                let failed = duramen_checker::Outcome::Failed;
-                world.recorder.borrow_mut().history.complete(op, world.micros(), failed);
-                return false;
-            }
-            Err(_) => {
-                let failed = duramen_checker::Outcome::Failed;
-                world.recorder.borrow_mut().history.complete(op, world.micros(), failed);
-                return false;
-            }
-        }
+    let reader = Reader::new(&world.recorder, world.first_key(topic));
+    if let Err(error) = reader.read_all(client, name, Duration::from_secs(10)).await {
+        world.note(format_args!("the final read failed: {error}"));
+        return false;
     }
     match client.admin().list_offsets(name, &BTreeMap::new()).await {
         Ok(offsets) => {
@@ -272,7 +227,7 @@ fn observe(world: &World, topic: usize, offsets: &BTreeMap<PartitionId, Partitio
             world.violated(format!("key {key} starts at {start}, but no record is old enough"));
         }
         let observer = u32::try_from(told.leader_epoch.get()).unwrap_or(u32::MAX);
-        world.recorder.borrow_mut().history.observe(observer, key, what);
+        world.recorder.with(|history| history.observe(observer, key, what));
     }
 }
 
@@ -283,7 +238,7 @@ pub(super) async fn run_admin(world: Rc<World>) {
     world.reached(Phase::Faults).await;
     if let Some(client) = connect(&world, 2).await {
         let mut scratch = 0;
-        while !world.is_at_least(Phase::Draining) && !world.is_violated() {
+        while !world.is_load_over() {
             tokio::time::sleep(Duration::from_millis(dice.of(200..=2_000))).await;
             move_wanted(&world, &client, &dice).await;
             administrate(&world, &client, &dice, &mut scratch).await;

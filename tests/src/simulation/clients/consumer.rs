@@ -10,16 +10,17 @@ use duramen_client::{ClientError, Consumer, ConsumerOptions, Offset, PartitionId
 use super::super::dice::Dice;
 use super::super::plan::ConsumerPlan;
 use super::super::world::{Phase, World};
-use super::{RETRY, connect, records_of};
+use super::{RETRY, connect};
+use crate::workload::{PollEnd, Reader};
 
 /// How long a poll waits for records.
 const POLL: Duration = Duration::from_millis(500);
 
-struct Reader {
+struct RandomReader {
     world: Rc<World>,
     plan: ConsumerPlan,
     dice: Dice,
-    process: u32,
+    reader: Reader,
     /// The next position in each partition, once it has started.
     positions: BTreeMap<PartitionId, Offset>,
 }
@@ -28,15 +29,15 @@ struct Reader {
 pub(super) async fn run(world: Rc<World>, at: usize) {
     let number = u64::try_from(at).unwrap_or(0);
     world.reached(Phase::Faults).await;
-    let process = world.recorder.borrow_mut().process();
-    let mut reader = Reader {
-        plan: world.plan.consumers[at],
+    let plan = world.plan.consumers[at];
+    let mut reader = RandomReader {
+        plan,
         dice: Dice::new(world.plan.seed, 200 + number),
-        process,
+        reader: Reader::new(&world.recorder, world.first_key(plan.topic)),
         positions: BTreeMap::new(),
         world,
     };
-    while !reader.is_over() {
+    while !reader.world.is_load_over() {
         let Some(client) = connect(&reader.world, 200 + number).await else { break };
         let topic = reader.world.plan.topics[reader.plan.topic].name.clone();
         match client.consumer(&topic, reader.begin()).await {
@@ -50,11 +51,7 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
     reader.world.consuming.set(reader.world.consuming.get() - 1);
 }
 
-impl Reader {
-    fn is_over(&self) -> bool {
-        self.world.is_at_least(Phase::Draining) || self.world.is_violated()
-    }
-
+impl RandomReader {
     /// Returns the start position of the next consumer: that of the previous one, or a random one.
     fn begin(&self) -> ConsumerOptions {
         let mut options = ConsumerOptions::default();
@@ -68,18 +65,12 @@ impl Reader {
         options
     }
 
-    fn key(&self, partition: PartitionId) -> u32 {
-        self.world.key(self.plan.topic, partition).unwrap_or(u32::MAX)
-    }
-
     async fn read(&mut self, mut consumer: Consumer) {
         if self.positions.is_empty() {
-            let keys: Vec<u32> = consumer.partitions().map(|id| self.key(id)).collect();
-            let at = self.world.micros();
-            self.world.recorder.borrow_mut().assign(self.process, at, &keys, false);
+            self.reader.record_assign(consumer.partitions(), false);
         }
         let mut polls = 0;
-        while polls < self.plan.polls && !self.is_over() {
+        while polls < self.plan.polls && !self.world.is_load_over() {
             polls += 1;
             if !self.poll(&mut consumer).await {
                 break;
@@ -97,39 +88,16 @@ impl Reader {
 
     /// Polls once. Returns whether the consumer still works.
     async fn poll(&mut self, consumer: &mut Consumer) -> bool {
-        let world = Rc::clone(&self.world);
-        let op = world.recorder.borrow_mut().poll(self.process, world.micros());
-        let polled = tokio::time::timeout(POLL, consumer.next_batch()).await;
-        let failed = match polled {
-            Err(_) => {
-                world.recorder.borrow_mut().polled(op, world.micros(), &[]);
-                return true;
-            }
-            Ok(Some(Ok(batch))) => {
-                let partition = batch.partition();
-                let key = self.key(partition);
-                let records = records_of(&world, key, &batch);
-                let mut recorder = world.recorder.borrow_mut();
-                recorder.polled(op, world.micros(), &records);
-                if let Ok(mark) = consumer.high_watermark(partition) {
-                    recorder.history.answered_watermark(op, key, mark.get());
-                }
-                return true;
-            }
-            Ok(Some(Err(error))) => Some(error),
-            Ok(None) => None,
-        };
-        let nothing = duramen_checker::Outcome::Failed;
-        world.recorder.borrow_mut().history.complete(op, world.micros(), nothing);
-        match failed {
-            Some(ClientError::OffsetOutOfRange { partition, .. }) => {
+        match self.reader.poll(consumer, POLL, 1).await.1 {
+            None => true,
+            Some(PollEnd::Finished) => false,
+            Some(PollEnd::Failed(ClientError::OffsetOutOfRange { partition, .. })) => {
                 self.go_to(consumer, partition, Start::First).await
             }
-            Some(error) => {
-                world.note(format_args!("replacing a failed consumer: {error}"));
+            Some(PollEnd::Failed(error)) => {
+                self.world.note(format_args!("replacing a failed consumer: {error}"));
                 false
             }
-            None => false,
         }
     }
 
@@ -151,8 +119,7 @@ impl Reader {
         partition: PartitionId,
         start: Start,
     ) -> bool {
-        let key = self.key(partition);
-        self.world.recorder.borrow_mut().seek(self.process, self.world.micros(), key);
+        self.reader.record_seek(partition);
         consumer.seek(partition, start).await.is_ok()
     }
 }

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_checker::{Fate, Placed};
 use duramen_client::PartitionId;
 use duramen_env::{Connection, Env};
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef};
@@ -19,10 +20,10 @@ use tokio::time::Instant;
 
 use super::super::dice::Dice;
 use super::super::plan::Plan;
-use super::super::recorder::{SendOutcome, bytes_of};
 use super::super::world::{Phase, World};
 use super::{CALL_TIMEOUT, RETRY, env};
 use crate::kafka::KafkaWire;
+use crate::workload::{Recorder, content_of};
 
 /// How long a batch is retried before its outcome counts as unknown.
 const DELIVERY: Duration = Duration::from_secs(15);
@@ -37,7 +38,7 @@ pub(super) async fn run(world: Rc<World>) {
     let dice = Dice::new(world.plan.seed, 400);
     let mut links = Links { env: env(&world, 400), open: BTreeMap::new() };
     world.reached(Phase::Faults).await;
-    while !world.is_at_least(Phase::Draining) && !world.is_violated() {
+    while !world.is_load_over() {
         let node = format!("{}:9092", Plan::node_name(dice.of(1..=world.plan.nodes)));
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         match links.call(&node, &request, 4).await {
@@ -53,37 +54,35 @@ pub(super) async fn run(world: Rc<World>) {
 
 /// Sends batches until the outcome of one is unknown, or the load ends.
 async fn produce(world: &World, dice: &Dice, links: &mut Links, producer: ProducerId) {
-    let process = world.recorder.borrow_mut().process();
+    let process = Recorder::new_process();
     let mut sequences: BTreeMap<u32, u32> = BTreeMap::new();
-    while !world.is_at_least(Phase::Draining) && !world.is_violated() {
+    while !world.is_load_over() {
         tokio::time::sleep(Duration::from_millis(dice.of(0..=100))).await;
         let topic = dice.place(world.plan.topics.len());
         let partition = dice.of(0..=u64::from(world.plan.topics[topic].partitions) - 1);
         let partition = u32::try_from(partition).unwrap_or(0);
         let Some(key) = world.key(topic, PartitionId::new(partition)) else { continue };
-        let mut sends = Vec::new();
-        for _ in 0..dice.of(1..=3) {
-            let mut recorder = world.recorder.borrow_mut();
-            let value = recorder.value();
-            sends.push((recorder.send(process, world.micros(), key, value), value));
-        }
+        let sends: Vec<_> =
+            (0..dice.of(1..=3)).map(|_| world.recorder.begin_send(process, key)).collect();
         let sequence = sequences.entry(key).or_default();
         let stamp = ProducerStamp {
             id: producer,
             epoch: ProducerEpoch::new(0),
             base_sequence: Sequence::new(*sequence),
         };
-        let batch = batch(sends.iter().map(|(_, value)| bytes_of(*value, 100)), stamp);
+        let batch = batch(sends.iter().map(|send| content_of(send.value, 100)), stamp);
         let name = &world.plan.topics[topic].name;
         let stored = deliver(world, links, (name, partition), &batch).await;
-        for (place, (op, _)) in (0..).zip(&sends) {
+        for (place, send) in (0..).zip(&sends) {
             let outcome = match stored {
                 // Kafka's response does not contain the epoch.
-                Some(offset) => SendOutcome::Stored { offset: offset + place, epoch: 0 },
-                None => SendOutcome::Unknown,
+                Some(offset) => {
+                    Fate::Acknowledged(Placed { offset: Some(offset + place), epoch: 0 })
+                }
+                None => Fate::Unknown,
             };
-            world.note(format_args!("{op} of a Kafka client: {outcome:?}"));
-            world.recorder.borrow_mut().sent(*op, world.micros(), outcome);
+            world.note(format_args!("{} of a Kafka client: {outcome:?}", send.op));
+            world.recorder.end_send(*send, outcome);
         }
         if stored.is_none() {
             return;

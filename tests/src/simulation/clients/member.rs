@@ -11,9 +11,9 @@ use duramen_client::{
 
 use super::super::dice::Dice;
 use super::super::plan::MemberPlan;
-use super::super::recorder::value_of;
 use super::super::world::{Phase, World};
 use super::{RETRY, connect};
+use crate::workload::value_of;
 
 const GROUP: &str = "group";
 
@@ -108,12 +108,12 @@ impl Reader {
         let offset = record.offset.get();
         let offsets = offset..offset + 1;
         let delivered = GroupEvent::Delivered { member: self.number, key, offsets };
-        self.world.recorder.borrow_mut().history.group(NUMBER, delivered);
+        self.world.recorder.with(|history| history.group(NUMBER, delivered));
         record.done();
     }
 
     async fn commit(&self, consumer: &GroupConsumer) {
-        let asked = self.world.recorder.borrow().history.mark();
+        let asked = self.world.recorder.with(|history| history.mark());
         let outcomes = match consumer.commit().await {
             Ok(outcomes) => outcomes,
             Err(error) => {
@@ -132,7 +132,7 @@ impl Reader {
             let (member, offset) = (self.number, offset.get());
             let commit = Commit { asked, member, generation: 1, key, offset, answer };
             let committed = GroupEvent::Committed(commit);
-            self.world.recorder.borrow_mut().history.group(NUMBER, committed);
+            self.world.recorder.with(|history| history.group(NUMBER, committed));
         }
     }
 }
@@ -140,7 +140,7 @@ impl Reader {
 /// Checks at the end that no committed offset was lost and that the group has reached the end of
 /// every partition. Returns whether the coordinator responded.
 pub(super) async fn look_back(world: &World, client: &Client) -> bool {
-    let asked = world.recorder.borrow().history.mark();
+    let asked = world.recorder.with(|history| history.mark());
     let described = match client.groups().describe(GROUP).await {
         Ok(described) => described,
         Err(error) => {
@@ -152,7 +152,7 @@ pub(super) async fn look_back(world: &World, client: &Client) -> bool {
         let Some(key) = world.key(0, found.partition.partition) else { continue };
         let offset = found.committed.as_ref().map(|committed| committed.offset.get());
         let fetched = GroupEvent::Fetched { asked, key, offset };
-        world.recorder.borrow_mut().history.group(NUMBER, fetched);
+        world.recorder.with(|history| history.group(NUMBER, fetched));
         match found.lag_records {
             Some(0) => {}
             None => return false,

@@ -3,18 +3,13 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use duramen_checker::OpId;
-use duramen_client::{
-    ClientError, ErrorKind, PartitionId, Producer, ProducerOptions, ProducerRecord, RecordMetadata,
-};
-use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
+use duramen_client::{ErrorKind, PartitionId, ProducerOptions};
 
 use super::super::dice::Dice;
 use super::super::plan::ProducerPlan;
-use super::super::recorder::bytes_of;
 use super::super::world::{Phase, World};
-use super::{RETRY, connect, outcome_of};
+use super::{RETRY, connect, writer};
+use crate::workload::{PendingSend, Schedule, SendResult};
 
 /// Runs one producer of the plan.
 pub(super) async fn run(world: Rc<World>, at: usize) {
@@ -22,7 +17,7 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
     let number = u64::try_from(at).unwrap_or(0);
     let dice = Dice::new(world.plan.seed, 100 + number);
     world.reached(Phase::Faults).await;
-    while !world.is_at_least(Phase::Draining) && !world.is_violated() {
+    while !world.is_load_over() {
         let Some(client) = connect(&world, 100 + number).await else { break };
         let options = ProducerOptions {
             linger: Duration::from_millis(dice.of(0..=10)),
@@ -33,7 +28,11 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
             ..ProducerOptions::default()
         };
         match client.producer(&world.plan.topics[plan.topic].name, options).await {
-            Ok(producer) => produce(&world, &plan, &dice, &producer).await,
+            Ok(producer) => {
+                let mut schedule = RandomSchedule { world: &world, plan, dice: &dice };
+                let writer = writer(&world, plan.topic, producer, plan.value_bytes);
+                writer.run(plan.window, &mut schedule).await;
+            }
             Err(error) => {
                 world.note(format_args!("could not create producer {at}: {error}"));
                 tokio::time::sleep(RETRY).await;
@@ -43,61 +42,37 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
     world.producing.set(world.producing.get() - 1);
 }
 
-type Told = (OpId, u32, Result<RecordMetadata, ClientError>);
-
-/// Sends records until the producer fails or the load ends, then waits for all outcomes.
-async fn produce(world: &Rc<World>, plan: &ProducerPlan, dice: &Dice, producer: &Producer) {
-    let process = world.recorder.borrow_mut().process();
-    let mut under_way = FuturesUnordered::new();
-    let mut goes_on = true;
-    while goes_on && !world.is_at_least(Phase::Draining) && !world.is_violated() {
-        let pause = Duration::from_millis(dice.of(0..=2 * plan.pause_ms));
-        let until = tokio::time::Instant::now() + pause;
-        loop {
-            tokio::select! {
-                biased;
-                Some(told) = under_way.next() => goes_on &= hear(world, told),
-                () = tokio::time::sleep_until(until), if under_way.len() < plan.window => break,
-            }
-        }
-        if !goes_on {
-            break;
-        }
-        let partition = PartitionId::new(
-            u32::try_from(dice.place(producer.partitions() as usize)).unwrap_or(0),
-        );
-        let Some(key) = world.key(plan.topic, partition) else { continue };
-        let (op, value) = {
-            let mut recorder = world.recorder.borrow_mut();
-            let value = recorder.value();
-            (recorder.send(process, world.micros(), key, value), value)
-        };
-        let bytes = bytes_of(value, plan.value_bytes);
-        match producer.send(ProducerRecord::new(bytes).partition(partition)).await {
-            Ok(delivery) => under_way.push(async move { (op, key, delivery.await) }),
-            Err(error) => goes_on = hear(world, (op, key, Err(error))),
-        }
-    }
-    while let Some(told) = under_way.next().await {
-        hear(world, told);
-    }
+/// Sends to random partitions at random intervals.
+struct RandomSchedule<'a> {
+    world: &'a World,
+    plan: ProducerPlan,
+    dice: &'a Dice,
 }
 
-/// Records the outcome of a record. Returns whether the producer still works.
-fn hear(world: &World, (op, key, told): Told) -> bool {
-    let outcome = outcome_of(&told);
-    let goes_on = match &told {
-        Ok(stored) => {
-            world.acknowledged.set(world.acknowledged.get() + 1);
-            world.acknowledged_key.set(Some(key));
-            world.note(format_args!("ack {op} at {key}/{}", stored.offset));
-            true
+impl Schedule for RandomSchedule<'_> {
+    fn next_pause(&mut self) -> Option<Duration> {
+        let pause = || Duration::from_millis(self.dice.of(0..=2 * self.plan.pause_ms));
+        (!self.world.is_load_over()).then(pause)
+    }
+
+    fn next_partition(&mut self) -> PartitionId {
+        let partitions = self.world.plan.topics[self.plan.topic].partitions;
+        PartitionId::new(u32::try_from(self.dice.place(partitions as usize)).unwrap_or(0))
+    }
+
+    fn on_result(&mut self, PendingSend { op, key, .. }: PendingSend, result: &SendResult) -> bool {
+        let world = self.world;
+        match result {
+            Ok(stored) => {
+                world.acknowledged.set(world.acknowledged.get() + 1);
+                world.acknowledged_key.set(Some(key));
+                world.note(format_args!("ack {op} at {key}/{}", stored.offset));
+                true
+            }
+            Err(error) => {
+                world.note(format_args!("{op} failed: {error}"));
+                matches!(error.kind(), ErrorKind::Retry | ErrorKind::UnknownOutcome)
+            }
         }
-        Err(error) => {
-            world.note(format_args!("{op} failed: {error}"));
-            matches!(error.kind(), ErrorKind::Retry | ErrorKind::UnknownOutcome)
-        }
-    };
-    world.recorder.borrow_mut().sent(op, world.micros(), outcome);
-    goes_on
+    }
 }
