@@ -22,7 +22,7 @@ use duramen_types::{FeatureLevel, NodeId, Offset, PartitionId};
 use futures::StreamExt as _;
 
 use crate::replacement::{NODES, name, options, seeds, serve, time};
-use crate::simulation::SimError;
+use crate::simulation::{RunFigures, SimError, step};
 
 /// Maximum simulated time of a run.
 const DURATION_MAX: Duration = Duration::from_secs(400);
@@ -67,7 +67,8 @@ struct Shared {
     orders: RefCell<Vec<Order>>,
     /// What the client is doing.
     step: RefCell<String>,
-    is_done: Cell<bool>,
+    /// Number of acknowledged records, once the client has finished.
+    acknowledged: Cell<Option<u64>>,
 }
 
 impl Shared {
@@ -89,11 +90,11 @@ impl Shared {
     }
 }
 
-/// Runs the scenario with a seed.
+/// Runs the scenario with a seed. Returns its simulated time and its number of records.
 ///
 /// # Errors
 /// Any failure of the run, or the violated guarantee.
-pub fn run(seed: u64) -> Result<(), SimError> {
+pub fn run(seed: u64) -> Result<RunFigures, SimError> {
     duramen_raft::seed_elections(seed);
     let mut sim = turmoil::Builder::new()
         .simulation_duration(DURATION_MAX)
@@ -109,7 +110,7 @@ pub fn run(seed: u64) -> Result<(), SimError> {
         machines,
         orders: RefCell::default(),
         step: RefCell::default(),
-        is_done: Cell::default(),
+        acknowledged: Cell::default(),
     });
     for node in 1..=NODES {
         let shared = Rc::clone(&shared);
@@ -117,14 +118,16 @@ pub fn run(seed: u64) -> Result<(), SimError> {
     }
     let of_client = Rc::clone(&shared);
     sim.client("client", async move {
-        let done = client(seed, old, &of_client).await;
-        let step = of_client.step.borrow().clone();
-        done.map_err(|error| format!("{step}: {error}"))?;
-        of_client.is_done.set(true);
+        let acknowledged = client(seed, old, &of_client).await?;
+        of_client.acknowledged.set(Some(acknowledged));
         Ok(())
     });
-    while !shared.is_done.get() {
-        sim.step().map_err(|error| format!("seed {seed}, {}: {error}", shared.step.borrow()))?;
+    loop {
+        if let Some(acknowledged) = shared.acknowledged.get() {
+            let virtual_ms = u64::try_from(sim.elapsed().as_millis())?;
+            return Ok(RunFigures { virtual_ms, acknowledged, ..RunFigures::default() });
+        }
+        step(&mut sim).map_err(|error| format!("{}: {error}", shared.step.borrow()))?;
         for order in shared.orders.take() {
             match order {
                 Order::Stop(node) => {
@@ -135,13 +138,12 @@ pub fn run(seed: u64) -> Result<(), SimError> {
             }
         }
     }
-    Ok(())
 }
 
 /// Creates a node. Its clock differs from the others by up to two seconds.
 fn machine(seed: u64, node: u64, is_old: bool) -> Machine {
     let disk = SimDisk::new(seed.wrapping_add(node));
-    disk.set_capacity(Some((16 << 20) << (node % 3)));
+    disk.set_capacity(Some((16 << 20) << (seed.wrapping_add(node) % 3)));
     let ahead_ms = i64::try_from((seed.wrapping_mul(31) + node * 700) % 2_000).unwrap_or(0);
     Machine {
         disk,
@@ -218,7 +220,7 @@ async fn until_all_alive(client: &Client) -> Result<ClusterDescription, SimError
     .await
 }
 
-async fn client(seed: u64, old: u64, shared: &Shared) -> Result<(), SimError> {
+async fn client(seed: u64, old: u64, shared: &Shared) -> Result<u64, SimError> {
     let env = Env::sim(seed, &SimDisk::new(seed), Arc::new(TokioClock::new(time())));
     let client = loop {
         match Client::with_env(env.clone(), ClientOptions::new(seeds())).await {
@@ -248,7 +250,8 @@ async fn client(seed: u64, old: u64, shared: &Shared) -> Result<(), SimError> {
     *shared.step.borrow_mut() = "wrong clock".to_owned();
     wrong_clock(&client, shared, &mut acknowledged).await?;
     shrink(&client, old, shared).await?;
-    read_back(&client, &acknowledged).await
+    read_back(&client, &acknowledged).await?;
+    Ok(acknowledged.len() as u64)
 }
 
 /// Stops a node and waits until the others notice.

@@ -105,11 +105,16 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> (Losses, Vec<Rc<Node>>) 
     director.into_losses()
 }
 
+/// Advances a simulation by one tick. Returns whether all clients have finished.
+pub(crate) fn step(sim: &mut Sim<'_>) -> Result<bool, SimError> {
+    let nanos = u64::try_from(sim.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    VIRTUAL_NANOS.store(nanos, Ordering::Relaxed);
+    sim.step()
+}
+
 fn step_through(world: &World, sim: &mut Sim<'_>, director: &mut Director) {
     loop {
-        let nanos = u64::try_from(sim.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        VIRTUAL_NANOS.store(nanos, Ordering::Relaxed);
-        let stepped = sim.step();
+        let stepped = step(sim);
         director.after_step(sim);
         match stepped {
             Ok(true) => return,

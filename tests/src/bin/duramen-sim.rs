@@ -6,8 +6,9 @@ use std::sync::atomic::Ordering;
 
 use clap::{Args, Parser, Subcommand};
 use duramen_tests::campaign;
+use duramen_tests::different_nodes;
 use duramen_tests::guard;
-use duramen_tests::simulation::{self, FaultKind, Sweep};
+use duramen_tests::simulation::{self, FaultKind, Outcome, Sweep};
 use rustix::process::{Resource, Rlimit};
 use rustix::time::ClockId;
 
@@ -39,8 +40,12 @@ struct Run {
     /// Inject only faults of these kinds, separated by commas; `none` disables all faults.
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
+    /// Instead of random faults, administer and upgrade a cluster of different nodes while each
+    /// node in turn is missing.
+    #[arg(long, conflicts_with = "faults")]
+    different_nodes: bool,
     /// Print every event.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "different_nodes")]
     trace: bool,
     /// Print the results as one JSON object.
     #[arg(long)]
@@ -62,6 +67,10 @@ struct SweepArguments {
     /// Inject only faults of these kinds, separated by commas.
     #[arg(long, value_name = "LIST")]
     faults: Option<String>,
+    /// Instead of random faults, administer and upgrade a cluster of different nodes while each
+    /// node in turn is missing.
+    #[arg(long, conflicts_with = "faults")]
+    different_nodes: bool,
     /// Number of parallel processes [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
@@ -106,7 +115,15 @@ fn run(arguments: &Run) -> Result<ExitCode, String> {
     let limit = Rlimit { current: Some(CPU_MAX_S), maximum: Some(CPU_MAX_S + 5) };
     rustix::process::setrlimit(Resource::Cpu, limit).map_err(|error| error.to_string())?;
     let kinds = kinds(arguments.faults.as_deref())?;
-    let outcome = simulation::run(arguments.seed, &kinds, arguments.trace);
+    let seed = arguments.seed;
+    let outcome = if arguments.different_nodes {
+        match different_nodes::run(seed) {
+            Ok(figures) => Outcome { seed, figures, ..Outcome::default() },
+            Err(error) => Outcome { seed, findings: vec![error.to_string()], ..Outcome::default() },
+        }
+    } else {
+        simulation::run(seed, &kinds, arguments.trace)
+    };
     let mut out = std::io::stdout().lock();
     let mut print = |line: &str| writeln!(out, "{line}").map_err(|error| error.to_string());
     for line in &outcome.trace {
@@ -118,7 +135,6 @@ fn run(arguments: &Run) -> Result<ExitCode, String> {
         print(&if arguments.json { json.to_string() } else { format!("{json:#}") })?;
     }
     for finding in &outcome.findings {
-        let seed = outcome.seed;
         campaign::progress(format_args!("FAILED: seed {seed}: {finding}"));
     }
     Ok(if outcome.findings.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -175,6 +191,7 @@ fn sweep(arguments: &SweepArguments) -> Result<ExitCode, String> {
         seeds: arguments.seeds,
         from: arguments.from,
         faults,
+        different_nodes: arguments.different_nodes,
         jobs: arguments.jobs.unwrap_or_else(cores),
     };
     let (figures, findings) = simulation::sweep(&sweep).map_err(|error| error.to_string())?;

@@ -32,18 +32,24 @@ pub struct Sweep {
     pub from: u64,
     /// The kinds of faults. Empty means all.
     pub faults: Vec<FaultKind>,
+    /// Whether to run [`different_nodes`](crate::different_nodes) instead of random faults.
+    pub different_nodes: bool,
     /// Number of parallel processes.
     pub jobs: usize,
 }
 
 impl Sweep {
+    /// Returns the option that selects the faults of each seed.
     fn faults_argument(&self) -> Option<String> {
+        if self.different_nodes {
+            return Some("--different-nodes".to_owned());
+        }
         let names: Vec<_> = self.faults.iter().map(|kind| kind.name()).collect();
-        (!names.is_empty()).then(|| names.join(","))
+        (!names.is_empty()).then(|| format!("--faults={}", names.join(",")))
     }
 
     fn repeat(&self, seed: u64) -> String {
-        let faults = self.faults_argument().map(|list| format!(" --faults {list}"));
+        let faults = self.faults_argument().map(|option| format!(" {option}"));
         format!("cargo xtask sim --seeds 1 --from {seed}{}", faults.unwrap_or_default())
     }
 }
@@ -94,9 +100,7 @@ pub fn sweep(sweep: &Sweep) -> std::io::Result<(Figures, Vec<Finding>)> {
 async fn run_one(sweep: &Sweep, seed: u64) -> Result<(Outcome, u64), String> {
     let mut command = tokio::process::Command::new(&sweep.program);
     command.args(["run", &seed.to_string(), "--json"]);
-    if let Some(list) = sweep.faults_argument() {
-        command.args(["--faults", &list]);
-    }
+    command.args(sweep.faults_argument());
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = match tokio::time::timeout(WALL_MAX, command.output()).await {
         Ok(Ok(output)) => output,
@@ -142,7 +146,7 @@ impl Sum {
         let mut problems = outcome.findings;
         let kinds = if sweep.faults.is_empty() { FaultKind::ALL.len() } else { sweep.faults.len() };
         let faults_min = u64::try_from(FAULTS_MIN.as_millis()).unwrap_or(u64::MAX);
-        if problems.is_empty() {
+        if problems.is_empty() && !sweep.different_nodes {
             let lacks = figures.lacks(kinds, faults_min);
             problems.extend(
                 lacks.map(|lack| format!("the plan had too much or too little effect: {lack}")),
