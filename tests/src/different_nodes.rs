@@ -8,21 +8,18 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::StartOptions;
 use duramen_client::{
-    Client, ClientOptions, ClusterDescription, ConsumerOptions, GroupOffset, NamedPartition,
-    NewTopic, NodeDescription, ProducerOptions, ProducerRecord, ReplicaMove, Start,
-    TopicDescription,
+    Client, ClusterDescription, GroupOffset, NamedPartition, NewTopic, NodeDescription,
+    ProducerOptions, ProducerRecord, ReplicaMove, TopicDescription,
 };
-use duramen_env::{Env, SimDisk, TokioClock};
-use duramen_types::{FeatureLevel, NodeId, Offset, PartitionId};
-use futures::StreamExt as _;
+use duramen_types::{FeatureLevel, NodeId, Offset};
 
-use crate::replacement::{NODES, name, options, seeds, serve, time};
 use crate::simulation::{RunFigures, SimError, step};
+use crate::small_cluster::{
+    Machine, Machines, NODES, PARTITION, Records, TOPIC, build, name, produce, read_all, set_up,
+};
 
 /// Maximum simulated time of a run.
 const DURATION_MAX: Duration = Duration::from_secs(400);
@@ -39,20 +36,7 @@ const JUMP_MS: i64 = 40 * 24 * 60 * 60 * 1_000;
 /// How long the clock is wrong: longer than the interval at which unused groups are deleted.
 const WRONG_FOR: Duration = Duration::from_secs(70);
 
-const TOPIC: &str = "rings";
 const GROUP: &str = "readers";
-const PARTITION: PartitionId = PartitionId::new(0);
-
-/// A node with the state that survives its process.
-struct Machine {
-    disk: SimDisk,
-    clock: RefCell<Option<Arc<TokioClock>>>,
-    ahead_ms: Cell<i64>,
-    level: Cell<FeatureLevel>,
-    boots: Cell<u64>,
-    /// Why the process has stopped by itself.
-    failure: RefCell<Option<String>>,
-}
 
 /// Something that the client cannot do itself.
 #[derive(Clone, Copy, Debug)]
@@ -63,7 +47,7 @@ enum Order {
 
 /// The state shared by the client and the driver.
 struct Shared {
-    machines: Vec<Machine>,
+    machines: Machines,
     orders: RefCell<Vec<Order>>,
     /// What the client is doing.
     step: RefCell<String>,
@@ -73,20 +57,11 @@ struct Shared {
 
 impl Shared {
     fn machine(&self, node: u64) -> &Machine {
-        &self.machines[usize::try_from(node - 1).unwrap_or(0)]
+        &self.machines[&node]
     }
 
     fn order(&self, order: Order) {
         self.orders.borrow_mut().push(order);
-    }
-
-    /// Shifts a node's clock.
-    fn set_ahead_ms(&self, node: u64, ahead_ms: i64) {
-        let machine = self.machine(node);
-        machine.ahead_ms.set(ahead_ms);
-        if let Some(clock) = &*machine.clock.borrow() {
-            clock.set_skew_millis(ahead_ms);
-        }
     }
 }
 
@@ -95,27 +70,21 @@ impl Shared {
 /// # Errors
 /// Any failure of the run, or the violated guarantee.
 pub fn run(seed: u64) -> Result<RunFigures, SimError> {
-    duramen_raft::seed_elections(seed);
-    let mut sim = turmoil::Builder::new()
-        .simulation_duration(DURATION_MAX)
-        .tick_duration(Duration::from_millis(2))
-        .min_message_latency(Duration::from_micros(200))
-        .max_message_latency(Duration::from_millis(3))
-        .tcp_capacity(65_536)
-        .rng_seed(seed)
-        .build();
+    let (mut sim, machines) =
+        build(seed, Duration::from_millis(2), DURATION_MAX, DISK_RESERVE_BYTES);
     let old = 1 + seed % NODES;
-    let machines = (1..=NODES).map(|node| machine(seed, node, node == old)).collect();
+    machines[&old].level.set(FeatureLevel::BASE);
+    machines[&old].may_stop.set(true);
+    for (node, machine) in &machines {
+        machine.disk.set_capacity(Some((16 << 20) << (seed.wrapping_add(*node) % 3)));
+        machine.set_ahead_ms(i64::try_from((seed.wrapping_mul(31) + node * 700) % 2_000)?);
+    }
     let shared = Rc::new(Shared {
         machines,
         orders: RefCell::default(),
         step: RefCell::default(),
         acknowledged: Cell::default(),
     });
-    for node in 1..=NODES {
-        let shared = Rc::clone(&shared);
-        sim.host(name(node), move || run_node(seed, node, Rc::clone(&shared)));
-    }
     let of_client = Rc::clone(&shared);
     sim.client("client", async move {
         let acknowledged = client(seed, old, &of_client).await?;
@@ -138,39 +107,6 @@ pub fn run(seed: u64) -> Result<RunFigures, SimError> {
             }
         }
     }
-}
-
-/// Creates a node. Its clock differs from the others by up to two seconds.
-fn machine(seed: u64, node: u64, is_old: bool) -> Machine {
-    let disk = SimDisk::new(seed.wrapping_add(node));
-    disk.set_capacity(Some((16 << 20) << (seed.wrapping_add(node) % 3)));
-    let ahead_ms = i64::try_from((seed.wrapping_mul(31) + node * 700) % 2_000).unwrap_or(0);
-    Machine {
-        disk,
-        clock: RefCell::default(),
-        ahead_ms: Cell::new(ahead_ms),
-        level: Cell::new(if is_old { FeatureLevel::BASE } else { FeatureLevel::NEWEST }),
-        boots: Cell::default(),
-        failure: RefCell::default(),
-    }
-}
-
-async fn run_node(seed: u64, node: u64, shared: Rc<Shared>) -> Result<(), SimError> {
-    let machine = shared.machine(node);
-    let boot = machine.boots.get() + 1;
-    machine.boots.set(boot);
-    let clock = Arc::new(TokioClock::new(time()));
-    clock.set_skew_millis(machine.ahead_ms.get());
-    *machine.clock.borrow_mut() = Some(Arc::clone(&clock));
-    let drawn = seed.wrapping_mul(31).wrapping_add(node).wrapping_add(boot << 32);
-    let env = Env::sim(drawn, &machine.disk, clock);
-    let level = machine.level.get();
-    let options = StartOptions { level, ..options(node, DISK_RESERVE_BYTES) };
-    let ended = Box::pin(serve(env, options)).await;
-    let reason = ended.err().map_or_else(|| "the process ended".to_owned(), |e| e.to_string());
-    *machine.failure.borrow_mut() = Some(reason);
-    // The driver restarts the process.
-    std::future::pending().await
 }
 
 /// Returns an error with this text unless a condition is true.
@@ -221,24 +157,13 @@ async fn until_all_alive(client: &Client) -> Result<ClusterDescription, SimError
 }
 
 async fn client(seed: u64, old: u64, shared: &Shared) -> Result<u64, SimError> {
-    let env = Env::sim(seed, &SimDisk::new(seed), Arc::new(TokioClock::new(time())));
-    let client = loop {
-        match Client::with_env(env.clone(), ClientOptions::new(seeds())).await {
-            Ok(client) => break client,
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    };
+    let (_, client) = set_up(seed).await?;
     let cluster = until_all_alive(&client).await?;
     ensure(cluster.level == 0, || format!("the old node does not support {}", cluster.level))?;
-    let topic = NewTopic::new(TOPIC)
-        .replication_factor(3)
-        .config("segment.bytes", "64KiB")
-        .config("max.message.bytes", "16KiB");
-    client.admin().create_topic(topic).await?;
     let mut acknowledged = BTreeMap::new();
     for missing in 1..=NODES {
         stop(&client, missing, shared).await?;
-        produce(&client, 20, &mut acknowledged).await?;
+        produce_many(&client, 20, &mut acknowledged).await?;
         administrate_topics(&client, missing).await?;
         administrate_groups(&client, missing).await?;
         finalize(&client, None).await?;
@@ -287,17 +212,14 @@ async fn shrink(client: &Client, missing: u64, shared: &Shared) -> Result<(), Si
 }
 
 /// Produces records that fill segments.
-async fn produce(
+async fn produce_many(
     client: &Client,
     count: usize,
-    acknowledged: &mut BTreeMap<u64, String>,
+    acknowledged: &mut Records,
 ) -> Result<(), SimError> {
     let producer = client.producer(TOPIC, ProducerOptions::default()).await?;
     for _ in 0..count {
-        let value = format!("{}-{}", acknowledged.len(), "x".repeat(3_000));
-        let record = ProducerRecord::new(value.clone()).partition(PARTITION);
-        let delivered = producer.send(record).await?.await?;
-        acknowledged.insert(delivered.offset.get(), value);
+        produce(&producer, acknowledged).await?;
     }
     Ok(producer.close().await?)
 }
@@ -400,7 +322,7 @@ async fn upgrade(client: &Client, old: u64, shared: &Shared) -> Result<(), SimEr
 async fn wrong_clock(
     client: &Client,
     shared: &Shared,
-    acknowledged: &mut BTreeMap<u64, String>,
+    acknowledged: &mut Records,
 ) -> Result<(), SimError> {
     let clock_of = |cluster: &ClusterDescription, id: NodeId| {
         let node = cluster.nodes.iter().find(|node| node.id == id);
@@ -415,8 +337,7 @@ async fn wrong_clock(
     .await?;
     let topic = until_topic(client, "led", |topic| topic.partitions[0].leader.is_some()).await?;
     let leader = topic.partitions[0].leader.ok_or("no leader")?;
-    let before = shared.machine(leader.get()).ahead_ms.get();
-    shared.set_ahead_ms(leader.get(), JUMP_MS);
+    let before = shared.machine(leader.get()).set_ahead_ms(JUMP_MS);
     let until = tokio::time::Instant::now() + WRONG_FOR;
     until_topic(client, "led by a node whose clock is right", |topic| {
         topic.partitions[0].leader.is_some_and(|now| now != leader)
@@ -427,12 +348,12 @@ async fn wrong_clock(
     })
     .await?;
     while tokio::time::Instant::now() < until {
-        produce(client, 1, acknowledged).await?;
+        produce_many(client, 1, acknowledged).await?;
         tokio::time::sleep(Duration::from_secs(5)).await;
     }
     read_back(client, acknowledged).await?;
     client.groups().describe(GROUP).await?;
-    shared.set_ahead_ms(leader.get(), before);
+    shared.machine(leader.get()).set_ahead_ms(before);
     until_cluster(client, "the clock is right again", |cluster| {
         clock_of(cluster, leader).is_some_and(|ahead| ahead.abs() < 5_000)
     })
@@ -441,15 +362,8 @@ async fn wrong_clock(
 }
 
 /// Reads all records and compares them with the acknowledged ones.
-async fn read_back(client: &Client, acknowledged: &BTreeMap<u64, String>) -> Result<(), SimError> {
-    let options = ConsumerOptions::default().start(Start::First).until_high_watermark();
-    let mut consumer = client.consumer(TOPIC, options).await?;
-    let mut read = BTreeMap::new();
-    while let Some(record) = consumer.next().await {
-        let record = record?;
-        let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
-        read.insert(record.offset.get(), value.into_owned());
-    }
+async fn read_back(client: &Client, acknowledged: &Records) -> Result<(), SimError> {
+    let read = read_all(client).await?;
     let first = read.keys().next().copied();
     ensure(read == *acknowledged, || {
         format!("{} records from {first:?}, not {}", read.len(), acknowledged.len())

@@ -10,19 +10,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_client::{
-    Client, ClientOptions, ConsumerOptions, NewTopic, Producer, ProducerOptions, ProducerRecord,
-    Start,
-};
-use duramen_env::{Disk as _, Env, SimDisk, TokioClock};
-use duramen_types::PartitionId;
-use futures::StreamExt as _;
+use duramen_client::{Client, ProducerOptions};
+use duramen_env::{Disk as _, SimDisk};
 
-use crate::replacement::{EPOCH, NODES, name, run_node, seeds};
 use crate::simulation::SimError;
+use crate::small_cluster::{Records, TOPIC, build, name, produce, read_all, set_up};
 
 /// Longest simulated duration of a run.
 const DURATION_MAX: Duration = Duration::from_secs(120);
@@ -35,8 +29,6 @@ const ROOM_BYTES: u64 = 1 << 20;
 
 /// Delivery timeout of a record.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
-
-const TOPIC: &str = "rings";
 
 /// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
@@ -93,24 +85,8 @@ struct Shared {
 /// # Errors
 /// The error of any part of the run, or the violated guarantee.
 pub fn run(case: Case) -> Result<Figures, SimError> {
-    duramen_raft::seed_elections(case.seed);
-    let mut sim = turmoil::Builder::new()
-        .simulation_duration(DURATION_MAX)
-        .tick_duration(Duration::from_millis(1))
-        .min_message_latency(Duration::from_micros(200))
-        .max_message_latency(Duration::from_millis(3))
-        .tcp_capacity(65_536)
-        .rng_seed(case.seed)
-        .build();
-    let disks: BTreeMap<u64, SimDisk> =
-        (1..=NODES).map(|node| (node, SimDisk::new(case.seed.wrapping_add(node)))).collect();
-    for (node, disk) in disks.clone() {
-        let boots = Cell::new(0);
-        sim.host(name(node), move || {
-            boots.set(boots.get() + 1);
-            run_node(case.seed, (node, boots.get()), disk.clone(), RESERVE_BYTES)
-        });
-    }
+    let (mut sim, machines) =
+        build(case.seed, Duration::from_millis(1), DURATION_MAX, RESERVE_BYTES);
     let shared = Rc::new(Shared::default());
     let of_client = Rc::clone(&shared);
     sim.client("client", async move {
@@ -122,15 +98,15 @@ pub fn run(case: Case) -> Result<Figures, SimError> {
         let full = replicas.iter().take(case.disks);
         match shared.phase.get() {
             Phase::Created => {
-                full.for_each(|node| limit(&disks[node], ROOM_BYTES));
+                full.for_each(|node| limit(&machines[node].disk, ROOM_BYTES));
                 shared.phase.set(Phase::Filling);
             }
             Phase::Rejected => {
                 for node in full {
-                    limit(&disks[node], case.free_bytes);
+                    limit(&machines[node].disk, case.free_bytes);
                     if case.restart {
                         sim.crash(name(*node));
-                        disks[node].kill();
+                        machines[node].disk.kill();
                         sim.bounce(name(*node));
                     }
                 }
@@ -157,22 +133,7 @@ async fn reached(shared: &Shared, phase: Phase) {
 }
 
 async fn client(case: Case, shared: &Shared) -> Result<(), SimError> {
-    let clock = Arc::new(TokioClock::new(EPOCH));
-    let env = Env::sim(case.seed, &SimDisk::new(case.seed), clock);
-    let client = loop {
-        match Client::with_env(env.clone(), ClientOptions::new(seeds())).await {
-            Ok(client) => break client,
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    };
-    while client.admin().describe_cluster().await?.nodes.len() as u64 != NODES {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let topic = NewTopic::new(TOPIC)
-        .replication_factor(3)
-        .config("segment.bytes", "64KiB")
-        .config("max.message.bytes", "16KiB");
-    client.admin().create_topic(topic).await?;
+    let (_, client) = set_up(case.seed).await?;
     *shared.replicas.borrow_mut() = replicas(&client).await?;
     shared.phase.set(Phase::Created);
     reached(shared, Phase::Filling).await;
@@ -223,28 +184,9 @@ async fn replicas(client: &Client) -> Result<Vec<u64>, SimError> {
     }
 }
 
-/// Produces one record and remembers its offset.
-async fn produce(
-    producer: &Producer,
-    acknowledged: &mut BTreeMap<u64, String>,
-) -> Result<(), SimError> {
-    let value = format!("{}-{}", acknowledged.len(), "x".repeat(3_000));
-    let record = ProducerRecord::new(value.clone()).partition(PartitionId::new(0));
-    let delivered = producer.send(record).await?.await?;
-    acknowledged.insert(delivered.offset.get(), value);
-    Ok(())
-}
-
 /// Reads all stored records and compares them with the acknowledged ones.
-async fn read_back(client: &Client, acknowledged: &BTreeMap<u64, String>) -> Result<(), SimError> {
-    let options = ConsumerOptions::default().start(Start::First).until_high_watermark();
-    let mut consumer = client.consumer(TOPIC, options).await?;
-    let mut read = BTreeMap::new();
-    while let Some(record) = consumer.next().await {
-        let record = record?;
-        let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
-        read.insert(record.offset.get(), value.into_owned());
-    }
+async fn read_back(client: &Client, acknowledged: &Records) -> Result<(), SimError> {
+    let read = read_all(client).await?;
     let first = *read.keys().next().ok_or("there are no records")?;
     match acknowledged.range(first..).find(|(offset, value)| read.get(offset) != Some(value)) {
         Some((offset, _)) => Err(format!("the record at offset {offset} is lost").into()),

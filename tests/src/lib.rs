@@ -18,4 +18,5 @@ pub mod powercut;
 pub mod processes;
 pub mod replacement;
 pub mod simulation;
+mod small_cluster;
 pub mod workload;

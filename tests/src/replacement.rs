@@ -6,32 +6,23 @@
 //! partition must have three replicas in sync, the old replica must be removed from every disk, and
 //! every acknowledged record must be readable at its offset.
 
-mod node;
-
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::cell::RefCell;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_client::{
-    Client, ClientOptions, ConsumerOptions, NewTopic, ProducerOptions, ProducerRecord, ReplicaMove,
-    Start,
-};
-use duramen_env::{Corruption, CrashMode, Disk as _, DiskCall, Env, Fault, SimDisk, TokioClock};
+use duramen_client::{Client, ProducerOptions, ReplicaMove};
+use duramen_env::{Corruption, CrashMode, Disk as _, DiskCall, Env, Fault, SimDisk};
 use duramen_net::Channel;
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_client::AdminServiceClient;
-use duramen_types::{NodeId, PartitionId, Timestamp};
-use futures::StreamExt as _;
+use duramen_types::NodeId;
 
 use crate::simulation::SimError;
-pub(crate) use node::{options, serve};
-
-/// Where simulated time begins: 2026-01-01T00:00:00Z.
-pub(crate) const EPOCH: Timestamp = Timestamp::from_millis(1_767_225_600_000);
+use crate::small_cluster::{
+    DATA, Machines, NODES, PARTITION, Records, TOPIC, build, name, produce, read_all, set_up,
+};
 
 /// Maximum simulated time of a run.
 const DURATION_MAX: Duration = Duration::from_secs(60);
@@ -45,10 +36,6 @@ const ANSWER_MAX: Duration = Duration::from_millis(100);
 /// Number of records acknowledged while a disk lies.
 const LIES: usize = 5;
 
-const TOPIC: &str = "rings";
-/// The number of simulated nodes.
-pub(crate) const NODES: u64 = 4;
-const DATA: &str = "/data";
 const PARTITIONS: &str = "/data/partitions";
 
 /// What happens to a replica.
@@ -113,9 +100,9 @@ impl fmt::Display for Case {
 }
 
 /// State shared by the client and the driver of a run.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Shared {
-    acknowledged: BTreeMap<u64, String>,
+    acknowledged: usize,
     /// The leader, the nodes of all replicas and the nodes of a replacement, as last reported.
     leader: u64,
     controller: u64,
@@ -130,56 +117,13 @@ struct Shared {
     done: bool,
 }
 
-impl fmt::Debug for Shared {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shared")
-            .field("acknowledged", &self.acknowledged.len())
-            .field("leader", &self.leader)
-            .field("controller", &self.controller)
-            .field("replicas", &self.replicas)
-            .field("replacement", &self.replacement)
-            .field("in_sync", &self.in_sync)
-            .field("phase", &self.phase)
-            .finish_non_exhaustive()
-    }
-}
-
 type Handle = Rc<RefCell<Shared>>;
-
-/// The host name of a simulated node.
-pub(crate) fn name(node: u64) -> String {
-    format!("node{node}")
-}
-
-/// The client addresses of the simulated nodes.
-pub(crate) fn seeds() -> Vec<String> {
-    (1..=NODES).map(|node| format!("{}:7650", name(node))).collect()
-}
-
-/// The time of a clock that is right, for a process that starts now.
-pub(crate) fn time() -> Timestamp {
-    let elapsed = turmoil::sim_elapsed().unwrap_or_default();
-    EPOCH.saturating_add_millis(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))
-}
-
-/// Runs one node until its power is cut. `boot` makes each life draw other numbers: an id that was
-/// drawn once must not be drawn again.
-pub(crate) async fn run_node(
-    seed: u64,
-    (node, boot): (u64, u64),
-    disk: SimDisk,
-    disk_reserve_bytes: u64,
-) -> Result<(), SimError> {
-    let clock = Arc::new(TokioClock::new(time()));
-    let drawn = seed.wrapping_mul(31).wrapping_add(node).wrapping_add(boot << 32);
-    Box::pin(serve(Env::sim(drawn, &disk, clock), options(node, disk_reserve_bytes))).await
-}
 
 /// The nodes with their disks, and the client's observations.
 struct Run {
     case: Case,
     sim: turmoil::Sim<'static>,
-    disks: Vec<SimDisk>,
+    machines: Machines,
     shared: Handle,
 }
 
@@ -188,32 +132,15 @@ struct Run {
 /// # Errors
 /// Any failure of the run, or the violated guarantee.
 pub fn run(case: Case) -> Result<usize, SimError> {
-    duramen_raft::seed_elections(case.seed);
-    let mut sim = turmoil::Builder::new()
-        .simulation_duration(DURATION_MAX)
-        .tick_duration(Duration::from_millis(1))
-        .min_message_latency(Duration::from_micros(200))
-        .max_message_latency(Duration::from_millis(3))
-        .tcp_capacity(65_536)
-        .rng_seed(case.seed)
-        .build();
-    let disks: Vec<SimDisk> =
-        (1..=NODES).map(|node| SimDisk::new(case.seed.wrapping_add(node))).collect();
-    for (node, disk) in (1..=NODES).zip(&disks) {
-        let (disk, boots) = (disk.clone(), Cell::new(0));
-        sim.host(name(node), move || {
-            boots.set(boots.get() + 1);
-            run_node(case.seed, (node, boots.get()), disk.clone(), 0)
-        });
-    }
+    let (mut sim, machines) = build(case.seed, Duration::from_millis(1), DURATION_MAX, 0);
     let shared = Handle::default();
     let of_client = Rc::clone(&shared);
     sim.client("client", async move {
         client(case.seed, of_client).await.map_err(|error| error.to_string().into())
     });
-    let mut run = Run { case, sim, disks, shared };
+    let mut run = Run { case, sim, machines, shared };
     run.drive()?;
-    let acknowledged = run.shared.borrow().acknowledged.len();
+    let acknowledged = run.shared.borrow().acknowledged;
     Ok(acknowledged)
 }
 
@@ -238,8 +165,8 @@ impl Run {
         self.strike(lost)?;
         self.shared.borrow_mut().phase = 3;
         self.until("the end", |shared| shared.done)?;
-        for (node, disk) in (1..).zip(&self.disks) {
-            if disk.exists(&old)? {
+        for (node, machine) in &self.machines {
+            if machine.disk.exists(&old)? {
                 return Err(
                     format!("{}: {} is still on node {node}", self.case, old.display()).into()
                 );
@@ -274,7 +201,7 @@ impl Run {
     }
 
     fn disk(&self, node: u64) -> Result<&SimDisk, SimError> {
-        Ok(self.disks.get(usize::try_from(node - 1)?).ok_or("no such node")?)
+        Ok(&self.machines.get(&node).ok_or("no such node")?.disk)
     }
 
     /// Returns the directory of the node's only partition replica.
@@ -328,9 +255,9 @@ impl Run {
         let disk = self.disk(node)?.clone();
         let path = replica.to_string_lossy();
         disk.inject(Fault::new(DiskCall::Sync).path_contains(&path).times(u64::MAX).ignored());
-        let before = self.shared.borrow().acknowledged.len();
+        let before = self.shared.borrow().acknowledged;
         self.until("records written while the disk lies", |shared| {
-            shared.acknowledged.len() >= before + LIES && shared.in_sync >= 3
+            shared.acknowledged >= before + LIES && shared.in_sync >= 3
         })?;
         self.sim.crash(name(node));
         disk.crash(CrashMode::KeepNone);
@@ -370,22 +297,7 @@ impl Run {
 }
 
 async fn client(seed: u64, shared: Handle) -> Result<(), SimError> {
-    let disk = SimDisk::new(seed);
-    let env = Env::sim(seed, &disk, Arc::new(TokioClock::new(EPOCH)));
-    let client = loop {
-        match Client::with_env(env.clone(), ClientOptions::new(seeds())).await {
-            Ok(client) => break client,
-            Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
-        }
-    };
-    while client.admin().describe_cluster().await?.nodes.len() < 4 {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let topic = NewTopic::new(TOPIC)
-        .replication_factor(3)
-        .config("segment.bytes", "64KiB")
-        .config("max.message.bytes", "16KiB");
-    client.admin().create_topic(topic).await?;
+    let (env, client) = set_up(seed).await?;
     let watching = watch(&env, &client, &shared);
     let working = work(&client, &shared);
     tokio::select! {
@@ -402,7 +314,7 @@ async fn watch(env: &Env, client: &Client, shared: &Handle) -> Result<(), SimErr
         if let Some((from, to)) = order {
             let replica = ReplicaMove {
                 topic: TOPIC.to_owned(),
-                partition: PartitionId::new(0),
+                partition: PARTITION,
                 from: NodeId::new(from),
                 to: NodeId::new(to),
             };
@@ -451,18 +363,14 @@ fn note(shared: &mut Shared, told: impl Iterator<Item = (u64, u64, v1::Partition
 /// Produces until the replacement is complete, then reads all records.
 async fn work(client: &Client, shared: &Handle) -> Result<(), SimError> {
     let producer = client.producer(TOPIC, ProducerOptions::default()).await?;
-    let mut number = 0_u32;
+    let mut acknowledged = Records::new();
     let mut settled = 0;
     loop {
-        // Use large values, so that segments fill up.
-        let value = format!("{number}-{}", "x".repeat(3_000));
-        let record = ProducerRecord::new(value.clone()).partition(PartitionId::new(0));
-        let delivered = producer.send(record).await?.await?;
-        shared.borrow_mut().acknowledged.insert(delivered.offset.get(), value);
-        number += 1;
+        produce(&producer, &mut acknowledged).await?;
         {
             let mut shared = shared.borrow_mut();
-            if shared.phase == 0 && number >= 80 {
+            shared.acknowledged = acknowledged.len();
+            if shared.phase == 0 && shared.acknowledged >= 80 {
                 shared.phase = 1;
             }
             let whole = shared.replacement.is_none() && shared.in_sync >= 3;
@@ -474,15 +382,8 @@ async fn work(client: &Client, shared: &Handle) -> Result<(), SimError> {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     producer.close().await?;
-    let options = ConsumerOptions::default().start(Start::First).until_high_watermark();
-    let mut consumer = client.consumer(TOPIC, options).await?;
-    let mut read = BTreeMap::new();
-    while let Some(record) = consumer.next().await {
-        let record = record?;
-        let value = String::from_utf8_lossy(record.value.as_deref().unwrap_or_default());
-        read.insert(record.offset.get(), value.into_owned());
-    }
-    if read != shared.borrow().acknowledged {
+    let read = read_all(client).await?;
+    if read != acknowledged {
         return Err("the read records differ from the acknowledged ones".into());
     }
     shared.borrow_mut().done = true;

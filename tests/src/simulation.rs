@@ -41,6 +41,7 @@ pub use fault::{Count, FaultKind, Tally};
 pub use outcome::{Outcome, RunFigures};
 pub use plan::FAULTS_MIN;
 pub use sweep::{Sweep, sweep};
+pub(crate) use world::EPOCH;
 
 /// Maximum simulated time of a run.
 const DURATION_MAX: Duration = Duration::from_secs(400);

@@ -20,7 +20,7 @@ use super::witness::Witness;
 use crate::workload::Recorder;
 
 /// Start of the simulated time: 2026-01-01T00:00:00Z.
-pub(super) const EPOCH: Timestamp = Timestamp::from_millis(1_767_225_600_000);
+pub(crate) const EPOCH: Timestamp = Timestamp::from_millis(1_767_225_600_000);
 
 /// Maximum time for founding the cluster and creating the topics.
 const START_WITHIN: Duration = Duration::from_secs(30);
