@@ -10,7 +10,7 @@
 mod damage;
 mod log;
 mod region;
-mod things;
+mod traces;
 
 use std::collections::BTreeMap;
 
@@ -134,7 +134,7 @@ impl Specimens {
         }
         self.seed = Some(seed);
         self.all = log::specimens(seed);
-        self.all.extend(things::specimens(seed));
+        self.all.extend(traces::specimens(seed));
         self.cells.clear();
         for (at, specimen) in self.all.iter().enumerate() {
             let mut classes: BTreeMap<String, Vec<usize>> = BTreeMap::new();

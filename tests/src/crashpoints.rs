@@ -18,7 +18,7 @@ use duramen_log::LogOptions;
 
 use crate::campaign::{Figures, Finding};
 
-pub use subject::{Expected, Found, Step, Story, Subject, Wrong, WrongKind};
+pub use subject::{Expected, Recovered, Step, Subject, Trace, Violation, ViolationKind};
 use sweep::Sweep;
 pub use sweep::{FaultKind, Only, Tally};
 
@@ -43,7 +43,7 @@ pub const SUBJECTS: &[Subject] = &[
         operations: 200,
         stride: 1,
         quiet: true,
-        begin: |seed| log::begin(seed, bounded_flight()),
+        begin: |seed| log::begin(seed, low_inflight_limit()),
     },
     Subject { name: "votes", operations: 200, stride: 1, quiet: true, begin: votes::begin },
     // Each recovery starts a whole node.
@@ -75,7 +75,7 @@ fn extents() -> LogOptions {
 
 /// A low limit for unsynced data, so that appends trigger syncs themselves. Recovery must
 /// distinguish their results from damage.
-fn bounded_flight() -> LogOptions {
+fn low_inflight_limit() -> LogOptions {
     LogOptions { inflight_bytes_max: 3000, segment_bytes: 4000, ..small_segments() }
 }
 

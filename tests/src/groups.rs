@@ -1,17 +1,17 @@
 //! Tests large consumer groups on clusters of real processes: consumers that join, leave and crash
 //! while coordinators are killed, and the effect of moving partitions on all members.
 
-mod book;
 mod churn;
 mod feed;
 mod many;
 mod moves;
+mod processed;
 mod zombie;
 
-pub use book::{Book, Counts};
 pub use churn::{ChurnOptions, churn};
 pub use many::{ManyOptions, many};
 pub use moves::{MoveOptions, moves};
+pub use processed::{Counts, ProcessedRecords};
 pub use zombie::zombie;
 
 use std::time::Duration;

@@ -92,7 +92,7 @@ pub struct Size {
 }
 
 /// The results for one bug.
-struct Hunt {
+struct Search {
     /// The sorted numbers of seeds until the bug was detected, without the starting points that
     /// missed it.
     counts: Vec<u64>,
@@ -111,9 +111,9 @@ pub fn run(size: &Size) -> std::io::Result<(Figures, Vec<Finding>)> {
     let mut by_bug = serde_json::Map::new();
     let mut caught = 0;
     for bug in &size.bugs {
-        let hunt = hunt(*bug, size)?;
-        let median = hunt.counts.get(hunt.counts.len() / 2).copied();
-        if let Some(from) = hunt.missed {
+        let search = search(*bug, size)?;
+        let median = search.counts.get(search.counts.len() / 2).copied();
+        if let Some(from) = search.missed {
             let (name, seeds, detector) = (bug.name(), size.seeds, Detector::of(*bug).name());
             findings.push(Finding {
                 what: format!("{name} was not found by {detector} in {seeds} seeds"),
@@ -127,11 +127,11 @@ pub fn run(size: &Size) -> std::io::Result<(Figures, Vec<Finding>)> {
         progress(format_args!(
             "{}: seeds until found {:?}: {}",
             bug.name(),
-            hunt.counts,
-            hunt.symptom
+            search.counts,
+            search.symptom
         ));
         let detector = Detector::of(*bug).name();
-        let entry = json!({ "by": detector, "median_seeds": median, "counts": hunt.counts });
+        let entry = json!({ "by": detector, "median_seeds": median, "counts": search.counts });
         by_bug.insert(bug.name().to_owned(), entry);
     }
     let control = control(size)?;
@@ -141,8 +141,8 @@ pub fn run(size: &Size) -> std::io::Result<(Figures, Vec<Finding>)> {
     Ok((figures, findings))
 }
 
-fn hunt(bug: Planted, size: &Size) -> std::io::Result<Hunt> {
-    let mut hunt = Hunt { counts: Vec::new(), missed: None, symptom: String::new() };
+fn search(bug: Planted, size: &Size) -> std::io::Result<Search> {
+    let mut search = Search { counts: Vec::new(), missed: None, symptom: String::new() };
     for start in 0..size.starts {
         let first = size.from + start * size.seeds;
         let mut found = None;
@@ -150,19 +150,19 @@ fn hunt(bug: Planted, size: &Size) -> std::io::Result<Hunt> {
             let output = detect(Detector::of(bug), seed, Some(bug))?;
             if !output.status.success() {
                 found = Some(seed - first + 1);
-                if hunt.symptom.is_empty() {
-                    hunt.symptom = symptom(&output);
+                if search.symptom.is_empty() {
+                    search.symptom = symptom(&output);
                 }
                 break;
             }
         }
         match found {
-            Some(count) => hunt.counts.push(count),
-            None => hunt.missed = Some(first),
+            Some(count) => search.counts.push(count),
+            None => search.missed = Some(first),
         }
     }
-    hunt.counts.sort_unstable();
-    Ok(hunt)
+    search.counts.sort_unstable();
+    Ok(search)
 }
 
 /// Runs the first seed of each starting point without any bug.

@@ -89,13 +89,13 @@ pub async fn run(options: &PowercutOptions) -> Outcome<(Figures, Vec<Finding>)> 
     while next < end && findings.is_empty() {
         let rounds = next..end.min(next + ROUNDS_PER_CLUSTER);
         next = rounds.end;
-        live(options, rounds, &mut tally, &mut findings).await?;
+        run_cluster(options, rounds, &mut tally, &mut findings).await?;
     }
     Ok((tally.figures(), findings))
 }
 
 /// Runs the rounds of one cluster.
-async fn live(
+async fn run_cluster(
     options: &PowercutOptions,
     rounds: std::ops::Range<u64>,
     tally: &mut Tally,
@@ -108,19 +108,19 @@ async fn live(
     client.admin().create_topic(topic).await?;
     let mut round = Round { client, history: Recorder::default() };
     for number in rounds {
-        let strike = plan::draw(options, number);
-        let lived = round.live(&mut machines, strike, tally).await;
+        let round_plan = plan::draw(options, number);
+        let lived = round.run(&mut machines, round_plan, tally).await;
         let failure = match lived {
             Ok(None) => None,
             Ok(Some(what)) => Some(what),
             Err(error) => Some(error.to_string()),
         };
         if let Some(what) = failure {
-            let what = format!("round {number} ({strike}): {what}");
+            let what = format!("round {number} ({round_plan}): {what}");
             findings.push(Finding { what, repeat: options.repeat(number) });
             break;
         }
-        progress(format_args!("round {number}: {strike}: {}", tally.last()));
+        progress(format_args!("round {number}: {round_plan}: {}", tally.last()));
     }
     tally.count_disks(&machines.counts());
     machines.end(findings.is_empty());

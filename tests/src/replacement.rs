@@ -162,7 +162,7 @@ impl Run {
         self.shared.borrow_mut().phase = 2;
         self.until("a replacement", |shared| shared.seen)?;
         self.pass(self.case.after)?;
-        self.strike(lost)?;
+        self.cut_victims(lost)?;
         self.shared.borrow_mut().phase = 3;
         self.until("the end", |shared| shared.done)?;
         for (node, machine) in &self.machines {
@@ -268,7 +268,7 @@ impl Run {
     }
 
     /// Cuts the power of the victim for a while.
-    fn strike(&mut self, lost: u64) -> Result<(), SimError> {
+    fn cut_victims(&mut self, lost: u64) -> Result<(), SimError> {
         let victims = {
             let shared = self.shared.borrow();
             let target = shared.replacement.map_or(lost, |(_, to)| to);

@@ -5,20 +5,20 @@
 //! seed ─▶ plan ─▶ nodes, clients ──▶ faults (60 s and more) ──▶ healing ──▶ rest ──▶ final read
 //!                     │ events             ▲                                             │
 //!                     ▼                    │ between steps                               ▼
-//!                  witness              director                             dumps ─▶ checker
+//!                  witness              injector                             dumps ─▶ checker
 //! ```
 //! The trace contains one line per event. The same seed produces the same trace in any process. A
 //! process can run only one seed, because the random state of some libraries is not reset.
 
 mod clients;
-mod dice;
-mod director;
 mod dumps;
 mod fault;
+mod injector;
 mod network;
 mod node;
 mod outcome;
 mod plan;
+mod rng;
 mod sweep;
 mod witness;
 mod world;
@@ -30,14 +30,14 @@ use std::time::Duration;
 use duramen_checker::Options;
 use turmoil::Sim;
 
-use director::{CLIENT_HOSTS, Director};
+use injector::{CLIENT_HOSTS, Injector};
 use network::Network;
 use node::Node;
 use plan::Plan;
 use world::{Phase, World};
 
-pub use director::Losses;
 pub use fault::{Count, FaultKind, Tally};
+pub use injector::Losses;
 pub use outcome::{Outcome, RunFigures};
 pub use plan::FAULTS_MIN;
 pub use sweep::{Sweep, sweep};
@@ -101,9 +101,9 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> (Losses, Vec<Rc<Node>>) 
         network.add_host(name);
         sim.client(name, clients::run(Rc::clone(world), at));
     }
-    let mut director = Director::new(world, nodes, network);
-    step_through(world, &mut sim, &mut director);
-    director.into_losses()
+    let mut injector = Injector::new(world, nodes, network);
+    step_through(world, &mut sim, &mut injector);
+    injector.into_losses()
 }
 
 /// Advances a simulation by one tick. Returns whether all clients have finished.
@@ -113,10 +113,10 @@ pub(crate) fn step(sim: &mut Sim<'_>) -> Result<bool, SimError> {
     sim.step()
 }
 
-fn step_through(world: &World, sim: &mut Sim<'_>, director: &mut Director) {
+fn step_through(world: &World, sim: &mut Sim<'_>, injector: &mut Injector) {
     loop {
         let stepped = step(sim);
-        director.after_step(sim);
+        injector.after_step(sim);
         match stepped {
             Ok(true) => return,
             Ok(false) if world.is_violated() => return,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use duramen_tests::chaos::campaign::{RunOptions, run};
-use duramen_tests::chaos::scenarios::{ALL, play_one};
+use duramen_tests::chaos::scenarios::{ALL, run_one};
 use duramen_tests::chaos::{LOAD, Nemesis, Network, namespaces};
 use duramen_tests::processes::LoadOptions;
 use duramen_tests::processes::{say, size};
@@ -53,7 +53,7 @@ async fn acknowledged_records_survive_all_faults() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scenarios_that_broke_other_systems_pass() {
     for scenario in ALL.into_iter().filter(|scenario| scenario.quick) {
-        let figures = play_one(&program(), scenario, 1).await;
+        let figures = run_one(&program(), scenario, 1).await;
         let figures = figures.unwrap_or_else(|error| panic!("{}: {error}", scenario.name));
         say(format_args!("{}: {figures}", scenario.name));
     }

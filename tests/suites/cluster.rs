@@ -7,8 +7,6 @@
 
 #[path = "cluster/addresses.rs"]
 mod addresses;
-#[path = "cluster/anew.rs"]
-mod anew;
 #[path = "cluster/bench.rs"]
 mod bench;
 #[path = "cluster/command_line.rs"]
@@ -43,6 +41,8 @@ mod moves;
 mod panics;
 #[path = "cluster/ready.rs"]
 mod ready;
+#[path = "cluster/rejoin.rs"]
+mod rejoin;
 #[path = "cluster/replay.rs"]
 mod replay;
 #[path = "cluster/requests.rs"]

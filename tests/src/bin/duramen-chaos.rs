@@ -63,7 +63,7 @@ fn main() -> ExitCode {
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     match runtime.worker_threads(2).enable_all().build() {
-        Ok(runtime) => runtime.block_on(strike(&arguments)),
+        Ok(runtime) => runtime.block_on(run_rounds(&arguments)),
         Err(error) => fail(&text(error)),
     }
 }
@@ -77,11 +77,11 @@ fn fail(error: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn strike(arguments: &Arguments) -> ExitCode {
+async fn run_rounds(arguments: &Arguments) -> ExitCode {
     let (figures, findings) = if arguments.scenario.is_empty() {
         rounds(arguments).await
     } else {
-        scenarios::play(&program(), &arguments.scenario, arguments.turns).await
+        scenarios::run_all(&program(), &arguments.scenario, arguments.turns).await
     };
     finish(&figures, &findings, arguments.json)
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use duramen_checker::{Observation, Options, ProducedBatch, Report, check};
 use duramen_client::{Client, ConsumerBatch};
 
-use super::Arena;
+use super::Testbed;
 use crate::processes::{DEADLINE, Outcome};
 use crate::workload::{Reader, Recorder};
 
@@ -69,21 +69,21 @@ impl Audit {
 /// # Errors
 /// The topic cannot be read, or a node is not available.
 pub async fn audit(
-    arena: &mut Arena,
+    testbed: &mut Testbed,
     client: &Client,
     topic: &str,
     recorder: &Recorder,
 ) -> Outcome<Audit> {
-    arena.cluster.wait_ready().await?;
+    testbed.cluster.wait_ready().await?;
     let stored = Reader::new(recorder, 0).read_all(client, topic, DEADLINE).await?;
     let starts = client.admin().list_offsets(topic, &BTreeMap::new()).await?;
-    arena.cluster.wait_in_sync(topic, arena.replicas()).await?;
+    testbed.cluster.wait_in_sync(topic, testbed.replicas()).await?;
     let mut audit = Audit::default();
-    match arena.verify().await {
+    match testbed.verify().await {
         Ok(alike) => audit.alike = alike,
         Err(problem) => audit.problems.push(problem.to_string()),
     }
-    for node in &arena.cluster.nodes {
+    for node in &testbed.cluster.nodes {
         let log = node.log()?;
         let panicked = log.lines().filter(|line| line.contains("panicked at"));
         audit.problems.extend(panicked.map(|line| format!("node {}: {line}", node.id)));

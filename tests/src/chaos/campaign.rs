@@ -10,7 +10,7 @@ use duramen_env::{Random, SeededRandom};
 use tokio::time::Instant;
 
 use super::load::start_load;
-use super::{Arena, ArenaOptions, Audit, Disks, Nemesis, Network, Tally, audit, strike};
+use super::{Audit, Disks, Nemesis, Network, Tally, Testbed, TestbedOptions, audit, inject};
 use crate::campaign::{Figures, Finding, progress};
 use crate::processes::{Load, LoadOptions, Outcome};
 use crate::workload::{Counts, Recorder, now};
@@ -77,7 +77,7 @@ impl RunOptions {
 /// Runs all rounds. Faults that are impossible on this machine are skipped with a notice.
 pub async fn run(options: &RunOptions) -> Run {
     let mut possible = options.clone();
-    possible.nemeses.retain(|nemesis| match nemesis.hindrance(options.network) {
+    possible.nemeses.retain(|nemesis| match nemesis.why_impossible(options.network) {
         Some(why) => {
             progress(format_args!("SKIPPED: {nemesis}: {why}"));
             false
@@ -89,20 +89,20 @@ pub async fn run(options: &RunOptions) -> Run {
         return run;
     }
     let finding = |what: String| Finding { what, repeat: options.command() };
-    let arena = ArenaOptions {
+    let testbed = TestbedOptions {
         program: options.program.clone(),
         nodes: options.nodes,
         disks: disks(&possible),
         network: options.network,
     };
-    let mut arena = match Arena::start(&arena).await {
-        Ok(arena) => arena,
+    let mut testbed = match Testbed::start(&testbed).await {
+        Ok(testbed) => testbed,
         Err(error) => {
             run.findings.push(finding(format!("the cluster did not start: {error}")));
             return run;
         }
     };
-    if let Err(error) = rounds(&possible, &mut arena, &mut run).await {
+    if let Err(error) = rounds(&possible, &mut testbed, &mut run).await {
         run.findings.push(finding(format!("after {} rounds: {error}", run.rounds)));
     }
     run.findings.extend(run.audit.findings().into_iter().map(finding));
@@ -112,9 +112,9 @@ pub async fn run(options: &RunOptions) -> Run {
         run.findings.extend(idle);
     }
     if run.findings.is_empty() {
-        arena.cluster.passed();
+        testbed.cluster.passed();
     } else {
-        let kept = arena.keep();
+        let kept = testbed.keep();
         progress(format_args!("the data of the failed run is in {}", kept.display()));
         run.kept = Some(kept);
     }
@@ -132,31 +132,31 @@ fn disks(options: &RunOptions) -> Disks {
     }
 }
 
-async fn rounds(options: &RunOptions, arena: &mut Arena, run: &mut Run) -> Outcome {
+async fn rounds(options: &RunOptions, testbed: &mut Testbed, run: &mut Run) -> Outcome {
     let partitions = options.load.partitions;
-    let client = arena.create_topic(NewTopic::new(TOPIC).partitions(partitions)).await?;
+    let client = testbed.create_topic(NewTopic::new(TOPIC).partitions(partitions)).await?;
     let recorder = Recorder::default();
     let deck = SeededRandom::new(options.seed);
     let mut left = Vec::new();
-    let mut load = start_load(arena, &client, TOPIC, &recorder, options.load);
+    let mut load = start_load(testbed, &client, TOPIC, &recorder, options.load);
     load.wait_serving(now(), SERVING_MAX).await?;
     for number in 1..=options.rounds {
         let nemesis = next(&deck, &mut left, &options.nemeses);
-        let outcome = round(options, arena, &load, (number, nemesis), run).await;
+        let outcome = round(options, testbed, &load, (number, nemesis), run).await;
         run.counts = recorder.counts();
         outcome.map_err(|error| format!("{nemesis}: {error}"))?;
         run.rounds = number;
         let is_last = number == options.rounds;
         if is_last || number % options.audit_every == 0 {
             load.finish().await?;
-            full_audit(arena, &client, &recorder, run).await?;
+            full_audit(testbed, &client, &recorder, run).await?;
             if is_last || !run.audit.findings().is_empty() {
                 return Ok(());
             }
-            let all = arena.ids().into_iter().collect();
-            arena.start_nodes(&all)?;
-            arena.cluster.wait_ready().await?;
-            load = start_load(arena, &client, TOPIC, &recorder, options.load);
+            let all = testbed.ids().into_iter().collect();
+            testbed.start_nodes(&all)?;
+            testbed.cluster.wait_ready().await?;
+            load = start_load(testbed, &client, TOPIC, &recorder, options.load);
         }
     }
     Ok(())
@@ -173,7 +173,7 @@ fn next(deck: &SeededRandom, left: &mut Vec<Nemesis>, all: &[Nemesis]) -> Nemesi
 
 async fn round(
     options: &RunOptions,
-    arena: &mut Arena,
+    testbed: &mut Testbed,
     load: &Load,
     (number, nemesis): (u64, Nemesis),
     run: &mut Run,
@@ -181,27 +181,27 @@ async fn round(
     let begin = Instant::now();
     // Use a separate generator, so that the number of draws in one round does not affect the next.
     let random = SeededRandom::new(options.seed.rotate_left(32) ^ number);
-    let leaders = arena.leaders(TOPIC, options.load.partitions).await?;
-    let blow = strike(arena, nemesis, leaders, &random).await?;
+    let leaders = testbed.leaders(TOPIC, options.load.partitions).await?;
+    let fault = inject(testbed, nemesis, leaders, &random).await?;
     // Wait for the intended duration of the fault.
-    tokio::time::sleep(blow.hold).await;
-    let lifted = now();
-    let felt = blow.lift(arena).await?;
-    let recovery = load.wait_serving(lifted, SERVING_MAX).await?;
-    run.tally.count(nemesis, felt, blow.hit_leader, recovery);
-    blow.settle(arena).await?;
-    for node in &mut arena.cluster.nodes {
+    tokio::time::sleep(fault.hold).await;
+    let removed = now();
+    let effective = fault.remove(testbed).await?;
+    let recovery = load.wait_serving(removed, SERVING_MAX).await?;
+    run.tally.count(nemesis, effective, fault.hit_leader, recovery);
+    fault.settle(testbed).await?;
+    for node in &mut testbed.cluster.nodes {
         if let Some(status) = node.has_died()? {
             return Err(format!("node {} ended unexpectedly: {status}", node.id).into());
         }
     }
-    arena.cluster.wait_in_sync(TOPIC, arena.replicas()).await?;
-    arena.trust_sound();
+    testbed.cluster.wait_in_sync(TOPIC, testbed.replicas()).await?;
+    testbed.trust_sound();
     progress(format_args!(
         "round {number}: {nemesis} of {:?}{} for {} ms, working again after {} ms, round {} ms",
-        blow.targets,
-        if blow.hit_leader { ", a leader," } else { "" },
-        blow.hold.as_millis(),
+        fault.targets,
+        if fault.hit_leader { ", a leader," } else { "" },
+        fault.hold.as_millis(),
         recovery.as_millis(),
         begin.elapsed().as_millis(),
     ));
@@ -209,13 +209,13 @@ async fn round(
 }
 
 async fn full_audit(
-    arena: &mut Arena,
+    testbed: &mut Testbed,
     client: &Client,
     recorder: &Recorder,
     run: &mut Run,
 ) -> Outcome {
     let begin = Instant::now();
-    let audited = audit(arena, client, TOPIC, recorder).await;
+    let audited = audit(testbed, client, TOPIC, recorder).await;
     run.counts = recorder.counts();
     run.audit = audited?;
     let Audit { report, alike, .. } = &run.audit;

@@ -51,17 +51,17 @@ pub enum Link {
 type Direction = (u64, u64);
 
 #[derive(Debug)]
-struct Way {
+struct Route {
     link: watch::Sender<Link>,
     /// Number of chunks and connections that were affected because the link was not open.
-    felt: AtomicU64,
+    effective: AtomicU64,
 }
 
 /// The links between all nodes of a cluster, in both directions. Dropping it closes all
 /// connections.
 #[derive(Debug)]
 pub struct Links {
-    ways: Arc<BTreeMap<Direction, Way>>,
+    routes: Arc<BTreeMap<Direction, Route>>,
     addresses: BTreeMap<u64, String>,
     namespaces: Option<Namespaces>,
     _tasks: JoinSet<()>,
@@ -78,27 +78,27 @@ impl Links {
         for (id, address) in nodes {
             sources.insert(address.parse::<SocketAddr>()?.ip(), *id);
         }
-        let (ways, sources) = (Arc::new(ways_of(nodes)), Arc::new(sources));
+        let (routes, sources) = (Arc::new(routes_of(nodes)), Arc::new(sources));
         let mut addresses = BTreeMap::new();
         let mut tasks = JoinSet::new();
         for (id, address) in nodes {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             addresses.insert(*id, listener.local_addr()?.to_string());
-            let door = Door {
+            let proxy = Proxy {
                 to: *id,
                 target: address.parse()?,
                 sources: Arc::clone(&sources),
-                ways: Arc::clone(&ways),
+                routes: Arc::clone(&routes),
             };
-            tasks.spawn(door.serve(listener));
+            tasks.spawn(proxy.serve(listener));
         }
-        Ok(Self { ways, addresses, namespaces: None, _tasks: tasks })
+        Ok(Self { routes, addresses, namespaces: None, _tasks: tasks })
     }
 
     /// Creates the links between nodes in network namespaces.
     pub(super) fn of_namespaces(namespaces: Namespaces, nodes: &[(u64, String)]) -> Self {
         Self {
-            ways: Arc::new(ways_of(nodes)),
+            routes: Arc::new(routes_of(nodes)),
             addresses: nodes.iter().cloned().collect(),
             namespaces: Some(namespaces),
             _tasks: JoinSet::new(),
@@ -122,15 +122,17 @@ impl Links {
 
     /// Sets one direction.
     pub fn set(&self, from: u64, to: u64, link: Link) {
-        let Some(way) = self.ways.get(&(from, to)) else { return };
+        let Some(route) = self.routes.get(&(from, to)) else { return };
         if let Some(namespaces) = &self.namespaces {
             match namespaces.set(from, to, link) {
                 // Nodes constantly exchange messages, so every change has an effect.
-                Ok(()) => way.felt.fetch_add(u64::from(link != Link::Open), Ordering::Relaxed),
+                Ok(()) => {
+                    route.effective.fetch_add(u64::from(link != Link::Open), Ordering::Relaxed)
+                }
                 Err(error) => return progress(format_args!("link {from} to {to}: {error}")),
             };
         }
-        way.link.send_replace(link);
+        route.link.send_replace(link);
     }
 
     /// Sets both directions between two nodes.
@@ -141,36 +143,39 @@ impl Links {
 
     /// Opens all links. Returns how many chunks and connections were affected before.
     pub fn open_all(&self) -> u64 {
-        let mut felt = 0;
-        for ((from, to), way) in &*self.ways {
-            if *way.link.borrow() != Link::Open {
+        let mut effective = 0;
+        for ((from, to), route) in &*self.routes {
+            if *route.link.borrow() != Link::Open {
                 self.set(*from, *to, Link::Open);
             }
-            felt += way.felt.swap(0, Ordering::Relaxed);
+            effective += route.effective.swap(0, Ordering::Relaxed);
         }
-        felt
+        effective
     }
 }
 
 /// Creates open links for all pairs of nodes.
-fn ways_of(nodes: &[(u64, String)]) -> BTreeMap<Direction, Way> {
+fn routes_of(nodes: &[(u64, String)]) -> BTreeMap<Direction, Route> {
     let pairs = nodes.iter().flat_map(|(from, _)| nodes.iter().map(|(to, _)| (*from, *to)));
     pairs
         .map(|direction| {
-            (direction, Way { link: watch::Sender::new(Link::Open), felt: AtomicU64::new(0) })
+            (
+                direction,
+                Route { link: watch::Sender::new(Link::Open), effective: AtomicU64::new(0) },
+            )
         })
         .collect()
 }
 
 /// The proxy of one node.
-struct Door {
+struct Proxy {
     to: u64,
     target: SocketAddr,
     sources: Arc<BTreeMap<IpAddr, u64>>,
-    ways: Arc<BTreeMap<Direction, Way>>,
+    routes: Arc<BTreeMap<Direction, Route>>,
 }
 
-impl Door {
+impl Proxy {
     async fn serve(self, listener: TcpListener) {
         let mut connections = JoinSet::new();
         loop {
@@ -179,8 +184,8 @@ impl Door {
                     let Ok((stream, peer)) = accepted else { continue };
                     // Only nodes may connect.
                     let Some(from) = self.sources.get(&peer.ip()) else { continue };
-                    let ways = Arc::clone(&self.ways);
-                    connections.spawn(carry(ways, (*from, self.to), stream, self.target));
+                    let routes = Arc::clone(&self.routes);
+                    connections.spawn(forward(routes, (*from, self.to), stream, self.target));
                 }
                 Some(_) = connections.join_next() => {}
             }
@@ -189,13 +194,15 @@ impl Door {
 }
 
 /// Forwards one connection until it ends.
-async fn carry(
-    ways: Arc<BTreeMap<Direction, Way>>,
+async fn forward(
+    routes: Arc<BTreeMap<Direction, Route>>,
     (from, to): Direction,
     near: TcpStream,
     target: SocketAddr,
 ) {
-    let (Some(there), Some(back)) = (ways.get(&(from, to)), ways.get(&(to, from))) else { return };
+    let (Some(there), Some(back)) = (routes.get(&(from, to)), routes.get(&(to, from))) else {
+        return;
+    };
     // Set this first, so that dropping the connection always resets it.
     drop(near.set_zero_linger());
     drop(near.set_nodelay(true));
@@ -214,28 +221,28 @@ async fn carry(
     let (near_read, near_write) = near.into_split();
     let (far_read, far_write) = far.into_split();
     tokio::select! {
-        _ = async { tokio::join!(pump(there, near_read, far_write), pump(back, far_read, near_write)) } => {}
+        _ = async { tokio::join!(forward_direction(there, near_read, far_write), forward_direction(back, far_read, near_write)) } => {}
         () = there.refused() => {}
         () = back.refused() => {}
     }
 }
 
-impl Way {
-    fn feel(&self) {
-        self.felt.fetch_add(1, Ordering::Relaxed);
+impl Route {
+    fn note_effect(&self) {
+        self.effective.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Waits until the link is refused.
     async fn refused(&self) {
         drop(self.link.subscribe().wait_for(|link| *link == Link::Refused).await);
-        self.feel();
+        self.note_effect();
     }
 
     /// Waits until the link has another state than this one.
     async fn is_not(&self, unwanted: Link) {
         let mut link = self.link.subscribe();
         if *link.borrow() == unwanted {
-            self.feel();
+            self.note_effect();
             drop(link.wait_for(|link| *link != unwanted).await);
         }
     }
@@ -245,7 +252,7 @@ impl Way {
         let link = *self.link.borrow();
         match link {
             Link::Slow(by) => {
-                self.feel();
+                self.note_effect();
                 Instant::now() + by
             }
             Link::Open | Link::Silent | Link::Refused => Instant::now(),
@@ -255,18 +262,18 @@ impl Way {
 
 /// Forwards one direction of a connection until it ends. Does not read more data while the link
 /// holds data back.
-async fn pump(way: &Way, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
+async fn forward_direction(route: &Route, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
     let (sender, mut chunks) = mpsc::channel::<(Instant, Bytes)>(CHUNKS_MAX);
     let reading = async move {
         let mut buffer = BytesMut::new();
         loop {
             buffer.reserve(CHUNK_BYTES);
             let read = from.read_buf(&mut buffer).await;
-            way.is_not(Link::Silent).await;
+            route.is_not(Link::Silent).await;
             if !matches!(read, Ok(bytes) if bytes > 0) {
                 return;
             }
-            if sender.send((way.due(), buffer.split().freeze())).await.is_err() {
+            if sender.send((route.due(), buffer.split().freeze())).await.is_err() {
                 return;
             }
         }
@@ -274,7 +281,7 @@ async fn pump(way: &Way, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
     let writing = async move {
         while let Some((due, chunk)) = chunks.recv().await {
             tokio::time::sleep_until(due).await;
-            way.is_not(Link::Silent).await;
+            route.is_not(Link::Silent).await;
             if to.write_all(&chunk).await.is_err() {
                 return;
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duramen_client::{Client, ProducerOptions};
 
-use super::Arena;
+use super::Testbed;
 use super::observer::Observer;
 use super::reader::LiveReader;
 use crate::processes::{Load, LoadOptions};
@@ -30,7 +30,7 @@ pub const LOAD: LoadOptions = LoadOptions {
 
 /// Starts the producers of a topic, two consumers, and an observer of each node.
 pub(super) fn start_load(
-    arena: &Arena,
+    testbed: &Testbed,
     client: &Client,
     topic: &str,
     recorder: &Recorder,
@@ -43,8 +43,8 @@ pub(super) fn start_load(
             LiveReader { reader, partitions, stop, jumps }.run(client.clone(), topic.to_owned())
         });
     }
-    for node in &arena.cluster.nodes {
-        let (wire, lives) = (node.wire(), arena.lives());
+    for node in &testbed.cluster.nodes {
+        let (wire, lives) = (node.wire(), testbed.lives());
         let (topic, recorder) = (topic.to_owned(), recorder.clone());
         load.spawn(|stop| Observer { node: node.id, wire, lives, topic, recorder, stop }.run());
     }

@@ -65,9 +65,9 @@ pub fn enter() -> std::io::Result<u8> {
 
 /// A process that keeps a namespace alive. Dropping it ends the process.
 #[derive(Debug)]
-struct Keeper(Child);
+struct NamespaceProcess(Child);
 
-impl Drop for Keeper {
+impl Drop for NamespaceProcess {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
@@ -77,7 +77,7 @@ impl Drop for Keeper {
 /// The network namespaces of a cluster's nodes.
 #[derive(Debug)]
 pub(super) struct Namespaces {
-    nodes: BTreeMap<u64, Keeper>,
+    nodes: BTreeMap<u64, NamespaceProcess>,
 }
 
 impl Namespaces {
@@ -98,7 +98,8 @@ impl Namespaces {
                 .args(["--net", "--", "cat"])
                 .stdin(Stdio::piped())
                 .spawn()?;
-            let (keeper, own) = (Keeper(keeper), std::fs::read_link("/proc/self/ns/net")?);
+            let (keeper, own) =
+                (NamespaceProcess(keeper), std::fs::read_link("/proc/self/ns/net")?);
             let namespace = namespace(&keeper);
             eventually("the namespace exists", async || {
                 let is_made = std::fs::read_link(&namespace)? != own;
@@ -153,7 +154,7 @@ impl Namespaces {
     }
 }
 
-fn namespace(keeper: &Keeper) -> PathBuf {
+fn namespace(keeper: &NamespaceProcess) -> PathBuf {
     format!("/proc/{}/ns/net", keeper.0.id()).into()
 }
 

@@ -70,7 +70,7 @@ impl Nemesis {
     /// Returns why the fault is impossible on this machine and network, or `None` if it is
     /// possible.
     #[must_use]
-    pub fn hindrance(self, network: Network) -> Option<String> {
+    pub fn why_impossible(self, network: Network) -> Option<String> {
         match self {
             Self::SlowLinks if network == Network::Namespaces => {
                 Some("network namespaces cannot delay packets".to_owned())

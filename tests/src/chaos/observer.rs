@@ -47,7 +47,7 @@ impl Lives {
     }
 
     /// Ignores the node until it is [trusted](Self::trust) again.
-    pub(super) fn doubt(&self, node: u64) {
+    pub(super) fn distrust(&self, node: u64) {
         if let Some(life) = self.nodes.get(&node) {
             life.is_doubtful.store(true, Ordering::SeqCst);
         }
@@ -121,7 +121,7 @@ mod tests {
         let lives = Lives::new([1, 2].into_iter());
         lives.turn(1);
         assert_eq!((lives.of(1), lives.of(2)), (Some(1), Some(0)));
-        lives.doubt(1);
+        lives.distrust(1);
         assert_eq!((lives.of(1), lives.of(2)), (None, Some(0)));
         lives.trust(1);
         lives.trust(2);

@@ -3,10 +3,10 @@
 
 mod damage;
 mod duplicates;
+mod fixture;
 mod leadership;
 mod metadata;
 mod quorum;
-mod stage;
 
 use std::path::Path;
 
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::campaign::{Figures, Finding, progress};
 use crate::processes::Outcome;
-use stage::Stage;
+use fixture::Fixture;
 
 /// The name that selects all scenarios.
 const ALL_OF_THEM: &str = "all";
@@ -33,7 +33,7 @@ pub struct Scenario {
     pub check: &'static str,
     /// Whether the scenario is quick enough to run by default.
     pub quick: bool,
-    play: for<'a> fn(&'a mut Stage) -> LocalBoxFuture<'a, Outcome>,
+    run_all: for<'a> fn(&'a mut Fixture) -> LocalBoxFuture<'a, Outcome>,
 }
 
 /// Every scenario.
@@ -45,14 +45,14 @@ pub const ALL: [Scenario; 11] = [
         check: "a stale node and a restarted one form a majority, and only the restarted one, \
                 which has all acknowledged records, can become the leader",
         quick: true,
-        play: |stage| quorum::stale_and_restarted(stage).boxed_local(),
+        run_all: |fixture| quorum::stale_and_restarted(fixture).boxed_local(),
     },
     Scenario {
         name: "nats-7564",
         peer: "records were acknowledged before fsync, and lost when all nodes were killed",
         check: "all nodes are killed at once several times, and recover",
         quick: true,
-        play: |stage| quorum::all_at_once(stage).boxed_local(),
+        run_all: |fixture| quorum::all_at_once(fixture).boxed_local(),
     },
     Scenario {
         name: "kafka-last-replica",
@@ -60,7 +60,7 @@ pub const ALL: [Scenario; 11] = [
         check: "a leader without its followers acknowledges nothing, and its own entries are \
                 replaced by theirs",
         quick: true,
-        play: |stage| quorum::last_replica(stage).boxed_local(),
+        run_all: |fixture| quorum::last_replica(fixture).boxed_local(),
     },
     Scenario {
         name: "nats-7549",
@@ -68,21 +68,21 @@ pub const ALL: [Scenario; 11] = [
         check: "two flipped bits in every sealed segment of one node: all records are still \
                 returned unchanged",
         quick: false,
-        play: |stage| damage::bit_errors(stage).boxed_local(),
+        run_all: |fixture| damage::bit_errors(fixture).boxed_local(),
     },
     Scenario {
         name: "nats-7556",
         peer: "a corrupt metadata snapshot on a minority made the others delete streams as orphans",
         check: "damaged metadata on one node: all topics and all replicas on disk are kept",
         quick: false,
-        play: |stage| damage::metadata(stage).boxed_local(),
+        run_all: |fixture| damage::metadata(fixture).boxed_local(),
     },
     Scenario {
         name: "nats-6888",
         peer: "a new stream was lost after kill -9",
         check: "all nodes are killed right after a topic is created or deleted: the change is kept",
         quick: true,
-        play: |stage| metadata::topics_are_not_forgotten(stage).boxed_local(),
+        run_all: |fixture| metadata::topics_are_not_forgotten(fixture).boxed_local(),
     },
     Scenario {
         name: "redpanda-5090",
@@ -90,7 +90,7 @@ pub const ALL: [Scenario; 11] = [
         check: "leaders that are isolated right after their election return no high watermark \
                 below the acknowledged records, and acknowledge nothing",
         quick: false,
-        play: |stage| leadership::cut_off_when_elected(stage).boxed_local(),
+        run_all: |fixture| leadership::cut_off_when_elected(fixture).boxed_local(),
     },
     Scenario {
         name: "stale-reads",
@@ -98,7 +98,7 @@ pub const ALL: [Scenario; 11] = [
         check: "an isolated leader rejects fetches and offset requests after an election timeout, \
                 while another leader accepts records",
         quick: true,
-        play: |stage| leadership::cut_off_while_serving(stage).boxed_local(),
+        run_all: |fixture| leadership::cut_off_while_serving(fixture).boxed_local(),
     },
     Scenario {
         name: "redpanda-5356",
@@ -106,7 +106,7 @@ pub const ALL: [Scenario; 11] = [
         check: "a batch whose record was trimmed is sent again to another leader, and after a \
                 restart of all nodes: it is recognized",
         quick: false,
-        play: |stage| duplicates::across_trim(stage).boxed_local(),
+        run_all: |fixture| duplicates::across_trim(fixture).boxed_local(),
     },
     Scenario {
         name: "deposed-retry",
@@ -115,7 +115,7 @@ pub const ALL: [Scenario; 11] = [
         check: "a batch is sent twice to an isolated leader while other records are committed at \
                 its offset: it is stored once, and at the reported offset",
         quick: true,
-        play: |stage| duplicates::at_a_deposed_leader(stage).boxed_local(),
+        run_all: |fixture| duplicates::at_a_deposed_leader(fixture).boxed_local(),
     },
     Scenario {
         name: "redpanda-9571",
@@ -123,7 +123,7 @@ pub const ALL: [Scenario; 11] = [
         check: "a request times out while the followers are paused: retries to this leader and the \
                 next one do not store it again",
         quick: true,
-        play: |stage| duplicates::after_a_timeout(stage).boxed_local(),
+        run_all: |fixture| duplicates::after_a_timeout(fixture).boxed_local(),
     },
 ];
 
@@ -144,7 +144,7 @@ pub fn named(names: &[String]) -> Outcome<Vec<Scenario>> {
 }
 
 /// Runs scenarios one after the other. Returns the results and the violations of guarantees.
-pub async fn play(program: &Path, names: &[String], turns: usize) -> (Figures, Vec<Finding>) {
+pub async fn run_all(program: &Path, names: &[String], turns: usize) -> (Figures, Vec<Finding>) {
     let mut figures = Figures::default();
     let mut findings = Vec::new();
     let scenarios = named(names).unwrap_or_else(|error| {
@@ -156,7 +156,7 @@ pub async fn play(program: &Path, names: &[String], turns: usize) -> (Figures, V
     let mut each = serde_json::Map::new();
     for scenario in scenarios {
         let begin = Instant::now();
-        let ended = play_one(program, scenario, turns).await;
+        let ended = run_one(program, scenario, turns).await;
         let took = begin.elapsed().as_millis();
         let name = scenario.name;
         match ended {
@@ -180,24 +180,24 @@ pub async fn play(program: &Path, names: &[String], turns: usize) -> (Figures, V
 ///
 /// # Errors
 /// A violation of a guarantee. The cluster's directory is kept, and the error names it.
-pub async fn play_one(program: &Path, scenario: Scenario, turns: usize) -> Outcome<Value> {
-    let mut stage = Stage::set(program, turns).await?;
-    let ended = match (scenario.play)(&mut stage).await {
-        Ok(()) => stage.audit().await,
+pub async fn run_one(program: &Path, scenario: Scenario, turns: usize) -> Outcome<Value> {
+    let mut fixture = Fixture::set(program, turns).await?;
+    let ended = match (scenario.run_all)(&mut fixture).await {
+        Ok(()) => fixture.audit().await,
         Err(error) => Err(error),
     };
     match ended {
         Ok(counts) => {
-            stage.arena.cluster.passed();
+            fixture.testbed.cluster.passed();
             Ok(json!({
                 "acknowledged": counts.acknowledged,
                 "unknown": counts.unknown,
                 "read": counts.read,
-                "serving_worst_ms": u64::try_from(stage.slowest.as_millis())?,
+                "serving_worst_ms": u64::try_from(fixture.slowest.as_millis())?,
             }))
         }
         Err(error) => {
-            let kept = stage.arena.keep();
+            let kept = fixture.testbed.keep();
             Err(format!("{error}; the data is in {}", kept.display()).into())
         }
     }

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::Nemesis;
 
 #[derive(Clone, Debug, Default)]
-struct Struck {
+struct FaultFigures {
     rounds: u64,
-    felt: u64,
+    effective: u64,
     leader_hits: u64,
     recoveries: Vec<Duration>,
 }
@@ -18,51 +18,60 @@ struct Struck {
 /// Statistics for each kind of fault.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    struck: BTreeMap<Nemesis, Struck>,
+    injected: BTreeMap<Nemesis, FaultFigures>,
 }
 
 impl Tally {
     /// Counts a round: whether the fault had an effect, whether it affected a leader, and how long
     /// after its end every partition worked again.
-    pub fn count(&mut self, nemesis: Nemesis, felt: bool, hit_leader: bool, recovery: Duration) {
-        let struck = self.struck.entry(nemesis).or_default();
-        struck.rounds += 1;
-        struck.felt += u64::from(felt);
-        struck.leader_hits += u64::from(hit_leader);
-        struck.recoveries.push(recovery);
+    pub fn count(
+        &mut self,
+        nemesis: Nemesis,
+        effective: bool,
+        hit_leader: bool,
+        recovery: Duration,
+    ) {
+        let injected = self.injected.entry(nemesis).or_default();
+        injected.rounds += 1;
+        injected.effective += u64::from(effective);
+        injected.leader_hits += u64::from(hit_leader);
+        injected.recoveries.push(recovery);
     }
 
     /// Returns the faults that never had an effect, including those that should affect leaders but
     /// never did.
     #[must_use]
     pub fn idle(&self) -> Vec<Nemesis> {
-        let is_idle = |(nemesis, struck): &(&Nemesis, &Struck)| {
-            struck.felt == 0 || (nemesis.aims_at_leaders() && struck.leader_hits == 0)
+        let is_idle = |(nemesis, injected): &(&Nemesis, &FaultFigures)| {
+            injected.effective == 0 || (nemesis.aims_at_leaders() && injected.leader_hits == 0)
         };
-        self.struck.iter().filter(is_idle).map(|(nemesis, _)| *nemesis).collect()
+        self.injected.iter().filter(is_idle).map(|(nemesis, _)| *nemesis).collect()
     }
 
     /// Returns the results for each fault by its name.
     #[must_use]
     pub fn figures(&self) -> Value {
-        let figures = |struck: &Struck| {
-            let (median, worst) = median_and_worst(&struck.recoveries);
+        let figures = |injected: &FaultFigures| {
+            let (median, worst) = median_and_worst(&injected.recoveries);
             json!({
-                "rounds": struck.rounds,
-                "felt": struck.felt,
-                "leader_hits": struck.leader_hits,
+                "rounds": injected.rounds,
+                "felt": injected.effective,
+                "leader_hits": injected.leader_hits,
                 "recovery_median_ms": median,
                 "recovery_worst_ms": worst,
             })
         };
-        self.struck.iter().map(|(nemesis, struck)| (nemesis.to_string(), figures(struck))).collect()
+        self.injected
+            .iter()
+            .map(|(nemesis, injected)| (nemesis.to_string(), figures(injected)))
+            .collect()
     }
 
     /// Returns the median and the maximum recovery time over all faults, in milliseconds.
     #[must_use]
     pub fn recovery(&self) -> (u64, u64) {
         let all: Vec<_> =
-            self.struck.values().flat_map(|struck| &struck.recoveries).copied().collect();
+            self.injected.values().flat_map(|injected| &injected.recoveries).copied().collect();
         median_and_worst(&all)
     }
 }

@@ -60,9 +60,9 @@ fn open(sim: &SimDisk, replica: u64) -> Result<(Arc<Log>, Recovery), OpenError> 
 type Made<T> = Result<T, Box<dyn std::error::Error>>;
 
 fn make(seed: u64, state: State) -> Made<LogSpecimen> {
-    let (disk, synced_end) = tell(seed, state, 7, 1)?;
-    let (replica, _) = tell(seed, state, 8, 1)?;
-    let (foreign, _) = tell(seed, state, 7, 2)?;
+    let (disk, synced_end) = write_trace(seed, state, 7, 1)?;
+    let (replica, _) = write_trace(seed, state, 8, 1)?;
+    let (foreign, _) = write_trace(seed, state, 7, 2)?;
     let (log, _) = open(&disk.fork(0), 7)?;
     let (start, end) = (log.start(), log.end_index());
     let frames = log.read(start.first_index, end, u64::MAX)?;
@@ -101,7 +101,7 @@ pub(super) fn frames(sim: &SimDisk, path: &Path) -> Vec<Place> {
 
 /// Creates a log with several terms and segments, truncations and a trim. Replicas of the same
 /// history differ only in the local parts of their frames.
-fn tell(seed: u64, state: State, replica: u64, history: u64) -> Made<(SimDisk, LogIndex)> {
+fn write_trace(seed: u64, state: State, replica: u64, history: u64) -> Made<(SimDisk, LogIndex)> {
     let sim = SimDisk::new(seed);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let random: Arc<dyn Random> = Arc::new(SeededRandom::new(seed ^ replica << 32 ^ history << 48));

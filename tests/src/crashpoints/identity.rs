@@ -6,7 +6,7 @@ use duramen_broker::{Founder, Identity, Phase};
 use duramen_env::{Disk as _, SeededRandom, SimDisk};
 use duramen_types::{ClusterId, NodeId};
 
-use super::subject::{Expected, Found, Step, Story, Wrong, chain};
+use super::subject::{Expected, Recovered, Step, Trace, Violation, chain};
 
 const DIR: &str = "/node";
 
@@ -15,7 +15,7 @@ fn node(seed: u64) -> NodeId {
     NodeId::new(4 + seed % 2)
 }
 
-struct IdentityStory {
+struct IdentityTrace {
     sim: SimDisk,
     seed: u64,
     identity: Option<Identity>,
@@ -23,11 +23,11 @@ struct IdentityStory {
 }
 
 /// Starts with an empty directory.
-pub(super) fn begin(seed: u64) -> Box<dyn Story> {
+pub(super) fn begin(seed: u64) -> Box<dyn Trace> {
     let sim = SimDisk::new(seed);
     sim.create_dir_all(Path::new(DIR)).expect("no fault was injected yet");
     sim.sync_dir(Path::new("/")).expect("no fault was injected yet");
-    Box::new(IdentityStory { sim, seed, identity: None, turn: 0 })
+    Box::new(IdentityTrace { sim, seed, identity: None, turn: 0 })
 }
 
 /// The identities that recovery may return.
@@ -40,21 +40,21 @@ struct Known {
 }
 
 impl Expected for Known {
-    fn recover(&self, disk: &SimDisk) -> Result<Found, Wrong> {
+    fn recover(&self, disk: &SimDisk) -> Result<Recovered, Violation> {
         // Use the same random numbers each time, so that repeated recoveries of an interrupted
         // first start return the same identity.
         let random = SeededRandom::new(1);
         let opened = Identity::open(disk, &random, Path::new(DIR), self.node);
-        let found = opened.map_err(|error| Wrong::refused(chain(&error)))?;
+        let found = opened.map_err(|error| Violation::refused(chain(&error)))?;
         let is_new = self.may_be_new && *found.phase() == Phase::Empty;
         if self.identities.contains(&found) || is_new {
             return Ok(format!("{found:?}"));
         }
-        Err(Wrong::lost(format!("{found:?} instead of one of {:?}", self.identities)))
+        Err(Violation::lost(format!("{found:?} instead of one of {:?}", self.identities)))
     }
 
-    fn carry_on(&self, disk: &SimDisk) -> Result<(), Wrong> {
-        let refused = |error| Wrong::refused(chain(&error));
+    fn check_usable(&self, disk: &SimDisk) -> Result<(), Violation> {
+        let refused = |error| Violation::refused(chain(&error));
         let random = SeededRandom::new(1);
         let opened = || Identity::open(disk, &random, Path::new(DIR), self.node);
         let mut found = opened().map_err(refused)?;
@@ -63,7 +63,11 @@ impl Expected for Known {
         disk.crash(duramen_env::CrashMode::KeepNone);
         disk.reopen();
         let found = opened().map_err(refused)?;
-        if *found.phase() == phase { Ok(()) } else { Err(Wrong::lost("the last phase was lost")) }
+        if *found.phase() == phase {
+            Ok(())
+        } else {
+            Err(Violation::lost("the last phase was lost"))
+        }
     }
 }
 
@@ -83,7 +87,7 @@ fn phase(seed: u64, turn: u64) -> Phase {
     }
 }
 
-impl Story for IdentityStory {
+impl Trace for IdentityTrace {
     fn disk(&self) -> &SimDisk {
         &self.sim
     }
@@ -115,12 +119,12 @@ impl Story for IdentityStory {
             during: Box::new(Known { node, identities: both, may_be_new }),
             after: Box::new(Known { node, identities: after, may_be_new: false }),
             is_over: done.is_err(),
-            wrong: None,
+            violation: None,
         }
     }
 }
 
-impl IdentityStory {
+impl IdentityTrace {
     /// Returns the intended result of the operation, computed on a separate disk.
     fn intended(&self) -> Vec<Identity> {
         let disk = SimDisk::new(0);

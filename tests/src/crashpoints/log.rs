@@ -14,11 +14,11 @@ use duramen_log::{
 };
 use duramen_types::{LogIndex, NodeId, Offset, Term, Timestamp};
 
-use super::subject::{Step, Story, Wrong, chain};
+use super::subject::{Step, Trace, Violation, chain};
 use recovery::{DIR, ExpectedLog, IDENTITY, open};
 
 /// A log with its model and the random generator of the trace.
-struct LogStory {
+struct LogTrace {
     sim: SimDisk,
     options: LogOptions,
     random: SeededRandom,
@@ -32,7 +32,7 @@ struct LogStory {
 }
 
 /// Creates a new log with these options. The seed determines the trace.
-pub(super) fn begin(seed: u64, options: LogOptions) -> Box<dyn Story> {
+pub(super) fn begin(seed: u64, options: LogOptions) -> Box<dyn Trace> {
     let sim = SimDisk::new(seed);
     let disk: Arc<dyn Disk> = Arc::new(sim.clone());
     let random: Arc<dyn Random> = Arc::new(SeededRandom::new(!seed));
@@ -42,7 +42,7 @@ pub(super) fn begin(seed: u64, options: LogOptions) -> Box<dyn Story> {
     let log = Some(created.expect("a log can be created in an empty directory"));
     let model = Model::new(LogStart::origin());
     let random = SeededRandom::new(seed);
-    Box::new(LogStory { sim, options, random, log, model, during: None, term: 1, cut: Vec::new() })
+    Box::new(LogTrace { sim, options, random, log, model, during: None, term: 1, cut: Vec::new() })
 }
 
 /// The result of an operation.
@@ -55,7 +55,7 @@ enum Failed {
     /// The log could not be opened again.
     Open(OpenError),
     /// A guarantee was violated.
-    Wrong(Wrong),
+    Violation(Violation),
 }
 
 impl From<LogError> for Failed {
@@ -68,7 +68,7 @@ impl From<ModelError> for Failed {
     fn from(error: ModelError) -> Self {
         match error {
             ModelError::Log(error) => Self::Log(error),
-            difference => Self::Wrong(difference.into()),
+            difference => Self::Violation(difference.into()),
         }
     }
 }
@@ -79,7 +79,7 @@ impl From<OpenError> for Failed {
     }
 }
 
-impl Story for LogStory {
+impl Trace for LogTrace {
     fn disk(&self) -> &SimDisk {
         &self.sim
     }
@@ -87,25 +87,25 @@ impl Story for LogStory {
     fn step(&mut self) -> Step {
         let before = self.model.clone();
         let (operation, done) = self.operate();
-        let (is_over, wrong) = match done {
+        let (is_over, violation) = match done {
             Ok(()) => (false, None),
             Err(Failed::Log(LogError::Full)) => {
                 self.model = before.clone();
                 (false, None)
             }
-            Err(Failed::Wrong(wrong)) => (true, Some(wrong)),
+            Err(Failed::Violation(violation)) => (true, Some(violation)),
             // A node would stop here.
             Err(_) if self.sim.faults_hit() > 0 => (true, None),
-            Err(Failed::Log(error)) => (true, Some(Wrong::refused(chain(&error)))),
-            Err(Failed::Open(error)) => (true, Some(Wrong::refused(chain(&error)))),
+            Err(Failed::Log(error)) => (true, Some(Violation::refused(chain(&error)))),
+            Err(Failed::Open(error)) => (true, Some(Violation::refused(chain(&error)))),
         };
         let expect = |model| Box::new(ExpectedLog { model, options: self.options });
         let during = expect(self.during.take().unwrap_or(before));
-        Step { operation, during, after: expect(self.model.clone()), is_over, wrong }
+        Step { operation, during, after: expect(self.model.clone()), is_over, violation }
     }
 }
 
-impl LogStory {
+impl LogTrace {
     fn log(&self) -> Arc<Log> {
         Arc::clone(self.log.as_ref().expect("open between operations"))
     }
@@ -201,7 +201,9 @@ impl LogStory {
         match self.log().append_canonical(&[foreign]) {
             Err(LogError::Diverged { .. }) => Ok(()),
             Err(error) => Err(error.into()),
-            Ok(_) => Err(Failed::Wrong(Wrong::changed("a frame of another history was accepted"))),
+            Ok(_) => Err(Failed::Violation(Violation::changed(
+                "a frame of another history was accepted",
+            ))),
         }
     }
 
@@ -259,7 +261,9 @@ impl LogStory {
         self.log = None;
         let recovery = self.reopen()?;
         if !recovery.clean && self.sim.faults_hit() == 0 {
-            return Err(Failed::Wrong(Wrong::refused("a cleanly closed log needed recovery")));
+            return Err(Failed::Violation(Violation::refused(
+                "a cleanly closed log needed recovery",
+            )));
         }
         Ok(())
     }

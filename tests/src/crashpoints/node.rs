@@ -13,7 +13,7 @@ use duramen_raft::{Applied, GroupId, Proposal, ProposalKind, RaftGroup};
 use duramen_record::{BatchBuilder, Compression, RecordRef};
 use duramen_types::{LogIndex, NodeId, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition};
 
-use super::subject::{Step, Story, Wrong};
+use super::subject::{Step, Trace, Violation};
 use known::{Known, Partition};
 use running::{Running, settle, within};
 
@@ -29,7 +29,7 @@ const fn partition(number: u32) -> GroupId {
     GroupId::Partition(TopicPartition { topic, partition: PartitionId::new(number) })
 }
 
-struct NodeStory {
+struct NodeTrace {
     sim: SimDisk,
     random: SeededRandom,
     running: Option<Running>,
@@ -39,12 +39,12 @@ struct NodeStory {
 }
 
 /// Creates a node. The first steps of the trace create its groups.
-pub(super) fn begin(seed: u64) -> Box<dyn Story> {
+pub(super) fn begin(seed: u64) -> Box<dyn Trace> {
     let sim = SimDisk::new(seed);
     sim.create_dir_all(DIR.as_ref()).expect("no fault was injected yet");
     sim.sync_dir("/".as_ref()).expect("no fault was injected yet");
     let random = SeededRandom::new(seed);
-    Box::new(NodeStory {
+    Box::new(NodeTrace {
         sim,
         random,
         running: None,
@@ -56,7 +56,7 @@ pub(super) fn begin(seed: u64) -> Box<dyn Story> {
 /// The result of an operation. `Err` ends the trace.
 type Done = Result<(), String>;
 
-impl Story for NodeStory {
+impl Trace for NodeTrace {
     fn disk(&self) -> &SimDisk {
         &self.sim
     }
@@ -84,18 +84,18 @@ impl Story for NodeStory {
             }
             _ => {}
         }
-        let wrong = match &done {
-            Err(what) if self.sim.faults_hit() == 0 => Some(Wrong::refused(what)),
+        let violation = match &done {
+            Err(what) if self.sim.faults_hit() == 0 => Some(Violation::refused(what)),
             _ => None,
         };
         let (during, after) = (Box::new(during), Box::new(self.known.clone()));
-        Step { operation, during, after, is_over: done.is_err(), wrong }
+        Step { operation, during, after, is_over: done.is_err(), violation }
     }
 }
 
-impl NodeStory {
+impl NodeTrace {
     fn start(&mut self, during: &Known) -> Done {
-        let (running, found) = during.start(&self.sim).map_err(|wrong| wrong.what)?;
+        let (running, found) = during.start(&self.sim).map_err(|violation| violation.what)?;
         self.known.settle(found);
         self.running = Some(running);
         Ok(())
@@ -104,8 +104,10 @@ impl NodeStory {
     fn operate(&mut self, running: &Running, during: &mut Known) -> (&'static str, Done) {
         let has_first = during.partitions.contains_key(&FIRST);
         match self.random.below(100) {
-            _ if !during.has_metadata => ("found", self.found(running, during, GroupId::Metadata)),
-            _ if !has_first => ("found", self.found(running, during, FIRST)),
+            _ if !during.has_metadata => {
+                ("found", self.found_group(running, during, GroupId::Metadata))
+            }
+            _ if !has_first => ("found", self.found_group(running, during, FIRST)),
             0..50 => ("produce", self.produce(running, during)),
             50..66 => ("command", self.command(running, during)),
             66..76 => ("trim", self.trim(running, during)),
@@ -119,11 +121,11 @@ impl NodeStory {
     }
 
     /// Creates a replica and initializes its group.
-    fn found(&mut self, running: &Running, during: &mut Known, id: GroupId) -> Done {
+    fn found_group(&mut self, running: &Running, during: &mut Known, id: GroupId) -> Done {
         self.next += 1;
         let replica = ReplicaId::new(self.next);
         during.begin(id, replica);
-        running.block_on(running.found(id, replica))?;
+        running.block_on(running.found_group(id, replica))?;
         self.known.begin(id, replica);
         self.known.doubtful.clear();
         Ok(())
@@ -211,7 +213,7 @@ impl NodeStory {
 
     fn make_or_remove(&mut self, running: &Running, during: &mut Known) -> Done {
         let Some(replica) = during.partitions.get(&SECOND).map(|known| known.replica) else {
-            return self.found(running, during, SECOND);
+            return self.found_group(running, during, SECOND);
         };
         during.removing.insert(SECOND, replica);
         running.block_on(async {

@@ -18,11 +18,11 @@ pub struct Subject {
     /// files as the first.
     pub quiet: bool,
     /// Creates new data on its own disk. The seed determines the trace.
-    pub begin: fn(u64) -> Box<dyn Story>,
+    pub begin: fn(u64) -> Box<dyn Trace>,
 }
 
 /// A trace of operations on durable data.
-pub trait Story {
+pub trait Trace {
     /// The disk with all the data.
     fn disk(&self) -> &SimDisk;
 
@@ -41,7 +41,7 @@ pub struct Step {
     /// Whether the trace ended with an error, after which a real process would stop.
     pub is_over: bool,
     /// A violation of a guarantee by the operation itself.
-    pub wrong: Option<Wrong>,
+    pub violation: Option<Violation>,
 }
 
 impl fmt::Debug for Step {
@@ -51,26 +51,26 @@ impl fmt::Debug for Step {
 }
 
 /// The result of a recovery as text. Equal states have equal texts.
-pub type Found = String;
+pub type Recovered = String;
 
 /// The content that may be found on a disk.
 pub trait Expected {
     /// Opens the data like a starting process and checks the content.
     ///
     /// # Errors
-    /// [`Wrong`] if the content is not allowed.
-    fn recover(&self, disk: &SimDisk) -> Result<Found, Wrong>;
+    /// [`Violation`] if the content is not allowed.
+    fn recover(&self, disk: &SimDisk) -> Result<Recovered, Violation>;
 
     /// Opens the data again, writes more, cuts the power and checks that everything is still there.
     ///
     /// # Errors
-    /// [`Wrong`] if the data is unusable or something was lost.
-    fn carry_on(&self, disk: &SimDisk) -> Result<(), Wrong>;
+    /// [`Violation`] if the data is unusable or something was lost.
+    fn check_usable(&self, disk: &SimDisk) -> Result<(), Violation>;
 }
 
 /// How a guarantee was violated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WrongKind {
+pub enum ViolationKind {
     /// Acknowledged data was lost.
     Lost,
     /// Data exists that was never written or was removed.
@@ -83,27 +83,27 @@ pub enum WrongKind {
 
 /// A violation of a guarantee.
 #[derive(Clone, Debug)]
-pub struct Wrong {
+pub struct Violation {
     /// The kind of violation.
-    pub kind: WrongKind,
+    pub kind: ViolationKind,
     /// A description of what was found.
     pub what: String,
 }
 
-impl Wrong {
+impl Violation {
     /// Acknowledged data was lost.
     pub fn lost(what: impl fmt::Display) -> Self {
-        Self { kind: WrongKind::Lost, what: what.to_string() }
+        Self { kind: ViolationKind::Lost, what: what.to_string() }
     }
 
     /// Data exists that should not exist.
     pub fn changed(what: impl fmt::Display) -> Self {
-        Self { kind: WrongKind::Changed, what: what.to_string() }
+        Self { kind: ViolationKind::Changed, what: what.to_string() }
     }
 
     /// The data could not be opened or was reported as damaged.
     pub fn refused(what: impl fmt::Display) -> Self {
-        Self { kind: WrongKind::Refused, what: what.to_string() }
+        Self { kind: ViolationKind::Refused, what: what.to_string() }
     }
 }
 

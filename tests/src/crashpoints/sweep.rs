@@ -9,7 +9,7 @@ use std::str::FromStr;
 use duramen_env::{CrashMode, DiskCall, DiskImage, Fault, SimDisk};
 
 use super::call_name;
-use super::subject::{Expected, Found, Step, Subject, Wrong, WrongKind};
+use super::subject::{Expected, Recovered, Step, Subject, Violation, ViolationKind};
 use crate::campaign::{Figures, Finding, progress};
 use crate::guard;
 
@@ -53,13 +53,13 @@ impl FromStr for Only {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?} is neither point:NUMBER nor KIND-OF-FAULT:NUMBER");
-        let (name, number) = text.split_once(':').ok_or_else(wrong)?;
-        let number = number.parse().map_err(|_| wrong())?;
+        let violation = || format!("{text:?} is neither point:NUMBER nor KIND-OF-FAULT:NUMBER");
+        let (name, number) = text.split_once(':').ok_or_else(violation)?;
+        let number = number.parse().map_err(|_| violation())?;
         if name == "point" {
             return Ok(Self::Point(number));
         }
-        let kind = FaultKind::ALL.iter().find(|kind| kind.name == name).ok_or_else(wrong)?;
+        let kind = FaultKind::ALL.iter().find(|kind| kind.name == name).ok_or_else(violation)?;
         Ok(Self::Fault(kind, number))
     }
 }
@@ -175,7 +175,7 @@ pub(super) struct Sweep {
 
 /// The place of a finding.
 #[derive(Clone, Copy)]
-struct Spot {
+struct Location {
     only: Only,
     operation: &'static str,
     mode: &'static str,
@@ -211,19 +211,19 @@ impl Sweep {
 
     /// Runs the trace once and simulates a crash at every image of the disk.
     fn points(&mut self) {
-        let mut story = (self.subject.begin)(self.seed);
-        story.disk().set_images(true);
-        story.disk().set_trace(matches!(self.only, Some(Only::Point(_))));
+        let mut trace = (self.subject.begin)(self.seed);
+        trace.disk().set_images(true);
+        trace.disk().set_trace(matches!(self.only, Some(Only::Point(_))));
         let mut point = 0;
         for _ in 0..self.subject.operations {
-            let Step { operation, during, after, is_over, wrong } = story.step();
-            let spot = Spot { only: Only::Point(point), operation, mode: "none" };
-            if let Some(wrong) = wrong.or_else(|| unexpected_end(is_over)) {
-                self.note(spot, &wrong);
+            let Step { operation, during, after, is_over, violation } = trace.step();
+            let location = Location { only: Only::Point(point), operation, mode: "none" };
+            if let Some(violation) = violation.or_else(|| unexpected_end(is_over)) {
+                self.note(location, &violation);
                 return;
             }
-            let images = story.disk().take_images();
-            self.show(point, operation, &images, &story.disk().take_trace());
+            let images = trace.disk().take_images();
+            self.show(point, operation, &images, &trace.disk().take_trace());
             let last = images.len().saturating_sub(1);
             for (at, image) in images.iter().enumerate() {
                 *self.calls.entry(image.call()).or_default() += 1;
@@ -258,14 +258,15 @@ impl Sweep {
         for (mode, draws) in DRAWS {
             for draw in 0..draws {
                 let seed = self.seed ^ point << 20 ^ draw << 60;
-                let spot = Spot { only: Only::Point(point), operation, mode: mode_name(mode) };
+                let location =
+                    Location { only: Only::Point(point), operation, mode: mode_name(mode) };
                 let disk = image.crashed(mode, seed);
                 // A single requested point is tested in every way.
                 let all = self.only.is_some();
                 let number = self.tally.tried + self.seed;
                 let nested = all || number.is_multiple_of(NESTED_EVERY);
-                let carry_on = all || number % CARRY_ON_EVERY == 1;
-                self.check(spot, &disk, expected, (nested, carry_on));
+                let check_usable = all || number % CARRY_ON_EVERY == 1;
+                self.check(location, &disk, expected, (nested, check_usable));
             }
         }
     }
@@ -274,53 +275,60 @@ impl Sweep {
     /// operations.
     fn check(
         &mut self,
-        spot: Spot,
+        location: Location,
         disk: &SimDisk,
         expected: &dyn Expected,
-        (nested, carry_on): (bool, bool),
+        (nested, check_usable): (bool, bool),
     ) {
         self.tally.tried += 1;
         disk.set_images(nested);
-        let Some(found) = self.recover(spot, disk, expected) else { return };
+        let Some(found) = self.recover(location, disk, expected) else { return };
         let images = disk.take_images();
         disk.set_images(false);
         cut(disk);
         let files = self.subject.quiet.then(|| disk.durable_files());
-        let Some(again) = self.recover(spot, disk, expected) else { return };
+        let Some(again) = self.recover(location, disk, expected) else { return };
         cut(disk);
-        self.compare(spot, "recovering twice", &found, &again);
+        self.compare(location, "recovering twice", &found, &again);
         let other = files.and_then(|files| other_file(&files, &disk.durable_files()));
         if let Some(path) = other {
             let what = format!("a second recovery changed {}", path.display());
-            self.note(spot, &Wrong { kind: WrongKind::Unstable, what });
+            self.note(location, &Violation { kind: ViolationKind::Unstable, what });
         }
-        if carry_on && let Err(wrong) = self.guarded(spot, || expected.carry_on(disk)) {
-            self.note(spot, &wrong);
+        if check_usable
+            && let Err(violation) = self.guarded(location, || expected.check_usable(disk))
+        {
+            self.note(location, &violation);
         }
         for (at, image) in (0..).zip(&images) {
             let mode = CrashMode::ALL[at % CrashMode::ALL.len()];
             let disk = image.crashed(mode, self.seed ^ at as u64);
             self.tally.tried += 1;
             self.tally.nested += 1;
-            let Some(again) = self.recover(spot, &disk, expected) else { return };
-            self.compare(spot, "a crash in the middle of recovery", &found, &again);
+            let Some(again) = self.recover(location, &disk, expected) else { return };
+            self.compare(location, "a crash in the middle of recovery", &found, &again);
         }
     }
 
-    fn recover(&mut self, spot: Spot, disk: &SimDisk, expected: &dyn Expected) -> Option<Found> {
-        match self.guarded(spot, || expected.recover(disk)) {
+    fn recover(
+        &mut self,
+        location: Location,
+        disk: &SimDisk,
+        expected: &dyn Expected,
+    ) -> Option<Recovered> {
+        match self.guarded(location, || expected.recover(disk)) {
             Ok(found) => Some(found),
-            Err(wrong) => {
-                self.note(spot, &wrong);
+            Err(violation) => {
+                self.note(location, &violation);
                 None
             }
         }
     }
 
-    fn compare(&mut self, spot: Spot, how: &str, found: &Found, again: &Found) {
+    fn compare(&mut self, location: Location, how: &str, found: &Recovered, again: &Recovered) {
         if found != again {
             let what = format!("{how}: {again} instead of {found}");
-            self.note(spot, &Wrong { kind: WrongKind::Unstable, what });
+            self.note(location, &Violation { kind: ViolationKind::Unstable, what });
         }
     }
 
@@ -328,14 +336,14 @@ impl Sweep {
     /// repeats it is printed first.
     fn guarded<T>(
         &mut self,
-        spot: Spot,
-        work: impl FnOnce() -> Result<T, Wrong>,
-    ) -> Result<T, Wrong> {
-        match guard::run(&self.repeat(spot.only), work) {
+        location: Location,
+        work: impl FnOnce() -> Result<T, Violation>,
+    ) -> Result<T, Violation> {
+        match guard::run(&self.repeat(location.only), work) {
             Ok(outcome) => outcome,
             Err(panic) => {
                 self.tally.panics += 1;
-                Err(Wrong::refused(format!("a panic: {panic}")))
+                Err(Violation::refused(format!("a panic: {panic}")))
             }
         }
     }
@@ -356,26 +364,26 @@ impl Sweep {
     /// Runs the trace once with a failing call. Returns whether the call occurred.
     fn fault(&mut self, kind: &'static FaultKind, number: u64) -> bool {
         let only = Only::Fault(kind, number);
-        let mut story = (self.subject.begin)(self.seed);
-        let disk = story.disk().clone();
+        let mut trace = (self.subject.begin)(self.seed);
+        let disk = trace.disk().clone();
         let before = disk.faults_hit();
         disk.inject((kind.shape)(Fault::new(kind.call).after(number)));
         let mut left = self.subject.operations;
         let mut last = None;
         while left > 0 {
             let repeat = self.repeat(only);
-            let Ok(step) = guard::run(&repeat, || story.step()) else {
+            let Ok(step) = guard::run(&repeat, || trace.step()) else {
                 self.tally.panics += 1;
-                let wrong = Wrong::refused("a panic after a failed call");
-                self.note(Spot { only, operation: "none", mode: "none" }, &wrong);
+                let violation = Violation::refused("a panic after a failed call");
+                self.note(Location { only, operation: "none", mode: "none" }, &violation);
                 return true;
             };
             let hit = disk.faults_hit() > before;
             left = if hit { (left - 1).min(STEPS_AFTER_FAULT) } else { left - 1 };
-            let is_over = step.is_over || step.wrong.is_some();
+            let is_over = step.is_over || step.violation.is_some();
             let step = last.insert(step);
-            if let Some(wrong) = step.wrong.take() {
-                self.note(Spot { only, operation: step.operation, mode: "none" }, &wrong);
+            if let Some(violation) = step.violation.take() {
+                self.note(Location { only, operation: step.operation, mode: "none" }, &violation);
                 return true;
             }
             if is_over {
@@ -397,22 +405,22 @@ impl Sweep {
                 fork.crash(mode);
                 fork.reopen();
             }
-            let spot = Spot { only, operation, mode: mode.map_or("kill", mode_name) };
-            self.check(spot, &fork, &*expected, (false, (number + at).is_multiple_of(4)));
+            let location = Location { only, operation, mode: mode.map_or("kill", mode_name) };
+            self.check(location, &fork, &*expected, (false, (number + at).is_multiple_of(4)));
         }
         true
     }
 
-    fn note(&mut self, spot: Spot, wrong: &Wrong) {
-        match wrong.kind {
-            WrongKind::Lost => self.tally.lost += 1,
-            WrongKind::Changed => self.tally.changed += 1,
-            WrongKind::Refused => self.tally.refused += 1,
-            WrongKind::Unstable => self.tally.unstable += 1,
+    fn note(&mut self, location: Location, violation: &Violation) {
+        match violation.kind {
+            ViolationKind::Lost => self.tally.lost += 1,
+            ViolationKind::Changed => self.tally.changed += 1,
+            ViolationKind::Refused => self.tally.refused += 1,
+            ViolationKind::Unstable => self.tally.unstable += 1,
         }
-        let (subject, seed, kind) = (self.subject.name, self.seed, wrong.kind);
-        let Spot { only, operation, mode } = spot;
-        let what = &wrong.what;
+        let (subject, seed, kind) = (self.subject.name, self.seed, violation.kind);
+        let Location { only, operation, mode } = location;
+        let what = &violation.what;
         self.findings.push(Finding {
             what: format!(
                 "{subject} seed {seed}, {only}, in {operation}, {mode}: {kind:?}: {what}"
@@ -430,8 +438,8 @@ impl Sweep {
 }
 
 /// A trace must not end early without a fault.
-fn unexpected_end(is_over: bool) -> Option<Wrong> {
-    is_over.then(|| Wrong::refused("the trace ended without a fault"))
+fn unexpected_end(is_over: bool) -> Option<Violation> {
+    is_over.then(|| Violation::refused("the trace ended without a fault"))
 }
 
 /// Returns a file that differs or exists only in one of the sets.

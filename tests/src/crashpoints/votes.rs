@@ -9,7 +9,7 @@ use duramen_env::{CrashMode, Disk, Random as _, SeededRandom, SimDisk};
 use duramen_raft::{GroupId, HardStateError, SavedVote, VoteStore};
 use duramen_types::{ClusterId, NodeId, PartitionId, ReplicaId, Term, TopicId, TopicPartition};
 
-use super::subject::{Expected, Found, Step, Story, Wrong, chain};
+use super::subject::{Expected, Recovered, Step, Trace, Violation, chain};
 
 const DIR: &str = "/votes";
 const CLUSTER: ClusterId = ClusterId::from_bytes([5; 16]);
@@ -19,7 +19,7 @@ const REPLICAS: u64 = 5;
 
 type Key = (GroupId, ReplicaId);
 
-struct VoteStory {
+struct VoteTrace {
     sim: SimDisk,
     random: SeededRandom,
     runtime: Arc<tokio::runtime::Runtime>,
@@ -58,7 +58,7 @@ fn key(number: u64) -> Key {
 }
 
 /// Starts with an empty vote file.
-pub(super) fn begin(seed: u64) -> Box<dyn Story> {
+pub(super) fn begin(seed: u64) -> Box<dyn Trace> {
     let sim = SimDisk::new(seed);
     sim.create_dir_all(Path::new(DIR)).expect("no fault was injected yet");
     sim.sync_dir(Path::new("/")).expect("no fault was injected yet");
@@ -74,10 +74,10 @@ pub(super) fn begin(seed: u64) -> Box<dyn Story> {
         gone: BTreeMap::new(),
     };
     let random = SeededRandom::new(seed);
-    Box::new(VoteStory { sim, random, runtime, store: None, known, term: 1 })
+    Box::new(VoteTrace { sim, random, runtime, store: None, known, term: 1 })
 }
 
-impl Story for VoteStory {
+impl Trace for VoteTrace {
     fn disk(&self) -> &SimDisk {
         &self.sim
     }
@@ -105,14 +105,14 @@ impl Story for VoteStory {
     }
 }
 
-impl VoteStory {
+impl VoteTrace {
     fn told(&self, operation: &'static str, during: Known, is_ok: bool) -> Step {
         Step {
             operation,
             during: Box::new(during),
             after: Box::new(self.known.clone()),
             is_over: !is_ok,
-            wrong: None,
+            violation: None,
         }
     }
 
@@ -152,9 +152,9 @@ impl VoteStory {
         let during = self.known.clone();
         let opened = open(&self.sim, &self.known);
         let is_ok = opened.is_ok();
-        let mut wrong = None;
+        let mut violation = None;
         if let Ok(store) = opened {
-            wrong = self.known.compare(&store).err();
+            violation = self.known.compare(&store).err();
             // A vote that exists after recovery is durable.
             for (key, vote) in std::mem::take(&mut self.known.gone) {
                 if store.get(key.0, key.1).is_some() {
@@ -163,12 +163,12 @@ impl VoteStory {
             }
             self.store = Some(store);
         }
-        Step { wrong, ..self.told(operation, during, is_ok) }
+        Step { violation, ..self.told(operation, during, is_ok) }
     }
 }
 
 impl Known {
-    fn compare(&self, store: &VoteStore) -> Result<String, Wrong> {
+    fn compare(&self, store: &VoteStore) -> Result<String, Violation> {
         let mut text = String::new();
         for key in (0..REPLICAS).map(key) {
             let found = store.get(key.0, key.1);
@@ -178,7 +178,7 @@ impl Known {
             let is_gone = self.gone.get(&key).is_some_and(|vote| found.is_none_or(|f| f == *vote));
             if !is_saved && !may_be && !is_gone {
                 let saved = self.saved.get(&key);
-                return Err(Wrong::lost(format!("{key:?}: {found:?} instead of {saved:?}")));
+                return Err(Violation::lost(format!("{key:?}: {found:?} instead of {saved:?}")));
             }
         }
         Ok(text)
@@ -186,23 +186,23 @@ impl Known {
 }
 
 impl Expected for Known {
-    fn recover(&self, disk: &SimDisk) -> Result<Found, Wrong> {
-        let store = open(disk, self).map_err(|error| Wrong::refused(chain(&error)))?;
+    fn recover(&self, disk: &SimDisk) -> Result<Recovered, Violation> {
+        let store = open(disk, self).map_err(|error| Violation::refused(chain(&error)))?;
         self.compare(&store)
     }
 
-    fn carry_on(&self, disk: &SimDisk) -> Result<(), Wrong> {
-        let store = open(disk, self).map_err(|error| Wrong::refused(chain(&error)))?;
+    fn check_usable(&self, disk: &SimDisk) -> Result<(), Violation> {
+        let store = open(disk, self).map_err(|error| Violation::refused(chain(&error)))?;
         let (group, replica) = key(1);
         let (term, voted_for) = (Term::new(1 << 40), ReplicaId::new(1));
         let vote = SavedVote { term, voted_for, committed: false };
         let saved = self.runtime.block_on(store.save(group, replica, vote));
-        saved.map_err(|error| Wrong::refused(chain(&error)))?;
+        saved.map_err(|error| Violation::refused(chain(&error)))?;
         drop(store);
         disk.crash(CrashMode::KeepNone);
         disk.reopen();
-        let store = open(disk, self).map_err(|error| Wrong::refused(chain(&error)))?;
+        let store = open(disk, self).map_err(|error| Violation::refused(chain(&error)))?;
         let found = store.get(group, replica);
-        if found == Some(vote) { Ok(()) } else { Err(Wrong::lost(format!("{found:?}"))) }
+        if found == Some(vote) { Ok(()) } else { Err(Violation::lost(format!("{found:?}"))) }
     }
 }

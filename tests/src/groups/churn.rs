@@ -13,8 +13,8 @@ use duramen_env::{Random, SeededRandom};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::book::{Book, Tenure};
 use super::feed::Feed;
+use super::processed::{AssignmentProgress, ProcessedRecords};
 use super::{TOPIC, client_of, subscription};
 use crate::campaign::{Figures, Finding, progress};
 use crate::processes::{Cluster, Outcome, eventually};
@@ -47,7 +47,7 @@ pub struct ChurnOptions {
 /// State shared by all consumers.
 #[derive(Default)]
 struct Shared {
-    book: Book,
+    processed: ProcessedRecords,
     over: AtomicBool,
     joins: AtomicU64,
     leaves: AtomicU64,
@@ -145,7 +145,7 @@ async fn ends(client: &Client) -> Outcome<BTreeMap<u32, u64>> {
 
 async fn drain(shared: &Shared, ends: &BTreeMap<u32, u64>) -> Outcome {
     let until = Instant::now() + DRAINED_WITHIN;
-    while shared.book.missing(ends) > 0 {
+    while shared.processed.missing(ends) > 0 {
         if Instant::now() > until {
             return Err("some records were not processed in time".into());
         }
@@ -162,8 +162,9 @@ fn report(
     (kills, stable_checks): (u64, u64),
 ) -> (Figures, Vec<Finding>) {
     let of = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let counts = shared.book.counts();
-    let (missing, duplicates) = (shared.book.missing(ends), counts.processed - counts.distinct);
+    let counts = shared.processed.counts();
+    let (missing, duplicates) =
+        (shared.processed.missing(ends), counts.processed - counts.distinct);
     let mut figures = Figures::default();
     figures
         .set("records", sent)
@@ -229,19 +230,19 @@ async fn consume(shared: Arc<Shared>, nodes: Vec<String>, random: SeededRandom) 
     while !shared.over.load(Ordering::Relaxed) {
         let life = Duration::from_millis(1_500 + random.below(7_000));
         let crashes = random.below(3) == 0;
-        if let Err(error) = live(&shared, &nodes, life, crashes).await {
+        if let Err(error) = run_consumer(&shared, &nodes, life, crashes).await {
             progress(format_args!("a consumer failed: {error}"));
         }
     }
 }
 
-async fn live(shared: &Shared, nodes: &[String], life: Duration, crashes: bool) -> Outcome {
+async fn run_consumer(shared: &Shared, nodes: &[String], life: Duration, crashes: bool) -> Outcome {
     let client = client_of(nodes).await?;
     let options = GroupOptions { session: SESSION, ..GroupOptions::default() };
     let mut consumer = client.group_consumer(GROUP, subscription(), options).await?;
     Shared::add(&shared.joins, 1);
     let events = consumer.events();
-    let mut tenure = Tenure::default();
+    let mut tenure = AssignmentProgress::default();
     let read = read(shared, &mut consumer, &mut tenure, Instant::now() + life).await;
     if read.is_ok() && crashes && !shared.over.load(Ordering::Relaxed) {
         Shared::add(&shared.crashes, 1);
@@ -268,7 +269,7 @@ async fn live(shared: &Shared, nodes: &[String], life: Duration, crashes: bool) 
 async fn read(
     shared: &Shared,
     consumer: &mut GroupConsumer,
-    tenure: &mut Tenure,
+    tenure: &mut AssignmentProgress,
     end: Instant,
 ) -> Outcome {
     while !shared.over.load(Ordering::Relaxed) && Instant::now() < end {
@@ -277,7 +278,7 @@ async fn read(
         let record = next.ok_or("the consumer ended unexpectedly")??;
         follow(shared, &consumer.events(), tenure);
         let (partition, offset) = (record.partition.get(), record.offset.get());
-        shared.book.note(partition, offset);
+        shared.processed.note(partition, offset);
         if !tenure.note(partition, offset) {
             Shared::add(&shared.disorder, 1);
         }
@@ -288,7 +289,7 @@ async fn read(
 
 /// Applies the changes of the assignment that preceded the last record. Returned partitions were
 /// committed before; for lost ones, the committed offset is unknown.
-fn follow(shared: &Shared, events: &GroupEvents, tenure: &mut Tenure) {
+fn follow(shared: &Shared, events: &GroupEvents, tenure: &mut AssignmentProgress) {
     while let Some(event) = events.try_next() {
         match event {
             GroupEvent::Granted(partitions) | GroupEvent::Released(partitions) => {
@@ -312,7 +313,7 @@ fn follow(shared: &Shared, events: &GroupEvents, tenure: &mut Tenure) {
 
 /// Returns how many records a crashed consumer had processed but not committed. At most these may
 /// be processed again. While the consumer is still a member, no other one has continued.
-async fn uncommitted(client: &Client, member_id: &str, tenure: &Tenure) -> u64 {
+async fn uncommitted(client: &Client, member_id: &str, tenure: &AssignmentProgress) -> u64 {
     let described = client.groups().describe(GROUP).await.ok();
     let described = described
         .filter(|described| described.members.iter().any(|member| member.member_id == member_id));

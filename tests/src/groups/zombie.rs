@@ -21,7 +21,7 @@ const RECORDS: u32 = 200;
 
 /// The state of a consumer after its process was resumed.
 #[derive(Debug)]
-struct Woken {
+struct Resumed {
     /// Whether it still considered itself a member before it received any message.
     sure: bool,
     /// The result of committing the records processed before the pause.
@@ -102,7 +102,7 @@ async fn sleep_past_session(
     nodes: &[String],
     frozen: tokio::sync::oneshot::Sender<()>,
     told: &mpsc::Receiver<()>,
-) -> Outcome<Woken> {
+) -> Outcome<Resumed> {
     let client = client_of(nodes).await?;
     let options = GroupOptions { session: SESSION, ..GroupOptions::default() };
     let mut consumer = client.group_consumer(GROUP, subscription(), options.explicit()).await?;
@@ -131,7 +131,7 @@ async fn sleep_past_session(
     next.ok_or("the consumer ended")??.done();
     let ids = (before, consumer.member_id());
     consumer.close().await?;
-    Ok(Woken { sure, commit, current, ids })
+    Ok(Resumed { sure, commit, current, ids })
 }
 
 async fn produce(client: &Client, records: u32) -> Outcome {

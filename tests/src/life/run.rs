@@ -15,7 +15,7 @@ use super::event::Events;
 use super::offsets::{GROUPS, Offsets};
 use super::{Event, Machines, PARTITIONS, TOPIC, reader};
 use crate::campaign::{Figures, Finding, progress};
-use crate::groups::Book;
+use crate::groups::ProcessedRecords;
 use crate::processes::{Load, LoadOptions, Outcome};
 use crate::workload::Recorder;
 
@@ -50,7 +50,7 @@ struct Clients {
 struct Seen {
     history: Recorder,
     offsets: Offsets,
-    book: Arc<Book>,
+    processed: Arc<ProcessedRecords>,
     events: Vec<Event>,
     lost_records: u64,
     lost_groups: usize,
@@ -68,7 +68,7 @@ impl Clients {
         let load = Load::resume(&client, TOPIC, options, &seen.history);
         let (stop, mut tasks) = (watch::Sender::new(false), JoinSet::new());
         seen.offsets.commit(client.clone(), &mut tasks, stop.subscribe());
-        reader::read(Arc::clone(&seen.book), client.clone(), &mut tasks, stop.subscribe());
+        reader::read(Arc::clone(&seen.processed), client.clone(), &mut tasks, stop.subscribe());
         Ok(Self { client, load, stop, tasks })
     }
 
@@ -112,7 +112,7 @@ pub async fn run(options: &LifeOptions) -> Outcome<(Figures, Vec<Finding>)> {
         .set("events", serde_json::Map::from_iter(events))
         .set("acknowledged", seen.history.counts().acknowledged)
         .set("lost", seen.lost_records)
-        .set("processed", seen.book.counts().distinct)
+        .set("processed", seen.processed.counts().distinct)
         .set("commits", seen.offsets.count())
         .set("groups", GROUPS)
         .set("groups_lost", seen.lost_groups);
@@ -155,7 +155,7 @@ async fn round(
     clients.load.wait_acknowledged(PARTITIONS, RECORDS).await?;
     steps.done("served");
     let client = clients.client.clone();
-    reader::wait_caught_up(&seen.book, &client).await?;
+    reader::wait_caught_up(&seen.processed, &client).await?;
     steps.done("caught up");
     clients.finish().await?;
     steps.done("stopped");

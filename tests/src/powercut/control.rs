@@ -35,19 +35,19 @@ pub async fn control(program: &Path, seed: u64) -> Outcome<(Figures, Vec<Finding
         machines.disk(*id)?.set_lying(true);
     }
     load.wait_acknowledged(PARTITIONS, LIES).await?;
-    let told = load.history();
+    let history = load.history();
     machines.cut(&ids, CrashMode::KeepNone).await?;
     machines.power_on(&ids)?;
     drop(load);
     machines.cluster.wait_ready().await?;
-    let report = told.judge(&client, TOPIC).await?;
+    let report = history.judge(&client, TOPIC).await?;
     for found in report.findings.iter().take(1) {
         progress(format_args!("detected as expected: {}", found.anomaly));
     }
     let counts = machines.counts();
     let mut figures = Figures::default();
     figures
-        .set("acknowledged", told.counts().acknowledged)
+        .set("acknowledged", history.counts().acknowledged)
         .set("lost_as_it_must_be", lost(&report))
         .set("syncs_ignored", counts.syncs_ignored)
         .set("bytes_destroyed", counts.bytes_lost);

@@ -75,7 +75,7 @@ impl Machines {
             self.disks[*place].cut_power(mode);
         }
         for place in &places {
-            self.cluster.nodes[*place].strike()?;
+            self.cluster.nodes[*place].send_kill()?;
         }
         for place in &places {
             self.cluster.nodes[*place].ended().await?;

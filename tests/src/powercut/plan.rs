@@ -55,7 +55,7 @@ impl FromStr for Target {
 
 /// The parameters of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Strike {
+pub(super) struct RoundPlan {
     pub(super) target: Target,
     /// Which unsynced writes survive the power failure.
     pub(super) mode: CrashMode,
@@ -70,7 +70,7 @@ pub(super) struct Strike {
     pub(super) syncs: u64,
 }
 
-impl fmt::Display for Strike {
+impl fmt::Display for RoundPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}, {:?}", self.target.name(), self.mode)
     }
@@ -78,7 +78,7 @@ impl fmt::Display for Strike {
 
 /// Chooses the parameters of a round. Without a restriction, half of the rounds cut the power of
 /// all nodes.
-pub(super) fn draw(options: &PowercutOptions, round: u64) -> Strike {
+pub(super) fn draw(options: &PowercutOptions, round: u64) -> RoundPlan {
     let random = SeededRandom::new(seed_of(options.seed, round));
     let drawn = match random.below(100) {
         0..50 => Target::All,
@@ -95,7 +95,7 @@ pub(super) fn draw(options: &PowercutOptions, round: u64) -> Strike {
         _ => CrashMode::KeepAll,
     };
     let below = |bound: u64| random.below(bound);
-    Strike {
+    RoundPlan {
         target: options.only.unwrap_or(drawn),
         mode,
         node: 1 + below(u64::from(options.nodes)),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use duramen_client::{Client, PartitionId};
 
 use super::machines::Machines;
-use super::plan::{Strike, Target};
+use super::plan::{RoundPlan, Target};
 use super::tally::Tally;
 use super::{PARTITIONS, TOPIC, failure, load};
 use crate::processes::{Load, Outcome};
@@ -28,23 +28,23 @@ pub(super) struct Round {
 
 impl Round {
     /// Runs one round. Returns a description of the problem if the check of the records fails.
-    pub(super) async fn live(
+    pub(super) async fn run(
         &mut self,
         machines: &mut Machines,
-        strike: Strike,
+        round_plan: RoundPlan,
         tally: &mut Tally,
     ) -> Outcome<Option<String>> {
         let before = self.history.counts();
         let load = load(&self.client, &self.history);
-        load.wait_acknowledged(PARTITIONS, strike.calm).await?;
-        let recovery = match strike.target {
+        load.wait_acknowledged(PARTITIONS, round_plan.calm).await?;
+        let recovery = match round_plan.target {
             Target::All | Target::Majority | Target::One | Target::Leader => {
-                cut(machines, strike, &load).await?
+                cut(machines, round_plan, &load).await?
             }
-            Target::Liar => lie(machines, strike, &load).await?,
-            Target::Failure => fail(machines, strike, &load).await?,
+            Target::Liar => lie(machines, round_plan, &load).await?,
+            Target::Failure => fail(machines, round_plan, &load).await?,
         };
-        tally.count_round(strike.target, recovery);
+        tally.count_round(round_plan.target, recovery);
         if recovery > RECOVERY_MAX {
             return Ok(Some(format!("partitions were available again only after {recovery:?}")));
         }
@@ -61,9 +61,9 @@ impl Round {
 
 /// Cuts the power of the selected nodes. Returns how long partitions were unavailable: after the
 /// power failure if a majority remained, otherwise after the power was restored.
-async fn cut(machines: &mut Machines, strike: Strike, load: &Load) -> Outcome<Duration> {
-    let ids = struck(machines, strike).await?;
-    machines.cut(&ids, strike.mode).await?;
+async fn cut(machines: &mut Machines, round_plan: RoundPlan, load: &Load) -> Outcome<Duration> {
+    let ids = targets(machines, round_plan).await?;
+    machines.cut(&ids, round_plan.mode).await?;
     let cut = now();
     let left = machines.cluster.nodes.len() - ids.len();
     if left <= machines.cluster.nodes.len() / 2 {
@@ -76,42 +76,42 @@ async fn cut(machines: &mut Machines, strike: Strike, load: &Load) -> Outcome<Du
     Ok(served)
 }
 
-async fn struck(machines: &Machines, strike: Strike) -> Outcome<Vec<u64>> {
+async fn targets(machines: &Machines, round_plan: RoundPlan) -> Outcome<Vec<u64>> {
     let count = machines.cluster.nodes.len();
     let all: Vec<u64> = machines.cluster.nodes.iter().map(|node| node.id).collect();
-    let first = all.iter().position(|id| *id == strike.node).unwrap_or(0);
+    let first = all.iter().position(|id| *id == round_plan.node).unwrap_or(0);
     let from_first = all.iter().cycle().skip(first).copied();
-    Ok(match strike.target {
+    Ok(match round_plan.target {
         Target::All => all,
         Target::Majority => from_first.take(count / 2 + 1).collect(),
         Target::Leader => {
-            vec![machines.cluster.leader(TOPIC, PartitionId::new(strike.partition)).await?.0]
+            vec![machines.cluster.leader(TOPIC, PartitionId::new(round_plan.partition)).await?.0]
         }
-        Target::One | Target::Liar | Target::Failure => vec![strike.node],
+        Target::One | Target::Liar | Target::Failure => vec![round_plan.node],
     })
 }
 
 /// Lets one disk lie for a while, then cuts its node's power. The node stays down until the others
 /// are available again: only together with them would its lost data concern a majority.
-async fn lie(machines: &mut Machines, strike: Strike, load: &Load) -> Outcome<Duration> {
-    machines.disk(strike.node)?.set_lying(true);
-    load.wait_acknowledged(PARTITIONS, strike.calm).await?;
-    cut(machines, strike, load).await
+async fn lie(machines: &mut Machines, round_plan: RoundPlan, load: &Load) -> Outcome<Duration> {
+    machines.disk(round_plan.node)?.set_lying(true);
+    load.wait_acknowledged(PARTITIONS, round_plan.calm).await?;
+    cut(machines, round_plan, load).await
 }
 
 /// Makes a sync of one disk fail. Its node must stop with an error that names the cause, and the
 /// others must remain available.
-async fn fail(machines: &mut Machines, strike: Strike, load: &Load) -> Outcome<Duration> {
-    let disk = machines.disk(strike.node)?;
+async fn fail(machines: &mut Machines, round_plan: RoundPlan, load: &Load) -> Outcome<Duration> {
+    let disk = machines.disk(round_plan.node)?;
     let failed = disk.counts().syncs_failed;
-    disk.fail_sync(strike.syncs);
-    machines.wait_stopped(strike.node, strike.mode).await?;
+    disk.fail_sync(round_plan.syncs);
+    machines.wait_stopped(round_plan.node, round_plan.mode).await?;
     let stopped = now();
-    if machines.disk(strike.node)?.counts().syncs_failed == failed {
-        return Err(failure(format!("node {} ended before a sync failed", strike.node)));
+    if machines.disk(round_plan.node)?.counts().syncs_failed == failed {
+        return Err(failure(format!("node {} ended before a sync failed", round_plan.node)));
     }
     let served = load.wait_served(PARTITIONS, stopped).await?;
     load.wait_acknowledged(PARTITIONS, CALM).await?;
-    machines.power_on(&[strike.node])?;
+    machines.power_on(&[round_plan.node])?;
     Ok(served)
 }

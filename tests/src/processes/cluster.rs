@@ -142,7 +142,7 @@ impl Cluster {
     pub async fn kill_all(&mut self) -> Outcome {
         // Pause all of them first, so that none of them notices that another one has ended.
         self.nodes.iter().try_for_each(Node::freeze)?;
-        self.nodes.iter().try_for_each(Node::strike)?;
+        self.nodes.iter().try_for_each(Node::send_kill)?;
         for node in &mut self.nodes {
             node.ended().await?;
         }

@@ -191,7 +191,7 @@ impl Node {
     /// # Errors
     /// The node is not running.
     pub async fn kill(&mut self) -> Outcome {
-        self.strike()?;
+        self.send_kill()?;
         self.ended().await.map(drop)
     }
 
@@ -200,7 +200,7 @@ impl Node {
     ///
     /// # Errors
     /// The node is not running.
-    pub fn strike(&self) -> Outcome {
+    pub fn send_kill(&self) -> Outcome {
         self.signal(Signal::KILL)
     }
 

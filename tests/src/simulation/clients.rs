@@ -1,9 +1,9 @@
 //! The clients of a simulation. They use the real SDK and record all responses.
 
-mod conductor;
 mod consumer;
 mod kafka;
 mod member;
+mod phases;
 mod producer;
 
 use std::pin::Pin;
@@ -43,9 +43,9 @@ pub(super) async fn run(world: Rc<World>, host: usize) -> Result<(), SimError> {
         actors.push(Box::pin(kafka::run(Rc::clone(&world))));
     }
     if host == 0 {
-        actors.push(Box::pin(conductor::run(Rc::clone(&world))));
+        actors.push(Box::pin(phases::run(Rc::clone(&world))));
     } else {
-        actors.push(Box::pin(conductor::run_admin(Rc::clone(&world))));
+        actors.push(Box::pin(phases::run_admin(Rc::clone(&world))));
     }
     futures::future::join_all(actors).await;
     Ok(())

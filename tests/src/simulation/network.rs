@@ -32,7 +32,7 @@ fn pair(a: &str, b: &str) -> Pair {
 #[derive(Debug, Default)]
 pub(super) struct Network {
     hosts: Vec<String>,
-    wishes: BTreeMap<u64, Vec<(Pair, Link)>>,
+    requests: BTreeMap<u64, Vec<(Pair, Link)>>,
     current: BTreeMap<Pair, Link>,
     latency_ms: u64,
     next: u64,
@@ -52,39 +52,44 @@ impl Network {
     }
 
     /// Requests a state for both directions of these links. Returns a number for
-    /// [`take_back`](Self::take_back).
-    pub(super) fn wish(&mut self, sim: &Sim<'_>, between: &[(String, String)], link: Link) -> u64 {
-        let wishes = between.iter().map(|(a, b)| (pair(a, b), link));
-        self.insert(sim, wishes.collect())
+    /// [`withdraw`](Self::withdraw).
+    pub(super) fn request(
+        &mut self,
+        sim: &Sim<'_>,
+        between: &[(String, String)],
+        link: Link,
+    ) -> u64 {
+        let requests = between.iter().map(|(a, b)| (pair(a, b), link));
+        self.insert(sim, requests.collect())
     }
 
     /// Requests that packets in one direction are dropped, from the first to the second host of
     /// each pair.
-    pub(super) fn wish_one_way(&mut self, sim: &Sim<'_>, between: &[(String, String)]) -> u64 {
-        let wishes = between.iter().map(|(from, to)| {
+    pub(super) fn request_one_way(&mut self, sim: &Sim<'_>, between: &[(String, String)]) -> u64 {
+        let requests = between.iter().map(|(from, to)| {
             let link = if from < to { Link::CutForward } else { Link::CutBackward };
             (pair(from, to), link)
         });
-        self.insert(sim, wishes.collect())
+        self.insert(sim, requests.collect())
     }
 
-    fn insert(&mut self, sim: &Sim<'_>, wishes: Vec<(Pair, Link)>) -> u64 {
+    fn insert(&mut self, sim: &Sim<'_>, requests: Vec<(Pair, Link)>) -> u64 {
         self.next += 1;
-        self.wishes.insert(self.next, wishes);
+        self.requests.insert(self.next, requests);
         self.follow(sim);
         self.next
     }
 
     /// Withdraws a request.
-    pub(super) fn take_back(&mut self, sim: &Sim<'_>, wish: u64) {
-        self.wishes.remove(&wish);
+    pub(super) fn withdraw(&mut self, sim: &Sim<'_>, request: u64) {
+        self.requests.remove(&request);
         self.follow(sim);
     }
 
     /// Sets all links to their strongest requested state.
     fn follow(&mut self, sim: &Sim<'_>) {
         let mut wanted: BTreeMap<Pair, Link> = BTreeMap::new();
-        for (pair, link) in self.wishes.values().flatten() {
+        for (pair, link) in self.requests.values().flatten() {
             let strongest = wanted.entry(pair.clone()).or_default();
             *strongest = match (*strongest, *link) {
                 (Link::CutForward, Link::CutBackward) | (Link::CutBackward, Link::CutForward) => {

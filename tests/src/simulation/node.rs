@@ -183,9 +183,9 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
 async fn hand_over(world: &World, node: &Node, broker: &Broker) {
     loop {
         tokio::time::sleep(LOOK).await;
-        let Some(wish) = node.hand_over.borrow_mut().take() else { continue };
+        let Some(request) = node.hand_over.borrow_mut().take() else { continue };
         let caller = Caller::default();
-        let (name, HandOver { topic, partition }) = (&node.name, wish);
+        let (name, HandOver { topic, partition }) = (&node.name, request);
         match broker.hand_over(&caller, Some((&topic, partition))).await {
             Ok(moved) if moved.iter().any(|(_, is_done)| *is_done) => {
                 world.tally.borrow_mut().count(FaultKind::Transfer, true);

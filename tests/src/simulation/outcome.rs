@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::director::Losses;
 use super::fault::Tally;
+use super::injector::Losses;
 
 /// Minimum number of acknowledged records in a run.
 pub(super) const ACKNOWLEDGED_MIN: u64 = 1_000;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use duramen_client::Compression;
 
-use super::dice::Dice;
 use super::fault::FaultKind;
+use super::rng::Rng;
 
 /// Minimum simulated time with faults.
 pub const FAULTS_MIN: Duration = Duration::from_secs(62);
@@ -101,21 +101,21 @@ pub(super) struct Episode {
 impl Plan {
     /// Creates the plan of a seed, with faults of these kinds only.
     pub(super) fn draw(seed: u64, kinds: &[FaultKind]) -> Self {
-        let dice = Dice::new(seed, 1);
-        let nodes = if dice.percent(20) { 5 } else { 3 };
-        let topics = draw_topics(&dice, nodes);
-        let producers = (0..dice.of(2..=4)).map(|_| draw_producer(&dice, topics.len())).collect();
-        let consumers = (0..dice.of(2..=3)).map(|_| ConsumerPlan {
-            topic: dice.place(topics.len()),
-            seek_percent: dice.pick(&[0, 0, 1]),
-            polls: dice.pick(&[100, 1_000, u64::MAX]),
+        let rng = Rng::new(seed, 1);
+        let nodes = if rng.percent(20) { 5 } else { 3 };
+        let topics = draw_topics(&rng, nodes);
+        let producers = (0..rng.of(2..=4)).map(|_| draw_producer(&rng, topics.len())).collect();
+        let consumers = (0..rng.of(2..=3)).map(|_| ConsumerPlan {
+            topic: rng.place(topics.len()),
+            seek_percent: rng.pick(&[0, 0, 1]),
+            polls: rng.pick(&[100, 1_000, u64::MAX]),
         });
         let consumers = consumers.collect();
-        let members = draw_members(&Dice::new(seed, 4));
-        let faults_for = FAULTS_MIN + Duration::from_millis(dice.of(0..=12_000));
-        let latency_ms = dice.of(1..=8);
-        let snapshot_entries = dice.of(8..=40);
-        let tick_ms = dice.pick(&[1, 2, 2, 4]);
+        let members = draw_members(&Rng::new(seed, 4));
+        let faults_for = FAULTS_MIN + Duration::from_millis(rng.of(0..=12_000));
+        let latency_ms = rng.of(1..=8);
+        let snapshot_entries = rng.of(8..=40);
+        let tick_ms = rng.pick(&[1, 2, 2, 4]);
         let episodes = draw_episodes(seed, kinds, faults_for);
         Self {
             seed,
@@ -136,14 +136,14 @@ impl Plan {
     /// Returns how a node differs from the others. At most one node has a small disk, because a
     /// partition needs the disks of a majority.
     pub(super) fn node(&self, number: u64) -> NodePlan {
-        let of_cluster = Dice::new(self.seed, 5);
+        let of_cluster = Rng::new(self.seed, 5);
         let has_small_disk = of_cluster.percent(30) && of_cluster.of(1..=self.nodes) == number;
-        let dice = Dice::new(self.seed, 1_000 + number);
+        let rng = Rng::new(self.seed, 1_000 + number);
         NodePlan {
-            ahead_ms: i64::try_from(dice.of(0..=3_000)).unwrap_or(0) - 1_500,
-            disk_bytes: has_small_disk.then(|| dice.of(4..=12) << 20),
+            ahead_ms: i64::try_from(rng.of(0..=3_000)).unwrap_or(0) - 1_500,
+            disk_bytes: has_small_disk.then(|| rng.of(4..=12) << 20),
             // A node of an earlier version cannot join a cluster that was upgraded.
-            starts_old: number <= self.nodes && dice.percent(15),
+            starts_old: number <= self.nodes && rng.percent(15),
         }
     }
 
@@ -158,23 +158,23 @@ impl Plan {
     }
 }
 
-fn draw_topics(dice: &Dice, nodes: u64) -> Vec<TopicPlan> {
-    let count = dice.of(1..=2);
+fn draw_topics(rng: &Rng, nodes: u64) -> Vec<TopicPlan> {
+    let count = rng.of(1..=2);
     let topics = (0..count).map(|number| {
         let mut settings = vec![
             ("max.message.bytes", "60000".to_owned()),
-            ("segment.bytes", dice.pick(&[65_536, 131_072]).to_string()),
+            ("segment.bytes", rng.pick(&[65_536, 131_072]).to_string()),
         ];
-        if dice.percent(30) {
-            settings.push(("retention.bytes", dice.of(100_000..=400_000).to_string()));
+        if rng.percent(30) {
+            settings.push(("retention.bytes", rng.of(100_000..=400_000).to_string()));
         }
-        if dice.percent(10) {
-            settings.push(("segment.ms", dice.of(3_000..=15_000).to_string()));
+        if rng.percent(10) {
+            settings.push(("segment.ms", rng.of(3_000..=15_000).to_string()));
         }
-        let replication = if nodes == 5 && dice.percent(50) { 5 } else { 3 };
+        let replication = if nodes == 5 && rng.percent(50) { 5 } else { 3 };
         TopicPlan {
             name: format!("topic-{number}"),
-            partitions: u32::try_from(dice.of(1..=4 / count)).unwrap_or(1),
+            partitions: u32::try_from(rng.of(1..=4 / count)).unwrap_or(1),
             replication,
             settings,
         }
@@ -183,26 +183,26 @@ fn draw_topics(dice: &Dice, nodes: u64) -> Vec<TopicPlan> {
 }
 
 /// Returns the members of a consumer group, or none in half of the runs.
-fn draw_members(dice: &Dice) -> Vec<MemberPlan> {
-    let count = if dice.percent(50) { dice.of(2..=3) } else { 0 };
-    let session = Duration::from_millis(dice.of(3_000..=9_000));
+fn draw_members(rng: &Rng) -> Vec<MemberPlan> {
+    let count = if rng.percent(50) { rng.of(2..=3) } else { 0 };
+    let session = Duration::from_millis(rng.of(3_000..=9_000));
     let member = |_| MemberPlan {
-        commit_every: dice.of(1..=40),
-        lives: dice.pick(&[60, 300, u64::MAX]),
+        commit_every: rng.of(1..=40),
+        lives: rng.pick(&[60, 300, u64::MAX]),
         session,
     };
     (0..count).map(member).collect()
 }
 
-fn draw_producer(dice: &Dice, topics: usize) -> ProducerPlan {
+fn draw_producer(rng: &Rng, topics: usize) -> ProducerPlan {
     ProducerPlan {
-        topic: dice.place(topics),
-        pause_ms: dice.of(20..=70),
-        window: dice.pick(&[1, 8, 32, 100]),
-        value_bytes: dice.pick(&[16, 100, 400, 1_000]),
-        batch_bytes: dice.pick(&[500, 4_000, 50_000]),
-        requests_in_flight: dice.pick(&[1, 2, 5, 5]),
-        compression: dice.pick(&[
+        topic: rng.place(topics),
+        pause_ms: rng.of(20..=70),
+        window: rng.pick(&[1, 8, 32, 100]),
+        value_bytes: rng.pick(&[16, 100, 400, 1_000]),
+        batch_bytes: rng.pick(&[500, 4_000, 50_000]),
+        requests_in_flight: rng.pick(&[1, 2, 5, 5]),
+        compression: rng.pick(&[
             Compression::None,
             Compression::None,
             Compression::Lz4,
@@ -210,39 +210,39 @@ fn draw_producer(dice: &Dice, topics: usize) -> ProducerPlan {
             Compression::Snappy,
             Compression::Gzip,
         ]),
-        delivery_timeout: Duration::from_secs(dice.pick(&[4, 15, 40])),
+        delivery_timeout: Duration::from_secs(rng.pick(&[4, 15, 40])),
     }
 }
 
 /// Chooses a sequence of faults, some of them overlapping, with quiet periods. Every kind occurs
 /// before any is repeated.
 fn draw_episodes(seed: u64, kinds: &[FaultKind], faults_for: Duration) -> Vec<Episode> {
-    let dice = Dice::new(seed, 2);
+    let rng = Rng::new(seed, 2);
     let mut episodes = Vec::new();
     let mut menu = Vec::new();
-    let mut at = Duration::from_millis(dice.of(500..=2_500));
+    let mut at = Duration::from_millis(rng.of(500..=2_500));
     while at + Duration::from_secs(2) < faults_for && !kinds.is_empty() {
         if menu.is_empty() {
             menu = kinds.to_vec();
-            dice.shuffle(&mut menu);
+            rng.shuffle(&mut menu);
         }
         let Some(kind) = menu.pop() else { break };
         if is_once(kind) && episodes.iter().any(|done: &Episode| excludes(done.kind, kind)) {
-            at += Duration::from_millis(dice.of(100..=500));
+            at += Duration::from_millis(rng.of(100..=500));
             continue;
         }
-        let lasts = match dice.of(0..=9) {
-            0..=3 => dice.of(200..=1_200),
-            4..=7 => dice.of(1_200..=4_000),
-            _ => dice.of(4_000..=9_000),
+        let lasts = match rng.of(0..=9) {
+            0..=3 => rng.of(200..=1_200),
+            4..=7 => rng.of(1_200..=4_000),
+            _ => rng.of(4_000..=9_000),
         };
         let lasts = Duration::from_millis(lasts);
         episodes.push(Episode { at, lasts, kind });
-        at += match dice.of(0..=9) {
+        at += match rng.of(0..=9) {
             // Overlaps with this fault.
-            0..=3 => Duration::from_millis(dice.of(100..=1_500)),
-            4..=7 => lasts + Duration::from_millis(dice.of(300..=2_000)),
-            _ => lasts + Duration::from_millis(dice.of(2_000..=5_000)),
+            0..=3 => Duration::from_millis(rng.of(100..=1_500)),
+            4..=7 => lasts + Duration::from_millis(rng.of(300..=2_000)),
+            _ => lasts + Duration::from_millis(rng.of(2_000..=5_000)),
         };
     }
     episodes

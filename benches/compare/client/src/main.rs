@@ -2,7 +2,6 @@
 //! `duramen bench` runs on Duramen, measures them in the same way, and prints a JSON object with
 //! the same fields.
 
-mod flight;
 mod kafka;
 mod nats;
 mod payload;
@@ -10,6 +9,7 @@ mod received;
 mod redis;
 mod report;
 mod schedule;
+mod tracker;
 mod usage;
 
 use std::process::ExitCode;

@@ -82,10 +82,10 @@ pub(crate) fn e2e(load: &Load) -> Result<Counted, Error> {
     let schedule = Schedule::new(load);
     let sender = runtime.block_on(Sender::new(client, load, schedule.window()))?;
     let metering = meter(schedule.window(), &load.pids);
-    let flight = sender.flight();
+    let tracker = sender.tracker();
     let receiving = runtime.spawn(async move {
         let mut received = Received::new(schedule);
-        while !received.is_over(flight.finished(), Instant::now()) {
+        while !received.is_over(tracker.finished(), Instant::now()) {
             match timeout(LOOK, messages.next()).await {
                 Ok(Some(Ok(message))) => received.take(&message.payload),
                 Ok(Some(Err(error))) => received.fail(error.to_string()),

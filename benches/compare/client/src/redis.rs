@@ -88,10 +88,10 @@ pub(crate) fn e2e(load: &Load) -> Result<Counted, Error> {
     let schedule = Schedule::new(load);
     let mut sender = Sender::new(connection, load, 1, schedule.window())?;
     let metering = meter(schedule.window(), &load.pids);
-    let flight = sender.flight();
+    let tracker = sender.tracker();
     let receiving = runtime.spawn(async move {
         let mut received = Received::new(schedule);
-        while !received.is_over(flight.finished(), Instant::now()) {
+        while !received.is_over(tracker.finished(), Instant::now()) {
             match reader.next(Some(LOOK)).await {
                 Ok(values) => values.iter().for_each(|value| received.take(value)),
                 Err(error) => {

@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 
 use duramen_client::NewTopic;
 
+use super::fixture::{Fixture, TOPIC};
 use super::metadata::{are_there, names};
-use super::stage::{Stage, TOPIC};
 use crate::processes::{Outcome, eventually, flip_bit, segments};
 
 /// Number of sealed segments that a replica must have before it is damaged.
 const SEALED_MIN: usize = 2;
 
 /// Flips two bits in every sealed segment of a node while the node is stopped.
-pub(super) async fn bit_errors(stage: &mut Stage) -> Outcome {
-    let (leader, _) = stage.leader(TOPIC).await?;
-    let victim = *stage.others(leader).first().ok_or("one node")?;
+pub(super) async fn bit_errors(fixture: &mut Fixture) -> Outcome {
+    let (leader, _) = fixture.leader(TOPIC).await?;
+    let victim = *fixture.others(leader).first().ok_or("one node")?;
     eventually("all replicas have sealed segments", async || {
-        let node = stage.arena.cluster.nodes.iter().find(|node| node.id == victim);
+        let node = fixture.testbed.cluster.nodes.iter().find(|node| node.id == victim);
         for replica in node.ok_or("no such node")?.replica_dirs()? {
             let count = segments(&replica)?.len();
             if count <= SEALED_MIN {
@@ -28,10 +28,10 @@ pub(super) async fn bit_errors(stage: &mut Stage) -> Outcome {
         Ok(())
     })
     .await?;
-    stage.arena.doubt(victim);
-    stage.arena.terminate(victim).await?;
+    fixture.testbed.distrust(victim);
+    fixture.testbed.terminate(victim).await?;
     let mut flipped = 0;
-    for replica in stage.arena.cluster.node(victim).replica_dirs()? {
+    for replica in fixture.testbed.cluster.node(victim).replica_dirs()? {
         let mut sealed = segments(&replica)?;
         sealed.pop();
         for segment in sealed {
@@ -44,50 +44,50 @@ pub(super) async fn bit_errors(stage: &mut Stage) -> Outcome {
     if flipped == 0 {
         return Err("no bit was flipped".into());
     }
-    stage.arena.start_nodes(&[victim].into())?;
-    stage.arena.cluster.node(victim).wait_ready().await?;
-    stage.serves().await?;
+    fixture.testbed.start_nodes(&[victim].into())?;
+    fixture.testbed.cluster.node(victim).wait_ready().await?;
+    fixture.serves().await?;
     // The damaged replicas are replaced first. Then the other nodes can restart, one after the
     // other.
-    stage.arena.cluster.wait_in_sync(TOPIC, 3).await?;
-    for other in stage.others(victim) {
-        stage.arena.terminate(other).await?;
-        stage.arena.start_nodes(&[other].into())?;
-        stage.arena.cluster.node(other).wait_ready().await?;
-        stage.serves().await?;
+    fixture.testbed.cluster.wait_in_sync(TOPIC, 3).await?;
+    for other in fixture.others(victim) {
+        fixture.testbed.terminate(other).await?;
+        fixture.testbed.start_nodes(&[other].into())?;
+        fixture.testbed.cluster.node(other).wait_ready().await?;
+        fixture.serves().await?;
     }
     Ok(())
 }
 
 /// Damages the metadata of a stopped node, then restarts all nodes.
-pub(super) async fn metadata(stage: &mut Stage) -> Outcome {
+pub(super) async fn metadata(fixture: &mut Fixture) -> Outcome {
     for number in 0..3 {
         let topic = NewTopic::new(format!("kept-{number}")).replication_factor(3);
-        stage.client.admin().create_topic(topic).await?;
+        fixture.client.admin().create_topic(topic).await?;
     }
-    let expected = names(stage).await?;
+    let expected = names(fixture).await?;
     let victim = 3;
-    stage.arena.cluster.wait_in_sync(TOPIC, 3).await?;
-    stage.arena.doubt(victim);
-    stage.arena.terminate(victim).await?;
-    let before = replicas(stage)?;
-    let metadata = stage.arena.cluster.node(victim).dir.join("metadata");
+    fixture.testbed.cluster.wait_in_sync(TOPIC, 3).await?;
+    fixture.testbed.distrust(victim);
+    fixture.testbed.terminate(victim).await?;
+    let before = replicas(fixture)?;
+    let metadata = fixture.testbed.cluster.node(victim).dir.join("metadata");
     if damage_all(&metadata)? == 0 {
         return Err(format!("nothing was damaged in {}", metadata.display()).into());
     }
-    stage.arena.start_nodes(&[victim].into())?;
-    stage.arena.cluster.node(victim).wait_ready().await?;
-    stage.serves().await?;
-    stage.arena.wait_voters().await?;
-    are_there(stage, &expected).await?;
-    for other in stage.others(victim) {
-        stage.arena.terminate(other).await?;
-        stage.arena.start_nodes(&[other].into())?;
-        stage.arena.cluster.node(other).wait_ready().await?;
-        stage.serves().await?;
+    fixture.testbed.start_nodes(&[victim].into())?;
+    fixture.testbed.cluster.node(victim).wait_ready().await?;
+    fixture.serves().await?;
+    fixture.testbed.wait_voters().await?;
+    are_there(fixture, &expected).await?;
+    for other in fixture.others(victim) {
+        fixture.testbed.terminate(other).await?;
+        fixture.testbed.start_nodes(&[other].into())?;
+        fixture.testbed.cluster.node(other).wait_ready().await?;
+        fixture.serves().await?;
     }
-    are_there(stage, &expected).await?;
-    let after = replicas(stage)?;
+    are_there(fixture, &expected).await?;
+    let after = replicas(fixture)?;
     if before != after {
         return Err(format!("the replicas on disk changed from {before:?} to {after:?}").into());
     }
@@ -95,9 +95,9 @@ pub(super) async fn metadata(stage: &mut Stage) -> Outcome {
 }
 
 /// Returns the directories of all partition replicas on all nodes.
-fn replicas(stage: &Stage) -> Outcome<BTreeSet<PathBuf>> {
+fn replicas(fixture: &Fixture) -> Outcome<BTreeSet<PathBuf>> {
     let mut all = BTreeSet::new();
-    for node in &stage.arena.cluster.nodes {
+    for node in &fixture.testbed.cluster.nodes {
         all.extend(node.replica_dirs()?);
     }
     Ok(all)

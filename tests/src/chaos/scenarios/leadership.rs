@@ -7,8 +7,8 @@ use duramen_client::NewTopic;
 use duramen_proto::v1;
 use tokio::time::Instant;
 
+use super::fixture::{ASIDE, Fixture};
 use super::quorum::plain;
-use super::stage::{ASIDE, Stage};
 use crate::chaos::Link;
 use crate::processes::{Outcome, Wire};
 
@@ -19,22 +19,22 @@ const ASKED: Duration = Duration::from_millis(1_500);
 const ALONE_MS: u32 = 500;
 
 /// Repeatedly kills the leader and disconnects the next one as soon as it reports its leadership.
-pub(super) async fn cut_off_when_elected(stage: &mut Stage) -> Outcome {
-    stage.create_aside(NewTopic::new(ASIDE)).await?;
-    for turn in 0..2 * stage.turns {
-        let stored = stage.produce(&plain(&format!("turn {turn}"))).await?.base_offset;
-        let (old, epoch) = stage.leader(ASIDE).await?;
-        stage.arena.kill(&[old].into()).await?;
-        let new = elected(stage, old, epoch).await?;
-        for other in stage.others(new) {
-            stage.arena.links.set_both(new, other, Link::Silent);
+pub(super) async fn cut_off_when_elected(fixture: &mut Fixture) -> Outcome {
+    fixture.create_aside(NewTopic::new(ASIDE)).await?;
+    for turn in 0..2 * fixture.turns {
+        let stored = fixture.produce(&plain(&format!("turn {turn}"))).await?.base_offset;
+        let (old, epoch) = fixture.leader(ASIDE).await?;
+        fixture.testbed.kill(&[old].into()).await?;
+        let new = elected(fixture, old, epoch).await?;
+        for other in fixture.others(new) {
+            fixture.testbed.links.set_both(new, other, Link::Silent);
         }
-        let wire = stage.arena.cluster.node(new).wire();
+        let wire = fixture.testbed.cluster.node(new).wire();
         ask(wire, stored).await?;
-        stage.arena.links.open_all();
-        stage.arena.start_nodes(&[old].into())?;
-        stage.arena.cluster.wait_ready().await?;
-        stage.serves().await?;
+        fixture.testbed.links.open_all();
+        fixture.testbed.start_nodes(&[old].into())?;
+        fixture.testbed.cluster.wait_ready().await?;
+        fixture.serves().await?;
     }
     Ok(())
 }
@@ -45,18 +45,18 @@ const SERVES_ALONE_MAX: Duration = Duration::from_millis(1_500);
 
 /// Isolates a leader and requests records and offsets from it until long after the end of its
 /// lease.
-pub(super) async fn cut_off_while_serving(stage: &mut Stage) -> Outcome {
-    stage.create_aside(NewTopic::new(ASIDE)).await?;
-    for turn in 0..2 * stage.turns {
-        let stored = stage.produce(&plain(&format!("turn {turn}"))).await?.base_offset;
-        let (old, _) = stage.leader(ASIDE).await?;
-        let others = stage.others(old);
+pub(super) async fn cut_off_while_serving(fixture: &mut Fixture) -> Outcome {
+    fixture.create_aside(NewTopic::new(ASIDE)).await?;
+    for turn in 0..2 * fixture.turns {
+        let stored = fixture.produce(&plain(&format!("turn {turn}"))).await?.base_offset;
+        let (old, _) = fixture.leader(ASIDE).await?;
+        let others = fixture.others(old);
         for other in &others {
-            stage.arena.links.set_both(old, *other, Link::Silent);
+            fixture.testbed.links.set_both(old, *other, Link::Silent);
         }
         let cut = Instant::now();
-        let mut wire = stage.arena.cluster.node(old).wire();
-        stage.produce_at(&others, &plain("by another leader")).await?;
+        let mut wire = fixture.testbed.cluster.node(old).wire();
+        fixture.produce_at(&others, &plain("by another leader")).await?;
         while cut.elapsed() < 2 * SERVES_ALONE_MAX {
             let asked = cut.elapsed();
             let is_late = asked > SERVES_ALONE_MAX;
@@ -70,16 +70,16 @@ pub(super) async fn cut_off_while_serving(stage: &mut Stage) -> Outcome {
                 .into());
             }
         }
-        stage.arena.links.open_all();
-        stage.serves().await?;
+        fixture.testbed.links.open_all();
+        fixture.serves().await?;
     }
     Ok(())
 }
 
 /// Returns the first node that reports itself as the leader of a later epoch.
-async fn elected(stage: &Stage, old: u64, epoch: u64) -> Outcome<u64> {
-    let others = stage.others(old);
-    let nodes = stage.arena.cluster.nodes.iter().filter(|node| others.contains(&node.id));
+async fn elected(fixture: &Fixture, old: u64, epoch: u64) -> Outcome<u64> {
+    let others = fixture.others(old);
+    let nodes = fixture.testbed.cluster.nodes.iter().filter(|node| others.contains(&node.id));
     let wires: Vec<_> = nodes.map(|node| (node.id, node.wire())).collect();
     let deadline = Instant::now() + crate::processes::DEADLINE;
     while Instant::now() < deadline {

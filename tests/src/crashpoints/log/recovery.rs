@@ -12,7 +12,7 @@ use duramen_log::{
 };
 use duramen_types::{ClusterId, LogIndex, NodeId, ReplicaId, Term, Timestamp};
 
-use crate::crashpoints::subject::{Expected, Found, Wrong, chain};
+use crate::crashpoints::subject::{Expected, Recovered, Violation, chain};
 
 pub(super) const DIR: &str = "/logs/p0";
 pub(super) const IDENTITY: LogIdentity =
@@ -25,7 +25,7 @@ pub(super) struct ExpectedLog {
 }
 
 impl Expected for ExpectedLog {
-    fn recover(&self, disk: &SimDisk) -> Result<Found, Wrong> {
+    fn recover(&self, disk: &SimDisk) -> Result<Recovered, Violation> {
         let (_, _, recovered) = self.open_and_check(disk, &self.model)?;
         let (first, end) = (recovered.first(), recovered.end());
         let mut hasher = std::hash::DefaultHasher::new();
@@ -36,7 +36,7 @@ impl Expected for ExpectedLog {
         Ok(format!("frames {first} to {end} ({:016x})", hasher.finish()))
     }
 
-    fn carry_on(&self, disk: &SimDisk) -> Result<(), Wrong> {
+    fn check_usable(&self, disk: &SimDisk) -> Result<(), Violation> {
         let (log, recovery, mut model) = self.open_and_check(disk, &self.model)?;
         let term = log.last().map_or(Term::ZERO, |(term, _)| term);
         for _ in 0..4 {
@@ -49,7 +49,9 @@ impl Expected for ExpectedLog {
         disk.reopen();
         let (_, recovery, _) = self.open_and_check(disk, &model)?;
         match recovery.torn {
-            Some(torn) => Err(Wrong::refused(format!("synced data is reported as torn: {torn:?}"))),
+            Some(torn) => {
+                Err(Violation::refused(format!("synced data is reported as torn: {torn:?}")))
+            }
             None => Ok(()),
         }
     }
@@ -60,9 +62,9 @@ impl ExpectedLog {
         &self,
         disk: &SimDisk,
         model: &Model,
-    ) -> Result<(Arc<Log>, Recovery, Model), Wrong> {
+    ) -> Result<(Arc<Log>, Recovery, Model), Violation> {
         let opened = open(disk, self.options);
-        let (log, recovery) = opened.map_err(|error| Wrong::refused(chain(&error)))?;
+        let (log, recovery) = opened.map_err(|error| Violation::refused(chain(&error)))?;
         match model.check(&log, &recovery) {
             Ok(recovered) => Ok((log, recovery, recovered)),
             Err(error) => Err(self.explain(disk, error.into())),
@@ -70,7 +72,7 @@ impl ExpectedLog {
     }
 
     /// Adds the result of a verification to an error.
-    fn explain(&self, sim: &SimDisk, wrong: Wrong) -> Wrong {
+    fn explain(&self, sim: &SimDisk, violation: Violation) -> Violation {
         let disk: Arc<dyn Disk> = Arc::new(sim.clone());
         let verified = match verify_dir(&disk, Path::new(DIR), &mut |_| {}) {
             Ok(report) => {
@@ -82,7 +84,7 @@ impl ExpectedLog {
         };
         let fault = open(sim, self.options).ok().and_then(|(log, _)| first_fault(&log));
         let fault = fault.as_ref().map_or_else(String::new, |fault| chain(fault));
-        Wrong { what: format!("{}; {verified} {fault}", wrong.what), ..wrong }
+        Violation { what: format!("{}; {verified} {fault}", violation.what), ..violation }
     }
 }
 
@@ -94,7 +96,7 @@ fn first_fault(log: &Log) -> Option<LogError> {
         .find_map(|index| log.read(index, index.next(), 1).err())
 }
 
-impl From<ModelError> for Wrong {
+impl From<ModelError> for Violation {
     fn from(error: ModelError) -> Self {
         match error {
             ModelError::Log(_) | ModelError::Damaged(_) => Self::refused(chain(&error)),

@@ -10,7 +10,7 @@ use duramen_types::{NodeId, Offset, ReplicaId, Term};
 
 use super::running::Running;
 use super::{Replicas, batch, propose};
-use crate::crashpoints::subject::{Expected, Found, Wrong};
+use crate::crashpoints::subject::{Expected, Recovered, Violation};
 
 /// The expected content of a partition.
 #[derive(Clone, Debug)]
@@ -137,7 +137,7 @@ impl Known {
     }
 
     /// Starts a node on a disk and checks its content.
-    pub(super) fn start(&self, sim: &SimDisk) -> Result<(Running, Contents), Wrong> {
+    pub(super) fn start(&self, sim: &SimDisk) -> Result<(Running, Contents), Violation> {
         let running = Running::start(sim, self.node)?;
         running.block_on(running.remove_all(&self.removing))?;
         let open = running.block_on(running.open_all(&self.certain(), &self.doubtful))?;
@@ -147,11 +147,11 @@ impl Known {
             let known = self.terms.get(&(*id, *replica)).copied();
             if term.is_some() && term <= known {
                 let what = format!("{id} returned to term {term:?} after {known:?}");
-                return Err(Wrong::changed(what));
+                return Err(Violation::changed(what));
             }
             if let Some(known) = self.partitions.get(id) {
-                let found = running.block_on(running.records(*id)).map_err(Wrong::refused)?;
-                let start = running.group(*id).map_err(Wrong::refused)?;
+                let found = running.block_on(running.records(*id)).map_err(Violation::refused)?;
+                let start = running.group(*id).map_err(Violation::refused)?;
                 let start = start.progress().borrow().log_start_offset;
                 known.compare(*id, start, &found)?;
                 records.insert(*id, found);
@@ -162,17 +162,17 @@ impl Known {
         Ok((running, Contents { open, records, commands }))
     }
 
-    fn compare_commands(&self, found: &[Bytes]) -> Result<(), Wrong> {
+    fn compare_commands(&self, found: &[Bytes]) -> Result<(), Violation> {
         let Some(more) = found.strip_prefix(&self.commands[..]) else {
             let (found, known) = (found.len(), self.commands.len());
-            return Err(Wrong::lost(format!(
+            return Err(Violation::lost(format!(
                 "{found} commands instead of the {known} applied ones"
             )));
         };
         if more.iter().all(|command| self.maybe_commands.contains(command)) {
             Ok(())
         } else {
-            Err(Wrong::changed("an unknown command"))
+            Err(Violation::changed("an unknown command"))
         }
     }
 }
@@ -183,34 +183,36 @@ impl Partition {
         id: GroupId,
         start: Offset,
         found: &BTreeMap<Offset, Bytes>,
-    ) -> Result<(), Wrong> {
+    ) -> Result<(), Violation> {
         if start < self.trimmed {
             let trimmed = self.trimmed;
-            return Err(Wrong::changed(format!(
+            return Err(Violation::changed(format!(
                 "{id} starts at {start}, but was trimmed to {trimmed}"
             )));
         }
         if start > self.trim_target {
             let target = self.trim_target;
-            return Err(Wrong::lost(format!(
+            return Err(Violation::lost(format!(
                 "{id} starts at {start}, but only {target} was requested"
             )));
         }
         for (offset, (_, value)) in self.acknowledged.range(start..) {
             if found.get(offset) != Some(value) {
-                return Err(Wrong::lost(format!("{id}: the record at {offset} was lost")));
+                return Err(Violation::lost(format!("{id}: the record at {offset} was lost")));
             }
         }
         let mut more = found.iter().filter(|(offset, _)| !self.acknowledged.contains_key(offset));
         match more.find(|(_, value)| !self.maybe.contains(value)) {
-            Some((offset, _)) => Err(Wrong::changed(format!("{id}: unknown record at {offset}"))),
+            Some((offset, _)) => {
+                Err(Violation::changed(format!("{id}: unknown record at {offset}")))
+            }
             None => Ok(()),
         }
     }
 }
 
 impl Expected for Known {
-    fn recover(&self, disk: &SimDisk) -> Result<Found, Wrong> {
+    fn recover(&self, disk: &SimDisk) -> Result<Recovered, Violation> {
         let (_, found) = self.start(disk)?;
         let mut text = format!("{:?}, {} commands", found.open, found.commands.len());
         for (id, records) in &found.records {
@@ -222,16 +224,17 @@ impl Expected for Known {
         Ok(text)
     }
 
-    fn carry_on(&self, disk: &SimDisk) -> Result<(), Wrong> {
+    fn check_usable(&self, disk: &SimDisk) -> Result<(), Violation> {
         let (running, found) = self.start(disk)?;
         let value = Bytes::from_static(b"one more");
         let mut expected = self.clone();
         expected.settle(found);
         let ids: Vec<GroupId> = expected.partitions.keys().copied().collect();
         for id in ids {
-            let group = running.group(id).map_err(Wrong::refused)?;
-            let proposal = batch(&value).map_err(Wrong::refused)?;
-            let applied = running.block_on(propose(&group, proposal)).map_err(Wrong::refused)?;
+            let group = running.group(id).map_err(Violation::refused)?;
+            let proposal = batch(&value).map_err(Violation::refused)?;
+            let applied =
+                running.block_on(propose(&group, proposal)).map_err(Violation::refused)?;
             if let Some(known) = expected.partitions.get_mut(&id) {
                 known.acknowledged.insert(applied.base_offset, (u64::MAX, value.clone()));
             }

@@ -18,18 +18,18 @@ use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, Offset, Repl
 
 use super::{DIR, Replicas};
 use crate::crashpoints::small_segments;
-use crate::crashpoints::subject::{Wrong, chain};
+use crate::crashpoints::subject::{Violation, chain};
 
 const INCARNATION: ReplicaId = ReplicaId::new(1);
 
 /// The commands that the state machine has applied, in order.
-pub(super) type Book = Arc<Mutex<Vec<Bytes>>>;
+pub(super) type CommandList = Arc<Mutex<Vec<Bytes>>>;
 
 /// A node with its own runtime.
 pub(super) struct Running {
     pub(super) host: Arc<RaftHost>,
     pub(super) fail_stop: FailStop,
-    pub(super) book: Book,
+    pub(super) command_list: CommandList,
     runtime: tokio::runtime::Runtime,
 }
 
@@ -48,10 +48,10 @@ pub(super) async fn within<T>(future: impl Future<Output = T>) -> Result<T, Stri
 
 impl Running {
     /// Starts a node without any open group.
-    pub(super) fn start(sim: &SimDisk, node: NodeId) -> Result<Self, Wrong> {
+    pub(super) fn start(sim: &SimDisk, node: NodeId) -> Result<Self, Violation> {
         let builder = &mut tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build();
-        let runtime = runtime.map_err(|error| Wrong::refused(chain(&error)))?;
+        let runtime = runtime.map_err(|error| Violation::refused(chain(&error)))?;
         let seed = sim.mutations();
         duramen_raft::seed_elections(seed);
         let env = Env {
@@ -70,8 +70,8 @@ impl Running {
         };
         let fail_stop = FailStop::new();
         let opening = async { RaftHost::open(&env, Path::new(DIR), local, fail_stop.clone()) };
-        let host = runtime.block_on(opening).map_err(|error| Wrong::refused(chain(&error)))?;
-        Ok(Self { host, fail_stop, book: Book::default(), runtime })
+        let host = runtime.block_on(opening).map_err(|error| Violation::refused(chain(&error)))?;
+        Ok(Self { host, fail_stop, command_list: CommandList::default(), runtime })
     }
 
     pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
@@ -83,7 +83,7 @@ impl Running {
     }
 
     /// Creates a replica, initializes its group, and waits until it is available.
-    pub(super) async fn found(&self, id: GroupId, replica: ReplicaId) -> Result<(), String> {
+    pub(super) async fn found_group(&self, id: GroupId, replica: ReplicaId) -> Result<(), String> {
         let created = self.host.create_replica(id, replica, options()).await;
         created.map_err(|error| chain(&error))?;
         self.open(id, replica).await.map_err(|error| chain(&error))?;
@@ -98,9 +98,9 @@ impl Running {
         id: GroupId,
         replica: ReplicaId,
     ) -> Result<(), duramen_raft::GroupOpenError> {
-        let lines = Arc::clone(&self.book);
+        let lines = Arc::clone(&self.command_list);
         let machine = (id == GroupId::Metadata)
-            .then(|| Box::new(BookMachine { lines }) as Box<dyn StateMachine>);
+            .then(|| Box::new(CommandListMachine { lines }) as Box<dyn StateMachine>);
         let members = BTreeMap::from([(replica, self.host.identity().node)]);
         let spec =
             GroupSpec { id, replica, members, log: options(), machine, snapshot_entries: None };
@@ -113,7 +113,7 @@ impl Running {
         &self,
         certain: &Replicas,
         doubtful: &Replicas,
-    ) -> Result<Replicas, Wrong> {
+    ) -> Result<Replicas, Violation> {
         let mut open = Replicas::new();
         for (id, replica) in certain.iter().chain(doubtful) {
             let (id, replica) = (*id, *replica);
@@ -124,27 +124,27 @@ impl Running {
             match self.open(id, replica).await {
                 Ok(()) if is_doubtful && !self.is_founded(id) => {
                     let removed = self.host.remove_replica(id, replica).await;
-                    removed.map_err(|error| Wrong::refused(chain(&error)))?;
+                    removed.map_err(|error| Violation::refused(chain(&error)))?;
                 }
                 Ok(()) => {
                     open.insert(id, replica);
-                    self.serving(id).await.map_err(Wrong::refused)?;
+                    self.serving(id).await.map_err(Violation::refused)?;
                 }
                 Err(_) if is_doubtful => {
                     let removed = self.host.remove_replica(id, replica).await;
-                    removed.map_err(|error| Wrong::refused(chain(&error)))?;
+                    removed.map_err(|error| Violation::refused(chain(&error)))?;
                 }
-                Err(error) => return Err(Wrong::refused(chain(&error))),
+                Err(error) => return Err(Violation::refused(chain(&error))),
             }
         }
         Ok(open)
     }
 
     /// Continues the removals that a crash interrupted.
-    pub(super) async fn remove_all(&self, removing: &Replicas) -> Result<(), Wrong> {
+    pub(super) async fn remove_all(&self, removing: &Replicas) -> Result<(), Violation> {
         for (id, replica) in removing {
             let removed = self.host.remove_replica(*id, *replica).await;
-            removed.map_err(|error| Wrong::refused(chain(&error)))?;
+            removed.map_err(|error| Violation::refused(chain(&error)))?;
         }
         Ok(())
     }
@@ -195,7 +195,7 @@ impl Running {
 
     /// Returns the commands that the metadata group has applied.
     pub(super) fn commands(&self) -> Vec<Bytes> {
-        self.book.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.command_list.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -204,11 +204,11 @@ fn options() -> LogOptions {
 }
 
 /// A state machine that stores all commands.
-struct BookMachine {
-    lines: Book,
+struct CommandListMachine {
+    lines: CommandList,
 }
 
-impl StateMachine for BookMachine {
+impl StateMachine for CommandListMachine {
     fn apply(&mut self, index: MetadataIndex, command: &[u8]) -> Bytes {
         let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
         lines.push(Bytes::copy_from_slice(command));

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use duramen_client::{ClientError, Consumer, ConsumerOptions, Offset, PartitionId, Start};
 
-use super::super::dice::Dice;
 use super::super::plan::ConsumerPlan;
+use super::super::rng::Rng;
 use super::super::world::{Phase, World};
 use super::{RETRY, connect};
 use crate::workload::{PollEnd, Reader};
@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(500);
 struct RandomReader {
     world: Rc<World>,
     plan: ConsumerPlan,
-    dice: Dice,
+    rng: Rng,
     reader: Reader,
     /// The next position in each partition, once it has started.
     positions: BTreeMap<PartitionId, Offset>,
@@ -32,7 +32,7 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
     let plan = world.plan.consumers[at];
     let mut reader = RandomReader {
         plan,
-        dice: Dice::new(world.plan.seed, 200 + number),
+        rng: Rng::new(world.plan.seed, 200 + number),
         reader: Reader::new(&world.recorder, world.first_key(plan.topic)),
         positions: BTreeMap::new(),
         world,
@@ -56,7 +56,7 @@ impl RandomReader {
     fn begin(&self) -> ConsumerOptions {
         let mut options = ConsumerOptions::default();
         if self.positions.is_empty() {
-            let start = if self.dice.percent(70) { Start::First } else { Start::Last(0) };
+            let start = if self.rng.percent(70) { Start::First } else { Start::Last(0) };
             options = options.start(start);
         }
         for (partition, offset) in &self.positions {
@@ -75,7 +75,7 @@ impl RandomReader {
             if !self.poll(&mut consumer).await {
                 break;
             }
-            if self.dice.percent(self.plan.seek_percent) {
+            if self.rng.percent(self.plan.seek_percent) {
                 self.seek(&mut consumer).await;
             }
         }
@@ -103,12 +103,12 @@ impl RandomReader {
 
     async fn seek(&mut self, consumer: &mut Consumer) {
         let partitions: Vec<_> = consumer.partitions().collect();
-        let partition = self.dice.pick(&partitions);
+        let partition = self.rng.pick(&partitions);
         let position = consumer.position(partition).map_or(0, Offset::get);
-        let start = match self.dice.of(0..=9) {
+        let start = match self.rng.of(0..=9) {
             0 => Start::First,
-            1..=4 => Start::Last(self.dice.of(0..=50)),
-            _ => Start::Offset(Offset::new(position - self.dice.of(0..=position.min(200)))),
+            1..=4 => Start::Last(self.rng.of(0..=50)),
+            _ => Start::Offset(Offset::new(position - self.rng.of(0..=position.min(200)))),
         };
         self.go_to(consumer, partition, start).await;
     }

@@ -18,8 +18,8 @@ use kafka_protocol::messages::{InitProducerIdRequest, MetadataRequest, ProduceRe
 use kafka_protocol::protocol::{Request, StrBytes};
 use tokio::time::Instant;
 
-use super::super::dice::Dice;
 use super::super::plan::Plan;
+use super::super::rng::Rng;
 use super::super::world::{Phase, World};
 use super::{CALL_TIMEOUT, RETRY, env};
 use crate::kafka::KafkaWire;
@@ -35,16 +35,16 @@ const FATAL: [i16; 3] = [OUT_OF_ORDER_SEQUENCE_NUMBER, 47, 59];
 
 /// Runs the producer until the load ends.
 pub(super) async fn run(world: Rc<World>) {
-    let dice = Dice::new(world.plan.seed, 400);
+    let rng = Rng::new(world.plan.seed, 400);
     let mut links = Links { env: env(&world, 400), open: BTreeMap::new() };
     world.reached(Phase::Faults).await;
     while !world.is_load_over() {
-        let node = format!("{}:9092", Plan::node_name(dice.of(1..=world.plan.nodes)));
+        let node = format!("{}:9092", Plan::node_name(rng.of(1..=world.plan.nodes)));
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         match links.call(&node, &request, 4).await {
             Ok(issued) if issued.error_code == 0 => {
                 let id = u64::try_from(issued.producer_id.0).unwrap_or(0);
-                produce(&world, &dice, &mut links, ProducerId::new(id)).await;
+                produce(&world, &rng, &mut links, ProducerId::new(id)).await;
             }
             _ => tokio::time::sleep(RETRY).await,
         }
@@ -53,17 +53,17 @@ pub(super) async fn run(world: Rc<World>) {
 }
 
 /// Sends batches until the outcome of one is unknown, or the load ends.
-async fn produce(world: &World, dice: &Dice, links: &mut Links, producer: ProducerId) {
+async fn produce(world: &World, rng: &Rng, links: &mut Links, producer: ProducerId) {
     let process = Recorder::new_process();
     let mut sequences: BTreeMap<u32, u32> = BTreeMap::new();
     while !world.is_load_over() {
-        tokio::time::sleep(Duration::from_millis(dice.of(0..=100))).await;
-        let topic = dice.place(world.plan.topics.len());
-        let partition = dice.of(0..=u64::from(world.plan.topics[topic].partitions) - 1);
+        tokio::time::sleep(Duration::from_millis(rng.of(0..=100))).await;
+        let topic = rng.place(world.plan.topics.len());
+        let partition = rng.of(0..=u64::from(world.plan.topics[topic].partitions) - 1);
         let partition = u32::try_from(partition).unwrap_or(0);
         let Some(key) = world.key(topic, PartitionId::new(partition)) else { continue };
         let sends: Vec<_> =
-            (0..dice.of(1..=3)).map(|_| world.recorder.begin_send(process, key)).collect();
+            (0..rng.of(1..=3)).map(|_| world.recorder.begin_send(process, key)).collect();
         let sequence = sequences.entry(key).or_default();
         let stamp = ProducerStamp {
             id: producer,

@@ -9,8 +9,8 @@ use duramen_client::{
     Client, ClientError, CommitOutcome, GroupConsumer, GroupOptions, GroupRecord, GroupSubscription,
 };
 
-use super::super::dice::Dice;
 use super::super::plan::MemberPlan;
+use super::super::rng::Rng;
 use super::super::world::{Phase, World};
 use super::{RETRY, connect};
 use crate::workload::value_of;
@@ -29,7 +29,7 @@ const IDLE: Duration = Duration::from_secs(12);
 struct Reader {
     world: Rc<World>,
     plan: MemberPlan,
-    dice: Dice,
+    rng: Rng,
     number: u32,
 }
 
@@ -39,7 +39,7 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
     world.reached(Phase::Faults).await;
     let reader = Reader {
         plan: world.plan.members[at],
-        dice: Dice::new(world.plan.seed, 400 + number),
+        rng: Rng::new(world.plan.seed, 400 + number),
         number: u32::try_from(at).unwrap_or(0),
         world,
     };
@@ -92,7 +92,7 @@ impl Reader {
                 self.commit(&consumer).await;
             }
         }
-        if self.dice.percent(50) {
+        if self.rng.percent(50) {
             consumer.close().await?;
         }
         Ok(false)
@@ -139,7 +139,7 @@ impl Reader {
 
 /// Checks at the end that no committed offset was lost and that the group has reached the end of
 /// every partition. Returns whether the coordinator responded.
-pub(super) async fn look_back(world: &World, client: &Client) -> bool {
+pub(super) async fn check_offsets(world: &World, client: &Client) -> bool {
     let asked = world.recorder.with(|history| history.mark());
     let described = match client.groups().describe(GROUP).await {
         Ok(described) => described,

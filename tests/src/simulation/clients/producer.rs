@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use duramen_client::{ErrorKind, PartitionId, ProducerOptions};
 
-use super::super::dice::Dice;
 use super::super::plan::ProducerPlan;
+use super::super::rng::Rng;
 use super::super::world::{Phase, World};
 use super::{RETRY, connect, writer};
 use crate::workload::{PendingSend, Schedule, SendResult};
@@ -15,12 +15,12 @@ use crate::workload::{PendingSend, Schedule, SendResult};
 pub(super) async fn run(world: Rc<World>, at: usize) {
     let plan = world.plan.producers[at];
     let number = u64::try_from(at).unwrap_or(0);
-    let dice = Dice::new(world.plan.seed, 100 + number);
+    let rng = Rng::new(world.plan.seed, 100 + number);
     world.reached(Phase::Faults).await;
     while !world.is_load_over() {
         let Some(client) = connect(&world, 100 + number).await else { break };
         let options = ProducerOptions {
-            linger: Duration::from_millis(dice.of(0..=10)),
+            linger: Duration::from_millis(rng.of(0..=10)),
             batch_bytes: plan.batch_bytes,
             compression: plan.compression,
             delivery_timeout: plan.delivery_timeout,
@@ -29,7 +29,7 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
         };
         match client.producer(&world.plan.topics[plan.topic].name, options).await {
             Ok(producer) => {
-                let mut schedule = RandomSchedule { world: &world, plan, dice: &dice };
+                let mut schedule = RandomSchedule { world: &world, plan, rng: &rng };
                 let writer = writer(&world, plan.topic, producer, plan.value_bytes);
                 writer.run(plan.window, &mut schedule).await;
             }
@@ -46,18 +46,18 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
 struct RandomSchedule<'a> {
     world: &'a World,
     plan: ProducerPlan,
-    dice: &'a Dice,
+    rng: &'a Rng,
 }
 
 impl Schedule for RandomSchedule<'_> {
     fn next_pause(&mut self) -> Option<Duration> {
-        let pause = || Duration::from_millis(self.dice.of(0..=2 * self.plan.pause_ms));
+        let pause = || Duration::from_millis(self.rng.of(0..=2 * self.plan.pause_ms));
         (!self.world.is_load_over()).then(pause)
     }
 
     fn next_partition(&mut self) -> PartitionId {
         let partitions = self.world.plan.topics[self.plan.topic].partitions;
-        PartitionId::new(u32::try_from(self.dice.place(partitions as usize)).unwrap_or(0))
+        PartitionId::new(u32::try_from(self.rng.place(partitions as usize)).unwrap_or(0))
     }
 
     fn on_result(&mut self, PendingSend { op, key, .. }: PendingSend, result: &SendResult) -> bool {

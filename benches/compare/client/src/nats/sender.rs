@@ -14,8 +14,8 @@ use futures::StreamExt;
 use tokio::task::JoinHandle;
 
 use super::stream;
-use crate::flight::Flight;
 use crate::report::{Tally, Window};
+use crate::tracker::SendTracker;
 use crate::{Error, Load};
 
 /// Sends as fast as the limit of records in flight allows.
@@ -26,7 +26,7 @@ pub(super) struct Sender {
     /// The prefix of all reply subjects. The record's time follows it.
     inbox: String,
     subjects: Vec<Subject>,
-    flight: Arc<Flight>,
+    tracker: Arc<SendTracker>,
     tallying: JoinHandle<()>,
 }
 
@@ -35,40 +35,40 @@ impl Sender {
         let inbox = client.new_inbox();
         let acknowledgements = client.subscribe(format!("{inbox}.*")).await?;
         let start = Instant::now();
-        let flight = Flight::new(load, window)?;
+        let tracker = SendTracker::new(load, window)?;
         let prefix = inbox.len() + 1;
-        let tallying = tokio::spawn(tally(flight.clone(), acknowledgements, prefix, start));
+        let tallying = tokio::spawn(tally(tracker.clone(), acknowledgements, prefix, start));
         let subjects = (0..load.partitions).map(|partition| stream(partition).into()).collect();
-        Ok(Self { client, start, inbox, subjects, flight, tallying })
+        Ok(Self { client, start, inbox, subjects, tracker, tallying })
     }
 
     /// Sends a record. Waits while too many are in flight.
     pub(super) async fn send(&self, number: u64, value: Bytes) {
-        self.flight.begin().await;
+        self.tracker.begin().await;
         let partitions = u64::try_from(self.subjects.len()).unwrap_or(1);
         let partition = usize::try_from(number % partitions).unwrap_or(0);
         let sent = self.start.elapsed().as_micros();
         let reply = format!("{}.{sent}", self.inbox);
         let subject = self.subjects[partition].clone();
         if let Err(error) = self.client.publish_with_reply(subject, reply, value).await {
-            self.flight.end([Err(error.to_string())]);
+            self.tracker.end([Err(error.to_string())]);
         }
     }
 
-    pub(super) fn flight(&self) -> Arc<Flight> {
-        self.flight.clone()
+    pub(super) fn tracker(&self) -> Arc<SendTracker> {
+        self.tracker.clone()
     }
 
-    /// Waits for the records in flight. See [`Flight::finish`].
+    /// Waits for the records in flight. See [`SendTracker::finish`].
     pub(super) async fn finish(self) -> (Tally, u64) {
-        let counted = self.flight.finish().await;
+        let counted = self.tracker.finish().await;
         self.tallying.abort();
         counted
     }
 }
 
 /// Counts the acknowledgements.
-async fn tally(flight: Arc<Flight>, mut answers: Subscriber, prefix: usize, start: Instant) {
+async fn tally(tracker: Arc<SendTracker>, mut answers: Subscriber, prefix: usize, start: Instant) {
     while let Some(message) = answers.next().await {
         let result = match sent_at(&message, prefix) {
             Some(sent) => Ok(start.elapsed().saturating_sub(sent)),
@@ -77,7 +77,7 @@ async fn tally(flight: Arc<Flight>, mut answers: Subscriber, prefix: usize, star
                 Err(format!("{:?} {answer}", message.status))
             }
         };
-        flight.end([result]);
+        tracker.end([result]);
     }
 }
 

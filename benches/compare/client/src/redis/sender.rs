@@ -10,8 +10,8 @@ use redis::{Pipeline, RedisResult};
 use tokio::task::unconstrained;
 
 use super::{VALUE, stream};
-use crate::flight::Flight;
 use crate::report::{Tally, Window};
+use crate::tracker::SendTracker;
 use crate::{Error, Load};
 
 /// Sends pipelines as fast as the limit of records in flight allows.
@@ -23,7 +23,7 @@ pub(super) struct Sender {
     is_transactional: bool,
     next: Batch,
     /// Includes records that wait for their pipeline to fill up.
-    flight: Arc<Flight>,
+    tracker: Arc<SendTracker>,
 }
 
 /// A pipeline of records.
@@ -46,13 +46,13 @@ impl Sender {
         let is_transactional = load.transactions && most > 1;
         let next = Batch::new(most, is_transactional);
         let keys = (0..load.partitions).map(stream).collect();
-        let flight = Flight::new(load, window)?;
-        Ok(Self { connection, keys, most, is_transactional, next, flight })
+        let tracker = SendTracker::new(load, window)?;
+        Ok(Self { connection, keys, most, is_transactional, next, tracker })
     }
 
     /// Sends a record. Waits while too many are in flight.
     pub(super) async fn send(&mut self, number: u64, value: Bytes) {
-        self.flight.begin().await;
+        self.tracker.begin().await;
         let partitions = u64::try_from(self.keys.len()).unwrap_or(1);
         let partition = usize::try_from(number % partitions).unwrap_or(0);
         self.next.add(&self.keys[partition], &value);
@@ -68,7 +68,7 @@ impl Sender {
         if batch.taken.is_empty() {
             return;
         }
-        let settling = settle(self.flight.clone(), self.connection.clone(), batch);
+        let settling = settle(self.tracker.clone(), self.connection.clone(), batch);
         let mut settling = Box::pin(unconstrained(settling));
         // The first poll adds the pipeline to the connection's queue, which preserves the order.
         if (&mut settling).now_or_never().is_none() {
@@ -76,14 +76,14 @@ impl Sender {
         }
     }
 
-    pub(super) fn flight(&self) -> Arc<Flight> {
-        self.flight.clone()
+    pub(super) fn tracker(&self) -> Arc<SendTracker> {
+        self.tracker.clone()
     }
 
-    /// Sends the current pipeline and waits for the records in flight. See [`Flight::finish`].
+    /// Sends the current pipeline and waits for the records in flight. See [`SendTracker::finish`].
     pub(super) async fn finish(mut self) -> (Tally, u64) {
         self.flush();
-        self.flight.finish().await
+        self.tracker.finish().await
     }
 }
 
@@ -105,16 +105,16 @@ impl Batch {
 }
 
 /// Sends a pipeline and counts its results.
-async fn settle(flight: Arc<Flight>, mut connection: MultiplexedConnection, batch: Batch) {
+async fn settle(tracker: Arc<SendTracker>, mut connection: MultiplexedConnection, batch: Batch) {
     let answers: RedisResult<Vec<RedisResult<()>>> =
         batch.pipeline.query_async(&mut connection).await;
     let now = Instant::now();
     let took = |taken: &Instant| now.duration_since(*taken);
-    let failed = |error: String| flight.end(batch.taken.iter().map(|_| Err(error.clone())));
+    let failed = |error: String| tracker.end(batch.taken.iter().map(|_| Err(error.clone())));
     match answers {
         Ok(answers) if answers.len() == batch.taken.len() => {
             let pairs = answers.into_iter().zip(&batch.taken);
-            flight.end(pairs.map(|(answer, taken)| {
+            tracker.end(pairs.map(|(answer, taken)| {
                 answer.map(|()| took(taken)).map_err(|error| error.to_string())
             }));
         }

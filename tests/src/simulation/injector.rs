@@ -13,11 +13,11 @@ use duramen_env::{CrashMode, SimDisk};
 use duramen_types::NodeId;
 use turmoil::Sim;
 
-use super::dice::Dice;
 use super::fault::FaultKind;
 use super::network::Network;
 use super::node::{self, Node};
 use super::plan::Episode;
+use super::rng::Rng;
 use super::world::{KeyName, Phase, World};
 
 /// The hosts with the clients.
@@ -49,15 +49,15 @@ pub struct Losses {
 }
 
 /// Executes a plan.
-pub(super) struct Director {
+pub(super) struct Injector {
     world: Rc<World>,
     nodes: Vec<Rc<Node>>,
     network: Network,
-    dice: Dice,
+    rng: Rng,
     active: Vec<Active>,
     next_episode: usize,
     began: Duration,
-    trap: Option<Trap>,
+    pending_cut: Option<PendingCut>,
     watched: Vec<Watched>,
     /// The node with a flipped bit, and the number of its starts at that time.
     flipped: Option<(Rc<Node>, u64)>,
@@ -81,7 +81,7 @@ enum Undo {
 }
 
 /// A planned power failure that waits for its condition.
-struct Trap {
+struct PendingCut {
     until: Duration,
     /// Whether to wait until a client receives an acknowledgement, or until a leader has synced.
     on_acknowledgement: bool,
@@ -98,17 +98,17 @@ struct Watched {
     until: Duration,
 }
 
-impl Director {
+impl Injector {
     pub(super) fn new(world: &Rc<World>, nodes: Vec<Rc<Node>>, network: Network) -> Self {
         Self {
             world: Rc::clone(world),
             nodes,
             network,
-            dice: Dice::new(world.plan.seed, 3),
+            rng: Rng::new(world.plan.seed, 3),
             active: Vec::new(),
             next_episode: 0,
             began: Duration::ZERO,
-            trap: None,
+            pending_cut: None,
             watched: Vec::new(),
             flipped: None,
             losses: Losses::default(),
@@ -139,7 +139,7 @@ impl Director {
         if self.began.is_zero() {
             self.began = now;
         }
-        self.spring_trap(sim, now);
+        self.trigger_pending_cut(sim, now);
         let mut at = 0;
         while at < self.active.len() {
             if self.active[at].until <= now {
@@ -172,7 +172,7 @@ impl Director {
                 // The disk lost its power at a planned call.
                 let was_leader = self.leads(&node);
                 self.world.tally.borrow_mut().count(FaultKind::PowerWrite, was_leader);
-                let back = now + Duration::from_millis(self.dice.of(50..=3_000));
+                let back = now + Duration::from_millis(self.rng.of(50..=3_000));
                 self.power_off(sim, &node, None, back);
             }
             let failure = node.failure.borrow_mut().take();
@@ -181,7 +181,7 @@ impl Director {
                 self.losses.stopped += 1;
                 sim.crash(node.name.as_str());
                 node.disk.kill();
-                let wait = Duration::from_millis(self.dice.of(200..=1_500));
+                let wait = Duration::from_millis(self.rng.of(200..=1_500));
                 node.down_until.set(Some(now + wait));
             }
             if node.down_until.get().is_some_and(|until| until <= now) {
@@ -239,8 +239,8 @@ impl Director {
         let up = self.up();
         let leaders: Vec<_> = up.iter().filter(|node| self.leads(node)).cloned().collect();
         let from =
-            if !leaders.is_empty() && self.dice.percent(leader_percent) { leaders } else { up };
-        (!from.is_empty()).then(|| Rc::clone(&from[self.dice.place(from.len())]))
+            if !leaders.is_empty() && self.rng.percent(leader_percent) { leaders } else { up };
+        (!from.is_empty()).then(|| Rc::clone(&from[self.rng.place(from.len())]))
     }
 
     fn node(&self, id: NodeId) -> Option<Rc<Node>> {
@@ -249,7 +249,7 @@ impl Director {
 
     fn undo(&mut self, sim: &mut Sim<'_>, undo: &Undo) {
         match undo {
-            Undo::Link(wish) => self.network.take_back(sim, *wish),
+            Undo::Link(request) => self.network.withdraw(sim, *request),
             Undo::Latency(node) => self.network.set_latency(sim, &node.name, None),
             Undo::Loss(node) => self.network.set_loss(sim, &node.name, 0),
             Undo::Capacity(node) => node.restore_disk_size(),
@@ -263,7 +263,7 @@ impl Director {
         for over in std::mem::take(&mut self.active) {
             self.undo(sim, &over.undo);
         }
-        self.trap = None;
+        self.pending_cut = None;
         self.show_flip(sim, now);
         for node in &self.nodes {
             node.disk.set_capacity(None);
@@ -288,9 +288,9 @@ fn used_bytes(disk: &SimDisk) -> u64 {
 }
 
 /// Returns random elements of a list, at least one.
-fn some<T: Clone>(dice: &Dice, list: &[T], count: usize) -> Vec<T> {
+fn some<T: Clone>(rng: &Rng, list: &[T], count: usize) -> Vec<T> {
     let mut list = list.to_vec();
-    dice.shuffle(&mut list);
+    rng.shuffle(&mut list);
     list.truncate(count.max(1));
     list
 }
@@ -308,6 +308,6 @@ fn number_of(nodes: &[Rc<Node>]) -> BTreeSet<u64> {
     nodes.iter().map(|node| node.number).collect()
 }
 
-fn draw_mode(dice: &Dice) -> CrashMode {
-    dice.pick(&CrashMode::ALL)
+fn draw_mode(rng: &Rng) -> CrashMode {
+    rng.pick(&CrashMode::ALL)
 }

@@ -9,15 +9,15 @@ use turmoil::Sim;
 use super::super::fault::FaultKind;
 use super::super::node::Node;
 use super::super::plan::Episode;
-use super::{Director, draw_mode, number_of, some};
+use super::{Injector, draw_mode, number_of, some};
 
-impl Director {
+impl Injector {
     /// Kills processes like `kill -9`. Their written data remains in the page cache.
     pub(super) fn kill(&mut self, sim: &mut Sim<'_>, episode: Episode) {
         let up = self.up();
         let hit = match episode.kind {
             FaultKind::KillAll => up,
-            _ if self.dice.percent(20) => some(&self.dice, &up, 2),
+            _ if self.rng.percent(20) => some(&self.rng, &up, 2),
             _ => self.target(60).into_iter().collect(),
         };
         if hit.is_empty() {
@@ -25,9 +25,9 @@ impl Director {
         }
         self.count(episode.kind, &hit);
         let now = sim.elapsed();
-        let together = self.dice.of(50..=5_000);
+        let together = self.rng.of(50..=5_000);
         for node in hit {
-            let ms = if self.dice.percent(50) { together } else { self.dice.of(50..=5_000) };
+            let ms = if self.rng.percent(50) { together } else { self.rng.of(50..=5_000) };
             sim.crash(node.name.as_str());
             node.disk.kill();
             node.failure.borrow_mut().take();
@@ -40,7 +40,7 @@ impl Director {
         let up = self.up();
         let majority = self.nodes.len() / 2 + 1;
         let hit = match episode.kind {
-            FaultKind::PowerMajority => some(&self.dice, &up, majority),
+            FaultKind::PowerMajority => some(&self.rng, &up, majority),
             FaultKind::PowerAll => up,
             _ => self.target(50).into_iter().collect(),
         };
@@ -60,11 +60,11 @@ impl Director {
         }
         self.count(kind, hit);
         let now = sim.elapsed();
-        let (mode, together) = (draw_mode(&self.dice), self.dice.of(20..=5_000));
-        let (alike, at_once) = (self.dice.percent(50), self.dice.percent(50));
+        let (mode, together) = (draw_mode(&self.rng), self.rng.of(20..=5_000));
+        let (alike, at_once) = (self.rng.percent(50), self.rng.percent(50));
         for node in hit {
-            let mode = if alike { mode } else { draw_mode(&self.dice) };
-            let ms = if at_once { together } else { self.dice.of(20..=5_000) };
+            let mode = if alike { mode } else { draw_mode(&self.rng) };
+            let ms = if at_once { together } else { self.rng.of(20..=5_000) };
             self.power_off(sim, node, Some(mode), now + Duration::from_millis(ms));
         }
     }
@@ -90,13 +90,13 @@ impl Director {
     }
 
     /// Cuts the power of the leader that has just acknowledged a record or finished a sync.
-    pub(super) fn spring_trap(&mut self, sim: &mut Sim<'_>, now: Duration) {
-        let Some(trap) = &self.trap else { return };
-        if now > trap.until {
-            self.trap = None;
+    pub(super) fn trigger_pending_cut(&mut self, sim: &mut Sim<'_>, now: Duration) {
+        let Some(pending_cut) = &self.pending_cut else { return };
+        if now > pending_cut.until {
+            self.pending_cut = None;
             return;
         }
-        let leader = if trap.on_acknowledgement {
+        let leader = if pending_cut.on_acknowledgement {
             self.world.acknowledged_key.take().and_then(|key| {
                 let keys = self.world.keys.borrow();
                 let group = keys.get(usize::try_from(key).ok()?)?.group();
@@ -108,7 +108,7 @@ impl Director {
         let Some(node) = leader.and_then(|id| self.node(id)).filter(|node| node.is_up()) else {
             return;
         };
-        self.trap = None;
+        self.pending_cut = None;
         self.cut(sim, FaultKind::PowerLeader, &[node]);
     }
 

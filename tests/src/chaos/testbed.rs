@@ -15,9 +15,9 @@ use super::{Links, NodeDisk, SmallDisk};
 use crate::campaign::progress;
 use crate::processes::{Cluster, Node, Outcome, Tool, distinct_addresses, eventually};
 
-/// Options of an arena.
+/// Options of a testbed.
 #[derive(Clone, Debug)]
-pub struct ArenaOptions {
+pub struct TestbedOptions {
     /// The program under test.
     pub program: PathBuf,
     /// Number of nodes, 3 to 5.
@@ -28,7 +28,7 @@ pub struct ArenaOptions {
     pub network: Network,
 }
 
-/// The network between the nodes of an arena.
+/// The network between the nodes of a testbed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Network {
     /// A proxy in front of each node, with loopback addresses. The proxies run in this process.
@@ -39,7 +39,7 @@ pub enum Network {
     Namespaces,
 }
 
-/// Where the nodes of an arena store their data.
+/// Where the nodes of a testbed store their data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disks {
     /// In an ordinary directory.
@@ -54,7 +54,7 @@ pub enum Disks {
 /// A cluster with its network. The order of the fields is the order in which they are dropped:
 /// disks must be unmounted before the cluster's directory is removed.
 #[derive(Debug)]
-pub struct Arena {
+pub struct Testbed {
     /// The disks of nodes that do not use an ordinary directory.
     pub disks: BTreeMap<u64, NodeDisk>,
     /// The nodes.
@@ -67,12 +67,12 @@ pub struct Arena {
     damaged: BTreeMap<u64, Vec<PathBuf>>,
 }
 
-impl Arena {
+impl Testbed {
     /// Starts a cluster and waits until all nodes are ready.
     ///
     /// # Errors
     /// The cluster did not start, or was not ready in time.
-    pub async fn start(options: &ArenaOptions) -> Outcome<Self> {
+    pub async fn start(options: &TestbedOptions) -> Outcome<Self> {
         let addresses = match options.network {
             Network::Proxies => distinct_addresses(options.nodes)?,
             Network::Namespaces => namespaces::addresses(options.nodes),
@@ -167,7 +167,7 @@ impl Arena {
         self.freeze(ids)?;
         ids.iter().for_each(|id| self.lives.turn(*id));
         for id in ids {
-            self.cluster.node(*id).strike()?;
+            self.cluster.node(*id).send_kill()?;
         }
         for id in ids {
             self.cluster.node(*id).ended().await?;
@@ -280,14 +280,14 @@ impl Arena {
     }
 
     /// Ignores reports from this node about its replicas, because they are being replaced.
-    pub(super) fn doubt(&self, id: u64) {
-        self.lives.doubt(id);
+    pub(super) fn distrust(&self, id: u64) {
+        self.lives.distrust(id);
     }
 
     /// Notes that a replica of this node was damaged. It will be replaced when the damage is
     /// detected.
     pub(super) fn damaged(&mut self, id: u64, replica: PathBuf) {
-        self.doubt(id);
+        self.distrust(id);
         self.damaged.entry(id).or_default().push(replica);
     }
 

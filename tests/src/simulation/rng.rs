@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 use duramen_env::{Random as _, SeededRandom};
 
 /// A random generator.
-pub(super) struct Dice {
+pub(super) struct Rng {
     random: SeededRandom,
 }
 
-impl Dice {
+impl Rng {
     /// Creates the generator of one part for a seed.
     pub(super) fn new(seed: u64, part: u64) -> Self {
         // Similar seeds must not result in similar generators.

@@ -10,14 +10,14 @@ use turmoil::Sim;
 use super::super::fault::FaultKind;
 use super::super::node::{self, DATA, HandOver, Node};
 use super::super::world::Flipped;
-use super::Director;
+use super::Injector;
 
-impl Director {
+impl Injector {
     /// Asks the leader of a partition to transfer its leadership to another replica.
     pub(super) fn transfer(&mut self) {
         let key = {
             let keys = self.world.keys.borrow();
-            keys[self.dice.place(keys.len())].clone()
+            keys[self.rng.place(keys.len())].clone()
         };
         let leader = self.world.witness.borrow().leader(&key.group());
         let Some(leader) = leader.and_then(|id| self.node(id)).filter(|node| node.is_up()) else {
@@ -44,7 +44,7 @@ impl Director {
         let Some(node) = self.target(50) else { return };
         let was_leader = self.leads(&node);
         self.world.tally.borrow_mut().count(FaultKind::Wipe, was_leader);
-        let back = sim.elapsed() + Duration::from_millis(self.dice.of(200..=5_000));
+        let back = sim.elapsed() + Duration::from_millis(self.rng.of(200..=5_000));
         self.power_off(sim, &node, Some(CrashMode::KeepNone), back);
         let wiped = node
             .disk
@@ -60,7 +60,7 @@ impl Director {
         if logs.is_empty() {
             return;
         }
-        let (path, is_last) = logs[self.dice.place(logs.len())].clone();
+        let (path, is_last) = logs[self.rng.place(logs.len())].clone();
         let durable = node.disk.durable(&path).unwrap_or_default();
         let data = durable.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         // Together with a power failure, damage to the last synced data can look like a torn write,
@@ -69,8 +69,8 @@ impl Director {
         if until < FLIPPED_MIN {
             return;
         }
-        let position = u64::try_from(self.dice.place(until)).unwrap_or(0);
-        let bit = u8::try_from(self.dice.of(0..=7)).unwrap_or(0);
+        let position = u64::try_from(self.rng.place(until)).unwrap_or(0);
+        let bit = u8::try_from(self.rng.of(0..=7)).unwrap_or(0);
         if node.disk.corrupt(&path, position, Corruption::FlipBit(bit)).is_err() {
             return;
         }

@@ -10,7 +10,7 @@ use duramen_proto::v1;
 use duramen_proto::v1::fetch_response::Data;
 
 use crate::chaos::load::{LOAD, start_load};
-use crate::chaos::{Arena, ArenaOptions, Disks, Network, audit};
+use crate::chaos::{Disks, Network, Testbed, TestbedOptions, audit};
 use crate::processes::{Load, Outcome, eventually};
 use crate::workload::{Counts, Recorder, now};
 
@@ -24,8 +24,8 @@ pub(super) const ASIDE: &str = "aside";
 const SERVING_MAX: Duration = Duration::from_secs(60);
 
 /// The environment of a scenario.
-pub(super) struct Stage {
-    pub(super) arena: Arena,
+pub(super) struct Fixture {
+    pub(super) testbed: Testbed,
     pub(super) client: Client,
     pub(super) recorder: Recorder,
     /// The longest time until all partitions were available.
@@ -35,23 +35,23 @@ pub(super) struct Stage {
     load: Option<Load>,
 }
 
-impl Stage {
+impl Fixture {
     /// Starts three nodes and the load.
     pub(super) async fn set(program: &Path, turns: usize) -> Outcome<Self> {
-        let options = ArenaOptions {
+        let options = TestbedOptions {
             program: program.to_owned(),
             nodes: 3,
             disks: Disks::Plain,
             network: Network::Proxies,
         };
-        let arena = Arena::start(&options).await?;
-        let client = arena.create_topic(NewTopic::new(TOPIC).partitions(LOAD.partitions)).await?;
+        let testbed = Testbed::start(&options).await?;
+        let client = testbed.create_topic(NewTopic::new(TOPIC).partitions(LOAD.partitions)).await?;
         let recorder = Recorder::default();
-        let load = start_load(&arena, &client, TOPIC, &recorder, LOAD);
+        let load = start_load(&testbed, &client, TOPIC, &recorder, LOAD);
         let slowest = Duration::ZERO;
-        let mut stage = Self { arena, client, recorder, slowest, turns, load: Some(load) };
-        stage.serves().await?;
-        Ok(stage)
+        let mut fixture = Self { testbed, client, recorder, slowest, turns, load: Some(load) };
+        fixture.serves().await?;
+        Ok(fixture)
     }
 
     /// Creates the topic for the scenario's own requests.
@@ -78,30 +78,30 @@ impl Stage {
 
     /// Returns the leader and the epoch of a topic's first partition.
     pub(super) async fn leader(&self, topic: &str) -> Outcome<(u64, u64)> {
-        self.arena.cluster.leader(topic, PartitionId::new(0)).await
+        self.testbed.cluster.leader(topic, PartitionId::new(0)).await
     }
 
     /// Returns all nodes except this one.
     pub(super) fn others(&self, node: u64) -> Vec<u64> {
-        self.arena.ids().into_iter().filter(|id| *id != node).collect()
+        self.testbed.ids().into_iter().filter(|id| *id != node).collect()
     }
 
     /// Returns all nodes.
     pub(super) fn all(&self) -> BTreeSet<u64> {
-        self.arena.ids().into_iter().collect()
+        self.testbed.ids().into_iter().collect()
     }
 
     /// Kills all nodes at the same time and starts them again.
     pub(super) async fn kill_and_start_all(&mut self) -> Outcome {
         let all = self.all();
-        self.arena.kill(&all).await?;
-        self.arena.start_nodes(&all)?;
-        self.arena.cluster.wait_ready().await
+        self.testbed.kill(&all).await?;
+        self.testbed.start_nodes(&all)?;
+        self.testbed.cluster.wait_ready().await
     }
 
     /// Sends a request to the current leader until it is acknowledged.
     pub(super) async fn produce(&self, request: &v1::ProduceRequest) -> Outcome<v1::ProduceAck> {
-        self.produce_at(&self.arena.ids(), request).await
+        self.produce_at(&self.testbed.ids(), request).await
     }
 
     /// Like `produce`, but only accepts leaders among these nodes.
@@ -112,7 +112,7 @@ impl Stage {
     ) -> Outcome<v1::ProduceAck> {
         eventually("the request is acknowledged", async || {
             let mut refusals = Vec::new();
-            let nodes = self.arena.cluster.nodes.iter();
+            let nodes = self.testbed.cluster.nodes.iter();
             for node in nodes.filter(|node| node.is_started() && ids.contains(&node.id)) {
                 match node.wire().send(request.clone()).await {
                     Ok(Ok(ack)) => return Ok(ack),
@@ -129,7 +129,7 @@ impl Stage {
     pub(super) async fn read_aside(&self) -> Outcome<Vec<v1::Record>> {
         eventually("the scenario's topic is read", async || {
             let (leader, _) = self.leader(ASIDE).await?;
-            let nodes = &self.arena.cluster.nodes;
+            let nodes = &self.testbed.cluster.nodes;
             let node = nodes.iter().find(|node| node.id == leader).ok_or("no such node")?;
             let mut wire = node.wire();
             let topic = wire.clone().describe_topic(ASIDE).await?;
@@ -152,7 +152,7 @@ impl Stage {
     /// Ends the load and runs the full audit.
     pub(super) async fn audit(&mut self) -> Outcome<Counts> {
         self.end_load().await?;
-        let audit = audit(&mut self.arena, &self.client, TOPIC, &self.recorder).await?;
+        let audit = audit(&mut self.testbed, &self.client, TOPIC, &self.recorder).await?;
         let findings = audit.findings();
         if findings.is_empty() {
             Ok(self.recorder.counts())

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use duramen_env::{CrashMode, Random, SeededRandom};
 
-use super::{Arena, Link, Nemesis, NodeDisk};
+use super::{Link, Nemesis, NodeDisk, Testbed};
 use crate::processes::{Node, Outcome, eventually, flip_bit, segments};
 
 /// Maximum delay of a slow link. It is a small multiple of the heartbeat interval, so that the node
@@ -15,7 +15,7 @@ const SLOW_MS_MAX: u64 = 200;
 
 /// An injected fault.
 #[derive(Debug)]
-pub struct Blow {
+pub struct ActiveFault {
     /// The affected nodes.
     pub targets: BTreeSet<u64>,
     /// Whether one of them led a partition.
@@ -33,9 +33,9 @@ enum Undo {
     Empty,
     /// Restore the power and start the nodes.
     Power,
-    /// Start the nodes. `felt` tells whether their data was deleted or damaged.
+    /// Start the nodes. `effective` tells whether their data was deleted or damaged.
     Replace {
-        felt: bool,
+        effective: bool,
     },
     /// Nothing remains to be done.
     Nothing,
@@ -80,18 +80,18 @@ impl Draw<'_> {
     }
 }
 
-/// Injects a fault. It lasts until [`Blow::lift`] is called.
+/// Injects a fault. It lasts until [`ActiveFault::remove`] is called.
 ///
 /// # Errors
 /// The fault could not be injected.
-pub async fn strike(
-    arena: &mut Arena,
+pub async fn inject(
+    testbed: &mut Testbed,
     nemesis: Nemesis,
     leaders: BTreeMap<u32, u64>,
     random: &SeededRandom,
-) -> Outcome<Blow> {
-    let draw = Draw { random, nodes: arena.ids(), leaders };
-    let (minority, count) = (arena.minority(), draw.nodes.len());
+) -> Outcome<ActiveFault> {
+    let draw = Draw { random, nodes: testbed.ids(), leaders };
+    let (minority, count) = (testbed.minority(), draw.nodes.len());
     let majority = count - minority;
     let (targets, hold) = match nemesis {
         Nemesis::KillOne => (draw.some(1), draw.between(100, 1_000)),
@@ -111,14 +111,14 @@ pub async fn strike(
         Nemesis::CutOneWay => ([draw.one_or_leader()].into(), draw.between(1_000, 3_000)),
         Nemesis::RollingRestart => (draw.some(count), Duration::ZERO),
         Nemesis::DiskFull => {
-            let disks: Vec<_> = arena.disks.keys().copied().collect();
+            let disks: Vec<_> = testbed.disks.keys().copied().collect();
             ([draw.one_of(&disks)].into(), draw.between(1_000, 2_500))
         }
         Nemesis::Wipe | Nemesis::BitFlip => {
             let drawn = draw.one_or_leader();
             // Undetected damage of an earlier round counts: together with another node's, it could
             // affect a majority.
-            ([arena.unsound().unwrap_or(drawn)].into(), draw.between(0, 500))
+            ([testbed.unsound().unwrap_or(drawn)].into(), draw.between(0, 500))
         }
         Nemesis::PowerCut => {
             let count = 1 + usize::try_from(random.below(2)).unwrap_or(0) * minority;
@@ -126,125 +126,125 @@ pub async fn strike(
         }
         Nemesis::PowerCutAll => (draw.some(count), draw.between(0, 200)),
     };
-    let undo = begin(arena, nemesis, &targets, &draw).await?;
+    let undo = begin(testbed, nemesis, &targets, &draw).await?;
     let hit_leader = draw.leaders.values().any(|leader| targets.contains(leader));
-    Ok(Blow { targets, hit_leader, hold, undo })
+    Ok(ActiveFault { targets, hit_leader, hold, undo })
 }
 
 /// Silences the links from these nodes to the others, or the links in the other direction.
-fn cut_one_way(arena: &mut Arena, targets: &BTreeSet<u64>, draw: &Draw<'_>) {
+fn cut_one_way(testbed: &mut Testbed, targets: &BTreeSet<u64>, draw: &Draw<'_>) {
     let is_deaf = draw.random.below(2) == 0;
-    for (target, other) in across(arena, targets) {
+    for (target, other) in across(testbed, targets) {
         let (from, to) = if is_deaf { (other, target) } else { (target, other) };
-        arena.links.set(from, to, Link::Silent);
+        testbed.links.set(from, to, Link::Silent);
     }
 }
 
 /// Delays every link by a different time.
-fn slow_down(arena: &mut Arena, draw: &Draw<'_>) {
+fn slow_down(testbed: &mut Testbed, draw: &Draw<'_>) {
     for (from, to) in draw.nodes.iter().flat_map(|a| draw.nodes.iter().map(|b| (*a, *b))) {
         let by = Duration::from_millis(draw.random.below(SLOW_MS_MAX));
-        arena.links.set(from, to, Link::Slow(by));
+        testbed.links.set(from, to, Link::Slow(by));
     }
 }
 
 /// Injects the fault. Returns how to undo it.
 async fn begin(
-    arena: &mut Arena,
+    testbed: &mut Testbed,
     nemesis: Nemesis,
     targets: &BTreeSet<u64>,
     draw: &Draw<'_>,
 ) -> Outcome<Undo> {
     match nemesis {
         Nemesis::KillOne | Nemesis::KillLeader | Nemesis::KillMajority | Nemesis::KillAll => {
-            arena.kill(targets).await?;
+            testbed.kill(targets).await?;
             Ok(Undo::Start)
         }
         Nemesis::PauseLeader | Nemesis::PauseMinority | Nemesis::PauseMajority => {
-            arena.freeze(targets)?;
+            testbed.freeze(targets)?;
             Ok(Undo::Thaw)
         }
         Nemesis::CutMinority | Nemesis::CutLeader => {
             let link = if nemesis == Nemesis::CutLeader { Link::Silent } else { Link::Refused };
-            isolate(arena, targets, link);
+            isolate(testbed, targets, link);
             Ok(Undo::Open)
         }
         Nemesis::CutRing => {
-            ring(arena, draw);
+            ring(testbed, draw);
             Ok(Undo::Open)
         }
         Nemesis::CutOneWay => {
-            cut_one_way(arena, targets, draw);
+            cut_one_way(testbed, targets, draw);
             Ok(Undo::Open)
         }
         Nemesis::SlowLinks => {
-            slow_down(arena, draw);
+            slow_down(testbed, draw);
             Ok(Undo::Open)
         }
         Nemesis::RollingRestart => {
             for id in draw.nodes.clone() {
-                restart(arena, id).await?;
+                restart(testbed, id).await?;
             }
             Ok(Undo::Nothing)
         }
         Nemesis::DiskFull => {
             // A replica without disk space is closed and opened again, so its reported values may
             // restart.
-            targets.iter().for_each(|id| arena.doubt(*id));
-            for disk in targets.iter().filter_map(|id| arena.disks.get(id)) {
+            targets.iter().for_each(|id| testbed.distrust(*id));
+            for disk in targets.iter().filter_map(|id| testbed.disks.get(id)) {
                 disk.fill()?;
             }
             Ok(Undo::Empty)
         }
         Nemesis::Wipe => {
-            arena.kill(targets).await?;
+            testbed.kill(targets).await?;
             for id in targets {
-                arena.doubt(*id);
-                wipe(&arena.cluster.node(*id).dir)?;
+                testbed.distrust(*id);
+                wipe(&testbed.cluster.node(*id).dir)?;
             }
-            Ok(Undo::Replace { felt: true })
+            Ok(Undo::Replace { effective: true })
         }
-        Nemesis::BitFlip => flip_bits(arena, targets, draw).await,
+        Nemesis::BitFlip => flip_bits(testbed, targets, draw).await,
         Nemesis::PowerCut | Nemesis::PowerCutAll => {
             let modes = CrashMode::ALL;
             let drawn = usize::try_from(draw.random.below(4)).unwrap_or(0);
             let mode = modes.get(drawn).copied().unwrap_or(CrashMode::KeepNone);
-            arena.cut_power(targets, mode).await?;
+            testbed.cut_power(targets, mode).await?;
             Ok(Undo::Power)
         }
     }
 }
 
 /// Returns all pairs of an affected and an unaffected node.
-fn across(arena: &Arena, targets: &BTreeSet<u64>) -> Vec<(u64, u64)> {
-    let others: Vec<_> = arena.ids().into_iter().filter(|id| !targets.contains(id)).collect();
+fn across(testbed: &Testbed, targets: &BTreeSet<u64>) -> Vec<(u64, u64)> {
+    let others: Vec<_> = testbed.ids().into_iter().filter(|id| !targets.contains(id)).collect();
     let pair = |target: &u64| others.iter().map(|other| (*target, *other)).collect::<Vec<_>>();
     targets.iter().flat_map(pair).collect()
 }
 
 /// Disconnects these nodes from all others.
-fn isolate(arena: &Arena, targets: &BTreeSet<u64>, link: Link) {
-    for (target, other) in across(arena, targets) {
-        arena.links.set_both(target, other, link);
+fn isolate(testbed: &Testbed, targets: &BTreeSet<u64>, link: Link) {
+    for (target, other) in across(testbed, targets) {
+        testbed.links.set_both(target, other, link);
     }
 }
 
 /// Connects each node only to its two neighbours. With three or four nodes, this would cut either
 /// no links or too many, so one leader is disconnected from one neighbour instead.
-fn ring(arena: &Arena, draw: &Draw<'_>) {
+fn ring(testbed: &Testbed, draw: &Draw<'_>) {
     let nodes = &draw.nodes;
     let count = nodes.len();
     if count < 5 {
         let leader = draw.leader();
         let others: Vec<_> = nodes.iter().copied().filter(|id| *id != leader).collect();
-        arena.links.set_both(leader, draw.one_of(&others), Link::Silent);
+        testbed.links.set_both(leader, draw.one_of(&others), Link::Silent);
         return;
     }
     for (place, node) in nodes.iter().enumerate() {
         for (other_place, other) in nodes.iter().enumerate() {
             let apart = (place + count - other_place) % count;
             if apart > 1 && apart < count - 1 {
-                arena.links.set(*node, *other, Link::Refused);
+                testbed.links.set(*node, *other, Link::Refused);
             }
         }
     }
@@ -264,19 +264,23 @@ fn wipe(dir: &Path) -> Outcome {
 }
 
 /// Stops nodes and flips a bit in each of their replicas that has a sealed segment.
-async fn flip_bits(arena: &mut Arena, targets: &BTreeSet<u64>, draw: &Draw<'_>) -> Outcome<Undo> {
+async fn flip_bits(
+    testbed: &mut Testbed,
+    targets: &BTreeSet<u64>,
+    draw: &Draw<'_>,
+) -> Outcome<Undo> {
     let mut flipped = 0;
     for id in targets {
-        has_sealed(arena.cluster.node(*id)).await?;
-        arena.terminate(*id).await?;
-        for replica in arena.cluster.node(*id).replica_dirs()? {
+        has_sealed(testbed.cluster.node(*id)).await?;
+        testbed.terminate(*id).await?;
+        for replica in testbed.cluster.node(*id).replica_dirs()? {
             if flip(&replica, draw)? {
                 flipped += 1;
-                arena.damaged(*id, replica);
+                testbed.damaged(*id, replica);
             }
         }
     }
-    Ok(Undo::Replace { felt: flipped > 0 })
+    Ok(Undo::Replace { effective: flipped > 0 })
 }
 
 /// Waits until a replica of this node has a sealed segment.
@@ -311,47 +315,47 @@ fn flip(replica: &Path, draw: &Draw<'_>) -> Outcome<bool> {
     Ok(true)
 }
 
-async fn restart(arena: &mut Arena, id: u64) -> Outcome {
-    arena.terminate(id).await?;
-    arena.start_nodes(&[id].into())?;
-    arena.cluster.node(id).wait_ready().await
+async fn restart(testbed: &mut Testbed, id: u64) -> Outcome {
+    testbed.terminate(id).await?;
+    testbed.start_nodes(&[id].into())?;
+    testbed.cluster.node(id).wait_ready().await
 }
 
-impl Blow {
+impl ActiveFault {
     /// Removes the fault. Returns whether it had an effect.
     ///
     /// # Errors
     /// A stopped process does not start, or a file cannot be removed.
-    pub async fn lift(&self, arena: &mut Arena) -> Outcome<bool> {
+    pub async fn remove(&self, testbed: &mut Testbed) -> Outcome<bool> {
         match self.undo {
             Undo::Start => {
-                arena.start_nodes(&self.targets)?;
+                testbed.start_nodes(&self.targets)?;
                 Ok(true)
             }
             Undo::Thaw => {
-                let felt = self.targets.iter().all(|id| is_stopped(arena, *id));
-                arena.thaw(&self.targets)?;
-                Ok(felt)
+                let effective = self.targets.iter().all(|id| is_stopped(testbed, *id));
+                testbed.thaw(&self.targets)?;
+                Ok(effective)
             }
-            Undo::Open => Ok(arena.links.open_all() > 0),
+            Undo::Open => Ok(testbed.links.open_all() > 0),
             Undo::Empty => {
-                let mut felt = false;
-                for disk in self.targets.iter().filter_map(|id| arena.disks.get(id)) {
-                    felt |= disk.free_bytes()? == 0;
+                let mut effective = false;
+                for disk in self.targets.iter().filter_map(|id| testbed.disks.get(id)) {
+                    effective |= disk.free_bytes()? == 0;
                     disk.empty()?;
                 }
-                Ok(felt)
+                Ok(effective)
             }
             Undo::Power => {
-                let mut disks = self.targets.iter().filter_map(|id| arena.disks.get(id));
-                let felt = disks.any(NodeDisk::has_lost);
-                arena.power_on(&self.targets)?;
-                arena.start_nodes(&self.targets)?;
-                Ok(felt)
+                let mut disks = self.targets.iter().filter_map(|id| testbed.disks.get(id));
+                let effective = disks.any(NodeDisk::has_lost);
+                testbed.power_on(&self.targets)?;
+                testbed.start_nodes(&self.targets)?;
+                Ok(effective)
             }
-            Undo::Replace { felt } => {
-                arena.start_nodes(&self.targets)?;
-                Ok(felt)
+            Undo::Replace { effective } => {
+                testbed.start_nodes(&self.targets)?;
+                Ok(effective)
             }
             Undo::Nothing => Ok(true),
         }
@@ -361,21 +365,21 @@ impl Blow {
     ///
     /// # Errors
     /// They are not ready in time.
-    pub async fn settle(&self, arena: &mut Arena) -> Outcome {
+    pub async fn settle(&self, testbed: &mut Testbed) -> Outcome {
         for id in &self.targets {
-            let node = arena.cluster.node(*id);
+            let node = testbed.cluster.node(*id);
             if let Some(status) = node.has_died()? {
                 return Err(format!("node {id} ended unexpectedly: {status}").into());
             }
             node.wait_ready().await?;
         }
-        arena.wait_voters().await
+        testbed.wait_voters().await
     }
 }
 
 /// Returns whether a process is paused.
-fn is_stopped(arena: &mut Arena, id: u64) -> bool {
-    let Ok(pid) = arena.cluster.node(id).pid() else { return false };
+fn is_stopped(testbed: &mut Testbed, id: u64) -> bool {
+    let Ok(pid) = testbed.cluster.node(id).pid() else { return false };
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     // The state follows the process name, which is in parentheses.
     stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with('T'))

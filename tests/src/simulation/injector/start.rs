@@ -11,11 +11,11 @@ use super::super::network::Link;
 use super::super::node::{DISK_RESERVE_BYTES, Node};
 use super::super::plan::Episode;
 use super::{
-    Active, CLIENT_HOSTS, Director, OPEN_AFTER, TRAP_FOR, Trap, Undo, Watched, draw_mode, names,
-    number_of, pairs, some, used_bytes,
+    Active, CLIENT_HOSTS, Injector, OPEN_AFTER, PendingCut, TRAP_FOR, Undo, Watched, draw_mode,
+    names, number_of, pairs, some, used_bytes,
 };
 
-impl Director {
+impl Injector {
     pub(super) fn start(&mut self, sim: &mut Sim<'_>, episode: Episode) {
         match episode.kind {
             FaultKind::CutMinority => self.cut_minority(sim, episode),
@@ -32,8 +32,9 @@ impl Director {
             FaultKind::PowerLeader => {
                 self.world.acknowledged_key.take();
                 self.world.witness.borrow_mut().take_synced_leader();
-                let on_acknowledgement = self.dice.percent(50);
-                self.trap = Some(Trap { until: sim.elapsed() + TRAP_FOR, on_acknowledgement });
+                let on_acknowledgement = self.rng.percent(50);
+                self.pending_cut =
+                    Some(PendingCut { until: sim.elapsed() + TRAP_FOR, on_acknowledgement });
             }
             FaultKind::PowerWrite => self.power_write(episode),
             FaultKind::SyncError => self.sync_error(sim.elapsed()),
@@ -59,28 +60,28 @@ impl Director {
 
     fn cut_minority(&mut self, sim: &Sim<'_>, episode: Episode) {
         let minority = (self.nodes.len() - 1) / 2;
-        let count = 1 + self.dice.place(minority);
-        let cut = some(&self.dice, &self.nodes, count);
+        let count = 1 + self.rng.place(minority);
+        let cut = some(&self.rng, &self.nodes, count);
         let mut rest = names(&self.others(&cut));
-        if self.dice.percent(50) {
+        if self.rng.percent(50) {
             rest.extend(CLIENT_HOSTS.map(str::to_owned));
         }
-        let wish = self.network.wish(sim, &pairs(&names(&cut), &rest), Link::Cut);
-        self.began(sim, episode, &cut, Undo::Link(wish));
+        let request = self.network.request(sim, &pairs(&names(&cut), &rest), Link::Cut);
+        self.began(sim, episode, &cut, Undo::Link(request));
     }
 
     fn cut_leader(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(leader) = self.target(100).filter(|node| self.leads(node)) else { return };
         let cut = [leader];
         let rest = names(&self.others(&cut));
-        let wish = self.network.wish(sim, &pairs(&names(&cut), &rest), Link::Cut);
-        self.began(sim, episode, &cut, Undo::Link(wish));
+        let request = self.network.request(sim, &pairs(&names(&cut), &rest), Link::Cut);
+        self.began(sim, episode, &cut, Undo::Link(request));
     }
 
     /// Arranges the nodes in a ring. Each one keeps the links to its nearest neighbours, which form
     /// a majority together with it. With three nodes, the first and the last lose their link.
     fn cut_ring(&mut self, sim: &Sim<'_>, episode: Episode) {
-        let ring = some(&self.dice, &self.nodes, self.nodes.len());
+        let ring = some(&self.rng, &self.nodes, self.nodes.len());
         let reach = if ring.len() == 3 { 1 } else { (ring.len() / 2).div_ceil(2) };
         let mut cut = Vec::new();
         for (a, one) in ring.iter().enumerate() {
@@ -91,50 +92,50 @@ impl Director {
                 }
             }
         }
-        let wish = self.network.wish(sim, &cut, Link::Cut);
-        self.began(sim, episode, &ring, Undo::Link(wish));
+        let request = self.network.request(sim, &cut, Link::Cut);
+        self.began(sim, episode, &ring, Undo::Link(request));
     }
 
     fn cut_one_way(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(node) = self.target(60) else { return };
         let cut = [node];
         let rest = names(&self.others(&cut));
-        let between = if self.dice.percent(50) {
+        let between = if self.rng.percent(50) {
             pairs(&names(&cut), &rest)
         } else {
             pairs(&rest, &names(&cut))
         };
-        let wish = self.network.wish_one_way(sim, &between);
-        self.began(sim, episode, &cut, Undo::Link(wish));
+        let request = self.network.request_one_way(sim, &between);
+        self.began(sim, episode, &cut, Undo::Link(request));
     }
 
     fn hold(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(node) = self.target(60) else { return };
         let held = [node];
         let mut rest = names(&self.others(&held));
-        if self.dice.percent(30) {
+        if self.rng.percent(30) {
             rest.extend(CLIENT_HOSTS.map(str::to_owned));
         }
-        let wish = self.network.wish(sim, &pairs(&names(&held), &rest), Link::Held);
-        self.began(sim, episode, &held, Undo::Link(wish));
+        let request = self.network.request(sim, &pairs(&names(&held), &rest), Link::Held);
+        self.began(sim, episode, &held, Undo::Link(request));
     }
 
     fn latency(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(node) = self.target(50) else { return };
-        self.network.set_latency(sim, &node.name, Some(self.dice.of(20..=400)));
+        self.network.set_latency(sim, &node.name, Some(self.rng.of(20..=400)));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Latency(node));
     }
 
     fn loss(&mut self, sim: &mut Sim<'_>, episode: Episode) {
         let Some(node) = self.target(50) else { return };
-        self.network.set_loss(sim, &node.name, self.dice.pick(&[500, 2_000, 10_000]));
+        self.network.set_loss(sim, &node.name, self.rng.pick(&[500, 2_000, 10_000]));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Loss(node));
     }
 
     fn power_write(&mut self, episode: Episode) {
         let Some(node) = self.target(50) else { return };
-        let calls = self.dice.of(1..=60);
-        let mode = draw_mode(&self.dice);
+        let calls = self.rng.of(1..=60);
+        let mode = draw_mode(&self.rng);
         let (kind, name) = (episode.kind, &node.name);
         self.world.note(format_args!("{} of {name} after {calls} calls, {mode:?}", kind.name()));
         node.disk.crash_after(calls, mode);
@@ -148,8 +149,8 @@ impl Director {
         }
         // Only syncs of a log or of the votes matter, because a node survives all other failed
         // syncs.
-        let path = self.dice.pick(&[".log", ".log", "hardstate"]);
-        let fault = Fault::new(DiskCall::Sync).path_contains(path).after(self.dice.of(0..=20));
+        let path = self.rng.pick(&[".log", ".log", "hardstate"]);
+        let fault = Fault::new(DiskCall::Sync).path_contains(path).after(self.rng.of(0..=20));
         let was_leader = self.leads(&node);
         self.watched.push(Watched {
             kind: FaultKind::SyncError,
@@ -167,22 +168,22 @@ impl Director {
         let Some(node) = self.target(50) else { return };
         // Either leave less space than the node reserves, which it notices in time, or so little
         // that the next writes fail.
-        let room = self.dice.pick(&[DISK_RESERVE_BYTES / 2, 16 << 10, 0]);
+        let room = self.rng.pick(&[DISK_RESERVE_BYTES / 2, 16 << 10, 0]);
         node.disk.set_capacity(Some(used_bytes(&node.disk) + room));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Capacity(node));
     }
 
     fn slow_disk(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(node) = self.target(60) else { return };
-        node.delays.set_slow_ms(self.dice.of(200..=5_000));
+        node.delays.set_slow_ms(self.rng.of(200..=5_000));
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Slow(node));
     }
 
     fn clock(&mut self, sim: &Sim<'_>, episode: Episode) {
         let Some(node) = self.target(50) else { return };
         // The last one is longer than the default retention.
-        let by: i64 = self.dice.pick(&[900, 30_000, 3_600_000, 40 * 24 * 3_600_000]);
-        node.set_skew_ms(if self.dice.percent(50) { by } else { -by });
+        let by: i64 = self.rng.pick(&[900, 30_000, 3_600_000, 40 * 24 * 3_600_000]);
+        node.set_skew_ms(if self.rng.percent(50) { by } else { -by });
         self.began(sim, episode, &[Rc::clone(&node)], Undo::Clock(node));
     }
 

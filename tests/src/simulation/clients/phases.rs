@@ -11,9 +11,9 @@ use duramen_client::{
 };
 use duramen_types::NodeId;
 
-use super::super::dice::Dice;
 use super::super::fault::FaultKind;
 use super::super::outcome::ACKNOWLEDGED_MIN;
+use super::super::rng::Rng;
 use super::super::witness::METADATA;
 use super::super::world::{CONVERGE_WITHIN, KeyName, Phase, World};
 use super::{RETRY, connect, writer};
@@ -25,23 +25,23 @@ const LOAD_ON_WITHIN: Duration = Duration::from_secs(20);
 /// Controls the run until the end of the simulation.
 pub(super) async fn run(world: Rc<World>) {
     let Some(client) = connect(&world, 1).await else { return };
-    if let Err(reason) = found(&world, &client).await {
+    if let Err(reason) = create_topics(&world, &client).await {
         return world.violated(format!("the run did not start: {reason}"));
     }
     world.enter(Phase::Faults);
     world.reached(Phase::Healing).await;
     serve_again(&world).await;
     world.served_after.set(Some(world.now().saturating_sub(world.healed_at.get())));
-    load_on(&world).await;
+    extend_load(&world).await;
     world.enter(Phase::Draining);
-    rest(&world).await;
+    wait_for_clients(&world).await;
     converge(&world, &client).await;
     world.enter(Phase::Reading);
     read_all(&world, &client).await;
 }
 
 /// Waits for all nodes and creates the topics.
-async fn found(world: &World, client: &Client) -> Result<(), String> {
+async fn create_topics(world: &World, client: &Client) -> Result<(), String> {
     let admin = client.admin();
     let nodes = usize::try_from(world.plan.nodes).unwrap_or(0);
     while admin.describe_cluster().await.map_or(0, |cluster| cluster.nodes.len()) < nodes {
@@ -77,7 +77,7 @@ async fn serve_again(world: &Rc<World>) {
 }
 
 /// Lets the load continue for a while if the faults left too little time for it.
-async fn load_on(world: &World) {
+async fn extend_load(world: &World) {
     world.entered.set(world.now());
     let until = world.now() + LOAD_ON_WITHIN;
     while world.acknowledged.get() < ACKNOWLEDGED_MIN && world.now() < until && !world.is_violated()
@@ -121,7 +121,7 @@ async fn probe_one(world: &World, writer: &Writer, key: u32) -> bool {
 }
 
 /// Waits until all clients have finished.
-async fn rest(world: &World) {
+async fn wait_for_clients(world: &World) {
     while world.producing.get() + world.consuming.get() > 0 && !world.is_violated() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
@@ -188,7 +188,7 @@ async fn read_all(world: &World, client: &Client) {
         }
     }
     while !world.plan.members.is_empty()
-        && !super::member::look_back(world, client).await
+        && !super::member::check_offsets(world, client).await
         && !world.is_violated()
     {
         tokio::time::sleep(RETRY).await;
@@ -213,20 +213,20 @@ async fn read(world: &World, client: &Client, topic: usize, name: &str) -> bool 
 /// Records the offsets reported by the leaders. The reports of one leader epoch must never
 /// decrease.
 fn observe(world: &World, topic: usize, offsets: &BTreeMap<PartitionId, PartitionOffsets>) {
-    for (partition, told) in offsets {
+    for (partition, reported) in offsets {
         let Some(key) = world.key(topic, *partition) else { continue };
         let what = Observation {
-            high_watermark: Some(told.high_watermark.get()),
-            log_start: Some(told.log_start_offset.get()),
-            leader_epoch: Some(told.leader_epoch.get()),
+            high_watermark: Some(reported.high_watermark.get()),
+            log_start: Some(reported.log_start_offset.get()),
+            leader_epoch: Some(reported.leader_epoch.get()),
         };
         let settings = &world.plan.topics[topic].settings;
         let is_limited = settings.iter().any(|(name, _)| *name == "retention.bytes");
-        if told.log_start_offset.get() > 0 && !is_limited {
-            let start = told.log_start_offset;
+        if reported.log_start_offset.get() > 0 && !is_limited {
+            let start = reported.log_start_offset;
             world.violated(format!("key {key} starts at {start}, but no record is old enough"));
         }
-        let observer = u32::try_from(told.leader_epoch.get()).unwrap_or(u32::MAX);
+        let observer = u32::try_from(reported.leader_epoch.get()).unwrap_or(u32::MAX);
         world.recorder.with(|history| history.observe(observer, key, what));
     }
 }
@@ -234,24 +234,24 @@ fn observe(world: &World, topic: usize, offsets: &BTreeMap<PartitionId, Partitio
 /// Sends administrative requests: lists offsets, describes, creates and deletes topics, changes their
 /// configuration, and completes upgrades.
 pub(super) async fn run_admin(world: Rc<World>) {
-    let dice = Dice::new(world.plan.seed, 300);
+    let rng = Rng::new(world.plan.seed, 300);
     world.reached(Phase::Faults).await;
     if let Some(client) = connect(&world, 2).await {
         let mut scratch = 0;
         while !world.is_load_over() {
-            tokio::time::sleep(Duration::from_millis(dice.of(200..=2_000))).await;
-            move_wanted(&world, &client, &dice).await;
-            administrate(&world, &client, &dice, &mut scratch).await;
+            tokio::time::sleep(Duration::from_millis(rng.of(200..=2_000))).await;
+            move_wanted(&world, &client, &rng).await;
+            administrate(&world, &client, &rng, &mut scratch).await;
         }
     }
     world.consuming.set(world.consuming.get() - 1);
 }
 
-async fn administrate(world: &World, client: &Client, dice: &Dice, scratch: &mut u32) {
+async fn administrate(world: &World, client: &Client, rng: &Rng, scratch: &mut u32) {
     let admin = client.admin();
-    let topic = dice.place(world.plan.topics.len());
+    let topic = rng.place(world.plan.topics.len());
     let name = &world.plan.topics[topic].name;
-    let done = match dice.of(0..=9) {
+    let done = match rng.of(0..=9) {
         0..=4 => match admin.list_offsets(name, &BTreeMap::new()).await {
             Ok(offsets) => {
                 observe(world, topic, &offsets);
@@ -260,10 +260,10 @@ async fn administrate(world: &World, client: &Client, dice: &Dice, scratch: &mut
             Err(error) => Err(error),
         },
         5 => admin.describe_topic(name).await.map(|_| ()),
-        6 if dice.percent(50) => admin.finalize_cluster().await.map(|_| ()),
+        6 if rng.percent(50) => admin.finalize_cluster().await.map(|_| ()),
         6 => admin.describe_cluster().await.map(|_| ()),
         7 => {
-            let bytes = dice.pick(&["65536", "131072", "100000"]);
+            let bytes = rng.pick(&["65536", "131072", "100000"]);
             let set = BTreeMap::from([("segment.bytes".to_owned(), bytes.to_owned())]);
             admin.alter_topic(name, set, Vec::new()).await.map(|_| ())
         }
@@ -281,18 +281,18 @@ async fn administrate(world: &World, client: &Client, dice: &Dice, scratch: &mut
 
 /// Starts a move of a replica, if one is requested and a node without a replica of the partition
 /// exists.
-async fn move_wanted(world: &World, client: &Client, dice: &Dice) {
+async fn move_wanted(world: &World, client: &Client, rng: &Rng) {
     if world.moves_wanted.take() == 0 || world.is_at_least(Phase::Healing) {
         return;
     }
     let admin = client.admin();
-    let topic = &world.plan.topics[dice.place(world.plan.topics.len())].name;
+    let topic = &world.plan.topics[rng.place(world.plan.topics.len())].name;
     let (Ok(described), Ok(cluster)) =
         (admin.describe_topic(topic).await, admin.describe_cluster().await)
     else {
         return;
     };
-    let partition = &described.partitions[dice.place(described.partitions.len())];
+    let partition = &described.partitions[rng.place(described.partitions.len())];
     let free: Vec<NodeId> = cluster
         .nodes
         .iter()
@@ -303,12 +303,12 @@ async fn move_wanted(world: &World, client: &Client, dice: &Dice) {
         return;
     }
     let from = match partition.leader {
-        Some(leader) if dice.percent(50) => leader,
-        _ => dice.pick(&partition.replicas),
+        Some(leader) if rng.percent(50) => leader,
+        _ => rng.pick(&partition.replicas),
     };
-    let to = dice.pick(&free);
-    let wish = ReplicaMove { topic: topic.clone(), partition: partition.id, from, to };
-    match admin.move_replica(&wish).await {
+    let to = rng.pick(&free);
+    let request = ReplicaMove { topic: topic.clone(), partition: partition.id, from, to };
+    match admin.move_replica(&request).await {
         Ok(_) => {
             let is_leader = partition.leader == Some(from);
             world.tally.borrow_mut().count(FaultKind::Move, is_leader);

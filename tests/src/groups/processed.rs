@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Counts how often each record was processed.
 #[derive(Debug, Default)]
-pub struct Book {
+pub struct ProcessedRecords {
     pages: Mutex<BTreeMap<u32, Vec<u8>>>,
 }
 
@@ -18,7 +18,7 @@ pub struct Counts {
     pub distinct: u64,
 }
 
-impl Book {
+impl ProcessedRecords {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Vec<u8>>> {
         self.pages.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -59,12 +59,12 @@ impl Book {
 
 /// The records that a consumer has read from each partition since it was assigned.
 #[derive(Debug, Default)]
-pub(super) struct Tenure {
+pub(super) struct AssignmentProgress {
     /// The first and the last offset read.
     read: BTreeMap<u32, (u64, u64)>,
 }
 
-impl Tenure {
+impl AssignmentProgress {
     /// Notes a record. Returns `false` if it does not follow the previous one.
     pub(super) fn note(&mut self, partition: u32, offset: u64) -> bool {
         let Some((_, last)) = self.read.get_mut(&partition) else {
@@ -97,17 +97,17 @@ mod tests {
 
     #[test]
     fn missing_and_repeated_records_are_counted() {
-        let book = Book::default();
+        let processed = ProcessedRecords::default();
         for (partition, offset) in [(0, 0), (0, 1), (0, 1), (1, 3)] {
-            book.note(partition, offset);
+            processed.note(partition, offset);
         }
-        assert_eq!(book.counts(), Counts { processed: 4, distinct: 3 });
-        assert_eq!(book.missing(&BTreeMap::from([(0, 2), (1, 4), (2, 1)])), 4);
+        assert_eq!(processed.counts(), Counts { processed: 4, distinct: 3 });
+        assert_eq!(processed.missing(&BTreeMap::from([(0, 2), (1, 4), (2, 1)])), 4);
     }
 
     #[test]
     fn records_after_an_assignment_must_be_in_order() {
-        let mut tenure = Tenure::default();
+        let mut tenure = AssignmentProgress::default();
         assert!(tenure.note(0, 5) && tenure.note(0, 6) && !tenure.note(0, 6));
         assert_eq!((tenure.forget(0), tenure.forget(0)), (2, 0));
         assert!(tenure.note(0, 2) && tenure.note(0, 3) && tenure.note(1, 7));

@@ -14,7 +14,7 @@ use crate::{Error, Load};
 const FLUSH: Duration = Duration::from_secs(30);
 
 /// Counts the outcomes of a sender's records and limits the number in flight.
-pub(crate) struct Flight {
+pub(crate) struct SendTracker {
     window: Window,
     most: u32,
     /// One permit for each record that may still be sent.
@@ -25,7 +25,7 @@ pub(crate) struct Flight {
     is_over: AtomicBool,
 }
 
-impl Flight {
+impl SendTracker {
     pub(crate) fn new(load: &Load, window: Window) -> Result<Arc<Self>, Error> {
         Ok(Arc::new(Self {
             window,

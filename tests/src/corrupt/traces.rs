@@ -8,10 +8,10 @@ use duramen_env::{CrashMode, Disk, SimDisk};
 use duramen_log::verify_dir;
 
 use super::{Damage, Region, Specimen, Verdict, region};
-use crate::crashpoints::{Expected, SUBJECTS, WrongKind};
+use crate::crashpoints::{Expected, SUBJECTS, ViolationKind};
 
 /// The disk that a trace left behind.
-struct Thing {
+struct TraceSpecimen {
     name: &'static str,
     disk: SimDisk,
     expected: Box<dyn Expected>,
@@ -25,30 +25,30 @@ const THINGS: [(&str, u64); 3] = [("votes", 60), ("identity", 6), ("node", 90)];
 /// Creates the specimens of one seed.
 pub(super) fn specimens(seed: u64) -> Vec<Box<dyn Specimen>> {
     let specimen = |(name, operations)| -> Box<dyn Specimen> {
-        let told = |seed| tell(name, seed, operations).expect("the subject exists");
+        let told = |seed| write_trace(name, seed, operations).expect("the subject exists");
         let ((disk, expected), (other, _)) = (told(seed), told(!seed));
         let regions = regions(&disk);
         let others = vec![(Damage::SwapForeign, other)];
-        Box::new(Thing { name, disk, expected, regions, others })
+        Box::new(TraceSpecimen { name, disk, expected, regions, others })
     };
     THINGS.map(specimen).into()
 }
 
 /// Runs a trace and makes all its data durable.
-fn tell(name: &str, seed: u64, operations: u64) -> Option<(SimDisk, Box<dyn Expected>)> {
+fn write_trace(name: &str, seed: u64, operations: u64) -> Option<(SimDisk, Box<dyn Expected>)> {
     let subject = SUBJECTS.iter().find(|subject| subject.name == name)?;
-    let mut story = (subject.begin)(seed);
+    let mut trace = (subject.begin)(seed);
     let mut expected = None;
     let mut left = operations;
     while left > 0 {
-        let step = story.step();
+        let step = trace.step();
         // Do not end with a power failure, because the crash-point tests cover its effects. Until
         // the log has been recovered, damage at its end cannot be distinguished from the effects of
         // the power failure.
         left = left.saturating_sub(1).max(u64::from(step.operation == "power-cut"));
         expected = Some(step.after);
     }
-    let disk = story.disk().fork(seed);
+    let disk = trace.disk().fork(seed);
     if name == "identity" {
         // Simulate a directory that has been used.
         disk.create_dir_all(Path::new("/node/partitions")).ok()?;
@@ -84,7 +84,7 @@ fn verifies(disk: &SimDisk) -> bool {
     })
 }
 
-impl Specimen for Thing {
+impl Specimen for TraceSpecimen {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -103,10 +103,10 @@ impl Specimen for Thing {
             // A node does not read everything when it starts. The scrubber verifies the rest.
             Ok(_) if !is_sound => Verdict::Detected("found by verification"),
             Ok(_) => Verdict::Unnoticed,
-            Err(wrong) => match wrong.kind {
-                WrongKind::Refused => Verdict::Detected("refused"),
-                WrongKind::Lost | WrongKind::Changed | WrongKind::Unstable => {
-                    Verdict::ServedBad(wrong.what)
+            Err(violation) => match violation.kind {
+                ViolationKind::Refused => Verdict::Detected("refused"),
+                ViolationKind::Lost | ViolationKind::Changed | ViolationKind::Unstable => {
+                    Verdict::ServedBad(violation.what)
                 }
             },
         }
