@@ -2,29 +2,16 @@
 
 use std::time::Duration;
 
+use duramen_group::Refusal as GroupRefusal;
 use duramen_group::classic::ClassicError;
-use duramen_group::{ErrorKind as GroupErrorKind, Refusal as GroupRefusal};
 use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, RemoveError, ReplaceError};
 use duramen_raft::ProposeError;
 use duramen_record::BatchError;
-use duramen_types::{Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Term, TopicId};
+use duramen_types::{
+    ErrorKind, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Term, TopicId,
+};
 
 use crate::limits;
-
-/// How the caller can handle an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorKind {
-    /// Retry, on this node or at the given leader.
-    Retry,
-    /// The caller's information is outdated and has to be refreshed.
-    Fenced,
-    /// The request is invalid; retrying does not help.
-    Invalid,
-    /// The local replica is damaged.
-    Corrupt,
-    /// The node cannot continue.
-    Fatal,
-}
 
 /// Why an operation failed.
 #[derive(Debug, thiserror::Error)]
@@ -305,13 +292,7 @@ impl BrokerError {
             | Self::Remove(_)
             | Self::Refused(_)
             | Self::Denied { .. } => ErrorKind::Invalid,
-            Self::Group(refusal) => match refusal.kind() {
-                GroupErrorKind::Retry => ErrorKind::Retry,
-                GroupErrorKind::Fenced => ErrorKind::Fenced,
-                GroupErrorKind::Invalid => ErrorKind::Invalid,
-                GroupErrorKind::Corrupt => ErrorKind::Corrupt,
-                GroupErrorKind::Fatal => ErrorKind::Fatal,
-            },
+            Self::Group(refusal) => refusal.kind(),
         }
     }
 

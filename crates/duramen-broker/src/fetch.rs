@@ -8,7 +8,9 @@ use duramen_log::LogError;
 use duramen_net::{Account, Charge};
 use duramen_raft::{FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
-use duramen_types::{MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition};
+use duramen_types::{
+    ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
+};
 use tokio::time::Instant;
 
 use crate::authorize::{Caller, Operation, Resource};
@@ -368,7 +370,7 @@ impl Reader {
     /// A replica with a damaged log is closed, so that another one becomes the leader.
     pub(crate) fn storage(&self, error: &LogError) -> BrokerError {
         let reason = error.to_string();
-        if error.kind() == duramen_log::ErrorKind::Corrupt {
+        if error.kind() == ErrorKind::Corrupt {
             self.local.replicas.take_out(self.id, self.handle.group.replica(), reason.clone());
             return BrokerError::CorruptReplica { reason };
         }

@@ -42,7 +42,7 @@ mod topics;
 pub use authorize::{AllowAll, Authorizer, Caller, Operation, Resource};
 pub use broker::Broker;
 pub use cluster::{ClusterDescription, Finalized, NodeDescription};
-pub use error::{BrokerError, ErrorKind};
+pub use error::BrokerError;
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
 pub use fetch::{FetchLimits, Fetched, ListedOffset, PartitionName, Position, Reader};
 pub use fetch_many::FetchTarget;

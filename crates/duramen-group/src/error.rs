@@ -1,20 +1,5 @@
 //! How callers should react to rejections, and errors of decoding.
 
-/// How a caller should react to an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorKind {
-    /// Retry: the state may have changed.
-    Retry,
-    /// The caller is outdated: it must refresh its state or stop.
-    Fenced,
-    /// The request is invalid and will not succeed.
-    Invalid,
-    /// Stored or received data is damaged.
-    Corrupt,
-    /// The node must stop.
-    Fatal,
-}
-
 /// Why bytes are not a valid command, outcome or snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -47,15 +32,4 @@ pub enum DecodeError {
         /// The field.
         field: &'static str,
     },
-}
-
-impl DecodeError {
-    /// How the caller should react.
-    #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Truncated | Self::LeftOver { .. } | Self::Field { .. } => ErrorKind::Corrupt,
-            Self::UnknownVersion { .. } | Self::Unknown { .. } => ErrorKind::Fatal,
-        }
-    }
 }

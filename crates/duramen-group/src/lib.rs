@@ -43,7 +43,7 @@ pub use assign::{
 };
 pub use command::{Action, Change, Command, Committer, ExpiryCause, Join, OffsetCommit};
 pub use epoch::{GroupEpoch, MemberEpoch};
-pub use error::{DecodeError, ErrorKind};
+pub use error::DecodeError;
 pub use explain::{Explainer, PartitionBounds, Reason};
 pub use group::{Group, MemberAssignment, Phase};
 pub use holdings::Holding;

@@ -1,11 +1,10 @@
 //! The results of commands: an outcome or a refusal, which are the same on every node, and the
 //! effects for the coordinator.
 
-use duramen_types::{MetadataIndex, Offset, TopicPartition};
+use duramen_types::{ErrorKind, MetadataIndex, Offset, TopicPartition};
 
 use crate::command::ExpiryCause;
 use crate::epoch::{GroupEpoch, MemberEpoch};
-use crate::error::ErrorKind;
 use crate::name::{GroupName, MemberId};
 
 /// The result of a command.

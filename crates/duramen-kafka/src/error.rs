@@ -3,12 +3,12 @@
 //! The code alone determines whether a client looks for another leader, retries or fails.
 //! Therefore, the code of an error depends on the kind of call.
 
-use duramen_broker::{BrokerError, ErrorKind};
+use duramen_broker::BrokerError;
 use duramen_group::Refusal as GroupRefusal;
 use duramen_group::classic::ClassicError;
 use duramen_metadata::{PlanError, Refusal, ReplaceError};
 use duramen_record::BatchError;
-use duramen_types::TopicId;
+use duramen_types::{ErrorKind, TopicId};
 
 /// The error codes of the protocol that the listener uses.
 pub(crate) mod code {

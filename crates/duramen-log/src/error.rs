@@ -2,22 +2,7 @@
 
 use std::io;
 
-use duramen_types::{ClusterId, LogIndex, Offset, ReplicaId, Term};
-
-/// How a caller should react to an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorKind {
-    /// Nothing changed. The operation may succeed later.
-    Retry,
-    /// The caller is outdated.
-    Fenced,
-    /// The request is invalid.
-    Invalid,
-    /// The replica must be repaired.
-    Corrupt,
-    /// The caller must stop using this log.
-    Fatal,
-}
+use duramen_types::{ClusterId, ErrorKind, LogIndex, Offset, ReplicaId, Term};
 
 /// Why the bytes at a position are not the expected frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -48,7 +48,7 @@ mod tests;
 mod verify;
 mod window;
 
-pub use error::{ErrorKind, FrameFault, LogError, OpenError};
+pub use error::{FrameFault, LogError, OpenError};
 pub use frame::{Frame, FrameHeader, FrameKind, NewFrame};
 pub use limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES, STATE_BYTES_MAX};
 pub use log::{Appended, Log};

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use duramen_env::{Disk, OpenMode};
-use duramen_types::{LogIndex, Offset};
+use duramen_types::{ErrorKind, LogIndex, Offset};
 
 use crate::boundary::Boundary;
-use crate::error::{ErrorKind, FrameFault, OpenError};
+use crate::error::{FrameFault, OpenError};
 use crate::frame::FrameHeader;
 use crate::limits::{INDEX_INTERVAL_BYTES, INFLIGHT_BYTES_MAX};
 use crate::meta;

@@ -5,21 +5,6 @@ use duramen_types::{FeatureLevel, NodeId, PartitionId, TopicId};
 use crate::config::{ConfigKey, InertKey};
 use crate::limits::{NAME_BYTES_MAX, PARTITIONS_MAX, RESERVED_PREFIX};
 
-/// How the caller can handle an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorKind {
-    /// Retry, because the state may have changed.
-    Retry,
-    /// The caller has outdated information: refresh it, or stop.
-    Fenced,
-    /// The request is invalid; retrying does not help.
-    Invalid,
-    /// Stored or received data is damaged.
-    Corrupt,
-    /// The node must stop.
-    Fatal,
-}
-
 /// Why a request cannot be turned into a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
@@ -131,29 +116,6 @@ pub enum PlanError {
     Config(#[from] ConfigError),
 }
 
-impl PlanError {
-    /// Returns how the caller can handle the error.
-    #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::NotFormed => ErrorKind::Retry,
-            Self::TopicReplaced { .. } => ErrorKind::Fenced,
-            Self::InvalidName { .. }
-            | Self::ReservedName { .. }
-            | Self::TopicExists { .. }
-            | Self::UnknownTopic { .. }
-            | Self::TooManyPartitions { .. }
-            | Self::PartitionsExist { .. }
-            | Self::NotEnoughNodes { .. }
-            | Self::TooFewReplicas { .. }
-            | Self::LevelTooLow { .. }
-            | Self::NodeFull { .. }
-            | Self::Nodes { .. }
-            | Self::Config(_) => ErrorKind::Invalid,
-        }
-    }
-}
-
 /// Why a setting is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
@@ -222,15 +184,4 @@ pub enum DecodeError {
         /// The field.
         field: &'static str,
     },
-}
-
-impl DecodeError {
-    /// Returns how the caller can handle the error.
-    #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Malformed(_) | Self::Field { .. } => ErrorKind::Corrupt,
-            Self::UnknownVersion { .. } | Self::Unknown { .. } => ErrorKind::Fatal,
-        }
-    }
 }

@@ -33,7 +33,7 @@ pub use command::{
     ReplacementStep, TopicChange,
 };
 pub use config::{ConfigKey, INERT_KEYS, InertKey, InertValues, Settings, TopicConfig};
-pub use error::{ConfigError, DecodeError, ErrorKind, PlanError};
+pub use error::{ConfigError, DecodeError, PlanError};
 pub use finalize::{FinalizeError, plan_finalize};
 pub use limits::{
     DELETED_TOPICS_MAX, GROUP_SHARDS, GROUPS_TOPIC, NAME_BYTES_MAX, PARTITIONS_MAX,

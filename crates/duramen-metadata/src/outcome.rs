@@ -2,8 +2,6 @@
 
 use duramen_types::{ClusterId, FeatureLevel, NodeId, PartitionId, ProducerId, ReplicaId, TopicId};
 
-use crate::error::ErrorKind;
-
 /// The outcome of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -151,32 +149,4 @@ pub enum Refusal {
         /// The node.
         node: NodeId,
     },
-}
-
-impl Refusal {
-    /// Returns how the caller can handle the refusal.
-    #[must_use]
-    pub const fn kind(self) -> ErrorKind {
-        match self {
-            Self::NotFormed
-            | Self::UnknownNode { .. }
-            | Self::ReplacementUnderWay { .. }
-            | Self::NodeInUse { .. } => ErrorKind::Retry,
-            Self::IncarnationRetired
-            | Self::TopicReplaced { .. }
-            | Self::UnknownReplica { .. }
-            | Self::NoReplacement => ErrorKind::Fenced,
-            Self::AlreadyFormed { .. }
-            | Self::InvalidNode
-            | Self::IncarnationInUse { .. }
-            | Self::TopicExists { .. }
-            | Self::TopicIdUsed
-            | Self::UnknownTopic
-            | Self::BadPlacement { .. }
-            | Self::ProducersExhausted
-            | Self::BadReplacement
-            | Self::ReplacementPromoting
-            | Self::LastNode => ErrorKind::Invalid,
-        }
-    }
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use duramen_types::{NodeId, PartitionId, ReplicaId, TopicId, TopicPartition};
 
 use crate::command::{AdvanceReplacement, Command, ReplaceReplicas, ReplacementStep};
-use crate::error::ErrorKind;
 use crate::state::State;
 use crate::topic::{Partition, Replacement, Replica};
 
@@ -76,14 +75,6 @@ pub enum ReplaceError {
         /// The node of the new replica.
         to: NodeId,
     },
-}
-
-impl ReplaceError {
-    /// Returns how the caller can handle the error.
-    #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
-        ErrorKind::Invalid
-    }
 }
 
 /// Plans the replacement of a lost or damaged replica by a new one on the same node. Returns `None`

@@ -20,8 +20,10 @@ use bytes::Bytes;
 use duramen_env::Env;
 use duramen_env::panics::{lock, poisoned};
 use duramen_env::witness::{self, ReplicaEvent};
-use duramen_log::{ErrorKind, Log, LogError, LogStart};
-use duramen_types::{FeatureLevel, LogIndex, NodeId, Offset, ReplicaId, Term, Timestamp};
+use duramen_log::{Log, LogError, LogStart};
+use duramen_types::{
+    ErrorKind, FeatureLevel, LogIndex, NodeId, Offset, ReplicaId, Term, Timestamp,
+};
 use tokio::sync::{Notify, watch};
 
 use self::snapshots::MappedSnapshot;

@@ -5,19 +5,6 @@ use thiserror::Error;
 
 use crate::Compression;
 
-/// What the caller can do about an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ErrorKind {
-    /// The data is damaged: fetch it again or repair it.
-    Corrupt,
-    /// The data is intact but breaks a rule: do not send it again.
-    Invalid,
-    /// Something is too large: send less at once.
-    TooLarge,
-    /// The format version or the compression codec is not supported.
-    Unsupported,
-}
-
 /// Why data is not a valid batch.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum BatchError {
@@ -119,30 +106,6 @@ pub enum BatchError {
     },
 }
 
-impl BatchError {
-    /// Returns what the caller can do about the error.
-    #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Truncated { .. }
-            | Self::BadLength { .. }
-            | Self::TrailingBytes { .. }
-            | Self::BadChecksum { .. }
-            | Self::Decompress { .. }
-            | Self::BadRecord { .. }
-            | Self::RecordCount { .. } => ErrorKind::Corrupt,
-            Self::BadField { .. }
-            | Self::Forbidden { .. }
-            | Self::LeaderEpochRange { .. }
-            | Self::OffsetRange { .. } => ErrorKind::Invalid,
-            Self::TooLargeDecompressed { .. } => ErrorKind::TooLarge,
-            Self::UnsupportedMagic { .. } | Self::UnsupportedCompression { .. } => {
-                ErrorKind::Unsupported
-            }
-        }
-    }
-}
-
 /// Why a record cannot be added or a batch cannot be built.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum BuildError {
@@ -177,18 +140,4 @@ pub enum BuildError {
         /// The codec.
         compression: Compression,
     },
-}
-
-impl BuildError {
-    /// Returns what the caller can do about the error.
-    #[must_use]
-    pub const fn kind(&self) -> ErrorKind {
-        match self {
-            Self::TooLarge { .. } => ErrorKind::TooLarge,
-            Self::TimestampRange { .. }
-            | Self::Empty
-            | Self::ProducerRange { .. }
-            | Self::Compress { .. } => ErrorKind::Invalid,
-        }
-    }
 }

@@ -4,11 +4,13 @@
 //! passed where an [`Offset`] is expected. This crate does no I/O and depends on no other crate of
 //! the workspace.
 
+mod error_kind;
 mod id;
 mod level;
 mod number;
 mod timestamp;
 
+pub use error_kind::ErrorKind;
 pub use id::{ClusterId, TopicId, TopicPartition};
 pub use level::FeatureLevel;
 pub use number::{

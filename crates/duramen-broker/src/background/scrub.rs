@@ -9,7 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use duramen_raft::RaftGroup;
-use duramen_types::{LogIndex, TopicPartition};
+use duramen_types::{ErrorKind, LogIndex, TopicPartition};
 use tokio::time::Instant;
 
 use crate::limits;
@@ -89,7 +89,7 @@ async fn scrub(
             Ok(Some(after)) => *next = after,
             Ok(None) => return true,
             Err(error) => {
-                if error.kind() == duramen_log::ErrorKind::Corrupt {
+                if error.kind() == ErrorKind::Corrupt {
                     local.replicas.take_out(id, group.replica(), error.to_string());
                 } else {
                     tracing::debug!(partition = %id, %error, "a scrub was cancelled");

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::{Corruption, CrashMode};
-use duramen_types::{Offset, Term, Timestamp};
+use duramen_types::{ErrorKind, Offset, Term, Timestamp};
 
 use super::{World, all, append, at, data, data_of, internal, start_at};
 use crate::format::segment::SEGMENT_HEAD_BYTES;
 use crate::limits::FRAME_OVERHEAD_BYTES;
-use crate::{ErrorKind, FrameFault, Log, LogError, LogStart, NewFrame, verify_dir};
+use crate::{FrameFault, Log, LogError, LogStart, NewFrame, verify_dir};
 
 #[test]
 fn offsets_are_consecutive_and_internal_frames_have_none() {

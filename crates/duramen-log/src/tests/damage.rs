@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use duramen_env::{Corruption, CrashMode};
-use duramen_types::Offset;
+use duramen_types::{ErrorKind, Offset};
 
 use super::{World, all, append, at, data, data_of, identity, start_at};
 use crate::{
-    DamagedRange, ErrorKind, FrameFault, FrameSight, Log, LogError, LogStart, OpenError,
-    ProblemClass, dump_file, verify_dir,
+    DamagedRange, FrameFault, FrameSight, Log, LogError, LogStart, OpenError, ProblemClass,
+    dump_file, verify_dir,
 };
 
 /// Creates a log of 40 synced frames in several segments. Returns the position of each frame.

@@ -1,10 +1,10 @@
 //! Tests a log on a full or failing disk, and one that has lost its files.
 
 use duramen_env::{CrashMode, DiskCall, Fault};
-use duramen_types::ClusterId;
+use duramen_types::{ClusterId, ErrorKind};
 
 use super::{World, all, append, at, data, data_of, identity, start_at};
-use crate::{ErrorKind, Log, LogError, LogIdentity, NewFrame, OpenError};
+use crate::{Log, LogError, LogIdentity, NewFrame, OpenError};
 
 #[test]
 fn lost_or_foreign_log_is_never_mistaken_for_a_new_one() {

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use duramen_log::{DamagedRange, ErrorKind, LogError, OpenError};
-use duramen_types::Term;
+use duramen_log::{DamagedRange, LogError, OpenError};
+use duramen_types::{ErrorKind, Term};
 use openraft::ConfigError;
 
 use crate::hard_state::HardStateError;

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    BatchBuilder, BuildError, ErrorKind, HeaderRef, ProducerStamp, RecordRef, record_bytes,
-    restamp_producer, stamp,
+    BatchBuilder, BuildError, HeaderRef, ProducerStamp, RecordRef, record_bytes, restamp_producer,
+    stamp,
 };
 
 /// Written by kafka-python 3.0.12: three records, producer 4242, epoch 3, sequence 17.
@@ -255,7 +255,6 @@ fn invalid_produced_batches_cause_typed_errors() {
     assert_eq!(refusal(&changed(22, &[0x40])), forbidden("delete horizon"));
     let codec = BatchError::UnsupportedCompression { codec: 5 };
     assert_eq!(refusal(&changed(22, &[0x05])), codec);
-    assert_eq!(codec.kind(), ErrorKind::Unsupported);
     let field = |field, value| BatchError::BadField { field, value };
     assert_eq!(refusal(&changed(22, &[0x80])), field("attributes", 0x80));
     assert_eq!(refusal(&changed(57, &[0, 0, 0, 0])), field("record count", 0));
@@ -278,7 +277,6 @@ fn offset_deltas_out_of_order_are_rejected() {
     assert_eq!(PLAIN[place], 0x02);
     let error = refusal(&changed(place, &[0x00]));
     assert_eq!(error, BatchError::BadRecord { index: 1, part: "offset delta" });
-    assert_eq!(error.kind(), ErrorKind::Corrupt);
 }
 
 #[test]
@@ -371,7 +369,16 @@ fn a_compressed_payload_that_cannot_be_read_is_refused() {
         let length = i32::try_from(cut.len() - 12).unwrap();
         cut[8..12].copy_from_slice(&length.to_be_bytes());
         reseal(&mut cut);
-        assert_eq!(refusal(&cut).kind(), ErrorKind::Corrupt, "{codec}");
+        let error = refusal(&cut);
+        assert!(
+            matches!(
+                error,
+                BatchError::Decompress { .. }
+                    | BatchError::BadRecord { .. }
+                    | BatchError::RecordCount { .. }
+            ),
+            "{codec}: {error}"
+        );
         let mut noise = batch.to_vec();
         noise[HEADER_BYTES..].fill(0xa5);
         reseal(&mut noise);
