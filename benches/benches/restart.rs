@@ -13,12 +13,12 @@ use bytes::Bytes;
 use duramen_env::Env;
 use duramen_log::LogOptions;
 use duramen_raft::{
-    FailStop, GroupId, GroupSpec, NodeIdentity, Proposal, ProposalKind, RaftGroup, RaftHost,
+    Batches, FailStop, GroupId, GroupSpec, NodeIdentity, Proposal, RaftGroup, RaftHost,
 };
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef};
 use duramen_types::{
     ClusterId, FeatureLevel, NodeId, PartitionId, ProducerEpoch, ProducerId, ReplicaId, Sequence,
-    Timestamp, TopicId, TopicPartition,
+    TopicId, TopicPartition,
 };
 use tokio::runtime::Runtime;
 
@@ -131,5 +131,5 @@ fn proposal(sequence: u32) -> Proposal {
         base_sequence: Sequence::new(sequence),
     };
     let payload: Bytes = builder.finish(Some(producer)).unwrap();
-    Proposal { kind: ProposalKind::Batches, payload, records: 1, max_timestamp: Timestamp::EPOCH }
+    Proposal::Batches(Batches::parse(payload).unwrap())
 }

@@ -11,12 +11,10 @@ use duramen_net::Channel;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_raft::{
-    ClusterLevel, FailStop, GroupId, Proposal, ProposalKind, ProposeError, RaftGroup, RaftHost,
-    RestoreError, StateImage, StateMachine, check_entry_bytes,
+    ClusterLevel, FailStop, GroupId, Proposal, ProposeError, RaftGroup, RaftHost, RestoreError,
+    StateImage, StateMachine, check_entry_bytes,
 };
-use duramen_types::{
-    ClusterId, FeatureLevel, MetadataIndex, NodeId, ProducerId, ReplicaId, Timestamp,
-};
+use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, ProducerId, ReplicaId};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -294,12 +292,7 @@ impl MetadataWriter {
 async fn propose_here(group: &RaftGroup, command: Bytes) -> Attempt {
     let status = group.status();
     let Some(term) = group.serving_term() else { return Attempt::Elsewhere(status.leader) };
-    let proposal = Proposal {
-        kind: ProposalKind::Command,
-        payload: command,
-        records: 0,
-        max_timestamp: Timestamp::MIN,
-    };
+    let proposal = Proposal::Command(command);
     let outcome = match group.propose(proposal, term).await {
         Ok(proposed) => proposed.outcome().await,
         Err(error) => Err(error),

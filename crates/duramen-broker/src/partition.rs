@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::{Env, TaskHandle};
-use duramen_raft::{BatchId, RaftGroup};
+use duramen_raft::{BatchId, BatchSummary, RaftGroup};
 use duramen_types::{Offset, Term, Timestamp};
 use tokio::sync::{mpsc, oneshot};
 
@@ -25,6 +25,8 @@ use crate::limits;
 pub(crate) struct ProduceItem {
     /// The batches back to back. They are taken out when they are proposed.
     pub(crate) batches: Bytes,
+    /// The parsed headers of the batches.
+    pub(crate) summaries: Vec<BatchSummary>,
     /// Size of the batches.
     pub(crate) bytes: usize,
     /// Number of records in the batches.

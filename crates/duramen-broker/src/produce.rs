@@ -131,14 +131,15 @@ impl Broker {
         if !handle.has_room(batches.len(), request.refused_for) {
             return Err(BrokerError::Overloaded);
         }
-        let Checked { records, max_timestamp, producer } =
+        let Checked { summaries, records, max_timestamp, producer } =
             self.checks.check(&batches, bytes_max).await?;
         if let Some(run) = producer {
             local.metadata().check_issued(run.producer).await?;
         }
         let (reply, answer) = oneshot::channel();
         let bytes = batches.len();
-        let item = ProduceItem { batches, bytes, records, max_timestamp, producer, reply };
+        let item =
+            ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
         handle.queue(item, request.refused_for)?;
         let timeout = match request.timeout {
             Duration::ZERO => limits::PRODUCE_TIMEOUT_DEFAULT,

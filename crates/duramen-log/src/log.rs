@@ -29,8 +29,6 @@ use crate::segment_writer::{PendingWrite, SegmentWriter};
 use crate::start::LogStart;
 use crate::tail::TailCache;
 
-pub use append::Appended;
-
 /// The log of one replica. One thread may append at a time. Any number of threads may read or sync.
 ///
 /// Dropping it without [`Log::close`] is like a crash: synced frames are not lost.
@@ -282,8 +280,7 @@ impl Log {
     /// Frees everything that only improves performance: cached frames, open files, mappings and
     /// buffers. Call this when a log becomes idle.
     pub fn shed(&self) {
-        let mut writer = lock(&self.writer);
-        writer.shed();
+        let _writer = lock(&self.writer);
         let mut segment_writer = lock(&self.segment_writer);
         segment_writer.shed();
         let mut state = self.state();

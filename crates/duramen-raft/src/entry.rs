@@ -13,7 +13,7 @@
 use duramen_log::{Frame, FrameKind};
 use duramen_types::LogIndex;
 
-use crate::types::{Entry, LogPayload, Proposal, ProposalKind, log_id};
+use crate::types::{Entry, LogPayload, log_id};
 use crate::version::NewerVersion;
 use crate::wire::{self, WireError};
 
@@ -37,15 +37,6 @@ pub(crate) fn kind_from_wire(kind: u32) -> Option<FrameKind> {
     match kind.checked_sub(1) {
         None => Some(FrameKind::Data),
         Some(kind) => u8::try_from(kind).ok().map(FrameKind::Internal),
-    }
-}
-
-/// Returns the frame kind of a proposal.
-pub(crate) fn kind_of(proposal: &Proposal) -> FrameKind {
-    match proposal.kind {
-        ProposalKind::Batches => FrameKind::Data,
-        ProposalKind::Command => FrameKind::Internal(COMMAND),
-        ProposalKind::LogStart(_) => FrameKind::Internal(LOG_START),
     }
 }
 

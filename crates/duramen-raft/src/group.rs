@@ -30,9 +30,10 @@ use crate::limits;
 use crate::machine::Machine;
 use crate::metrics;
 use crate::network::{Acknowledged, Loss, Members};
+use crate::proposal::Proposal;
 use crate::replica::{Progress, Replica};
 use crate::time::ClusterTime;
-use crate::types::{Applied, GroupId, LogId, Proposal, ProposalKind, TypeConfig, Vote, term_of};
+use crate::types::{Applied, GroupId, LogId, TypeConfig, Vote, term_of};
 
 pub(crate) type RaftHandle = Raft<TypeConfig, Machine>;
 
@@ -324,7 +325,7 @@ impl RaftGroup {
     /// [`ProposeError::Stopped`] or [`ProposeError::TooLarge`]. [`Proposed::outcome`] returns the
     /// others.
     pub async fn propose(&self, proposal: Proposal, term: Term) -> Result<Proposed, ProposeError> {
-        check_entry_bytes(proposal.payload.len())?;
+        check_entry_bytes(proposal.payload_bytes())?;
         let started = Instant::now();
         self.awaken().await;
         let (responder, answer) = OneshotResponder::new_pair();
@@ -338,12 +339,7 @@ impl RaftGroup {
     /// # Errors
     /// [`ProposeError`].
     pub async fn propose_log_start(&self, index: LogIndex, term: Term) -> Result<(), ProposeError> {
-        let proposal = Proposal {
-            kind: ProposalKind::LogStart(index),
-            payload: crate::entry::encode_log_start(index),
-            records: 0,
-            max_timestamp: duramen_types::Timestamp::MIN,
-        };
+        let proposal = Proposal::LogStart(index);
         self.propose(proposal, term).await?.outcome().await.map(|_| ())
     }
 

@@ -9,23 +9,22 @@ use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_env::witness::ReplicaEvent;
 use duramen_log::{Frame, FrameHeader, FrameKind, NewFrame};
-use duramen_record::{BatchHeader, stamp};
-use duramen_types::{LogIndex, Offset, ReplicaId, Term, Timestamp};
+use duramen_types::{LogIndex, ReplicaId, Term, Timestamp};
 use futures::{Stream, StreamExt as _};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use crate::entry;
 use crate::limits;
 use crate::metrics;
+use crate::proposal::{Batches, Proposal};
 use crate::replica::Replica;
-use crate::tracker::{self, Tracker};
+use crate::tracker::Tracker;
 use crate::types::{
-    Entry, LogId, LogPayload, Proposal, SnapshotFile, TypeConfig, Vote, log_id, log_id_before,
-    term_of,
+    Entry, LogId, LogPayload, SnapshotFile, TypeConfig, Vote, log_id, log_id_before, term_of,
 };
 use crate::wire;
 
@@ -54,7 +53,8 @@ impl LogStore {
         } else {
             for entry in entries {
                 self.wait_for_disk(1, entry.payload_bytes()).await?;
-                bytes += self.append_own(entry)?;
+                bytes += entry.payload_bytes();
+                self.append_own(entry)?;
             }
         }
         let took = self.replica.env.clock.monotonic().saturating_sub(started);
@@ -80,76 +80,84 @@ impl LogStore {
             if is_forgotten && matches!(frame.header.kind, FrameKind::Data) {
                 continue;
             }
+            self.checkpoint_before(frame.header.index)?;
             self.track(frame)?;
         }
         Ok(frames.iter().map(|frame| frame.payload.len()).sum())
     }
 
-    /// Appends an entry of this leader with its offset and term. Returns the size of the payload.
-    fn append_own(&self, entry: Entry) -> io::Result<usize> {
-        let log = &self.replica.log;
-        let new = self.new_frame(entry)?;
-        if matches!(new.kind, FrameKind::Internal(entry::BLANK)) {
-            self.replica.report(ReplicaEvent::Led { term: new.term });
-        }
-        let bytes = new.payload.len();
-        let index = new.index;
-        log.append(&[new]).map_err(|error| self.replica.io_error(error))?;
-        let appended = log.read(index, index.next(), 0);
-        for frame in appended.map_err(|error| self.replica.io_error(error))? {
-            self.track(&frame)?;
-        }
-        Ok(bytes)
-    }
-
-    /// Updates the tracked state with an appended frame. Takes a checkpoint first if the frame
-    /// starts a segment.
-    fn track(&self, frame: &Frame) -> io::Result<()> {
-        let replica = &self.replica;
-        if frame.header.index == replica.log.active_first_index() {
-            replica.segment_begins(frame.header.index)?;
-        }
-        replica.lock_tracker(|tracker| tracker.appended(frame)).map_err(io::Error::other)
-    }
-
-    fn new_frame(&self, entry: Entry) -> io::Result<NewFrame> {
-        let log = &self.replica.log;
-        let term = term_of(&entry.log_id);
-        let (kind, payload, records, max_timestamp) = match entry.payload {
+    /// Appends an entry of this leader.
+    fn append_own(&self, entry: Entry) -> io::Result<()> {
+        let (kind, payload) = match entry.payload {
             LogPayload::Blank => {
-                (FrameKind::Internal(entry::BLANK), Bytes::new(), 0, Timestamp::MIN)
+                self.replica.report(ReplicaEvent::Led { term: term_of(&entry.log_id) });
+                (entry::BLANK, Bytes::new())
             }
             LogPayload::Membership(membership) => {
-                let payload = wire::encode_membership(&membership);
-                (FrameKind::Internal(entry::MEMBERSHIP), payload, 0, Timestamp::MIN)
+                (entry::MEMBERSHIP, wire::encode_membership(&membership))
             }
-            LogPayload::Proposed(proposal) => match entry::kind_of(&proposal) {
-                FrameKind::Data if !self.continues(&proposal)? => {
-                    (FrameKind::Internal(entry::REJECTED), Bytes::new(), 0, Timestamp::MIN)
-                }
-                FrameKind::Data => {
-                    let (records, max_timestamp) = (proposal.records, proposal.max_timestamp);
-                    let payload = stamped(proposal, log.end_offset(), term)?;
-                    (FrameKind::Data, payload, records, max_timestamp)
-                }
-                kind @ FrameKind::Internal(_) => (kind, proposal.payload, 0, Timestamp::MIN),
-            },
+            LogPayload::Proposed(Proposal::Command(command)) => (entry::COMMAND, command),
+            LogPayload::Proposed(Proposal::LogStart(index)) => {
+                (entry::LOG_START, entry::encode_log_start(index))
+            }
+            LogPayload::Proposed(Proposal::Batches(batches)) => {
+                return self.append_batches(entry.log_id, batches);
+            }
             LogPayload::Stored => return Err(io::Error::other("a stored entry was proposed")),
         };
-        let index = LogIndex::new(entry.log_id.index);
+        self.append_internal(entry.log_id, kind, payload)
+    }
+
+    fn append_internal(&self, id: LogId, kind: u8, payload: Bytes) -> io::Result<()> {
+        let frame = self.new_frame(id, FrameKind::Internal(kind), payload.clone());
+        let header = self.append_frame(frame)?;
+        self.track(&Frame { header, payload })
+    }
+
+    /// Appends batches, or an empty entry if they would leave a gap in a producer's sequence. A gap
+    /// is possible because openraft rejects proposals while the leader's lease has expired.
+    fn append_batches(&self, id: LogId, batches: Batches) -> io::Result<()> {
+        let runs = batches.producer_runs();
+        let run_ids: Vec<_> = runs.iter().map(|run| run.id).collect();
+        if !self.replica.lock_tracker(|tracker| tracker.producers.accepts(&run_ids)) {
+            return self.append_internal(id, entry::REJECTED, Bytes::new());
+        }
+        let Batches { records, max_timestamp, .. } = batches;
+        let payload = batches.stamped(self.replica.log.end_offset(), term_of(&id));
+        let frame = self.new_frame(id, FrameKind::Data, payload.map_err(io::Error::other)?);
+        let header = self.append_frame(NewFrame { records, max_timestamp, ..frame })?;
+        self.replica.lock_tracker(|tracker| tracker.appended_runs(&header, &runs));
+        Ok(())
+    }
+
+    /// Creates a frame of this leader with a record count of zero.
+    fn new_frame(&self, id: LogId, kind: FrameKind, payload: Bytes) -> NewFrame {
+        let (term, index) = (term_of(&id), LogIndex::new(id.index));
         let first = self.replica.first_entry.get().filter(|_| index == LogIndex::ZERO);
         let (leader, append_time) =
             first.copied().unwrap_or_else(|| (self.replica.node, self.replica.append_time()));
-        Ok(NewFrame { kind, term, leader, index, records, append_time, max_timestamp, payload })
+        let max_timestamp = Timestamp::MIN;
+        NewFrame { kind, term, leader, index, records: 0, append_time, max_timestamp, payload }
     }
 
-    /// Whether every batch of a proposal is still the next one of its producer. An earlier proposal
-    /// may have been rejected since, because the leader's lease had expired for a moment, and a log
-    /// must not have gaps in a producer's sequence.
-    fn continues(&self, proposal: &Proposal) -> io::Result<bool> {
-        let runs = tracker::runs(&proposal.payload).map(|run| run.map(|(run, _)| run));
-        let runs: Vec<_> = runs.collect::<Result<_, _>>().map_err(io::Error::other)?;
-        Ok(self.replica.lock_tracker(|tracker| tracker.producers.accepts(&runs)))
+    fn append_frame(&self, frame: NewFrame) -> io::Result<FrameHeader> {
+        let headers = self.replica.log.append(&[frame]);
+        let header = headers.map_err(|error| self.replica.io_error(error))?[0];
+        self.checkpoint_before(header.index)?;
+        Ok(header)
+    }
+
+    /// Takes a checkpoint if the frame at `index` starts a segment. The tracker must not have
+    /// processed that frame yet.
+    fn checkpoint_before(&self, index: LogIndex) -> io::Result<()> {
+        if index == self.replica.log.active_first_index() {
+            self.replica.segment_begins(index)?;
+        }
+        Ok(())
+    }
+
+    fn track(&self, frame: &Frame) -> io::Result<()> {
+        self.replica.lock_tracker(|tracker| tracker.appended(frame)).map_err(io::Error::other)
     }
 
     /// Reads whole entries: at least one, and otherwise at most `bytes` bytes. May read the disk.
@@ -218,28 +226,6 @@ fn stub(header: FrameHeader) -> Entry {
     };
     let log_id = log_id(header.term, header.index);
     Entry { log_id, payload, frame: Some(Frame { header, payload: Bytes::new() }) }
-}
-
-/// Writes offset and leader epoch into the batches of a proposal. The bytes are only copied if they
-/// are shared.
-fn stamped(proposal: Proposal, base: Offset, term: Term) -> io::Result<Bytes> {
-    let mut payload = match proposal.payload.try_into_mut() {
-        Ok(payload) => payload,
-        Err(shared) => BytesMut::from(&shared[..]),
-    };
-    let mut rest = &mut payload[..];
-    let mut offset = base;
-    while !rest.is_empty() {
-        let header = BatchHeader::parse(rest).map_err(io::Error::other)?;
-        if header.size_bytes > rest.len() {
-            return Err(io::Error::other("a proposal ends within a batch"));
-        }
-        let (batch, after) = rest.split_at_mut(header.size_bytes);
-        stamp(batch, offset, term).map_err(io::Error::other)?;
-        offset = offset.saturating_add(u64::from(header.record_count));
-        rest = after;
-    }
-    Ok(payload.freeze())
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {

@@ -7,12 +7,13 @@
 use bytes::Bytes;
 use duramen_log::{Frame, FrameHeader, FrameKind};
 use duramen_proto::internal as pb;
-use duramen_record::{BatchError, BatchHeader, split_batches};
+use duramen_record::BatchError;
 use duramen_types::{LogIndex, Offset};
 use prost::Message as _;
 
 use crate::entry;
-use crate::producers::{BatchId, Producers};
+use crate::producers::Producers;
+use crate::proposal::{Batches, ProducerRun};
 use crate::types::{LogId, StoredMembership, log_id};
 use crate::wire::{self, WireError};
 
@@ -47,10 +48,15 @@ impl Tracker {
     /// Processes the next frame of the log.
     pub(crate) fn appended(&mut self, frame: &Frame) -> Result<(), TrackError> {
         let header = &frame.header;
+        let index = header.index;
         match header.kind {
-            FrameKind::Data => self.batches(header, &frame.payload),
+            FrameKind::Data => {
+                let batches = Batches::parse(frame.payload.clone())
+                    .map_err(|source| TrackError::Batch { index, source })?;
+                self.appended_runs(header, &batches.producer_runs());
+                Ok(())
+            }
             FrameKind::Internal(entry::MEMBERSHIP) => {
-                let index = header.index;
                 let membership = wire::decode_membership(&frame.payload)
                     .map_err(|source| TrackError::Membership { index, source })?;
                 let id = log_id(header.term, index);
@@ -61,14 +67,12 @@ impl Tracker {
         }
     }
 
-    fn batches(&mut self, header: &FrameHeader, payload: &Bytes) -> Result<(), TrackError> {
-        let index = header.index;
-        for run in runs(payload) {
-            let (run, offset) = run.map_err(|source| TrackError::Batch { index, source })?;
-            let base_offset = header.base_offset.saturating_add(offset);
-            self.producers.appended(&run, base_offset, header.append_time);
+    /// Processes the next frame of the log, whose batches are already parsed.
+    pub(crate) fn appended_runs(&mut self, header: &FrameHeader, runs: &[ProducerRun]) {
+        for run in runs {
+            let base_offset = header.base_offset.saturating_add(run.offset_delta);
+            self.producers.appended(&run.id, base_offset, header.append_time);
         }
-        Ok(())
     }
 
     /// Encodes the state.
@@ -95,47 +99,6 @@ impl Tracker {
         let producers = Producers::from_wire(state.producers).ok_or(TrackError::State)?;
         Ok(Self { membership, producers })
     }
-}
-
-/// Returns the runs of an entry: consecutive batches of one producer, each with the index of its
-/// first record in the entry.
-pub(crate) fn runs(
-    payload: &Bytes,
-) -> impl Iterator<Item = Result<(BatchId, u64), BatchError>> + use<> {
-    let mut batches = split_batches(payload.clone());
-    let mut records = 0_u64;
-    let mut open: Option<(BatchId, u64)> = None;
-    std::iter::from_fn(move || {
-        loop {
-            let Some(batch) = batches.next() else { return open.take().map(Ok) };
-            let batch = match batch {
-                Ok(batch) => batch,
-                Err(error) => return Some(Err(error)),
-            };
-            let header = batch.header();
-            let place = records;
-            records += u64::from(header.record_count);
-            let next = batch_id(header).map(|id| (id, place));
-            let is_taken_in = match (&mut open, &next) {
-                (Some((run, _)), Some((next, _))) => run.extend(next),
-                _ => false,
-            };
-            if !is_taken_in && let Some(run) = std::mem::replace(&mut open, next) {
-                return Some(Ok(run));
-            }
-        }
-    })
-}
-
-/// Returns the producer id, epoch and sequence number of a batch, if it is idempotent.
-#[must_use]
-pub fn batch_id(batch: &BatchHeader) -> Option<BatchId> {
-    batch.producer.map(|producer| BatchId {
-        producer: producer.id,
-        epoch: producer.epoch,
-        base_sequence: producer.base_sequence,
-        records: batch.record_count,
-    })
 }
 
 /// The state after one entry, with data for checking that the log still contains this entry.

@@ -9,6 +9,7 @@ use openraft::entry::{RaftEntry, RaftPayload};
 use openraft::impls::OneshotResponder;
 use openraft::vote::leader_id_std;
 
+use crate::proposal::Proposal;
 use crate::runtime::EnvRuntime;
 
 /// openraft's node id: the incarnation of a replica.
@@ -98,36 +99,6 @@ impl fmt::Display for GroupId {
     }
 }
 
-/// An entry that a leader proposes to its group.
-#[derive(Debug)]
-pub struct Proposal {
-    /// The kind of payload.
-    pub kind: ProposalKind,
-    /// Record batches back to back, an encoded command, or nothing.
-    pub payload: Bytes,
-    /// Records in the payload; 0 unless it contains record batches.
-    pub records: u32,
-    /// Largest timestamp of the records.
-    pub max_timestamp: Timestamp,
-}
-
-/// The kind of a proposal's payload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProposalKind {
-    /// Record batches, stamped with offset and leader epoch at append.
-    Batches,
-    /// A command of the metadata group or a group shard.
-    Command,
-    /// A new log start: replicas may trim everything below this log index (retention).
-    LogStart(LogIndex),
-}
-
-impl fmt::Display for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} of {} bytes", self.kind, self.payload.len())
-    }
-}
-
 /// The result of a committed entry.
 #[derive(Clone, Debug, Default)]
 pub struct Applied {
@@ -206,7 +177,7 @@ impl Entry {
     /// Payload bytes of a new proposal; 0 for other entries.
     pub(crate) fn payload_bytes(&self) -> usize {
         match &self.payload {
-            LogPayload::Proposed(proposal) => proposal.payload.len(),
+            LogPayload::Proposed(proposal) => proposal.payload_bytes(),
             LogPayload::Blank | LogPayload::Membership(_) | LogPayload::Stored => 0,
         }
     }

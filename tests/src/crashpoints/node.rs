@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duramen_env::{CrashMode, Disk as _, Random as _, SeededRandom, SimDisk};
-use duramen_raft::{Applied, GroupId, Proposal, ProposalKind, RaftGroup};
+use duramen_raft::{Applied, Batches, GroupId, Proposal, RaftGroup};
 use duramen_record::{BatchBuilder, Compression, RecordRef};
 use duramen_types::{LogIndex, NodeId, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition};
 
@@ -161,9 +161,7 @@ impl NodeTrace {
     fn command(&mut self, running: &Running, during: &mut Known) -> Done {
         let value = self.value();
         during.maybe_commands.push(value.clone());
-        let (payload, records) = (value.clone(), 0);
-        let (kind, max_timestamp) = (ProposalKind::Command, Timestamp::MIN);
-        let proposal = Proposal { kind, payload, records, max_timestamp };
+        let proposal = Proposal::Command(value.clone());
         let group = running.group(GroupId::Metadata)?;
         running.block_on(propose(&group, proposal))?;
         self.known.commands.push(value);
@@ -241,12 +239,8 @@ fn batch(value: &[u8]) -> Result<Proposal, String> {
     let mut builder = BatchBuilder::new(Compression::None);
     let record = RecordRef { value: Some(value), ..RecordRef::default() };
     builder.append(record, [].into_iter()).map_err(|error| error.to_string())?;
-    Ok(Proposal {
-        kind: ProposalKind::Batches,
-        payload: builder.finish(None).map_err(|error| error.to_string())?,
-        records: 1,
-        max_timestamp: Timestamp::EPOCH,
-    })
+    let payload = builder.finish(None).map_err(|error| error.to_string())?;
+    Batches::parse(payload).map(Proposal::Batches).map_err(|error| error.to_string())
 }
 
 /// Replicas by group.

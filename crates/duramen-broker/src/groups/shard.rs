@@ -14,7 +14,7 @@ use duramen_group::{
     State,
 };
 use duramen_raft::{
-    FailStop, Proposal, ProposalKind, Proposed, RaftGroup, RestoreError, StateImage, StateMachine,
+    FailStop, Proposal, Proposed, RaftGroup, RestoreError, StateImage, StateMachine,
 };
 use duramen_types::{FeatureLevel, MetadataIndex, PartitionId, Term, Timestamp};
 use tokio::sync::{Notify, watch};
@@ -251,12 +251,7 @@ impl Shard {
         self.state().check_room(&change).map_err(BrokerError::Group)?;
         let command = Command { at: self.wall(), change };
         self.require(command.needs())?;
-        let proposal = Proposal {
-            kind: ProposalKind::Command,
-            payload: command.encode().into(),
-            records: 0,
-            max_timestamp: Timestamp::MIN,
-        };
+        let proposal = Proposal::Command(command.encode().into());
         Ok(Submitted(self.group.propose(proposal, term).await?))
     }
 

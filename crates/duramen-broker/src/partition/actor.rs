@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_raft::{
-    Applied, Check, Progress, Proposal, ProposalKind, ProposeError, Proposed, RaftGroup,
+    Applied, Batches, Check, Progress, Proposal, ProposeError, Proposed, RaftGroup,
 };
 use duramen_types::{Offset, Term, Timestamp};
 use futures::StreamExt as _;
@@ -161,6 +161,7 @@ impl Actor {
         self.bytes.remove(item.bytes);
         // These bytes are no longer counted, so they must not stay in memory.
         item.batches = Bytes::new();
+        item.summaries = Vec::new();
         let group = Arc::clone(&self.group);
         self.duplicates.push(Box::pin(async move {
             let is_there = || {
@@ -189,8 +190,9 @@ impl Actor {
         let max_timestamp =
             items.iter().map(|item| item.max_timestamp).max().unwrap_or(Timestamp::MIN);
         let payload = gathering::payload(&mut items);
-        let kind = ProposalKind::Batches;
-        let proposal = Proposal { kind, payload, records, max_timestamp };
+        let summaries =
+            items.iter_mut().flat_map(|item| std::mem::take(&mut item.summaries)).collect();
+        let proposal = Proposal::Batches(Batches { payload, summaries, records, max_timestamp });
         let (term, number) = (self.term, self.next_number);
         self.next_number += 1;
         match self.group.propose(proposal, term).await {

@@ -85,6 +85,7 @@ mod tests {
         let batches = Bytes::from(vec![0; bytes]);
         ProduceItem {
             batches,
+            summaries: Vec::new(),
             bytes,
             records: number,
             max_timestamp: Timestamp::MIN,

@@ -9,7 +9,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use duramen_env::Tasks;
-use duramen_raft::{BatchId, batch_id};
+use duramen_raft::{BatchId, BatchSummary};
 use duramen_record::{Batch, BatchError, BatchHeader, Compression, Decoders, split_batches};
 use duramen_types::Timestamp;
 use tokio::sync::Semaphore;
@@ -22,8 +22,10 @@ thread_local! {
 }
 
 /// A summary of the batches of one request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Checked {
+    /// The parsed headers of the batches.
+    pub(crate) summaries: Vec<BatchSummary>,
     /// Number of records.
     pub(crate) records: u32,
     /// Largest timestamp of the records.
@@ -142,8 +144,12 @@ impl Checked {
     /// Adds the next batch of a request.
     fn with(before: Option<Self>, batch: &BatchHeader) -> Result<Self, BrokerError> {
         let (records, max_timestamp) = (batch.record_count, batch.max_timestamp);
-        let producer = batch_id(batch);
-        let Some(mut all) = before else { return Ok(Self { records, max_timestamp, producer }) };
+        let summary = BatchSummary::from(batch);
+        let producer = summary.id();
+        let Some(mut all) = before else {
+            return Ok(Self { summaries: vec![summary], records, max_timestamp, producer });
+        };
+        all.summaries.push(summary);
         let records = all.records.checked_add(records);
         all.records =
             records.ok_or_else(|| BrokerError::invalid("batches", "fewer than 2^32 records"))?;

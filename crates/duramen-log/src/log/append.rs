@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_types::{LogIndex, Offset, Timestamp};
+use duramen_types::{LogIndex, Timestamp};
 
 use super::{Log, State, lock};
 use crate::boundary::Boundary;
@@ -23,23 +23,10 @@ use crate::segment::{Segment, SegmentFile, Spacing, Summary};
 use crate::segment_id::SegmentId;
 use crate::segment_writer::{PendingWrite, PlacedFrame, WriteKind};
 
-/// The result of an append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Appended {
-    /// The offset of the first appended record.
-    pub base_offset: Offset,
-    /// The new log end offset.
-    pub end_offset: Offset,
-    /// The new log end index.
-    pub end_index: LogIndex,
-}
-
 /// The part of the log's state that only appends use.
 #[derive(Debug)]
 pub(super) struct Writer {
     active: Option<Active>,
-    /// A reusable buffer.
-    headers: Vec<FrameHeader>,
 }
 
 /// The active segment.
@@ -58,7 +45,7 @@ impl Writer {
         let active = last.filter(|segment| !segment.sealed);
         let active =
             active.map(|segment| Active::resume(&segment.file, segment.id, &segment.summary));
-        Self { active, headers: Vec::new() }
+        Self { active }
     }
 
     pub(super) fn set_active(&mut self, active: Option<Active>) {
@@ -67,10 +54,6 @@ impl Writer {
 
     pub(super) fn active(&self) -> Option<&Active> {
         self.active.as_ref()
-    }
-
-    pub(super) fn shed(&mut self) {
-        self.headers = Vec::new();
     }
 }
 
@@ -101,14 +84,14 @@ struct Before {
 }
 
 impl Log {
-    /// Appends frames of a leader, and sets their base offsets and chain hashes. When this returns,
-    /// the frames are readable. They become durable with the next [`Log::sync`]. This only syncs if
-    /// more than [`LogOptions::inflight_bytes_max`] would be unsynced.
+    /// Appends frames of a leader, and returns their headers with base offsets and chain hashes.
+    /// The frames are readable at once and become durable with the next [`Log::sync`]. An append
+    /// syncs only if more than [`LogOptions::inflight_bytes_max`] would be unsynced.
     ///
     /// # Errors
     /// [`LogError::NotNext`], [`LogError::BadFrame`], [`LogError::TooLarge`], [`LogError::EndLost`]
     /// and [`LogError::Full`] have no side effects. Any other error poisons the log.
-    pub fn append(&self, frames: &[NewFrame]) -> Result<Appended, LogError> {
+    pub fn append(&self, frames: &[NewFrame]) -> Result<Vec<FrameHeader>, LogError> {
         self.append_with(frames, |end, frame: &NewFrame| {
             expect_next(end, frame.index)?;
             let header = end.stamp(frame, crc32fast::hash(&frame.payload));
@@ -128,7 +111,7 @@ impl Log {
     /// # Errors
     /// [`LogError::Diverged`] if the base offset, order, payload checksum or chain hash is wrong.
     /// In this case, nothing is appended. Otherwise the same as [`Log::append`].
-    pub fn append_canonical(&self, frames: &[Frame]) -> Result<Appended, LogError> {
+    pub fn append_canonical(&self, frames: &[Frame]) -> Result<(), LogError> {
         self.append_with(frames, |end, frame: &Frame| {
             let header = frame.header;
             expect_next(end, header.index)?;
@@ -143,32 +126,28 @@ impl Log {
                 end.follow(&header).map_err(diverged)?;
             }
             Ok(header)
-        })
+        })?;
+        Ok(())
     }
 
     fn append_with<F: HasPayload>(
         &self,
         frames: &[F],
         head: impl Fn(&Boundary, &F) -> Result<FrameHeader, LogError>,
-    ) -> Result<Appended, LogError> {
-        self.make_way(frames)?;
-        let mut guard = lock(&self.writer);
+    ) -> Result<Vec<FrameHeader>, LogError> {
+        self.limit_unsynced(frames)?;
+        let mut writer = lock(&self.writer);
         self.check_usable()?;
         let before = self.before()?;
-        let writer = &mut *guard;
-        writer.headers.clear();
+        let mut headers = Vec::with_capacity(frames.len());
         let mut end = before.end;
         for frame in frames {
             let header = head(&end, frame)?;
             end = Boundary::after(&header);
-            writer.headers.push(header);
+            headers.push(header);
         }
-        self.publish(writer, frames, &before);
-        Ok(Appended {
-            base_offset: before.end.offset,
-            end_offset: end.offset,
-            end_index: end.index,
-        })
+        self.publish(&mut writer, &headers, frames, &before);
+        Ok(headers)
     }
 
     /// Whether an append of this many frames may have to sync first, because too many bytes are not
@@ -183,7 +162,7 @@ impl Log {
     }
 
     /// Checks sizes, and syncs if too much would be in flight: recovery relies on the bound.
-    fn make_way<F: HasPayload>(&self, frames: &[F]) -> Result<(), LogError> {
+    fn limit_unsynced<F: HasPayload>(&self, frames: &[F]) -> Result<(), LogError> {
         let mut bytes = 0;
         for payload in frames.iter().map(HasPayload::payload) {
             check_size(payload.len() as u64, PAYLOAD_BYTES_MAX as u64)?;
@@ -207,10 +186,16 @@ impl Log {
     }
 
     /// Makes the frames visible to readers. Seals full segments and starts new ones.
-    fn publish<F: HasPayload>(&self, writer: &mut Writer, frames: &[F], before: &Before) {
+    fn publish<F: HasPayload>(
+        &self,
+        writer: &mut Writer,
+        headers: &[FrameHeader],
+        frames: &[F],
+        before: &Before,
+    ) {
         let (generation, durable_end) = before.envelope;
-        for run in divide(writer.active.as_ref(), &writer.headers, before) {
-            let headers = writer.headers.get(run.frames.clone()).unwrap_or_default();
+        for run in divide(writer.active.as_ref(), headers, before) {
+            let headers = headers.get(run.frames.clone()).unwrap_or_default();
             let frames = frames.get(run.frames).unwrap_or_default();
             let id = run.is_fresh.then(|| self.draw_segment_id());
             let mut state = self.state();

@@ -17,7 +17,8 @@ fn offsets_are_consecutive_and_internal_frames_have_none() {
     let world = World::new(1);
     let log = world.create();
     let appended = log.append(&[internal(0, 1), data(1, 1), internal(2, 2), data(3, 2)]).unwrap();
-    assert_eq!((appended.base_offset, appended.end_offset), (Offset::ZERO, Offset::new(4)));
+    assert_eq!(appended, all(&log).iter().map(|frame| frame.header).collect::<Vec<_>>());
+    assert_eq!(log.end_offset(), Offset::new(4));
     let offsets: Vec<u64> = all(&log).iter().map(|one| one.header.base_offset.get()).collect();
     assert_eq!(offsets, [0, 0, 2, 2]);
     assert_eq!(log.terms(), [(Term::new(1), at(0)), (Term::new(2), at(2))]);

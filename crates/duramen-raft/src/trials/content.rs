@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef, split_batches};
-use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence};
 
-use crate::{Proposal, ProposalKind, RaftGroup};
+use crate::{Batches, Proposal, RaftGroup};
 
 /// The size of a record's value.
 const VALUE_BYTES: usize = 200;
@@ -36,21 +36,11 @@ fn batch(numbers: &[u64], producer: Option<ProducerStamp>) -> Proposal {
         let record = RecordRef { value: Some(value.as_bytes()), ..RecordRef::default() };
         builder.append(record, [].into_iter()).unwrap();
     }
-    Proposal {
-        kind: ProposalKind::Batches,
-        payload: builder.finish(producer).unwrap(),
-        records: u32::try_from(numbers.len()).unwrap(),
-        max_timestamp: Timestamp::EPOCH,
-    }
+    Proposal::Batches(Batches::parse(builder.finish(producer).unwrap()).unwrap())
 }
 
 pub(super) fn command(number: u64) -> Proposal {
-    Proposal {
-        kind: ProposalKind::Command,
-        payload: value(number).into(),
-        records: 0,
-        max_timestamp: Timestamp::MIN,
-    }
+    Proposal::Command(value(number).into())
 }
 
 /// Reads all committed records of a partition.

@@ -16,7 +16,7 @@ use crate::entry::encode_log_start;
 use crate::hibernation::Stage;
 use crate::network::answer;
 use crate::types::{LogId, Vote};
-use crate::{Proposal, ProposalKind, limits, wire};
+use crate::{Proposal, limits, wire};
 
 const NODES: [u64; 3] = [1, 2, 3];
 
@@ -298,12 +298,7 @@ fn proposal_during_the_request_to_hibernate_is_applied_by_all_members() {
     cluster.call(leader, |host| async move {
         let group = host.group(PARTITION).unwrap();
         let index = group.replica.log.start().first_index;
-        let proposal = Proposal {
-            kind: ProposalKind::LogStart(index),
-            payload: encode_log_start(index),
-            records: 0,
-            max_timestamp: Timestamp::MIN,
-        };
+        let proposal = Proposal::LogStart(index);
         group.raft().client_write(proposal).await.unwrap();
     });
     cluster.settle(PARTITION, &NODES);

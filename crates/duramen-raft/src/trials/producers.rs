@@ -6,6 +6,7 @@ use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence};
 use super::cluster::{Cluster, PARTITION};
 use super::content::stamped;
 use super::node::replica;
+use crate::proposal::Batches;
 use crate::types::Applied;
 use crate::{BatchId, Check, Proposal, limits};
 
@@ -96,9 +97,11 @@ fn producers_survive_restarts_trims_and_a_change_of_leader() {
 
 /// Combines several proposals into one entry, as a leader does with waiting proposals.
 fn together(proposals: Vec<Proposal>) -> Proposal {
-    let payloads: Vec<_> = proposals.iter().map(|one| &one.payload[..]).collect();
-    let records = proposals.iter().map(|one| one.records).sum();
-    Proposal { payload: payloads.concat().into(), records, ..stamped(PRODUCER, 0, &[0]) }
+    let payloads = proposals.into_iter().flat_map(|proposal| match proposal {
+        Proposal::Batches(batches) => batches.payload,
+        other => panic!("{other} has no batches"),
+    });
+    Proposal::Batches(Batches::parse(payloads.collect()).unwrap())
 }
 
 #[test]

@@ -207,7 +207,7 @@ fn is_cut_while_installing(point: u64, mode: CrashMode) -> bool {
 fn write_large(cluster: &mut Cluster, fill: u8, bytes: usize) -> Result<(), ProposeError> {
     let leader = cluster.leader(GROUP);
     let term = cluster.group(leader, GROUP).status().term;
-    let proposal = Proposal { payload: vec![fill; bytes].into(), ..command(0) };
+    let proposal = Proposal::Command(vec![fill; bytes].into());
     cluster.call(leader, move |host| async move {
         host.group(GROUP).unwrap().propose(proposal, term).await?.outcome().await.map(drop)
     })

@@ -1,0 +1,142 @@
+//! What a leader proposes to its group.
+//!
+//! Batch headers are parsed once, when a produce request is validated. A proposal carries the
+//! result, from which the leader assigns offsets and updates the producers' sequences.
+
+use std::fmt;
+
+use bytes::{Bytes, BytesMut};
+use duramen_record::{BatchError, BatchHeader, ProducerStamp, split_batches, stamp};
+use duramen_types::{LogIndex, Offset, Term, Timestamp};
+
+use crate::producers::BatchId;
+
+/// An entry that a leader proposes to its group.
+#[derive(Debug)]
+pub enum Proposal {
+    /// Record batches. They get their offsets and leader epoch when they are appended.
+    Batches(Batches),
+    /// An encoded command of the metadata group or a group shard.
+    Command(Bytes),
+    /// A new log start: replicas may trim everything below this log index.
+    LogStart(LogIndex),
+}
+
+impl Proposal {
+    pub(crate) const fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Batches(Batches { payload, .. }) | Self::Command(payload) => payload.len(),
+            Self::LogStart(_) => size_of::<u64>(),
+        }
+    }
+}
+
+impl fmt::Display for Proposal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Batches(batches) => write!(f, "{} records", batches.records),
+            Self::Command(command) => write!(f, "command of {} bytes", command.len()),
+            Self::LogStart(index) => write!(f, "log start {index}"),
+        }
+    }
+}
+
+/// The record batches of one entry.
+#[derive(Debug)]
+pub struct Batches {
+    /// The batches, back to back.
+    pub payload: Bytes,
+    /// One summary for each batch of the payload, in the same order.
+    pub summaries: Vec<BatchSummary>,
+    /// Number of records in all batches.
+    pub records: u32,
+    /// Largest timestamp of the records.
+    pub max_timestamp: Timestamp,
+}
+
+/// The fields of a batch header that an append needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchSummary {
+    bytes: usize,
+    records: u32,
+    producer: Option<ProducerStamp>,
+}
+
+impl From<&BatchHeader> for BatchSummary {
+    fn from(header: &BatchHeader) -> Self {
+        Self { bytes: header.size_bytes, records: header.record_count, producer: header.producer }
+    }
+}
+
+impl BatchSummary {
+    /// Returns the producer and the sequence numbers of an idempotent batch.
+    #[must_use]
+    pub fn id(&self) -> Option<BatchId> {
+        self.producer.map(|producer| BatchId {
+            producer: producer.id,
+            epoch: producer.epoch,
+            base_sequence: producer.base_sequence,
+            records: self.records,
+        })
+    }
+}
+
+/// Consecutive batches of one idempotent producer within an entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ProducerRun {
+    pub(crate) id: BatchId,
+    /// Number of records in the entry before this run.
+    pub(crate) offset_delta: u64,
+}
+
+impl Batches {
+    /// Parses the headers of batches whose records were validated earlier.
+    ///
+    /// # Errors
+    /// Returns a [`BatchError`] if a header is invalid or the last batch is incomplete.
+    pub fn parse(payload: Bytes) -> Result<Self, BatchError> {
+        let (mut summaries, mut records, mut max_timestamp) = (Vec::new(), 0_u32, Timestamp::MIN);
+        for batch in split_batches(payload.clone()) {
+            let batch = batch?;
+            let header = batch.header();
+            summaries.push(header.into());
+            records = records.saturating_add(header.record_count);
+            max_timestamp = max_timestamp.max(header.max_timestamp);
+        }
+        Ok(Self { payload, summaries, records, max_timestamp })
+    }
+
+    pub(crate) fn producer_runs(&self) -> Vec<ProducerRun> {
+        let mut runs: Vec<ProducerRun> = Vec::new();
+        let mut offset_delta = 0;
+        for batch in &self.summaries {
+            if let Some(id) = batch.id() {
+                let is_merged = runs.last_mut().is_some_and(|run| {
+                    let is_adjacent = run.offset_delta + u64::from(run.id.records) == offset_delta;
+                    is_adjacent && run.id.extend(&id)
+                });
+                if !is_merged {
+                    runs.push(ProducerRun { id, offset_delta });
+                }
+            }
+            offset_delta += u64::from(batch.records);
+        }
+        runs
+    }
+
+    /// Writes offsets and the leader epoch into the batches. Copies the payload only if it is
+    /// shared.
+    pub(crate) fn stamped(self, mut offset: Offset, term: Term) -> Result<Bytes, BatchError> {
+        let mut payload =
+            self.payload.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
+        let mut rest = &mut payload[..];
+        for summary in self.summaries {
+            let truncated = BatchError::Truncated { needed: summary.bytes, available: rest.len() };
+            let batch = rest.split_off_mut(..summary.bytes).ok_or(truncated)?;
+            stamp(batch, offset, term)?;
+            offset = offset.saturating_add(u64::from(summary.records));
+        }
+        debug_assert!(rest.is_empty(), "a batch has no summary");
+        Ok(payload.freeze())
+    }
+}
