@@ -4,99 +4,39 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use duramen_broker::{
-    Broker, BrokerError, Call, Cut, FetchFault, FetchLimits, Fetched, PartitionName, Position,
-    Reader,
-};
+use duramen_broker::{Broker, BrokerError, FetchLimits, Fetched, PartitionName, Reader};
 use duramen_env::Env;
 use duramen_net::Account;
-use duramen_net::grpc::{Charged, Messages};
+use duramen_net::grpc::Charged;
 use duramen_proto::v1;
 use duramen_types::Offset;
-use futures::Stream;
+use futures::{Stream, TryStreamExt as _};
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::produce::owned;
-use crate::service::{Faults, admit, broken, caller, fetch_limits, partition_name};
+use crate::service::{ChargedFetch, MessageStream, caller, fetch_limits, partition_name};
 use crate::{error, limits, translate};
-
-/// A response whose memory is charged to its client's connection.
-type Answer = Charged<v1::FetchResponse>;
 
 /// Handles a single fetch request.
 pub(crate) async fn once(
     broker: &Broker,
-    faults: &Faults,
     request: &v1::FetchRequest,
     account: &Account,
-) -> Result<Answer, Status> {
-    let partition = (request.topic.as_str(), request.partition);
-    let answer = async {
-        admit(faults, Call::Fetch, Some(partition))?;
-        fetch(broker, faults, request, account).await
-    };
-    let answer = answer.await.map_err(|error| error::status(&error))?;
-    if let Some(faults) = faults
-        && answer.message.next_offset > answer.message.start_offset
-    {
-        let fault = faults.fetch(partition.0, partition.1, true);
-        tokio::time::sleep(fault.delay).await;
-        if fault.cut == Cut::Before {
-            return Err(broken());
-        }
-    }
-    Ok(answer)
-}
-
-async fn fetch(
-    broker: &Broker,
-    faults: &Faults,
-    request: &v1::FetchRequest,
-    account: &Account,
-) -> Result<Answer, BrokerError> {
+) -> Result<ChargedFetch, BrokerError> {
     let position = translate::position(request.position)?;
     let name = partition_name(request)?;
     let reader = broker.reader(&caller(), &name).await?;
     let offset = reader.locate(position).await?.offset;
-    let again = begin_before(faults, request, &reader, offset).await?;
     let limits = fetch_limits(request);
     loop {
-        let fetched = due_from(reader.fetch(again, limits, account).await?, offset);
+        let fetched = reader.fetch(offset, limits, account).await?;
         let (part, _) = fetched.cut(limits.most_bytes())?;
         let form = (request.partition, request.format());
         if let Some(answer) = answer(&reader, form, part, account).await? {
             return Ok(answer);
         }
     }
-}
-
-/// Returns the offset to start reading from when a fault repeats earlier records. The client skips
-/// the records before the requested offset. This applies only to batches, because plain records
-/// must start exactly at the requested offset.
-async fn begin_before(
-    faults: &Faults,
-    request: &v1::FetchRequest,
-    reader: &Reader,
-    offset: Offset,
-) -> Result<Offset, BrokerError> {
-    let Some(faults) = faults else { return Ok(offset) };
-    if request.format() != v1::FetchFormat::Batches {
-        return Ok(offset);
-    }
-    match faults.records_again(&request.topic, request.partition) {
-        0 => Ok(offset),
-        records => {
-            let first = reader.locate(Position::First).await?.offset;
-            Ok(offset.saturating_sub(records).max(first).min(offset))
-        }
-    }
-}
-
-/// Marks the records before `offset` as skipped.
-fn due_from(fetched: Fetched, offset: Offset) -> Fetched {
-    let next_offset = fetched.next_offset.max(offset);
-    Fetched { start_offset: fetched.start_offset.max(offset), next_offset, ..fetched }
 }
 
 /// Creates the response to a fetch. Returns `None` if there was no memory for plain records. They
@@ -106,7 +46,7 @@ async fn answer(
     (partition, format): (u32, v1::FetchFormat),
     fetched: Fetched,
     account: &Account,
-) -> Result<Option<Answer>, BrokerError> {
+) -> Result<Option<ChargedFetch>, BrokerError> {
     use v1::fetch_response::Data;
     let (mut next_offset, mut charge) = (fetched.next_offset, fetched.charge.clone());
     let data = match format {
@@ -160,11 +100,10 @@ fn joined(batches: &[Bytes]) -> Bytes {
 pub(crate) async fn stream(
     env: &Env,
     broker: Arc<Broker>,
-    faults: Faults,
-    mut requests: Messages<v1::FetchStreamRequest>,
+    mut requests: MessageStream<v1::FetchStreamRequest>,
     account: Account,
-) -> Result<impl Stream<Item = Result<Answer, Status>> + Send + use<>, Status> {
-    let first = requests.message().await?;
+) -> Result<impl Stream<Item = Result<ChargedFetch, Status>> + Send + use<>, Status> {
+    let first = requests.try_next().await?;
     let Some(v1::FetchStreamRequest { start: Some(start), credit_bytes }) = first else {
         return Err(error::status(&translate::invalid(
             "start",
@@ -172,7 +111,7 @@ pub(crate) async fn stream(
         )));
     };
     let (out, answers) = mpsc::channel(limits::FETCH_ANSWERS_WAITING);
-    let session = Session { start, credit: credit_bytes, faults, account, out };
+    let session = Session { start, credit: credit_bytes, account, out };
     let task = env.tasks.request("fetch-stream", session.serve(broker, requests));
     Ok(owned(answers, task))
 }
@@ -180,37 +119,28 @@ pub(crate) async fn stream(
 struct Session {
     start: v1::FetchRequest,
     credit: u64,
-    faults: Faults,
     account: Account,
-    out: mpsc::Sender<Result<Answer, Status>>,
+    out: mpsc::Sender<Result<ChargedFetch, Status>>,
 }
 
 impl Session {
-    async fn serve(mut self, broker: Arc<Broker>, requests: Messages<v1::FetchStreamRequest>) {
+    async fn serve(mut self, broker: Arc<Broker>, requests: MessageStream<v1::FetchStreamRequest>) {
         if let Err(error) = self.send_all(&broker, requests).await {
-            let refused = v1::FetchResponse {
-                partition: self.start.partition,
-                data: Some(v1::fetch_response::Data::Error(error::to_wire(&error))),
-                ..v1::FetchResponse::default()
-            };
             // The client may have disconnected.
-            drop(self.out.send(Ok(Charged { message: refused, charge: None })).await);
+            drop(self.out.send(Ok(error_response(self.start.partition, &error))).await);
         }
     }
 
     async fn send_all(
         &mut self,
         broker: &Broker,
-        mut requests: Messages<v1::FetchStreamRequest>,
+        mut requests: MessageStream<v1::FetchStreamRequest>,
     ) -> Result<(), BrokerError> {
-        let partition = (self.start.topic.as_str(), self.start.partition);
-        admit(&self.faults, Call::Fetch, Some(partition))?;
         let position = translate::position(self.start.position)?;
         let name = partition_name(&self.start)?;
         let mut reader = broker.reader(&caller(), &name).await?;
-        let due = reader.locate(position).await?.offset;
-        let mut offset = begin_before(&self.faults, &self.start, &reader, due).await?;
-        let mut told = None;
+        let mut offset = reader.locate(position).await?.offset;
+        let mut last_sent = None;
         let mut open = true;
         let stopping = broker.stopping();
         tokio::pin!(stopping);
@@ -220,7 +150,7 @@ impl Session {
                     return Ok(());
                 }
                 open = tokio::select! {
-                    request = requests.message() => take_credit(&mut self.credit, request),
+                    request = requests.try_next() => take_credit(&mut self.credit, request),
                     () = &mut stopping => return Err(BrokerError::ShuttingDown),
                 };
                 continue;
@@ -228,7 +158,7 @@ impl Session {
             let wanted = wanted(&self.start, self.credit);
             let fetched = {
                 let wanted = (offset, wanted, &self.account);
-                let fetching = fetch_on(broker, &name, &mut reader, wanted);
+                let fetching = fetch_next(broker, &name, &mut reader, wanted);
                 tokio::pin!(fetching);
                 // Additional credit must not restart the pending read.
                 loop {
@@ -236,19 +166,18 @@ impl Session {
                         biased;
                         () = &mut stopping => return Err(BrokerError::ShuttingDown),
                         fetched = &mut fetching => break fetched?,
-                        request = requests.message(), if open => {
+                        request = requests.try_next(), if open => {
                             open = take_credit(&mut self.credit, request);
                         }
                     }
                 }
             };
             // A response without records is sent only if the offsets have changed.
-            let fetched = due_from(fetched, due);
             let seen = Some((fetched.high_watermark, fetched.log_start_offset));
-            if fetched.batches.is_empty() && told == seen {
+            if fetched.batches.is_empty() && last_sent == seen {
                 continue;
             }
-            told = seen;
+            last_sent = seen;
             let mut rest = Some(fetched);
             while let Some(fetched) = rest {
                 let (part, more) = fetched.cut(asked(&self.start))?;
@@ -260,32 +189,20 @@ impl Session {
                 let Some(answer) = answer else { break };
                 self.credit = self.credit.saturating_sub(bytes as u64);
                 offset = Offset::new(answer.message.next_offset);
-                if !self.send(answer).await {
+                if self.out.send(Ok(answer)).await.is_err() {
                     return Ok(());
                 }
                 rest = more;
             }
         }
     }
+}
 
-    /// Sends a response. Returns `false` if the stream has ended.
-    async fn send(&self, answer: Answer) -> bool {
-        let mut fault = FetchFault::default();
-        if let Some(faults) = &self.faults
-            && answer.message.next_offset > answer.message.start_offset
-        {
-            fault = faults.fetch(&self.start.topic, self.start.partition, false);
-            tokio::time::sleep(fault.delay).await;
-        }
-        if fault.cut != Cut::Before && self.out.send(Ok(answer)).await.is_err() {
-            return false;
-        }
-        if fault.cut == Cut::Never {
-            return true;
-        }
-        drop(self.out.send(Err(broken())).await);
-        false
-    }
+/// Returns the last response of a stream that has failed.
+pub(crate) fn error_response(partition: u32, error: &BrokerError) -> ChargedFetch {
+    let data = Some(v1::fetch_response::Data::Error(error::to_wire(error)));
+    let message = v1::FetchResponse { partition, data, ..v1::FetchResponse::default() };
+    Charged { message, charge: None }
 }
 
 /// Adds credit. Returns `false` if the client will not send more.
@@ -317,7 +234,7 @@ fn wanted(start: &v1::FetchRequest, credit: u64) -> FetchLimits {
 }
 
 /// Reads the next records of a stream, and reopens the reader if the leadership may have changed.
-async fn fetch_on(
+async fn fetch_next(
     broker: &Broker,
     name: &PartitionName,
     reader: &mut Reader,

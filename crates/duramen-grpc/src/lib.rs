@@ -6,10 +6,12 @@
 mod admin;
 mod discovery;
 mod error;
+mod faults;
 mod fetch;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod group;
+mod handler;
 mod limits;
 mod produce;
 mod serve;

@@ -5,18 +5,17 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, BrokerError, Call, ProduceFault, ProduceRequest, Produced, Queued};
+use duramen_broker::{Broker, BrokerError, ProduceRequest, Produced, Queued};
 use duramen_env::{Env, TaskHandle};
-use duramen_net::grpc::Messages;
 use duramen_proto::v1;
 use duramen_types::{MetadataIndex, PartitionId};
 use futures::stream::FuturesUnordered;
-use futures::{Stream, StreamExt as _};
-use tokio::sync::{mpsc, oneshot};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::service::{Faults, broken, caller};
+use crate::service::{MessageStream, caller};
 use crate::{error, limits, translate};
 
 /// Translates and queues a request. `refused_for` is the time for which earlier ones have been
@@ -39,7 +38,10 @@ pub(crate) async fn queue(
     broker.queue_produce(&caller(), request).await
 }
 
-fn response(correlation_id: u64, outcome: &Result<Produced, BrokerError>) -> v1::ProduceResponse {
+pub(crate) fn response(
+    correlation_id: u64,
+    outcome: &Result<Produced, BrokerError>,
+) -> v1::ProduceResponse {
     let result = match outcome {
         Ok(produced) => v1::produce_response::Result::Ack(translate::ack(produced)),
         Err(error) => v1::produce_response::Result::Error(error::to_wire(error)),
@@ -50,19 +52,11 @@ fn response(correlation_id: u64, outcome: &Result<Produced, BrokerError>) -> v1:
 /// Serves a unary produce call.
 pub(crate) async fn once(
     broker: &Broker,
-    faults: &Faults,
     request: v1::ProduceRequest,
 ) -> Result<v1::ProduceResponse, Status> {
     let correlation_id = request.correlation_id;
-    let taken = take_in(broker, faults, request, Duration::ZERO).await;
-    let (queued, fault) = taken.map_err(|error| error::status(&error))?;
-    let outcome = queued.answer().await;
-    if !fault.delay.is_zero() {
-        tokio::time::sleep(fault.delay).await;
-    }
-    if fault.lost {
-        return Err(broken());
-    }
+    let queued = queue(broker, request, Duration::ZERO).await;
+    let outcome = queued.map_err(|error| error::status(&error))?.answer().await;
     outcome.as_ref().map_err(error::status)?;
     Ok(response(correlation_id, &outcome))
 }
@@ -71,22 +65,19 @@ pub(crate) async fn once(
 pub(crate) fn stream(
     env: &Env,
     broker: Arc<Broker>,
-    faults: Faults,
-    requests: Messages<v1::ProduceRequest>,
+    requests: MessageStream<v1::ProduceRequest>,
 ) -> impl Stream<Item = Result<v1::ProduceResponse, Status>> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::STREAM_REQUESTS_MAX);
-    let task = env.tasks.request("produce-stream", serve(broker, faults, requests, out));
+    let task = env.tasks.request("produce-stream", serve(broker, requests, out));
     owned(answers, task)
 }
 
 async fn serve(
     broker: Arc<Broker>,
-    faults: Faults,
-    mut requests: Messages<v1::ProduceRequest>,
+    mut requests: MessageStream<v1::ProduceRequest>,
     out: mpsc::Sender<Result<v1::ProduceResponse, Status>>,
 ) {
     let mut waiting = FuturesUnordered::new();
-    let mut turns = Turns::default();
     let mut refusals = Refusals::default();
     let mut open = true;
     let stopping = broker.stopping();
@@ -96,31 +87,23 @@ async fn serve(
         tokio::select! {
             biased;
             Some(answer) = waiting.next(), if !waiting.is_empty() => {
-                let answer: Result<v1::ProduceResponse, Status> = answer;
-                let is_broken = answer.is_err();
-                if out.send(answer).await.is_err() || is_broken {
+                if out.send(Ok(answer)).await.is_err() {
                     return;
                 }
             }
             // Clients keep their streams open. Pending requests are completed, but no new ones are
             // accepted.
             () = &mut stopping, if open => open = false,
-            request = requests.message(), if room => match request {
+            request = requests.try_next(), if room => match request {
                 Ok(Some(request)) => {
                     let correlation_id = request.correlation_id;
-                    let turn = faults.as_ref().map(|_| turns.next(&request));
                     let place = Refusals::place(&request);
                     let refused_for = refusals.last_for(place);
-                    let taken = take_in(&broker, &faults, request, refused_for).await;
-                    refusals.note(place, taken.as_ref().err());
-                    match taken {
-                        Ok((queued, fault)) => waiting.push(async move {
-                            let outcome = queued.answer().await;
-                            if let Some(turn) = turn {
-                                turn.pass(fault.delay).await;
-                            }
-                            let answer = response(correlation_id, &outcome);
-                            if fault.lost { Err(broken()) } else { Ok(answer) }
+                    let queued = queue(&broker, request, refused_for).await;
+                    refusals.note(place, queued.as_ref().err());
+                    match queued {
+                        Ok(queued) => waiting.push(async move {
+                            response(correlation_id, &queued.answer().await)
                         }),
                         Err(error) => {
                             let refused = response(correlation_id, &Err(error));
@@ -140,24 +123,6 @@ async fn serve(
             },
         }
     }
-}
-
-/// Queues a request, and returns the faults to inject into its response.
-async fn take_in(
-    broker: &Broker,
-    faults: &Faults,
-    request: v1::ProduceRequest,
-    refused_for: Duration,
-) -> Result<(Queued, ProduceFault), BrokerError> {
-    let Some(faults) = faults else {
-        return Ok((queue(broker, request, refused_for).await?, ProduceFault::default()));
-    };
-    let (topic, partition) = (request.topic.clone(), request.partition);
-    if let Some(refusal) = faults.refusal(Call::Produce, Some((&topic, partition))) {
-        return Err(refusal);
-    }
-    let queued = queue(broker, request, refused_for).await?;
-    Ok((queued, faults.produce(&topic, partition)))
 }
 
 /// The partitions of a stream that are overloaded, and since when.
@@ -189,36 +154,6 @@ impl Refusals {
                 }
             }
             _ => drop(self.since.remove(&place)),
-        }
-    }
-}
-
-/// Keeps the responses for a partition in order while faults delay some of them.
-#[derive(Default)]
-struct Turns {
-    last: BTreeMap<(String, u32), oneshot::Receiver<()>>,
-}
-
-/// Orders a response after the previous one and before the next one.
-struct Turn {
-    before: Option<oneshot::Receiver<()>>,
-    _after: oneshot::Sender<()>,
-}
-
-impl Turns {
-    fn next(&mut self, request: &v1::ProduceRequest) -> Turn {
-        let (after, next) = oneshot::channel();
-        let before = self.last.insert((request.topic.clone(), request.partition), next);
-        Turn { before, _after: after }
-    }
-}
-
-impl Turn {
-    /// Waits for the delay and for the previous response. Dropping `self` releases the next one.
-    async fn pass(self, delay: Duration) {
-        tokio::time::sleep(delay).await;
-        if let Some(before) = self.before {
-            drop(before.await);
         }
     }
 }

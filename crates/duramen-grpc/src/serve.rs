@@ -19,9 +19,11 @@ use tonic_health::server::HealthReporter;
 
 use crate::admin::AdminApi;
 use crate::discovery::DiscoveryApi;
+use crate::faults::WithFaults;
 use crate::group::GroupApi;
+use crate::handler::BrokerHandler;
 use crate::limits;
-use crate::service::LogApi;
+use crate::service::{LogApi, LogHandler};
 
 /// Interval at which the health service checks whether the node is ready.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
@@ -31,7 +33,8 @@ pub async fn serve<S>(env: &Env, listener: Arc<dyn Listener>, broker: Arc<Broker
 where
     S: Future<Output = ()> + Send,
 {
-    serve_with_faults(env, listener, broker, None, shutdown).await;
+    let handler = Box::new(BrokerHandler::new(env, &broker));
+    serve_with(env, listener, broker, handler, shutdown).await;
 }
 
 /// Like [`serve`], but injects faults.
@@ -39,17 +42,28 @@ pub async fn serve_with_faults<S>(
     env: &Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
-    faults: Option<Arc<dyn CallFaults>>,
+    faults: Arc<dyn CallFaults>,
     shutdown: S,
 ) where
     S: Future<Output = ()> + Send,
 {
+    let handler = Box::new(WithFaults { inner: BrokerHandler::new(env, &broker), faults });
+    serve_with(env, listener, broker, handler, shutdown).await;
+}
+
+async fn serve_with(
+    env: &Env,
+    listener: Arc<dyn Listener>,
+    broker: Arc<Broker>,
+    handler: Box<dyn LogHandler>,
+    shutdown: impl Future<Output = ()> + Send,
+) {
     let (reporter, health) = tonic_health::server::health_reporter();
     let watched = env.tasks.critical("health", watch(Arc::clone(&broker), reporter));
     let mut routes = RoutesBuilder::default();
     let (request_bytes, response_bytes) =
         (limits::SMALL_REQUEST_BYTES_MAX, duramen_net::limits::MESSAGE_BYTES_MAX);
-    let log = Arc::new(LogApi::new(env.clone(), Arc::clone(&broker), faults));
+    let log = Arc::new(LogApi::new(handler));
     let log_service = LogServiceServer::from_arc(Arc::clone(&log))
         .max_decoding_message_size(request_bytes)
         .max_encoding_message_size(response_bytes);

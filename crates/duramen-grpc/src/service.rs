@@ -1,40 +1,68 @@
-//! The log service: produce, fetch and list offsets.
+//! The log service: decodes requests, passes them to a [`LogHandler`] and encodes its responses.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, BrokerError, Call, CallFaults, Caller, FetchLimits, PartitionName};
-use duramen_env::Env;
+use duramen_broker::{BrokerError, Caller, FetchLimits, PartitionName};
 use duramen_net::Account;
-use duramen_net::grpc::{Direct, Messages, respond};
+use duramen_net::grpc::{Charged, Direct, Messages, respond};
 use duramen_proto::v1;
 use duramen_proto::v1::log_service_server::LogService;
-use duramen_types::{MetadataIndex, PartitionId};
+use duramen_types::{MetadataIndex, PartitionId, ProducerId};
 use futures::Stream;
 use prost::Message;
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::error::status;
-use crate::{fetch, limits, produce, translate};
+use crate::{limits, translate};
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+/// The requests or responses of a streaming call. An error ends the stream.
+pub(crate) type MessageStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+/// A fetch response whose memory is charged to its client's connection.
+pub(crate) type ChargedFetch = Charged<v1::FetchResponse>;
+
+/// Handles the decoded calls of the log service.
+#[async_trait]
+pub(crate) trait LogHandler: Send + Sync {
+    async fn produce(&self, request: v1::ProduceRequest) -> Result<v1::ProduceResponse, Status>;
+
+    fn produce_stream(
+        &self,
+        requests: MessageStream<v1::ProduceRequest>,
+    ) -> MessageStream<v1::ProduceResponse>;
+
+    async fn fetch(
+        &self,
+        request: v1::FetchRequest,
+        account: &Account,
+    ) -> Result<ChargedFetch, Status>;
+
+    async fn fetch_stream(
+        &self,
+        requests: MessageStream<v1::FetchStreamRequest>,
+        account: Account,
+    ) -> Result<MessageStream<ChargedFetch>, Status>;
+
+    async fn list_offsets(
+        &self,
+        request: v1::ListOffsetsRequest,
+    ) -> Result<v1::ListOffsetsResponse, BrokerError>;
+
+    async fn init_producer(&self) -> Result<ProducerId, BrokerError>;
+}
 
 /// The log service of a node.
 pub(crate) struct LogApi {
-    env: Env,
-    broker: Arc<Broker>,
-    faults: Faults,
+    handler: Box<dyn LogHandler>,
 }
 
-/// The faults to inject; usually `None`.
-pub(crate) type Faults = Option<Arc<dyn CallFaults>>;
-
 impl LogApi {
-    pub(crate) const fn new(env: Env, broker: Arc<Broker>, faults: Faults) -> Self {
-        Self { env, broker, faults }
+    pub(crate) const fn new(handler: Box<dyn LogHandler>) -> Self {
+        Self { handler }
     }
 
     /// Serves the calls with records. The generated code would copy the records, and could not
@@ -47,22 +75,18 @@ impl LogApi {
         let account = Account::of(&request);
         match request.uri().path() {
             "/duramen.v1.LogService/ProduceStream" => Ok(Box::pin(async move {
-                let (env, broker, faults) = (&api.env, Arc::clone(&api.broker), api.faults.clone());
                 let requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
-                let answers = produce::stream(env, broker, faults, requests);
-                respond(Ok(Box::pin(answers)))
+                respond(Ok(api.handler.produce_stream(Box::pin(requests))))
             })),
             "/duramen.v1.LogService/FetchStream" => Ok(Box::pin(async move {
-                let (env, broker, faults) = (&api.env, Arc::clone(&api.broker), api.faults.clone());
                 let requests = messages(request, &account, limits::FETCH_REQUEST_BYTES_MAX);
-                let answers = fetch::stream(env, broker, faults, requests, account);
-                respond(answers.await.map(Box::pin))
+                respond(api.handler.fetch_stream(Box::pin(requests), account).await)
             })),
             "/duramen.v1.LogService/Produce" => Ok(Box::pin(async move {
                 let answer = async {
                     let mut requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
                     let request = only(requests.message().await?)?;
-                    produce::once(&api.broker, &api.faults, request).await
+                    api.handler.produce(request).await
                 };
                 respond(answer.await.map(one))
             })),
@@ -71,7 +95,7 @@ impl LogApi {
                     let bytes_max = limits::FETCH_REQUEST_BYTES_MAX;
                     let request = messages(request, &account, bytes_max).message().await?;
                     let request = only(request)?;
-                    fetch::once(&api.broker, &api.faults, &request, &account).await
+                    api.handler.fetch(request, &account).await
                 };
                 respond(answer.await.map(one))
             })),
@@ -104,21 +128,6 @@ pub(crate) fn served_directly() -> Status {
     Status::internal("this call bypasses the generated code")
 }
 
-/// Rejects a call if a fault requires it.
-pub(crate) fn admit(
-    faults: &Faults,
-    call: Call,
-    partition: Option<(&str, u32)>,
-) -> Result<(), BrokerError> {
-    let refusal = faults.as_ref().and_then(|faults| faults.refusal(call, partition));
-    refusal.map_or(Ok(()), Err)
-}
-
-/// The status that simulates a broken connection.
-pub(crate) fn broken() -> Status {
-    Status::unavailable("the connection was reset")
-}
-
 /// The caller's identity; always anonymous until authentication exists.
 pub(crate) fn caller() -> Caller {
     Caller::default()
@@ -143,47 +152,10 @@ pub(crate) fn fetch_limits(request: &v1::FetchRequest) -> FetchLimits {
     }
 }
 
-async fn list_offsets(
-    broker: &Broker,
-    request: v1::ListOffsetsRequest,
-) -> Result<v1::ListOffsetsResponse, BrokerError> {
-    let (count, max) = (request.partitions.len(), limits::LISTED_PARTITIONS_MAX);
-    if count > max {
-        return Err(translate::invalid("partitions", &format!("can contain at most {max}")));
-    }
-    let topic_id = translate::topic_id(&request.topic_id)?;
-    let mut named = topic_id;
-    let mut partitions = Vec::with_capacity(count);
-    for asked in request.partitions {
-        let name = PartitionName {
-            topic: request.topic.clone(),
-            topic_id,
-            partition: PartitionId::new(asked.partition),
-            metadata_index: MetadataIndex::new(request.metadata_index),
-        };
-        let position = translate::position(asked.position)?;
-        let outcome = match broker.reader(&caller(), &name).await {
-            Ok(reader) => {
-                named = reader.topic_id();
-                reader.locate(position).await
-            }
-            // These errors concern all partitions.
-            Err(
-                error @ (BrokerError::UnknownTopic { .. }
-                | BrokerError::TopicReplaced { .. }
-                | BrokerError::MetadataUnavailable { .. }),
-            ) => return Err(error),
-            Err(error) => Err(error),
-        };
-        partitions.push(translate::listed(asked.partition, outcome));
-    }
-    Ok(v1::ListOffsetsResponse { topic_id: translate::topic_id_to_wire(named), partitions })
-}
-
 #[async_trait]
 impl LogService for LogApi {
-    type ProduceStreamStream = Answers<v1::ProduceResponse>;
-    type FetchStreamStream = Answers<v1::FetchResponse>;
+    type ProduceStreamStream = MessageStream<v1::ProduceResponse>;
+    type FetchStreamStream = MessageStream<v1::FetchResponse>;
 
     async fn produce(
         &self,
@@ -217,8 +189,7 @@ impl LogService for LogApi {
         &self,
         request: Request<v1::ListOffsetsRequest>,
     ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
-        admit(&self.faults, Call::ListOffsets, None).map_err(|error| status(&error))?;
-        let answer = list_offsets(&self.broker, request.into_inner()).await;
+        let answer = self.handler.list_offsets(request.into_inner()).await;
         answer.map(Response::new).map_err(|error| status(&error))
     }
 
@@ -226,8 +197,7 @@ impl LogService for LogApi {
         &self,
         _request: Request<v1::InitProducerRequest>,
     ) -> Result<Response<v1::InitProducerResponse>, Status> {
-        admit(&self.faults, Call::InitProducer, None).map_err(|error| status(&error))?;
-        let id = self.broker.init_producer(&caller()).await.map_err(|error| status(&error))?;
+        let id = self.handler.init_producer().await.map_err(|error| status(&error))?;
         let response = v1::InitProducerResponse { producer_id: id.get(), producer_epoch: 0 };
         Ok(Response::new(response))
     }

@@ -68,7 +68,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
     let broker = Broker::open(env, options)?;
     let (serving, served) = (env.clone(), Arc::clone(&broker));
     let serving = async move {
-        let faults: Option<Arc<dyn CallFaults>> = Some(Arc::new(Panics));
+        let faults = Arc::new(Panics);
         let never = std::future::pending();
         duramen_grpc::serve_with_faults(&serving, clients.into(), served, faults, never).await;
     };

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf as _;
+use futures::Stream;
 use http::{HeaderMap, StatusCode};
 use http_body::Body as _;
 use prost::Message;
@@ -172,5 +173,13 @@ impl<T: Message + Default> Messages<T> {
         self.due = None;
         let message = T::decode((&mut self.chunks).take(due));
         message.map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+impl<T: Message + Default> Stream for Messages<T> {
+    type Item = Result<T, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_message(context).map(Result::transpose)
     }
 }

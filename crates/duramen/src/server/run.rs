@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, StartOptions};
+use duramen_broker::{Broker, CallFaults, StartOptions};
 use duramen_env::{Env, Listener, RealNet, TaskHandle};
 use duramen_kafka::KafkaOptions;
 use duramen_types::{FeatureLevel, NodeId};
@@ -84,11 +84,9 @@ pub(super) async fn run(
     };
     let broker = open(&env, &config).await?;
     let (ending, ended) = watch::channel(false);
-    let serving = {
-        let (env, broker, over) = (env.clone(), Arc::clone(&broker), over(ended.clone()));
-        let faults = faults.as_ref().map(Faults::of_calls);
-        async move { duramen_grpc::serve_with_faults(&env, grpc, broker, faults, over).await }
-    };
+    let call_faults = faults.as_ref().map(Faults::of_calls);
+    let serving =
+        serve_grpc(env.clone(), grpc, Arc::clone(&broker), call_faults, over(ended.clone()));
     let serving = env.tasks.critical("grpc-listener", serving);
     let web = web.map(|listener| {
         let node = Arc::clone(&broker);
@@ -273,4 +271,19 @@ async fn read_out(mut stdin: impl AsyncRead + Unpin, orders: Option<Orders>) {
     }
     let mut buffer = [0; 64];
     while stdin.read(&mut buffer).await.is_ok_and(|bytes| bytes > 0) {}
+}
+
+async fn serve_grpc(
+    env: Env,
+    listener: Arc<dyn Listener>,
+    broker: Arc<Broker>,
+    faults: Option<Arc<dyn CallFaults>>,
+    shutdown: impl Future<Output = ()> + Send,
+) {
+    match faults {
+        None => duramen_grpc::serve(&env, listener, broker, shutdown).await,
+        Some(faults) => {
+            duramen_grpc::serve_with_faults(&env, listener, broker, faults, shutdown).await
+        }
+    }
 }

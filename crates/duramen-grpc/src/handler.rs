@@ -1,0 +1,97 @@
+//! Handles the calls of the log service with the node's broker.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use duramen_broker::{Broker, BrokerError, PartitionName};
+use duramen_env::Env;
+use duramen_net::Account;
+use duramen_proto::v1;
+use duramen_types::{MetadataIndex, PartitionId, ProducerId};
+use tonic::Status;
+
+use crate::error::status;
+use crate::service::{ChargedFetch, LogHandler, MessageStream, caller};
+use crate::{fetch, limits, produce, translate};
+
+pub(crate) struct BrokerHandler {
+    env: Env,
+    broker: Arc<Broker>,
+}
+
+impl BrokerHandler {
+    pub(crate) fn new(env: &Env, broker: &Arc<Broker>) -> Self {
+        Self { env: env.clone(), broker: Arc::clone(broker) }
+    }
+}
+
+#[async_trait]
+impl LogHandler for BrokerHandler {
+    async fn produce(&self, request: v1::ProduceRequest) -> Result<v1::ProduceResponse, Status> {
+        produce::once(&self.broker, request).await
+    }
+
+    fn produce_stream(
+        &self,
+        requests: MessageStream<v1::ProduceRequest>,
+    ) -> MessageStream<v1::ProduceResponse> {
+        Box::pin(produce::stream(&self.env, Arc::clone(&self.broker), requests))
+    }
+
+    async fn fetch(
+        &self,
+        request: v1::FetchRequest,
+        account: &Account,
+    ) -> Result<ChargedFetch, Status> {
+        fetch::once(&self.broker, &request, account).await.map_err(|error| status(&error))
+    }
+
+    async fn fetch_stream(
+        &self,
+        requests: MessageStream<v1::FetchStreamRequest>,
+        account: Account,
+    ) -> Result<MessageStream<ChargedFetch>, Status> {
+        Ok(Box::pin(fetch::stream(&self.env, Arc::clone(&self.broker), requests, account).await?))
+    }
+
+    async fn list_offsets(
+        &self,
+        request: v1::ListOffsetsRequest,
+    ) -> Result<v1::ListOffsetsResponse, BrokerError> {
+        let (count, max) = (request.partitions.len(), limits::LISTED_PARTITIONS_MAX);
+        if count > max {
+            return Err(translate::invalid("partitions", &format!("can contain at most {max}")));
+        }
+        let topic_id = translate::topic_id(&request.topic_id)?;
+        let mut named = topic_id;
+        let mut partitions = Vec::with_capacity(count);
+        for asked in request.partitions {
+            let name = PartitionName {
+                topic: request.topic.clone(),
+                topic_id,
+                partition: PartitionId::new(asked.partition),
+                metadata_index: MetadataIndex::new(request.metadata_index),
+            };
+            let position = translate::position(asked.position)?;
+            let outcome = match self.broker.reader(&caller(), &name).await {
+                Ok(reader) => {
+                    named = reader.topic_id();
+                    reader.locate(position).await
+                }
+                // These errors concern all partitions.
+                Err(
+                    error @ (BrokerError::UnknownTopic { .. }
+                    | BrokerError::TopicReplaced { .. }
+                    | BrokerError::MetadataUnavailable { .. }),
+                ) => return Err(error),
+                Err(error) => Err(error),
+            };
+            partitions.push(translate::listed(asked.partition, outcome));
+        }
+        Ok(v1::ListOffsetsResponse { topic_id: translate::topic_id_to_wire(named), partitions })
+    }
+
+    async fn init_producer(&self) -> Result<ProducerId, BrokerError> {
+        self.broker.init_producer(&caller()).await
+    }
+}
