@@ -242,11 +242,14 @@ impl Reader {
         time: Timestamp,
         progress: Progress,
     ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
+        // Reserved before the read, so that waiting requests hold no batches in memory.
+        let slot = self.local.opening_reads.reserve().await;
         let found = self.handle.group.find_timestamp(time).await;
         let found = found.map_err(|error| self.storage(&error))?;
         let Some((base_offset, batches)) = found else { return Ok(None) };
         let begin = progress.log_start_offset;
-        let found = self.decompress(move || first_record_since(batches, time, begin)).await?;
+        let found =
+            slot.run("open-batches", move || first_record_since(batches, time, begin)).await?;
         Ok(Some(found.unwrap_or((base_offset.max(begin), time))))
     }
 
@@ -257,18 +260,8 @@ impl Reader {
     pub async fn plain_records(&self, fetched: &Fetched) -> Result<PlainRecords, BrokerError> {
         let (from, below) = (fetched.start_offset, fetched.next_offset);
         let batches = fetched.batches.clone();
-        self.decompress(move || plain_records(&batches, from, below)).await
-    }
-
-    /// Runs work that decompresses batches, away from the async threads.
-    async fn decompress<T, W>(&self, work: W) -> T
-    where
-        T: Send + 'static,
-        W: FnOnce() -> T + Send + 'static,
-    {
-        // The semaphore is never closed.
-        let _turn = self.local.opening_reads.acquire().await;
-        self.local.env.tasks.compute("open-batches", work).await
+        let slot = self.local.opening_reads.reserve().await;
+        slot.run("open-batches", move || plain_records(&batches, from, below)).await
     }
 
     /// Reads batches from an offset. Waits for records if there are none yet, and for memory if the

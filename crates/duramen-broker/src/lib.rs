@@ -7,6 +7,7 @@ mod background;
 mod bootstrap;
 mod broker;
 mod cluster;
+mod compute;
 mod delete_records;
 mod error;
 mod faults;

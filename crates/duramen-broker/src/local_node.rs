@@ -16,9 +16,10 @@ use duramen_raft::{Clocks, FailStop, GroupId, RaftHost};
 use duramen_types::{
     MetadataIndex, NodeId, Offset, PartitionId, ReplicaId, TopicId, TopicPartition,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::files;
 use crate::limits;
@@ -80,7 +81,7 @@ pub(crate) struct LocalNode {
     /// Replicas that are not open because the process may not open enough files.
     pub(crate) without_files: AtomicUsize,
     /// Limits how many reads decompress batches at the same time.
-    pub(crate) opening_reads: Semaphore,
+    pub(crate) opening_reads: ComputeSlots,
 }
 
 /// The topic and the partition that a call names.
@@ -98,6 +99,7 @@ impl LocalNode {
         fail_stop: FailStop,
     ) -> Arc<Self> {
         Arc::new(Self {
+            opening_reads: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
             env,
             host,
             producer_ids: ProducerIds::new(writer.clone()),
@@ -117,7 +119,6 @@ impl LocalNode {
             has_served: AtomicBool::new(false),
             queued_bytes: Arc::default(),
             without_files: AtomicUsize::new(0),
-            opening_reads: Semaphore::new(limits::OPENING_READS_MAX),
         })
     }
 

@@ -12,8 +12,8 @@ use duramen_env::Tasks;
 use duramen_raft::{BatchId, BatchSummary};
 use duramen_record::{Batch, BatchError, BatchHeader, Compression, Decoders, split_batches};
 use duramen_types::Timestamp;
-use tokio::sync::Semaphore;
 
+use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -37,13 +37,12 @@ pub(crate) struct Checked {
 /// Checks batches. Limits how many large requests are checked at once.
 #[derive(Debug)]
 pub(crate) struct Checks {
-    tasks: Tasks,
-    large: Semaphore,
+    large: ComputeSlots,
 }
 
 impl Checks {
-    pub(crate) const fn new(tasks: Tasks) -> Self {
-        Self { tasks, large: Semaphore::const_new(limits::LARGE_CHECKS_MAX) }
+    pub(crate) fn new(tasks: Tasks) -> Self {
+        Self { large: ComputeSlots::new(tasks, limits::LARGE_CHECKS_MAX) }
     }
 
     /// Checks the batches of one request. No batch may have more than `bytes_max` bytes.
@@ -62,13 +61,11 @@ impl Checks {
                 return Ok(checked);
             }
         }
-        // The semaphore is never closed.
-        let _turn = self.large.acquire().await;
         let batches = batches.clone();
         let opened_max = limits::OPENED_BYTES_MAX;
         let allowed = Allowed { bytes_max, opened_max };
         let checking = move || check(&batches, allowed, &mut Decoders::default());
-        let checked = self.tasks.compute("batch-check", checking).await?;
+        let checked = self.large.reserve().await.run("batch-check", checking).await?;
         checked.ok_or(BrokerError::Batch(BatchError::TooLargeDecompressed { limit: opened_max }))
     }
 }
