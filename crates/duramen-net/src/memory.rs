@@ -4,8 +4,8 @@
 //! Every connection has an [`Account`]. A response takes a [`Charge`] from it before its data is read
 //! from a log, and the charge ends when the data has been written to the socket.
 //!
-//! - `held by all connections <= bytes_max`; the last quarter is reserved for requests, so that slow
-//!   consumers never stop producers.
+//! - `held by all connections <= bytes_max`. Requests and responses may each use three quarters, so
+//!   that slow consumers never stop producers, and incomplete requests never stop consumers.
 //! - `held by one connection <= CONNECTION_BYTES_MAX`, or a single larger message.
 //! - While more than half is held, each connection gets one short response at a time. Consumers that
 //!   read nothing therefore do not stop the others.
@@ -38,12 +38,21 @@ pub struct ClientMemory {
 struct State {
     /// Bytes used by all connections.
     held: usize,
+    /// The part of `held` that requests use.
+    requests: usize,
     /// Open calls of all connections.
     calls: usize,
     next_id: u64,
     connections: BTreeMap<u64, Holder>,
     /// When stalled connections were last searched for.
     looked_at: Instant,
+}
+
+/// What a charge is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Request,
+    Response,
 }
 
 /// The memory of one connection.
@@ -68,7 +77,7 @@ impl ClientMemory {
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
         let (connections, looked_at) = (BTreeMap::new(), Instant::now());
-        let state = State { held: 0, calls: 0, next_id: 0, connections, looked_at };
+        let state = State { held: 0, requests: 0, calls: 0, next_id: 0, connections, looked_at };
         Arc::new(Self { bytes_max, state: Mutex::new(state), freed: Notify::new() })
     }
 
@@ -76,8 +85,17 @@ impl ClientMemory {
         self.state.lock().unwrap_or_else(poisoned)
     }
 
-    const fn responses_max(&self) -> usize {
+    const fn purpose_max(&self) -> usize {
         self.bytes_max - self.bytes_max / 4
+    }
+
+    /// Returns how many more bytes all connections together may hold for a purpose.
+    fn free(&self, state: &State, purpose: Purpose) -> usize {
+        let used = match purpose {
+            Purpose::Request => state.requests,
+            Purpose::Response => state.held - state.requests,
+        };
+        (self.purpose_max() - used).min(self.bytes_max - state.held)
     }
 
     const fn is_scarce(&self, state: &State) -> bool {
@@ -178,7 +196,7 @@ impl Account {
     /// Returns a charge of no bytes, to be resized.
     #[must_use]
     pub fn empty(&self) -> Charge {
-        Charge { account: self.clone(), bytes: 0, all_max: self.0.memory.bytes_max }
+        Charge { account: self.clone(), bytes: 0, purpose: Purpose::Request }
     }
 
     /// Charges the memory of a request. Returns `None` if there is no room.
@@ -224,10 +242,10 @@ impl Account {
         let memory = &self.0.memory;
         let mut state = memory.state();
         memory.close_stalled(&mut state);
-        let all_max = memory.responses_max();
-        let free = all_max.saturating_sub(state.held);
+        let purpose = Purpose::Response;
+        let free = memory.free(&state, purpose);
         let held = state.connections.get(&self.0.id).map_or(0, |holder| holder.held);
-        let needed = needed.clamp(1, all_max);
+        let needed = needed.clamp(1, memory.purpose_max());
         let mut bytes = wanted.min(memory.room(&state, held)).min(free);
         if held == 0 && needed <= free {
             bytes = bytes.max(needed);
@@ -235,14 +253,17 @@ impl Account {
         if bytes < needed {
             return Err(held);
         }
-        state.add(self.0.id, bytes);
-        Ok(Charge { account: self.clone(), bytes, all_max })
+        state.add(self.0.id, purpose, bytes);
+        Ok(Charge { account: self.clone(), bytes, purpose })
     }
 }
 
 impl State {
-    fn add(&mut self, id: u64, bytes: usize) {
+    fn add(&mut self, id: u64, purpose: Purpose, bytes: usize) {
         self.held += bytes;
+        if purpose == Purpose::Request {
+            self.requests += bytes;
+        }
         if let Some(holder) = self.connections.get_mut(&id) {
             if holder.held == 0 {
                 holder.released_at = Instant::now();
@@ -251,8 +272,11 @@ impl State {
         }
     }
 
-    fn remove(&mut self, id: u64, bytes: usize) {
+    fn remove(&mut self, id: u64, purpose: Purpose, bytes: usize) {
         self.held -= bytes;
+        if purpose == Purpose::Request {
+            self.requests -= bytes;
+        }
         if let Some(holder) = self.connections.get_mut(&id) {
             holder.held -= bytes;
             holder.released_at = Instant::now();
@@ -279,8 +303,7 @@ impl Drop for OpenCall {
 pub struct Charge {
     account: Account,
     bytes: usize,
-    /// What all connections may hold together when this charge grows.
-    all_max: usize,
+    purpose: Purpose,
 }
 
 impl Charge {
@@ -293,7 +316,7 @@ impl Charge {
     fn shrink_to(&mut self, bytes: usize) {
         let Some(less) = self.bytes.checked_sub(bytes).filter(|less| *less > 0) else { return };
         let shared = &self.account.0;
-        shared.memory.state().remove(shared.id, less);
+        shared.memory.state().remove(shared.id, self.purpose, less);
         self.bytes = bytes;
         shared.freed.notify_waiters();
         shared.memory.freed.notify_waiters();
@@ -310,13 +333,13 @@ impl Charge {
         let memory = &shared.memory;
         let mut state = memory.state();
         let held = state.connections.get(&shared.id).map_or(0, |holder| holder.held);
-        let free = self.all_max.saturating_sub(state.held);
+        let free = memory.free(&state, self.purpose);
         let is_only = held == self.bytes;
         if more > free || (!is_only && more > memory.room(&state, held)) {
             memory.close_stalled(&mut state);
             return false;
         }
-        state.add(shared.id, more);
+        state.add(shared.id, self.purpose, more);
         self.bytes = bytes;
         true
     }
@@ -466,5 +489,15 @@ mod tests {
         assert!((CALLS_MAX / 64..=CALLS_MAX / 32).contains(&free), "{free} calls are left");
         drop(calls);
         assert_eq!(memory.state().calls, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn responses_have_room_when_requests_take_all_they_can() {
+        let memory = ClientMemory::new(64 * MIB);
+        let requests: Vec<_> =
+            (0..50).filter_map(|_| Account::open(&memory).charge(4 * MIB)).collect();
+        let consumer = Account::open(&memory);
+        assert!(consumer.take(16 * MIB, 16 * MIB).now_or_never().is_some());
+        assert_eq!(requests.len(), 12);
     }
 }
