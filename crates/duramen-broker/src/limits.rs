@@ -123,6 +123,10 @@ pub const RETENTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a node compares its clock with those of the other nodes.
 pub const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// How often a node compares its clock until it knows the cluster's time. Shorter than an election
+/// timeout, so that a restarted node has seen other clocks before it leads.
+pub const CLOCK_UNKNOWN_INTERVAL: Duration = Duration::from_millis(250);
+
 /// How often a replica's log is read whole to see that it still checks.
 pub const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 

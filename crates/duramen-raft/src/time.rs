@@ -26,6 +26,8 @@ struct Known {
     /// The cluster's time when this node's monotonic clock started, as of the last comparison in
     /// which a majority agreed.
     origin: Option<Timestamp>,
+    /// Like `origin`, but according to the clock that was furthest ahead in the last comparison.
+    latest_origin: Option<Timestamp>,
     /// Whether a majority agrees, and this node's clock is part of it.
     is_confirmed: bool,
 }
@@ -99,17 +101,25 @@ impl ClusterTime {
         known.origin.filter(|_| known.is_confirmed).map(|origin| self.since(origin))
     }
 
-    /// Returns the append time of the next entry. Append times do not decrease, so that a clock that
-    /// is a little behind does no harm. But a time that lies far in the future was written by a
-    /// leader with a wrong clock. It is not continued if the cluster's time is known: otherwise
-    /// nothing would get older until then.
+    /// Whether a majority of the clocks has agreed since this node started.
+    #[must_use]
+    pub fn is_known(&self) -> bool {
+        self.known().origin.is_some()
+    }
+
+    /// Returns the append time of the entry after one with the time `last`.
+    ///
+    /// Append times normally do not decrease. If `may_decrease` is set, a time far in the future is
+    /// corrected once the cluster's time is known. Until then, the clock that is furthest ahead is
+    /// used: a late append time only delays retention, but an early one deletes records too soon.
     pub(crate) fn append_time(&self, last: Timestamp, may_decrease: bool) -> Timestamp {
-        let now = self.now();
+        let (known, now) = (self.known(), self.now());
         let is_far_ahead = last > now.saturating_add_millis(millis(limits::APPEND_TIME_AHEAD_MAX));
-        if is_far_ahead && may_decrease && self.known().origin.is_some() {
-            return now;
+        match (known.origin, known.latest_origin) {
+            (Some(_), _) if may_decrease && is_far_ahead => now,
+            (None, Some(latest)) if may_decrease => self.since(latest).max(now).max(last),
+            _ => now.max(last),
         }
-        now.max(last)
     }
 
     /// Returns the time that this node's clock would have shown when its monotonic clock started.
@@ -145,6 +155,7 @@ impl ClusterTime {
         if state != ClockState::Unknown {
             known.origin = Some(median);
         }
+        known.latest_origin = sorted.last().copied();
         known.is_confirmed = state == ClockState::Right;
         Clocks { state, ahead_ms }
     }
@@ -223,5 +234,13 @@ mod tests {
         );
         assert_eq!(time.append_time(at(2_000), true), at(2_000));
         assert_eq!(time.append_time(at(-2_000), true), at(0));
+    }
+
+    #[test]
+    fn clock_that_is_behind_does_not_age_records_while_no_majority_agrees() {
+        let (_, time) = node(-40 * DAY);
+        assert_eq!(compare(&time, &[0], 3).state, ClockState::Unknown);
+        let last = Timestamp::from_millis(TIME - 30 * DAY);
+        assert_eq!(time.append_time(last, true), Timestamp::from_millis(TIME));
     }
 }

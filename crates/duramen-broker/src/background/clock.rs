@@ -26,6 +26,9 @@ pub(super) async fn run(local: &LocalNode) {
             hand_over(local, &clocks).await;
         }
         local.set_clocks(clocks);
+        if !local.host.time().is_known() {
+            interval.reset_after(limits::CLOCK_UNKNOWN_INTERVAL);
+        }
     }
 }
 
@@ -64,7 +67,7 @@ async fn hand_over(local: &LocalNode, clocks: &Clocks) {
         let Some(to) = handle.group.successor(is_suitable) else { continue };
         match handle.group.transfer_leader(to).await {
             Ok(()) => tracing::info!(partition = %id, "another node leads, whose clock is right"),
-            Err(error) => tracing::info!(partition = %id, %error, "this node leads on for now"),
+            Err(error) => tracing::info!(partition = %id, %error, "could not transfer leadership"),
         }
     }
 }
