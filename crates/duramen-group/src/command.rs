@@ -36,7 +36,8 @@ impl Command {
                         ..
                     },
                 ..
-            } => FeatureLevel::ONE,
+            }
+            | Change::CorrectClock => FeatureLevel::ONE,
             Change::Group { .. } | Change::ForgetTopics { .. } => FeatureLevel::BASE,
         }
     }
@@ -60,6 +61,9 @@ pub enum Change {
         /// The ids of the topics, which are never reused.
         topics: Vec<TopicId>,
     },
+    /// Sets the shard's clock back to the command's time, after a coordinator with a wrong clock
+    /// has moved it into the future. Idle groups would otherwise not expire until then.
+    CorrectClock,
 }
 
 /// An action on a group.

@@ -71,6 +71,8 @@ pub enum Outcome {
         /// The number of removed offsets.
         offsets: u64,
     },
+    /// The shard's clock was set back.
+    ClockCorrected,
     /// The command was rejected and has changed nothing.
     Refused(Refusal),
 }

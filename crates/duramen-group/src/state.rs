@@ -44,6 +44,14 @@ impl State {
                 Ok((outcome, effects)) => Applied { outcome, effects },
                 Err(refusal) => Applied { outcome: Outcome::Refused(refusal), effects: Vec::new() },
             },
+            Change::CorrectClock => {
+                self.clock = command.at;
+                for group in self.groups.values_mut().filter(|group| group.idle_since > command.at)
+                {
+                    Arc::make_mut(group).idle_since = command.at;
+                }
+                Applied { outcome: Outcome::ClockCorrected, effects: Vec::new() }
+            }
             Change::ForgetTopics { index, topics } => {
                 let mut effects = Vec::new();
                 let mut offsets = 0;

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use duramen_env::TaskHandle;
 use duramen_group::{Action, Assignor, Change, Effect, GroupName, Phase};
-use duramen_types::{MetadataIndex, Term, TopicId};
+use duramen_raft::limits::APPEND_TIME_AHEAD_MAX;
+use duramen_types::{FeatureLevel, MetadataIndex, Term, TopicId};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -347,6 +348,10 @@ impl<'a> Coordinator<'a> {
     /// wrong.
     async fn retire(&mut self) -> Result<(), BrokerError> {
         let Some(now) = self.shard.group.time().confirmed() else { return Ok(()) };
+        let ahead = Duration::from_millis(self.shard.state().clock().millis_since(now));
+        if ahead > APPEND_TIME_AHEAD_MAX && self.shard.require(FeatureLevel::ONE).is_ok() {
+            drop(self.shard.submit(self.term, Change::CorrectClock).await?);
+        }
         let idle_ms = limits::GROUP_RETENTION_MS;
         let idle: Vec<GroupName> = {
             let state = self.shard.state();

@@ -29,6 +29,7 @@ const DELETE_OFFSETS: u8 = 10;
 const DELETE: u8 = 11;
 const RETIRE: u8 = 12;
 const SET_GENERATION: u8 = 13;
+const CORRECT_CLOCK: u8 = 14;
 
 impl Command {
     /// Encodes the command for the log.
@@ -44,6 +45,7 @@ impl Command {
                 to.len(topics.len());
                 topics.iter().for_each(|topic| to.topic(*topic));
             }
+            Change::CorrectClock => to.byte(CORRECT_CLOCK),
             Change::Group { group, action } => write_action(&mut to, group, action),
         }
         to.finish()
@@ -63,6 +65,7 @@ impl Command {
                 let topics = (0..count).map(|_| from.topic()).collect::<Result<_, _>>()?;
                 Change::ForgetTopics { index, topics }
             }
+            CORRECT_CLOCK => Change::CorrectClock,
             kind => {
                 let group = from.group()?;
                 Change::Group { group, action: read_action(&mut from, kind)? }

@@ -37,6 +37,7 @@ impl Outcome {
             }
             Self::Deleted => to.byte(11),
             Self::TopicsForgotten { offsets } => write_number(&mut to, 12, *offsets),
+            Self::ClockCorrected => to.byte(13),
         }
         to.finish()
     }
@@ -61,6 +62,7 @@ impl Outcome {
             10 => Self::OffsetsDeleted { refused: read_refused(&mut from)? },
             11 => Self::Deleted,
             12 => Self::TopicsForgotten { offsets: from.number()? },
+            13 => Self::ClockCorrected,
             found => return Err(DecodeError::Unknown { what: "outcome", found }),
         };
         from.finish()?;

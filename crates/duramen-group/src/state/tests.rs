@@ -487,6 +487,22 @@ fn group_is_retired_only_after_being_idle_long_enough() {
 }
 
 #[test]
+fn groups_expire_again_after_the_clock_is_corrected() {
+    let mut log = one_reader();
+    log.now = 9_000_000;
+    let epoch = log.epoch("a");
+    log.apply(Action::Leave { member: id("a"), epoch, returns: false });
+    log.now = 5_000;
+    let command = Command { at: Timestamp::from_millis(log.now), change: Change::CorrectClock };
+    assert_eq!(command.needs(), duramen_types::FeatureLevel::ONE);
+    assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+    assert_eq!(log.change(command.change), Outcome::ClockCorrected);
+    assert_eq!(log.refused(Action::Retire { idle_ms: 1_000 }), Refusal::NotIdle);
+    log.now = 6_000;
+    assert_eq!(log.apply(Action::Retire { idle_ms: 1_000 }), Outcome::Deleted);
+}
+
+#[test]
 fn deleted_topic_is_removed_from_groups() {
     let mut log = one_reader();
     let epoch = log.epoch("a");

@@ -227,6 +227,7 @@ impl Stage {
             Outcome::Assigned { moving } => format!("assigned, {moving} to move"),
             Outcome::Acknowledged { freed } => format!("acknowledged, {freed} free"),
             Outcome::Reset { fence } => format!("reset, fence {fence}"),
+            Outcome::ClockCorrected => "clock corrected".into(),
             Outcome::TopicsForgotten { offsets } => format!("forgotten, {offsets} offsets"),
             other => format!("{other:?}").to_lowercase(),
         }
