@@ -92,12 +92,16 @@ fn change_partition(
     for topic in state.topics() {
         for (partition, placed) in topic.partitions() {
             let Some(now) = &placed.replacement else { continue };
-            if !now.promoting && is_unwanted(state, topic, placed, now) {
+            let has_next_majority =
+                nodes.has_majority(placed.members().filter(|held| !now.old.contains(&held.id)));
+            // If replicas are only removed, a new plan can keep those that are up.
+            let keeps_wrong_replicas = now.new.is_empty() && !has_next_majority;
+            if !now.promoting && (keeps_wrong_replicas || is_unwanted(state, topic, placed, now)) {
                 return Some(cancel(TopicPartition { topic: topic.id, partition }, now));
             }
             let is_up = |new: &Replica| !nodes.down.contains(&new.node);
             let is_moving = nodes.has_majority(placed.replicas.iter()) && now.new.iter().all(is_up);
-            under_way += usize::from(is_moving);
+            under_way += usize::from(is_moving && has_next_majority);
         }
     }
     if under_way >= REPLACEMENTS_MAX {
@@ -418,5 +422,16 @@ mod tests {
         cluster.alter("a", 3);
         cluster.state.level = FeatureLevel::BASE;
         assert_eq!(cluster.plan(), None);
+    }
+
+    #[test]
+    fn reduction_is_planned_again_when_the_remaining_replica_goes_down() {
+        let mut cluster = Cluster::new(3);
+        cluster.create("a", 1, 1, &[1, 2, 3]);
+        cluster.alter("a", 1);
+        cluster.start();
+        cluster.nodes.down = BTreeSet::from([NodeId::new(1)]);
+        cluster.settle();
+        assert_eq!(cluster.places("a"), [[2]]);
     }
 }
