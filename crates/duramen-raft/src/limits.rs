@@ -138,6 +138,9 @@ pub const SNAPSHOT_AFTER_BYTES: u64 = 64 << 20;
 /// until the commands since the last snapshot take as many bytes as the state.
 pub const SNAPSHOT_SMALL_BYTES: u64 = 1 << 20;
 
+/// A mapped snapshot is verified again after this time, so that a leader notices damage to its file.
+pub const SNAPSHOT_VERIFY_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Bytes of a state in one message. A larger state is sent in parts of this size, so that
 /// heartbeats do not have to wait for it.
 pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::panics::lock;
@@ -22,6 +23,8 @@ use crate::wire::WireError;
 #[derive(Debug, Default)]
 pub(super) struct MappedSnapshot {
     snapshot: Option<SnapshotFile>,
+    /// When the checksum was verified, on the monotonic clock.
+    verified_at: Duration,
     /// How often the file may have been replaced.
     replaced: u64,
 }
@@ -48,9 +51,12 @@ impl Replica {
     }
 
     fn stored_snapshot(&self) -> io::Result<Option<SnapshotFile>> {
+        let now = self.env.clock.monotonic();
         let replaced = {
             let mapped = lock(&self.mapped);
-            if mapped.snapshot.is_some() {
+            let is_recent =
+                now.saturating_sub(mapped.verified_at) < limits::SNAPSHOT_VERIFY_INTERVAL;
+            if mapped.snapshot.is_some() && is_recent {
                 return Ok(mapped.snapshot.clone());
             }
             mapped.replaced
@@ -61,6 +67,7 @@ impl Replica {
         let mut mapped = lock(&self.mapped);
         if mapped.replaced == replaced && stored.as_ref().is_some_and(is_large) {
             mapped.snapshot.clone_from(&stored);
+            mapped.verified_at = now;
         }
         Ok(stored)
     }

@@ -9,7 +9,7 @@ use duramen_proto::internal as pb;
 use duramen_types::{LogIndex, Offset, Timestamp};
 
 use super::cluster::{Cluster, PARTITION};
-use super::content::{command, value};
+use super::content::value;
 use super::node::replica;
 use crate::limits;
 use crate::network::answer;
@@ -254,7 +254,7 @@ fn state_larger_than_a_message_survives_restarts_and_reaches_a_new_replica() {
 }
 
 #[test]
-fn large_state_is_read_once_while_a_follower_is_away() {
+fn large_state_is_read_once_a_minute_while_a_follower_is_away() {
     const BYTES: usize = 2 << 20;
     let mut cluster = Cluster::new(90, 3);
     cluster.form(GROUP, &[1, 2, 3]);
@@ -269,6 +269,9 @@ fn large_state_is_read_once_while_a_follower_is_away() {
         cluster.pass(Duration::from_secs(20));
         let calls = cluster.node(leader).disk.take_trace();
         let opened = |call: &&String| call.starts_with("Open") && call.contains("/snapshot ");
+        assert_eq!(calls.iter().filter(opened).count(), 1, "{fills:?}");
+        cluster.pass(limits::SNAPSHOT_VERIFY_INTERVAL);
+        let calls = cluster.node(leader).disk.take_trace();
         assert_eq!(calls.iter().filter(opened).count(), 1, "{fills:?}");
     }
     cluster.start(away);
