@@ -314,9 +314,7 @@ impl RaftGroup {
         if tokio::time::timeout(limits::TRANSFER_TIMEOUT, moved).await.is_ok() {
             return if status.stopped { Err(TransferError::Stopped) } else { Ok(()) };
         }
-        // After a failed transfer, openraft accepts no more writes in this term.
-        let elected = self.raft().trigger().elect(true).await;
-        elected.map_err(|_| TransferError::Stopped)?;
+        // openraft sends no more heartbeats in this term, so the followers start an election.
         Err(TransferError::TimedOut { to })
     }
 }

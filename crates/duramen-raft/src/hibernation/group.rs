@@ -57,14 +57,15 @@ impl RaftGroup {
     /// Returns the request to hibernate for the other members. Returns `None` if the group has work
     /// or may soon have some, or if this replica is not the leader.
     pub(crate) fn may_hibernate(&self, links: &Links) -> Option<Ask> {
-        // The metadata group is never idle for long, and everything depends on it.
         if self.hibernation().is_vouched() {
             return None;
         }
+        // The metadata group is never idle for long, and everything depends on it.
         let term = self.serving_term().filter(|_| self.id() != GroupId::Metadata)?;
         let end = self.replica.log.end_index();
         if !self.hibernation().is_idle(end)
             || !self.is_membership_settled()
+            || self.is_handed_over(term.get())
             || !self.losses().is_empty()
         {
             return None;

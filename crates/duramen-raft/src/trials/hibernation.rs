@@ -6,13 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_proto::internal::{raft_call, raft_reply};
-use duramen_types::{ReplicaId, Term, Timestamp};
+use duramen_types::{ReplicaId, Term};
 use openraft::raft::VoteRequest;
 use openraft::vote::leader_id_std::LeaderId;
 
 use super::cluster::{Cluster, PARTITION};
 use super::node::{address, replica};
-use crate::entry::encode_log_start;
 use crate::hibernation::Stage;
 use crate::network::answer;
 use crate::types::{LogId, Vote};
@@ -304,4 +303,14 @@ fn proposal_during_the_request_to_hibernate_is_applied_by_all_members() {
     cluster.settle(PARTITION, &NODES);
     until_asleep(&mut cluster, &NODES);
     cluster.check(&NODES);
+}
+
+#[test]
+fn leader_that_started_a_transfer_does_not_hibernate() {
+    let mut cluster = Cluster::of_three(60);
+    cluster.write(10);
+    let leader = cluster.leader(PARTITION);
+    cluster.group(leader, PARTITION).hand_over(term(&cluster, leader).get());
+    cluster.pass(Duration::from_secs(20));
+    assert!(!hibernate(&cluster, &[leader]), "its beats would prevent the election");
 }
