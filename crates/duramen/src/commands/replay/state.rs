@@ -48,7 +48,7 @@ pub(super) struct State {
     pub(super) plan: Plan,
     /// The producer id under which all runs of the replay write.
     pub(super) producer: u64,
-    /// The target's partitions.
+    /// The partitions that the target had when the replay began.
     pub(super) targets: BTreeMap<u32, Target>,
     /// Records known to be stored, over all runs.
     pub(super) written: u64,

@@ -45,7 +45,7 @@ pub(super) async fn catch_up(
         }
     }
     for (partition, bounds) in bounds {
-        let target = state.targets.entry(partition.get()).or_default();
+        let Some(target) = state.targets.get_mut(&partition.get()) else { continue };
         let next = seen.get(&partition.get()).copied();
         let is_trimmed = target.offset < bounds.log_start_offset.get();
         if next.is_none() && is_trimmed && !state.is_exact {
@@ -66,8 +66,8 @@ async fn open(
 ) -> Result<Option<Consumer>, CliError> {
     let (mut starts, mut ends) = (BTreeMap::new(), BTreeMap::new());
     for (partition, bounds) in bounds {
-        let saved = state.targets.get(&partition.get()).map_or(0, |target| target.offset);
-        let start = Offset::new(saved).max(bounds.log_start_offset);
+        let Some(target) = state.targets.get(&partition.get()) else { continue };
+        let start = Offset::new(target.offset).max(bounds.log_start_offset);
         if start < bounds.high_watermark {
             starts.insert(*partition, Start::Offset(start));
             ends.insert(*partition, bounds.high_watermark);

@@ -127,6 +127,7 @@ impl Transfer {
             stored: stored.collect(),
             pace,
             by_key: self.selection.by_key,
+            partitions: u32::try_from(state.targets.len()).unwrap_or(u32::MAX),
         };
         let (items, waiting) = mpsc::channel(limits::DELIVERIES);
         let mut keeper = Keeper { transfer: self, state, counts };
@@ -262,6 +263,9 @@ struct Feed<'a> {
     stored: BTreeMap<u32, u64>,
     pace: &'a mut Pace,
     by_key: bool,
+    /// The target's number of partitions when the replay began. Every run must route a key to the
+    /// same partition, even if partitions were added since.
+    partitions: u32,
 }
 
 impl Feed<'_> {
@@ -330,11 +334,10 @@ impl Feed<'_> {
     /// keep the order of their source partition.
     fn route(&self, record: &ConsumerRecord) -> u32 {
         let own = record.partition.get();
-        let partitions = self.producer.partitions();
         match &record.key {
             _ if !self.by_key => own,
-            Some(key) => partition_for_key(key, partitions).get(),
-            None => own.checked_rem(partitions).unwrap_or(0),
+            Some(key) => partition_for_key(key, self.partitions).get(),
+            None => own.checked_rem(self.partitions).unwrap_or(0),
         }
     }
 }
