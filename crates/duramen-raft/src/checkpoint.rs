@@ -1,4 +1,4 @@
-//! Small checked files of a replica: checkpoints of its tracker and snapshots of a state machine.
+//! Checksummed files of a replica: checkpoints of its tracker and snapshots of a state machine.
 //!
 //! ```text
 //! 0        4                 8        12               28        36
@@ -6,12 +6,12 @@
 //! | "DCP1" | payload length  | crc-32 | cluster (UUID) | replica | payload (a message)  |
 //! +--------+-----------------+--------+----------------+---------+----------------------+
 //! ```
-//! Little-endian, CRC-32 over all that follows it. Another replica's file does not check. A file is
-//! written beside its name, synced, and renamed.
-//! Checkpoints are derived: one that does not check is ignored. A snapshot is not.
+//! Integers are little-endian. The CRC-32 covers all bytes after it. A file of another replica is
+//! rejected. Files are written under a temporary name, synced and renamed. An invalid checkpoint is
+//! ignored, because it can be rebuilt from the log; an invalid snapshot is an error.
 //!
-//! A later version has another digit in the magic bytes, and its CRC-32 also covers bytes 0..8. So a
-//! file with a damaged digit is not taken for one of a later version.
+//! A later version has another digit in the magic bytes, and its CRC-32 also covers bytes 0..8. So
+//! a file with a damaged digit is not taken for one of a later version.
 
 use std::io;
 use std::path::Path;
@@ -197,7 +197,7 @@ impl Header {
         crc
     }
 
-    /// Checks that this is the header of an owner's payload of that length and checksum.
+    /// Checks the header against the payload's length and checksum, and the expected owner.
     fn check(&self, payload_bytes: u64, crc: u32, owner: LogIdentity) -> io::Result<()> {
         let [d, c, p, digit] = self.magic;
         if self.crc == crc
@@ -230,7 +230,7 @@ pub(crate) fn encode(payload: &[u8], owner: LogIdentity) -> Option<Vec<u8>> {
     Some([&MAGIC[..], &len.to_le_bytes(), &crc.to_le_bytes(), &owned].concat())
 }
 
-/// The payload of an owner's file, if it checks.
+/// Verifies a file's checksum and owner, and returns its payload.
 pub(crate) fn open(bytes: &[u8], owner: LogIdentity) -> io::Result<&[u8]> {
     let (header, payload) = Header::split(bytes).ok_or(io::ErrorKind::InvalidData)?;
     let crc = Header::begin_crc(bytes).finalize();

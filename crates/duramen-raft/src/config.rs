@@ -32,7 +32,7 @@ fn base() -> Config {
     Config {
         cluster_name: "duramen".to_owned(),
         heartbeat_interval: millis(limits::HEARTBEAT_INTERVAL),
-        // openraft's own elections are disabled. Only the longer of the two counts: it is the
+        // openraft's own elections are disabled. Only the maximum timeout matters: it is the
         // leader's lease.
         election_timeout_min: millis(limits::LEADER_LEASE) - 1,
         election_timeout_max: millis(limits::LEADER_LEASE),

@@ -177,7 +177,7 @@ impl RaftGroup {
             maintenance,
             end_when_opened,
         };
-        group.clock.draw_patience(&*group.replica.env.random);
+        group.clock.draw_timeout(&*group.replica.env.random);
         group
     }
 
@@ -312,14 +312,14 @@ impl RaftGroup {
         }
     }
 
-    /// How far this replica is; a receiver sees every change.
+    /// Returns a receiver for this replica's progress.
     #[must_use]
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.replica.progress.subscribe()
     }
 
-    /// Proposes an entry in a term; it is refused if the leader changed since. Calls of one caller
-    /// are appended in their order.
+    /// Proposes an entry. The entry is rejected unless this replica leads in `term`. Proposals of
+    /// one caller are appended in call order.
     ///
     /// # Errors
     /// [`ProposeError::Stopped`] or [`ProposeError::TooLarge`]. [`Proposed::outcome`] returns the
@@ -369,7 +369,7 @@ impl RaftGroup {
     /// longest one would lose almost every election.
     pub(crate) fn restart_election_timeout(&self) {
         self.heard_from_leader();
-        self.clock.draw_patience(&*self.replica.env.random);
+        self.clock.draw_timeout(&*self.replica.env.random);
     }
 
     /// Records that a leader has contacted this replica.
@@ -407,12 +407,12 @@ impl RaftGroup {
     /// When the election timeout was last restarted, and its length; in ms.
     #[cfg(test)]
     pub(crate) fn waits_ms(&self) -> (u64, u64) {
-        let GroupClock { heard_ms, patience_ms, .. } = &self.clock;
-        (heard_ms.load(Ordering::Relaxed), patience_ms.load(Ordering::Relaxed))
+        let GroupClock { heard_ms, timeout_ms, .. } = &self.clock;
+        (heard_ms.load(Ordering::Relaxed), timeout_ms.load(Ordering::Relaxed))
     }
 
-    /// Stops the replica; its data stays. Everything acknowledged is durable already; what this
-    /// adds is a fast next start.
+    /// Stops the replica and keeps its data. Acknowledged entries are already durable; a clean
+    /// close only makes the next start faster.
     pub(crate) async fn close(&self) {
         self.hibernation.resign();
         drop(lock(&self.maintenance).take());

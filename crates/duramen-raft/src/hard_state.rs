@@ -61,7 +61,7 @@ pub enum HardStateError {
         path: PathBuf,
         /// The first damaged record.
         record: u64,
-        /// How many records were durable for sure.
+        /// The number of records known to be durable.
         durable: u64,
     },
     /// The file does not exist although there are replicas: it was lost or discarded.
@@ -151,7 +151,7 @@ struct Settings {
 }
 
 impl HardState {
-    /// Opens the file in a directory, or creates it if there cannot have been one.
+    /// Opens the file in a directory, or creates it if it is missing and the node has no replicas.
     pub(crate) fn open(
         disk: &Arc<dyn Disk>,
         dir: &Path,
@@ -353,7 +353,7 @@ impl Shared {
 }
 
 impl VoteFile {
-    /// Gets room for many more records before the last of it is used up.
+    /// Allocates another extent before the current one is full.
     fn reserve(&mut self) -> io::Result<()> {
         let position = self.written * RECORD_BYTES;
         if position + EXTENT_BYTES / 2 <= self.allocated {

@@ -119,14 +119,13 @@ struct Asked {
     /// How many of the members are voters.
     voters: usize,
     vouchers: BTreeMap<ReplicaId, Voucher>,
-    /// When the last beats were sent that a majority answered, if the vouchers have been dropped
-    /// since. Used until heartbeats are answered again.
+    /// The result of `vouched_at()` when the vouchers were dropped. Used until heartbeats are
+    /// answered again.
     vouched_at: Option<Instant>,
 }
 
 impl Asked {
-    /// When the last beats were sent that a majority of the voters, including this leader,
-    /// answered.
+    /// Returns the send time of the latest beats answered by a majority, including this leader.
     fn vouched_at(&self) -> Option<Instant> {
         let voters = self.vouchers.values().filter(|voucher| voucher.is_voter);
         let mut sent: Vec<_> = voters.map(|voucher| voucher.answered.sent()).collect();

@@ -152,12 +152,12 @@ impl RaftHost {
         self.links.set_address(node, address);
     }
 
-    /// Forgets where all other nodes than these are: they are no members of the cluster any more.
+    /// Closes the links to all nodes except `nodes`, the current nodes of the cluster.
     pub fn retain_nodes(&self, nodes: &BTreeSet<NodeId>) {
         self.links.retain(nodes);
     }
 
-    /// Where a node's peer listener is, if known.
+    /// Returns the address of a node's peer listener, if known.
     #[must_use]
     pub fn node_address(&self, node: NodeId) -> Option<String> {
         self.links.address(node)
@@ -194,7 +194,7 @@ impl RaftHost {
         self.time.compare(self.local.node, clocks, nodes)
     }
 
-    /// Says how much room the disk has for records; other nodes are told.
+    /// Sets how much room the disk has for records, and notifies the other nodes.
     pub fn set_disk_room(&self, room: DiskRoom) {
         let has_changed = |known: &mut DiskRoom| std::mem::replace(known, room) != room;
         if self.room.send_if_modified(has_changed) {
@@ -379,7 +379,7 @@ impl RaftHost {
             newer if newer.is_newer() => {
                 GroupOpenError::Newer { group, path: path.clone(), source: Box::new(newer) }
             }
-            // The log may be all right: nobody could look.
+            // An I/O error does not prove that the log is damaged.
             OpenError::Io { .. } => {
                 GroupOpenError::Io { group, action: "read the log of", source: Box::new(source) }
             }
@@ -389,7 +389,7 @@ impl RaftHost {
             return Err(GroupOpenError::Damaged { group, path, ranges: recovery.damaged });
         }
         if let Some(torn) = &recovery.torn {
-            tracing::info!(%group, ?torn, "a torn write was cut from the log's end");
+            tracing::info!(%group, ?torn, "truncated a torn write at the end of the log");
         }
         Ok(log)
     }

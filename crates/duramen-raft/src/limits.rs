@@ -78,14 +78,15 @@ pub const LINK_RETRY_MAX: Duration = Duration::from_secs(1);
 /// Timeout of a vote, transfer or snapshot call.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long another node may take to tell its clock. The comparison is wrong by at most half of this.
+/// Timeout of a request for another node's time. The comparison is wrong by at most half of this.
 pub const CLOCK_ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Clocks that differ by no more than this agree: far more than NTP leaves, and too little to matter
-/// for the age of records.
+/// Maximum difference between clocks that count as agreeing: far above the error of NTP, and
+/// negligible for retention.
 pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
 
-/// Append times that are further ahead than this are not continued. Retention waits for shorter ones.
+/// If the last append time is further ahead than this, the next entry uses the current time. A
+/// smaller error only delays retention.
 pub const APPEND_TIME_AHEAD_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// How long a chosen voter may take to take over from its leader; nothing is written meanwhile.
@@ -122,7 +123,7 @@ pub const PRODUCERS_MAX: usize = 10_000;
 pub const PRODUCER_RUNS: usize = 5;
 
 /// A producer that appended within this time is not evicted for a new one. This is longer than
-/// producers retry by default (two minutes), and short enough for 10,000 places to serve 33 new
+/// producers retry by default (two minutes), and short enough for 10,000 slots to serve 33 new
 /// producers a second.
 pub const PRODUCER_KEPT: Duration = Duration::from_secs(5 * 60);
 
@@ -138,7 +139,8 @@ pub const SNAPSHOT_AFTER_BYTES: u64 = 64 << 20;
 /// until the commands since the last snapshot take as many bytes as the state.
 pub const SNAPSHOT_SMALL_BYTES: u64 = 1 << 20;
 
-/// A mapped snapshot is verified again after this time, so that a leader notices damage to its file.
+/// A mapped snapshot is verified again after this time, so that a leader notices damage to its
+/// file.
 pub const SNAPSHOT_VERIFY_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Bytes of a state in one message. A larger state is sent in parts of this size, so that

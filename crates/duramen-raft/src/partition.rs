@@ -42,8 +42,8 @@ pub struct Expiry {
 
 impl Expiry {
     /// Whether all records of the first segment are too old. `segments` starts with it and contains
-    /// all later ones. An append time in the future was written by a leader with a wrong clock. Such
-    /// a segment is as old as the next one with a valid time.
+    /// all later ones. An append time in the future was written by a leader with a wrong clock.
+    /// Such a segment is as old as the next one with a valid time.
     fn is_reached(&self, segments: &[SegmentInfo]) -> bool {
         let times = segments.iter().map(|segment| segment.last_append_time);
         times.into_iter().find(|time| *time <= self.now).is_some_and(|time| time < self.before)
@@ -145,9 +145,8 @@ impl RaftGroup {
         self.replica.append_time() < self.replica.log.last_append_time()
     }
 
-    /// Where the log may start when expired records may go, and when no more than a number of bytes
-    /// are to be kept; `None` if nothing may go. Only whole sealed segments whose entries are all
-    /// committed, and durable here, go.
+    /// Returns the log start that retention by time and size allows, or `None` if nothing can be
+    /// trimmed. Trims only whole sealed segments whose entries are committed and locally durable.
     #[must_use]
     pub fn trim_target(&self, expiry: Option<Expiry>, bytes: Option<u64>) -> Option<TrimTarget> {
         let log = &self.replica.log;

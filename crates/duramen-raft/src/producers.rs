@@ -1,14 +1,15 @@
 //! The last batches of each idempotent producer. This state depends only on the appended log.
 //!
-//! A batch carries a producer id, an epoch and a base sequence. The table keeps the last five runs of
-//! each producer, so that a retry is answered with the offset of the first attempt and is not appended
-//! again (KIP-98). A run is one batch, or several consecutive ones in the same entry. A request of many
-//! batches is therefore one run, and a producer may have five requests in flight.
+//! A batch carries a producer id, an epoch and a base sequence. The table keeps the last five runs
+//! of each producer, so that a retry is answered with the offset of the first attempt and is not
+//! appended again (KIP-98). A run is one batch, or several consecutive ones in the same entry. A
+//! request of many batches is therefore one run, and a producer may have five requests in flight.
 //!
-//! The table holds [`PRODUCERS_MAX`](limits::PRODUCERS_MAX) producers. When it is full, a new producer
-//! replaces the one that has been idle for longest, if that one no longer retries. Otherwise the new
-//! producer is rejected for now, because a retry of a forgotten producer could be stored twice. Idle
-//! times are measured by the append times in the log, so all replicas forget the same producers.
+//! The table holds [`PRODUCERS_MAX`](limits::PRODUCERS_MAX) producers. When it is full, a new
+//! producer replaces the one that has been idle for longest, if that one no longer retries.
+//! Otherwise the new producer is rejected for now, because a retry of a forgotten producer could be
+//! stored twice. Idle times are measured by the append times in the log, so all replicas forget the
+//! same producers.
 //!
 //! `known producers + new producers in flight <= 2 * PRODUCERS_MAX`
 
@@ -128,8 +129,8 @@ impl Producers {
         }
     }
 
-    /// Returns whether the table can take a new producer. Producers in flight find room as well: they
-    /// are at most as many as the table may exceed its limit by.
+    /// Returns whether the table can take a new producer. Counts the producers in flight, so that
+    /// the table never exceeds twice its limit.
     fn has_room(&self, in_flight: usize, now: Timestamp) -> bool {
         let known = self.by_id.len();
         (known < limits::PRODUCERS_MAX || self.oldest_idle(now).is_some())
@@ -164,8 +165,8 @@ impl Producers {
         if batch.base_sequence == expected { Check::Next } else { Check::OutOfOrder { expected } }
     }
 
-    /// Returns whether each of several runs would be the next of its producer, if they were appended
-    /// in this order. The leader has checked before that there is room for new producers.
+    /// Returns whether each of several runs would be the next of its producer, if they were
+    /// appended in this order. The leader has checked before that there is room for new producers.
     pub(crate) fn accepts(&self, runs: &[BatchId]) -> bool {
         match runs {
             [] => true,
@@ -184,7 +185,7 @@ impl Producers {
         }
     }
 
-    /// Corrects append times after the one that was appended now. They were written by a leader
+    /// Corrects append times that are later than `now`. They were written by a leader
     /// whose clock was wrong, and these producers would never be forgotten.
     fn correct_times(&mut self, now: Timestamp) {
         while let Some((time, id)) = self.by_age.last().copied().filter(|(time, _)| *time > now) {
@@ -222,8 +223,8 @@ impl Producers {
         self.evict(time);
     }
 
-    /// Forgets producers that no longer retry while the table exceeds its limit. Never keeps more than
-    /// twice the limit.
+    /// Forgets producers that no longer retry while the table exceeds its limit. Never keeps more
+    /// than twice the limit.
     fn evict(&mut self, now: Timestamp) {
         while self.by_id.len() > limits::PRODUCERS_MAX {
             let may_evict = self.by_id.len() > 2 * limits::PRODUCERS_MAX;

@@ -78,7 +78,7 @@ pub(crate) struct Replica {
     pub(crate) is_to_shed: AtomicBool,
     pub(crate) level: ClusterLevel,
     pub(crate) time: ClusterTime,
-    /// A snapshot is to be written: the log has grown enough since the last one.
+    /// Whether the log has grown enough for a new snapshot.
     pub(crate) is_snapshot_due: AtomicBool,
     /// Receives a large state from the leader.
     pub(crate) inbox: StateInbox,
@@ -202,8 +202,8 @@ impl Replica {
         Ok(SnapshotFile { state: Bytes::new(), ..snapshot })
     }
 
-    /// Converts the error of an entry whose checksum is right. If a newer version of Duramen wrote it,
-    /// the node stops.
+    /// Converts the error of an entry whose checksum is right. If a newer version of Duramen wrote
+    /// it, the node stops.
     pub(crate) fn bad_entry(&self, error: WireError) -> io::Error {
         if let WireError::Newer(newer) = &error {
             self.fail_stop.fail(format!("could not read the log of {}: {newer}", self.group));
@@ -211,8 +211,8 @@ impl Replica {
         io::Error::other(error)
     }
 
-    /// Returns the append time of the next entry, if this replica leads. Nodes of an earlier version
-    /// refuse entries whose append time is lower than the previous one.
+    /// Returns the append time of the next entry, if this replica leads. Nodes of an earlier
+    /// version refuse entries whose append time is lower than the previous one.
     pub(crate) fn append_time(&self) -> Timestamp {
         let may_decrease = self.level.get() >= FeatureLevel::ONE;
         self.time.append_time(self.log.last_append_time(), may_decrease)
@@ -301,7 +301,7 @@ impl Replica {
         self.progress.borrow().applied_end.min(durable_end)
     }
 
-    /// Forgets waiting checkpoints of a cut suffix, and takes the rebuilt tracker.
+    /// Discards the pending checkpoints of truncated entries and installs the rebuilt tracker.
     pub(crate) fn truncated(&self, tracker: Tracker) {
         let end = self.log.end_index();
         let mut state = self.lock();

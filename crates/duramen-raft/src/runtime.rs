@@ -32,18 +32,18 @@ pub fn seed_elections(seed: u64) {
 /// A sleep of at most this length only yields once, because tokio's timers have a resolution of one
 /// millisecond. openraft waits for a microsecond to gather completed syncs, and acknowledgements
 /// wait for that.
-const TURN_MAX: Duration = Duration::from_micros(100);
+const YIELD_MAX: Duration = Duration::from_micros(100);
 
 /// A sleep, or a single yield if it is very short.
-type Sleep = Either<<TokioRuntime as AsyncRuntime>::Sleep, Turn>;
+type Sleep = Either<<TokioRuntime as AsyncRuntime>::Sleep, YieldOnce>;
 
 /// Yields to other tasks once.
 #[derive(Debug, Default)]
-pub(crate) struct Turn {
+pub(crate) struct YieldOnce {
     is_over: bool,
 }
 
-impl Future for Turn {
+impl Future for YieldOnce {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
@@ -88,15 +88,15 @@ impl AsyncRuntime for EnvRuntime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        if duration <= TURN_MAX {
-            return Either::Right(Turn::default());
+        if duration <= YIELD_MAX {
+            return Either::Right(YieldOnce::default());
         }
         Either::Left(TokioRuntime::sleep(duration))
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        if deadline <= Self::Instant::now() + TURN_MAX {
-            return Either::Right(Turn::default());
+        if deadline <= Self::Instant::now() + YIELD_MAX {
+            return Either::Right(YieldOnce::default());
         }
         Either::Left(TokioRuntime::sleep_until(deadline))
     }

@@ -1,8 +1,8 @@
 //! openraft's log storage on top of the segment log.
 //!
-//! An append writes the entries and returns. It is reported as complete when a sync has covered
-//! them and everything before them. Offsets and leader epochs are set here, and depend only on the
-//! log before the entry.
+//! An append returns once the entries are in the log's memory. It is reported as complete when a
+//! sync has covered them and everything before them. Offsets and leader epochs are set here, and
+//! depend only on the log before the entry.
 
 use std::fmt::Debug;
 use std::io;

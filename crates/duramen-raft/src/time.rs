@@ -1,4 +1,4 @@
-//! The cluster's time: the one that most of its clocks show.
+//! The cluster's time: the time on which a majority of the nodes' clocks agree.
 //!
 //! Append times and the deletion of old records must not depend on a single clock. Nodes therefore
 //! compare their clocks, and use the median if a majority of all clocks agrees with it. Between two
@@ -127,8 +127,8 @@ impl ClusterTime {
         self.clock.now().saturating_add_millis(-millis(self.clock.monotonic()))
     }
 
-    /// Compares this node's clock with those of others. `clocks` contains the time that each of them
-    /// showed when this node's monotonic clock started; `nodes` is the number of nodes in the
+    /// Compares this node's clock with those of others. `clocks` contains the time that each of
+    /// them showed when this node's monotonic clock started; `nodes` is the number of nodes in the
     /// cluster, or 0 if it is not known yet.
     pub(crate) fn compare(
         &self,
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     const DAY: i64 = 24 * 60 * 60 * 1_000;
-    /// What the right clocks show.
+    /// The correct time.
     const TIME: i64 = 1_000 * DAY;
 
     /// The first node's time, whose clock is ahead by some milliseconds.

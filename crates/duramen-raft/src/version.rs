@@ -30,8 +30,8 @@ impl NewerVersion {
     }
 }
 
-/// Whether an error or one of its causes says that a newer version of Duramen wrote the data. A state
-/// whose checksum is right can only be unreadable for this reason.
+/// Whether an error or one of its causes says that a newer version of Duramen wrote the data. A
+/// state whose checksum is right can only be unreadable for this reason.
 pub(crate) fn is_newer(error: &(dyn Error + 'static)) -> bool {
     let mut cause = Some(error);
     while let Some(error) = cause {

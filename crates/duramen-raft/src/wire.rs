@@ -220,8 +220,8 @@ pub(crate) fn append_result_to_wire(
     pb::AppendResult { result: Some(result) }
 }
 
-/// A follower's response to an append request: a Raft response, or the reason why it does not take
-/// part.
+/// A follower's response to an append request: a Raft response, or the reason why it rejected the
+/// request.
 pub(crate) enum AppendAnswer {
     Raft(AppendEntriesResponse<TypeConfig>),
     Refused(String),

@@ -101,7 +101,7 @@ fn append(request: pb::AppendRequest) -> Verdict {
         if wire::frame_to_wire(frame) != *sent {
             return LOSSY;
         }
-        // A frame with unreadable batches is rejected there.
+        // The tracker may reject unreadable batches, but must not panic.
         drop(tracker.appended(frame));
     }
     Verdict::Accepted

@@ -15,7 +15,7 @@ pub(super) struct GroupClock {
     pub(super) heard_ms: AtomicU64,
     /// Like `heard_ms`, but not updated by elections or votes of this replica.
     pub(super) led_ms: AtomicU64,
-    pub(super) patience_ms: AtomicU64,
+    pub(super) timeout_ms: AtomicU64,
     pub(super) beat_ms: AtomicU64,
     /// The last term whose leader wanted to transfer its leadership.
     pub(super) handed_over_term: AtomicU64,
@@ -27,7 +27,7 @@ impl GroupClock {
             base: Instant::now(),
             heard_ms: AtomicU64::new(0),
             led_ms: AtomicU64::new(0),
-            patience_ms: AtomicU64::new(0),
+            timeout_ms: AtomicU64::new(0),
             beat_ms: AtomicU64::new(0),
             handed_over_term: AtomicU64::new(0),
         }
@@ -43,18 +43,18 @@ impl GroupClock {
     }
 
     /// Chooses a new random election timeout.
-    pub(super) fn draw_patience(&self, random: &dyn Random) {
+    pub(super) fn draw_timeout(&self, random: &dyn Random) {
         let min = limits::ELECTION_TIMEOUT_MIN.as_millis();
         let span = limits::ELECTION_TIMEOUT_MAX.as_millis() - min;
         let draw = random.below(u64::try_from(span).unwrap_or(0));
-        let patience = u64::try_from(min).unwrap_or(0) + draw;
-        self.patience_ms.store(patience, Ordering::Relaxed);
+        let timeout = u64::try_from(min).unwrap_or(0) + draw;
+        self.timeout_ms.store(timeout, Ordering::Relaxed);
     }
 
     /// Extends the election timeout by a few random ticks, so that the same replica is not always
     /// last when many are waiting.
     pub(super) fn postpone(&self, random: &dyn Random) {
         let some = u64::try_from(limits::TICK.as_millis() * 4).unwrap_or(u64::MAX);
-        self.patience_ms.fetch_add(1 + random.below(some), Ordering::Relaxed);
+        self.timeout_ms.fetch_add(1 + random.below(some), Ordering::Relaxed);
     }
 }

@@ -20,7 +20,8 @@ impl RaftGroup {
         Some(self.hibernation.vouched_ago().map_or(answered, |vouched| vouched.min(answered)))
     }
 
-    /// The same as openraft knows it, which has heard nothing since the group hibernates.
+    /// Time since a majority last responded according to openraft, which does not see the beats of
+    /// a hibernating group.
     pub(crate) fn answered_ago(&self) -> Option<Duration> {
         let metrics = self.watched.all.borrow_watched();
         let mut voters = metrics.membership_config.membership().voter_ids();
@@ -36,7 +37,7 @@ impl RaftGroup {
     }
 
     /// Whether this replica leads and has applied everything that earlier leaders committed: only
-    /// then may it check sequences, serve reads and say where the log ends.
+    /// then may it check sequences, serve reads and report the log end.
     #[must_use]
     pub fn serving_term(&self) -> Option<Term> {
         let status = self.status();
@@ -67,7 +68,7 @@ impl RaftGroup {
         self.clock.handed_over_term.fetch_max(term, Ordering::Relaxed);
     }
 
-    /// Whether the leader of a term has wanted to transfer its leadership.
+    /// Whether the leader of a term has started a leadership transfer.
     pub(crate) fn is_handed_over(&self, term: u64) -> bool {
         self.clock.handed_over_term.load(Ordering::Relaxed) == term
     }

@@ -20,15 +20,15 @@ impl RaftGroup {
     pub(crate) fn tick(&self, now: Instant, campaigns: &mut u32) -> bool {
         let now = self.clock.at_ms(now);
         let heard = self.clock.heard_ms.load(Ordering::Relaxed);
-        let patience = self.clock.patience_ms.load(Ordering::Relaxed);
+        let timeout = self.clock.timeout_ms.load(Ordering::Relaxed);
         let interval = u64::try_from(limits::HEARTBEAT_INTERVAL.as_millis()).unwrap_or(u64::MAX);
         if self.hibernation.stage() == Stage::Asleep {
-            // Whether it leads still is looked up for its beats.
+            // Each beat checks whether this replica is still the leader.
             self.clock.heard_ms.store(now, Ordering::Relaxed);
             return true;
         }
         if self.hibernation.is_vouched() {
-            if now.saturating_sub(heard) < patience {
+            if now.saturating_sub(heard) < timeout {
                 return false;
             }
             self.hibernation.set_vouched(false);
@@ -60,8 +60,8 @@ impl RaftGroup {
         if self.hibernation.stage() != Stage::Awake {
             self.hibernation.resign();
         }
-        let patience = if alone { 0 } else { patience };
-        if is_voter && now.saturating_sub(heard) >= patience {
+        let timeout = if alone { 0 } else { timeout };
+        if is_voter && now.saturating_sub(heard) >= timeout {
             if !alone {
                 let Some(left) = campaigns.checked_sub(1) else {
                     self.clock.postpone(&*self.replica.env.random);

@@ -1,4 +1,4 @@
-//! The receiving side of beats: keeps the followers of another node's hibernating groups calm.
+//! The receiving side of beats: restarts the election timeouts of hibernating followers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -79,7 +79,8 @@ pub enum GroupOpenError {
         /// The term of the log's last entry.
         term: Term,
     },
-    /// A newer version of Duramen wrote files of the replica. They are kept, and the node must stop.
+    /// A newer version of Duramen wrote files of the replica. They are kept, and the node must
+    /// stop.
     #[error(
         "could not open the replica of {group} in {path}: install the version of Duramen that this \
          node ran before"

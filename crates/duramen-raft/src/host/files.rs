@@ -32,8 +32,8 @@ impl RaftHost {
     /// log is kept, but leftovers of an interrupted attempt are removed.
     ///
     /// # Errors
-    /// [`GroupOpenError::Newer`] or [`GroupOpenError::Io`], the latter also if the replica has voted before but its log cannot be opened:
-    /// such a replica must not be re-created.
+    /// [`GroupOpenError::Newer`] or [`GroupOpenError::Io`], the latter also if the replica has
+    /// voted before but its log cannot be opened: such a replica must not be re-created.
     pub async fn create_replica(
         &self,
         id: GroupId,

@@ -32,7 +32,7 @@ impl Syncable for LogSync {
         match self.log.note_synced() {
             Ok(()) | Err(LogError::Closed) => {}
             // The log accepts no more writes, and the next writer gets the error.
-            Err(error) => tracing::error!(%error, "could not note how far a log is durable"),
+            Err(error) => tracing::error!(%error, "could not record the durable end of a log"),
         }
     }
 }

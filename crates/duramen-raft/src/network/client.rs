@@ -300,8 +300,8 @@ fn whole_state_bytes(level: FeatureLevel) -> usize {
     if level >= FeatureLevel::ONE { limits::SNAPSHOT_PART_BYTES } else { limits::ENTRY_BYTES_MAX }
 }
 
-/// An append stream that cannot be opened. Openraft waits between attempts where it makes a
-/// request: an error before the first one would be followed by the next attempt at once.
+/// Returns a stream that fails after its first request. openraft backs off only after it has made a
+/// request, so an earlier error would cause a busy loop.
 fn refused<S>(
     mut input: S,
     error: RPCError<TypeConfig>,

@@ -47,7 +47,7 @@ enum Outgoing {
 #[derive(Default)]
 struct Waiting {
     calls: BTreeMap<u64, oneshot::Sender<pb::RaftReply>>,
-    /// By batch, in the order of its heartbeats; `None` once answered.
+    /// Waiters for heartbeat responses, by batch id and position; `None` once answered.
     heartbeats: BTreeMap<u64, Vec<Option<oneshot::Sender<pb::AppendResult>>>>,
     streams: BTreeMap<u64, mpsc::Sender<AppendAnswer>>,
     beats: BTreeMap<u64, oneshot::Sender<pb::BeatReply>>,
@@ -163,8 +163,8 @@ impl Link {
         Ok(reply)
     }
 
-    /// Returns the time that the other node's clock showed when this node's monotonic clock started,
-    /// or `None` if the node does not answer soon enough or is of an earlier version.
+    /// Returns the time that the other node's clock showed when this node's monotonic clock
+    /// started, or `None` if the node does not answer soon enough or is of an earlier version.
     pub(super) async fn clock(&self) -> Option<Timestamp> {
         self.level().filter(|level| *level >= FeatureLevel::ONE)?;
         let id = self.shared.next_id();
@@ -183,7 +183,8 @@ impl Link {
         Some(now.saturating_add_millis(-millis(read)))
     }
 
-    /// Opens a stream of appends; its answers come on the receiver, which ends with the link.
+    /// Opens a stream of appends; the receiver yields the responses and is closed when the link is
+    /// lost.
     pub(super) fn open_stream(link: Arc<Self>) -> (AppendLane, mpsc::Receiver<AppendAnswer>) {
         let (answers, receiver) = mpsc::channel(limits::APPENDS_IN_FLIGHT_MAX + 1);
         let stream = link.shared.next_id();

@@ -50,12 +50,12 @@ impl Links {
         peers.insert(node, peer);
     }
 
-    /// Ends the links to all other nodes than these.
+    /// Closes the links to all nodes except `nodes`.
     pub(crate) fn retain(&self, nodes: &BTreeSet<NodeId>) {
         self.lock().retain(|node, _| nodes.contains(node));
     }
 
-    /// Where a node is, if known.
+    /// Returns the address of a node, if known.
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         self.lock().get(&node).map(|peer| peer.address.clone())
     }
@@ -92,8 +92,8 @@ impl Links {
         self.lock().get(&node)?.urgent.level()
     }
 
-    /// Asks all nodes that can be reached for their clocks. Returns the time that each of them showed
-    /// when this node's monotonic clock started.
+    /// Asks all nodes that can be reached for their clocks. Returns the time that each of them
+    /// showed when this node's monotonic clock started.
     pub(crate) async fn clocks(&self) -> BTreeMap<NodeId, Timestamp> {
         let links: Vec<_> =
             self.lock().iter().map(|(node, peer)| (*node, Arc::clone(&peer.urgent))).collect();
@@ -101,7 +101,7 @@ impl Links {
         futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Whether any other node has said that its disk is short of space.
+    /// Whether any other node has reported that its disk is short of space.
     pub(crate) fn is_any_short_of_space(&self) -> bool {
         self.lock().values().any(|peer| peer.urgent.is_short_of_space())
     }

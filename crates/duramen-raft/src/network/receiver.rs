@@ -1,8 +1,9 @@
 //! The receiving side of a link: passes requests to their groups in order, and sends the responses.
 //!
-//! A group is never awaited in line: its future is polled once, which enqueues the request in
-//! order, and parked. When too many are parked, the link is not read, and the sender waits. Two
-//! rules keep a group with a slow or full disk from stopping the others on the link:
+//! The receiver never blocks on a group. It polls each request's future once, which enqueues the
+//! request in order, and then parks the future. When too many are parked, the link is not read, and
+//! the sender waits. Two rules keep a group with a slow or full disk from stopping the others on
+//! the link:
 //! - Each group of a batch of heartbeats is answered as soon as it is ready.
 //! - A request is parked no longer than its sender waits for the response.
 
@@ -70,7 +71,7 @@ pub(super) async fn serve(
             message = incoming.message(), if may_park => match message {
                 Ok(Some(pb::PeerFrame { frame: Some(frame) })) => {
                     let reply = match frame {
-                        // In their order, at once.
+                        // Beats are answered immediately, which preserves their order.
                         Frame::Beat(beat) => Frame::BeatReply(sleepers.beat(&groups, beat)),
                         Frame::ClockCall(pb::ClockCall { id }) => {
                             Frame::ClockReply(pb::ClockReply { id, now: clock.now().as_millis() })
@@ -134,7 +135,7 @@ fn late<E>(_: E) -> String {
 }
 
 fn find(groups: &RaftGroups, address: Option<&pb::GroupAddress>) -> Result<Arc<RaftGroup>, String> {
-    let address = address.ok_or_else(|| "the group is not named".to_owned())?;
+    let address = address.ok_or_else(|| "the request names no group".to_owned())?;
     let id = wire::group_from_wire(address).map_err(|error| error.to_string())?;
     let group = groups.get(id).ok_or_else(|| format!("no replica of {id} is served here"))?;
     if group.replica() == ReplicaId::new(address.to_replica) {

@@ -184,7 +184,7 @@ impl Cluster {
         });
     }
 
-    /// Founds a group on these nodes and waits for its first leader.
+    /// Initializes a group on these nodes and waits for its first leader.
     pub(super) fn form(&mut self, id: GroupId, nodes: &[u64]) {
         for node in nodes {
             self.place(id, *node, 1);
@@ -262,7 +262,7 @@ impl Cluster {
             if let Ok(applied) = outcome {
                 assert!(!applied.rejected);
                 let before = self.acked.insert(applied.base_offset, value(number));
-                assert_eq!(before, None, "an offset was given twice");
+                assert_eq!(before, None, "an offset was assigned twice");
                 count += 1;
             }
         }

@@ -83,7 +83,7 @@ fn restarted_follower_knows_that_its_leader_serves() {
 }
 
 #[test]
-fn a_killed_replica_goes_on_from_its_last_checkpoint() {
+fn killed_replica_resumes_from_its_last_checkpoint() {
     let mut cluster = Cluster::of_three(22);
     cluster.write(100);
     cluster.settle(PARTITION, &[1, 2, 3]);
