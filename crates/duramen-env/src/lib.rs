@@ -4,7 +4,7 @@
 //! All other crates receive an [`Env`] and use only it for time, randomness, files, sockets and
 //! spawning. A whole cluster can therefore run in one thread, reproducible from one seed. Timers
 //! are `tokio::time`, which the simulation pauses and advances. This is the only crate with
-//! `unsafe` code: memory maps, and the buffer that sends payloads without copying them.
+//! `unsafe` code: memory maps, read-ahead, and the buffer that sends payloads without copying them.
 
 mod clock;
 mod disk;

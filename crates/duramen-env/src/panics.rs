@@ -1,12 +1,12 @@
 //! Decides whether a panic ends one task or the process.
 //!
-//! A panic in the task of a request or a connection ends only that task. A panic in a task that uses
-//! storage, Raft or other shared state ends the process, because the state may be half changed. If a
-//! request's task panics while it holds a lock, the next task that takes the lock ends the process.
-//! Acknowledged records survive, as in any crash.
+//! A panic in the task of a request or a connection ends only that task. A panic in a task that
+//! uses storage, Raft or other shared state ends the process, because the state may be half
+//! changed. If a request's task panics while it holds a lock, the next task that takes the lock
+//! ends the process. Acknowledged records survive, as in any crash.
 //!
-//! In debug builds the panic continues instead, so that a test reports its own failure. Servers call
-//! [`end_process_on_panic`] and behave in every build like a release.
+//! In debug builds the panic continues instead, so that a test reports its own failure. Servers
+//! call [`end_process_on_panic`] and behave in every build like a release.
 
 use std::any::Any;
 use std::future::Future;
@@ -26,7 +26,7 @@ pub fn end_process_on_panic() {
 /// Ends the process after a panic in a critical task, or continues the panic in tests.
 pub(crate) fn critical_panic(task: &'static str, panic: Box<dyn Any + Send>) -> ! {
     if ENDS_PROCESS.load(Ordering::Relaxed) {
-        tracing::error!(task, "a task that guards data panicked; the process ends");
+        tracing::error!(task, "a critical task panicked; aborting the process");
         std::process::abort();
     }
     std::panic::resume_unwind(panic)
@@ -36,7 +36,7 @@ pub(crate) fn critical_panic(task: &'static str, panic: Box<dyn Any + Send>) -> 
 /// `unwrap_or_else`.
 pub fn poisoned<G>(error: PoisonError<G>) -> G {
     if ENDS_PROCESS.load(Ordering::Relaxed) {
-        tracing::error!("a task panicked while it held a lock; the process ends");
+        tracing::error!("a task panicked while it held a lock; aborting the process");
         std::process::abort();
     }
     error.into_inner()

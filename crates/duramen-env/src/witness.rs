@@ -1,4 +1,4 @@
-//! Reports what a replica has committed itself to, for checks in a simulation.
+//! Reports a replica's acknowledgements and votes, for checks in a simulation.
 //!
 //! A witness checks guarantees whose violation clients could not observe: a replica's log never
 //! loses an acknowledged index, and its vote never goes back to an earlier term. Without the
@@ -6,7 +6,7 @@
 
 use duramen_types::{LogIndex, NodeId, ReplicaId, Term};
 
-/// An event that binds the replica from then on.
+/// An event that the replica's later state must be consistent with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaEvent {
     /// The replica told Raft that all entries up to this index are durable.

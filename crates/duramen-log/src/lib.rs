@@ -17,7 +17,8 @@
 //!   above it is a torn write, which is truncated when the log is opened.
 //! - Only sealed, completely committed segments are mapped. Everything else is read from memory or
 //!   with `pread`. Mappings are never used for writing.
-//! - After the first failed write or sync, the log is poisoned until it is reopened.
+//! - After the first failed write or sync, the log is poisoned until it is reopened. A full disk is
+//!   an exception: the next sync retries the write.
 //!
 //! `docs/format/log.md` describes the formats. Only the `format` modules access fields by position.
 

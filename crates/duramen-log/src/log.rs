@@ -269,8 +269,7 @@ impl Log {
         state.cache.set_bytes_share(bytes, written_end);
     }
 
-    /// Must be called periodically. Frames that were appended before the previous call are no
-    /// longer new.
+    /// Ages the tail cache; call it periodically. After two calls, the newest frame may be evicted.
     pub fn age_tail(&self) {
         let mut state = self.state();
         let written_end = state.written_end;
@@ -294,7 +293,7 @@ impl Log {
     }
 }
 
-/// Acquires a lock. It cannot be poisoned, because a panic aborts the process.
+/// Acquires a lock. See [`poisoned`] for a lock whose holder panicked.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(poisoned)
 }

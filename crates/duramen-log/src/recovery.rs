@@ -149,7 +149,7 @@ impl Recover<'_> {
             .windows(2)
             .take_while(|pair| pair.get(1).is_some_and(|next| *next <= self.start.first_index))
             .count();
-        let doomed: Vec<LogIndex> = firsts.drain(..trimmed).collect();
+        let obsolete: Vec<LogIndex> = firsts.drain(..trimmed).collect();
         for entry in &entries {
             let orphan = parse_name(&entry.name, ".index")
                 .is_some_and(|first| firsts.binary_search(&first).is_err());
@@ -157,7 +157,7 @@ impl Recover<'_> {
                 self.remove(&entry.name)?;
             }
         }
-        for first in doomed {
+        for first in obsolete {
             self.remove(&log_name(first))?;
         }
         Ok(firsts)
@@ -319,11 +319,11 @@ impl Recover<'_> {
         {
             kept -= 1;
         }
-        let doomed: Vec<Piece> = pieces.drain(kept..).collect();
-        for piece in doomed.iter().rev() {
+        let obsolete: Vec<Piece> = pieces.drain(kept..).collect();
+        for piece in obsolete.iter().rev() {
             piece.file.remove().map_err(OpenError::io("remove a torn segment"))?;
         }
-        if !doomed.is_empty() {
+        if !obsolete.is_empty() {
             self.disk.sync_dir(self.dir).map_err(OpenError::io("sync the log's directory"))?;
         }
         let torn = verdict.cut.as_ref().map(|(_, spot)| TornTail { index: spot.index, bytes });

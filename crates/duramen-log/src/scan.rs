@@ -92,7 +92,7 @@ pub(crate) fn scan(request: ScanRequest, visit: &mut Visit<'_>) -> ScanOutcome {
         end_index: request.end_index,
         generation: request.generation,
         generation_before: 0,
-        spacing: Spacing { bytes: request.spacing_bytes, landmark: false },
+        spacing: Spacing { bytes: request.spacing_bytes, force_entry: false },
         adopt,
         foreign: None,
         base_known: !adopt,
@@ -193,7 +193,7 @@ impl Scanner {
 
     fn take(&mut self, header: &FrameHeader) {
         self.outcome.summary.push(header, self.position, self.spacing);
-        self.spacing.landmark = false;
+        self.spacing.force_entry = false;
         self.position += header.frame_bytes();
     }
 
@@ -251,7 +251,7 @@ impl Scanner {
             let until = position + header.frame_bytes();
             self.note(BadSpot { next, ..spot }, until);
             self.take(&header);
-            self.spacing.landmark = true;
+            self.spacing.force_entry = true;
             return true;
         }
         if position >= end {
@@ -271,7 +271,7 @@ impl Scanner {
         let Some((at, _)) = next else { return false };
         self.position = at;
         self.adopt = true;
-        self.spacing.landmark = true;
+        self.spacing.force_entry = true;
         true
     }
 

@@ -80,7 +80,8 @@ impl Summary {
         self.terms.is_empty()
     }
 
-    /// Adds the frame at a position. With `landmark`, it always gets a sparse entry.
+    /// Adds the frame at a position. If `spacing.force_entry` is set, it always gets a sparse
+    /// entry.
     pub(crate) fn push(&mut self, header: &FrameHeader, position: u64, spacing: Spacing) {
         if self.terms.last().is_none_or(|(term, _)| *term != header.term) {
             if self.terms.is_empty() {
@@ -89,7 +90,7 @@ impl Summary {
             self.terms.push((header.term, header.index));
         }
         let far = self.sparse.last().is_none_or(|last| position >= last.position + spacing.bytes);
-        if far || spacing.landmark {
+        if far || spacing.force_entry {
             self.sparse.push(SparseEntry {
                 index: header.index,
                 offset: header.base_offset,
@@ -111,8 +112,8 @@ impl Summary {
 pub(crate) struct Spacing {
     /// The minimum distance between entries, in bytes.
     pub(crate) bytes: u64,
-    /// Whether to create an entry in any case.
-    pub(crate) landmark: bool,
+    /// Whether to create an entry regardless of the distance.
+    pub(crate) force_entry: bool,
 }
 
 /// The state of a segment.
@@ -352,7 +353,7 @@ impl SegmentFile {
         tracing::warn!(path = %self.index_path.display(), "rebuilding a damaged index in memory");
         let mut window = Window::of_file(self.file()?, len, HEADER_CHUNK_BYTES);
         let mut summary = Summary::new(Boundary::ORIGIN);
-        let spacing = Spacing { bytes: crate::limits::INDEX_INTERVAL_BYTES, landmark: false };
+        let spacing = Spacing { bytes: crate::limits::INDEX_INTERVAL_BYTES, force_entry: false };
         while let Ok::<_, FrameFault>((_, header)) = window.head(summary.bytes) {
             summary.push(&header, summary.bytes, spacing);
         }

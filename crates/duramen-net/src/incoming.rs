@@ -61,7 +61,7 @@ impl Incoming {
     }
 }
 
-/// Length of the text with which every client of HTTP/2 begins.
+/// Length of the connection preface that every HTTP/2 client sends first.
 const PREFACE_BYTES: usize = 24;
 
 /// An accepted connection. It fails if the client sends no preface, or later reads nothing, for

@@ -41,12 +41,12 @@ pub const SILENT_WAIT: Duration = Duration::from_millis(500);
 /// Delay after a failed accept, such as one with too many open files, to avoid a busy loop.
 pub const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(50);
 
-/// A client that sends no HTTP/2 preface, or whose socket accepts no data, is disconnected after this
-/// time. Pings do not detect either case.
+/// A client that sends no HTTP/2 preface, or whose socket accepts no data, is disconnected after
+/// this time. Pings do not detect either case.
 pub const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// Memory for responses that clients have not read yet and for requests that are incomplete or being
-/// handled. Enough for several of the largest messages and for hundreds of fast consumers.
+/// Memory for responses that clients have not read yet and for requests that are incomplete or
+/// being handled. Enough for several of the largest messages and for hundreds of fast consumers.
 pub const CLIENT_BYTES_MAX: usize = 128 << 20;
 
 /// Maximum share of one connection, unless a single message is larger. A consumer does not get
@@ -70,8 +70,8 @@ pub const MEMORY_PER_BYTE: usize = 32;
 /// Maximum number of open calls of all clients: 10,000 connections with some streams each.
 pub const CALLS_MAX: usize = 1 << 16;
 
-/// Data that clients may send before it is read is divided between the connections: the n-th oldest
-/// one gets at most an n-th of this. 1,000 connections together get at most five times as much.
+/// Budget for data that clients have sent but the node has not read. The n-th oldest connection
+/// gets at most 1/n of it, so 1,000 connections get about five times this in total.
 pub const UNREAD_BYTES: usize = 64 << 20;
 
 /// Maximum unread data of a client's connection: two of the largest frames.

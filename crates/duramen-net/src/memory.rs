@@ -1,17 +1,19 @@
-//! Memory that clients make a node hold: responses that they have not read yet, and requests that are
-//! incomplete or being handled.
+//! Memory that clients make a node hold: responses that they have not read yet, and requests that
+//! are incomplete or being handled.
 //!
-//! Every connection has an [`Account`]. A response takes a [`Charge`] from it before its data is read
-//! from a log, and the charge ends when the data has been written to the socket.
+//! Every connection has an [`Account`]. A response takes a [`Charge`] from it before its data is
+//! read from a log, and the charge ends when the data has been written to the socket.
 //!
 //! - `held by all connections <= bytes_max`. Requests and responses may each use three quarters, so
 //!   that slow consumers never stop producers, and incomplete requests never stop consumers.
 //! - `held by one connection <= CONNECTION_BYTES_MAX`, or a single larger message.
-//! - While more than half is held, each connection gets one short response at a time. Consumers that
-//!   read nothing therefore do not stop the others.
-//! - While more than half is held, connections that have read nothing for `STALLED_AFTER` are closed.
+//! - While more than half is held, each connection gets one short response at a time. Consumers
+//!   that read nothing therefore do not stop the others.
+//! - While more than half is held, connections that have read nothing for `STALLED_AFTER` are
+//!   closed.
 //!
-//! Open calls are counted, too: a connection may have as many as it leaves free for the others.
+//! Open calls are counted, too: a connection may open another call only while it has fewer open
+//! calls than there are free slots.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -73,7 +75,7 @@ impl fmt::Debug for ClientMemory {
 }
 
 impl ClientMemory {
-    /// Creates a memory with this size.
+    /// Creates a budget of `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
         let (connections, looked_at) = (BTreeMap::new(), Instant::now());
@@ -163,15 +165,16 @@ impl Account {
         Self(Arc::new(Shared { memory, id, freed: Notify::new(), close }))
     }
 
-    /// Returns the account of a request's connection. A request from a connection without an account
-    /// gets an unlimited one.
+    /// Returns the account of a request's connection. A request from a connection without an
+    /// account gets an unlimited one.
     #[must_use]
     pub fn of<B>(request: &http::Request<B>) -> Self {
         let known = request.extensions().get::<Self>().cloned();
         known.unwrap_or_else(|| Self::open(&ClientMemory::new(usize::MAX)))
     }
 
-    /// Completes when the connection must be closed, because its client holds memory that others need.
+    /// Completes when the connection must be closed, because its client holds memory that others
+    /// need.
     pub async fn must_close(&self) {
         self.0.close.notified().await;
     }
@@ -206,8 +209,8 @@ impl Account {
         charge.cover(bytes).then_some(charge)
     }
 
-    /// Charges the memory of a response that already exists. Returns `None` if there is no room. Small
-    /// responses are not counted.
+    /// Charges the memory of a response that already exists. Returns `None` if there is no room.
+    /// Small responses are not counted.
     #[must_use]
     pub fn take_now(&self, bytes: usize) -> Option<Charge> {
         if bytes <= UNCOUNTED_BYTES {
@@ -228,7 +231,7 @@ impl Account {
                 Ok(charge) => return charge,
                 Err(held) => held == 0,
             };
-            // A connection that holds something waits only for its own client.
+            // A connection that holds memory waits only for its own charges to be released.
             tokio::select! {
                 () = own => {}
                 () = all, if holds_nothing => {}
@@ -237,7 +240,8 @@ impl Account {
         }
     }
 
-    /// Like [`Self::take`], without waiting. The error is what the connection already holds.
+    /// Like [`Self::take`], without waiting. The error is the number of bytes that the connection
+    /// already holds.
     fn try_take(&self, needed: usize, wanted: usize) -> Result<Charge, usize> {
         let memory = &self.0.memory;
         let mut state = memory.state();

@@ -53,7 +53,7 @@ pub async fn serve<S>(
 ) where
     S: Future<Output = ()> + Send,
 {
-    // Every connection has a receiver. They also learn it if this future is dropped.
+    // Notifies all connections of the shutdown, even if this future is dropped.
     let (stopping, _) = watch::channel(());
     let routes = routes.prepare();
     let mut incoming = Incoming::new(listener, options.connections_max);

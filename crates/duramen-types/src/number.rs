@@ -39,7 +39,7 @@ macro_rules! counting {
             /// Returns this value plus one.
             ///
             /// # Panics
-            /// On overflow, which cannot happen in practice: nobody can write 2^64 records or
+            /// On overflow, which cannot happen in practice: no log reaches 2^64 records or
             /// entries.
             #[must_use]
             pub const fn next(self) -> Self {

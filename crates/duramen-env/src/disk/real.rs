@@ -39,7 +39,7 @@ impl Disk for RealDisk {
         let flags = i32::try_from(OFlags::DIRECT.bits()).map_err(io::Error::other)?;
         match OpenOptions::new().write(true).custom_flags(flags).open(path) {
             Ok(file) => Ok(Some(Arc::new(RealFile(file)))),
-            // The file system has no direct I/O, like some in memory or in user space.
+            // The file system does not support direct I/O, like some in-memory and FUSE ones.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(None),
             Err(error) => Err(error),
         }

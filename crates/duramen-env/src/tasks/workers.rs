@@ -81,7 +81,7 @@ impl Workers {
     /// Handles a failed thread start. An existing thread takes the work; if there is none, the
     /// caller runs all queued work itself.
     fn handle_start_failure(&self, error: &std::io::Error) {
-        tracing::warn!(%error, "cannot start another thread for blocking work");
+        tracing::warn!(%error, "could not start another thread for blocking work");
         let left = {
             let mut state = self.lock();
             state.threads -= 1;

@@ -29,7 +29,7 @@ const DIR: &str = "/log";
 
 /// The number of indexes to read at each end of a recovered log. A damaged log may claim any
 /// length.
-const LOOKED_AT: u64 = 64;
+const INDEXES_READ: u64 = 64;
 
 fn options() -> LogOptions {
     LogOptions {
@@ -83,18 +83,18 @@ fn open(disk: &Arc<dyn Disk>, identity: LogIdentity) -> Result<(Arc<Log>, Recove
 /// The state of a log as readers see it: its ends, and the chain hash of each index, or `None` if
 /// it is damaged.
 #[derive(Debug, PartialEq, Eq)]
-struct Told {
+struct LogView {
     start: (LogIndex, Offset),
     end: (LogIndex, Offset, u64),
     frames: BTreeMap<LogIndex, Option<u64>>,
 }
 
-impl Told {
-    fn by(log: &Log) -> Result<Self, &'static str> {
+impl LogView {
+    fn of(log: &Log) -> Result<Self, &'static str> {
         let start = log.start();
         let (first, end) = (start.first_index, log.end_index());
-        let front = first.get()..end.get().min(first.get().saturating_add(LOOKED_AT));
-        let back = end.get().saturating_sub(LOOKED_AT).max(front.end)..end.get();
+        let front = first.get()..end.get().min(first.get().saturating_add(INDEXES_READ));
+        let back = end.get().saturating_sub(INDEXES_READ).max(front.end)..end.get();
         let mut frames = BTreeMap::new();
         for index in front.chain(back).map(LogIndex::new) {
             let frame = match log.read(index, index.saturating_add(1), 1 << 20) {
@@ -141,29 +141,29 @@ fn reopen(disk: &Arc<dyn Disk>, whose: LogIdentity) -> Result<(), &'static str> 
     if third != second || ends(&log) != before {
         return Err("a second recovery has a different result");
     }
-    let told = Told::by(&log)?;
+    let view = LogView::of(&log)?;
     drop(log);
     let log = match open(disk, whose) {
         Ok((log, _)) => log,
         // Reading found damage that an index had hidden, so the log may now be inconsistent.
-        Err(_) if told.frames.values().any(Option::is_none) => return Ok(()),
+        Err(_) if view.frames.values().any(Option::is_none) => return Ok(()),
         Err(_) => return Err(AGAIN),
     };
     // Segments with an index are not scanned, so reading may reveal damage and the frames behind
     // it. Frames that were returned before must not change. An exception are frames behind damage:
     // a fabricated file with valid checksums can contain two frames with the same index, and there
     // is no chain to distinguish them.
-    let again = Told::by(&log)?.frames;
+    let again = LogView::of(&log)?.frames;
     let changed = |(index, chain): (&LogIndex, &Option<u64>)| {
-        let before = told.frames.get(index).copied().flatten();
+        let before = view.frames.get(index).copied().flatten();
         let follows = index.prev().is_none_or(|prev| again.get(&prev).is_some_and(Option::is_some));
         follows && before.is_some() && chain.is_some() && before != *chain
     };
     if again.iter().any(changed) {
         return Err("a frame that was returned has changed");
     }
-    seek(&log, &told);
-    go_on(&log);
+    seek(&log, &view);
+    append_one(&log);
     drop(log);
     verify_dir(disk, Path::new(DIR), &mut |_| {})
         .map(drop)
@@ -171,24 +171,24 @@ fn reopen(disk: &Arc<dyn Disk>, whose: LogIdentity) -> Result<(), &'static str> 
 }
 
 /// Calls all lookup functions. Any valid result is accepted.
-fn seek(log: &Log, told: &Told) {
+fn seek(log: &Log, view: &LogView) {
     let times = [i64::MIN, 0, 1_060, i64::MAX].map(Timestamp::from_millis);
-    for offset in [told.start.1, told.end.1, Offset::new(told.end.1.get() / 2)] {
+    for offset in [view.start.1, view.end.1, Offset::new(view.end.1.get() / 2)] {
         drop((
             log.frame_for_offset(offset),
-            log.read_at_offset(offset, told.end.0, 1 << 16, Duration::ZERO),
+            log.read_at_offset(offset, view.end.0, 1 << 16, Duration::ZERO),
         ));
         for time in times {
-            drop(log.find_timestamp(time, told.end.0));
+            drop(log.find_timestamp(time, view.end.0));
         }
     }
-    drop((log.terms(), log.segments(), log.read_headers(told.start.0, told.end.0, 64)));
-    let middle = told.start.0.get().midpoint(told.end.0.get());
+    drop((log.terms(), log.segments(), log.read_headers(view.start.0, view.end.0, 64)));
+    let middle = view.start.0.get().midpoint(view.end.0.get());
     drop(log.log_start_at(LogIndex::new(middle)).and_then(|start| log.trim_to(start)));
 }
 
 /// Appends a frame to an opened log. Errors are accepted.
-fn go_on(log: &Log) {
+fn append_one(log: &Log) {
     let term = log.last().map_or(Term::new(1), |(term, _)| term);
     let frames = [new_frame(log.end_index().get(), term.get())];
     drop(log.append(&frames).and_then(|_| log.sync()).and_then(|_| log.close()));
@@ -211,7 +211,7 @@ fn new_frame(index: u64, term: u64) -> NewFrame {
 
 /// The history of a sample log.
 #[derive(Clone, Copy)]
-enum Story {
+enum Sample {
     Empty,
     /// Two sealed segments and an active one, closed.
     Closed,
@@ -220,21 +220,21 @@ enum Story {
 }
 
 /// Creates a log and returns its files.
-fn written(story: Story) -> Result<Vec<(String, Vec<u8>)>, LogError> {
+fn written(sample: Sample) -> Result<Vec<(String, Vec<u8>)>, LogError> {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(2));
     let random: Arc<dyn Random> = Arc::new(SeededRandom::new(2));
     let Ok(log) = Log::create(&disk, &random, Path::new(DIR), identity(), options()) else {
         return Ok(Vec::new());
     };
-    if !matches!(story, Story::Empty) {
+    if !matches!(sample, Sample::Empty) {
         for index in 0..16 {
             log.append(&[new_frame(index, 1 + index / 6)])?;
         }
         log.sync()?;
     }
-    match story {
-        Story::Empty | Story::Closed => log.close()?,
-        Story::Cut => {
+    match sample {
+        Sample::Empty | Sample::Closed => log.close()?,
+        Sample::Cut => {
             log.set_committed(LogIndex::new(9));
             log.trim_to(log.log_start_at(LogIndex::new(8))?)?;
             log.truncate_after(Some(LogIndex::new(13)))?;
@@ -259,7 +259,9 @@ fn written(story: Story) -> Result<Vec<(String, Vec<u8>)>, LogError> {
 }
 
 fn stories() -> impl Iterator<Item = Vec<(String, Vec<u8>)>> {
-    [Story::Empty, Story::Closed, Story::Cut].into_iter().filter_map(|story| written(story).ok())
+    [Sample::Empty, Sample::Closed, Sample::Cut]
+        .into_iter()
+        .filter_map(|sample| written(sample).ok())
 }
 
 /// Seeds with complete directories.

@@ -1,8 +1,8 @@
 //! Appends frames: creates or checks their headers, reserves space and makes them visible to
 //! readers. `sync` writes them to disk.
 //!
-//! An append does not access the disk, unless too much is unsynced. Where the disk has no room, the
-//! frames wait in memory, and the next syncs return [`LogError::Full`] until there is some.
+//! An append does not access the disk, unless too much is unsynced. If the disk is full, the frames
+//! stay in memory, and syncs return [`LogError::Full`] until space is available.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -288,7 +288,7 @@ impl State {
 
     fn push(&mut self, header: &FrameHeader, payload: &Bytes, position: u64) {
         self.writes += 1;
-        let spacing = Spacing { bytes: self.options.index_interval_bytes, landmark: false };
+        let spacing = Spacing { bytes: self.options.index_interval_bytes, force_entry: false };
         if let Some(segment) = self.segments.back_mut() {
             segment.summary.push(header, position, spacing);
             segment.dirty = Some(self.writes);

@@ -43,7 +43,7 @@ struct Frames {
     frames: Vec<Frame>,
     bytes: u64,
     bytes_max: u64,
-    /// The time of the read if only data frames are wanted.
+    /// The time of a consumer's read, which returns only data frames; `None` for other reads.
     data_at: Option<Duration>,
     done: bool,
 }

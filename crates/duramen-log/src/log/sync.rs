@@ -61,13 +61,13 @@ impl Log {
         self.note_locked()
     }
 
-    /// The same, if the caller holds `syncing`.
+    /// Like [`Log::note_synced`]. The caller must hold `syncing`.
     fn note_locked(&self) -> Result<(), LogError> {
         self.write_indexes();
         self.write_hint()
     }
 
-    /// Makes all appended frames durable, if the caller holds `syncing`.
+    /// Makes all appended frames durable. The caller must hold `syncing`.
     pub(super) fn sync_locked(&self) -> Result<Option<LogIndex>, LogError> {
         let capture = self.state().capture();
         self.write_out().inspect_err(|_| self.state().names_dirty |= capture.sync_names)?;
@@ -112,7 +112,7 @@ impl Log {
     /// truncations hold `syncing`, too.
     fn complete(&self, capture: &Capture) -> LogIndex {
         let mut state = self.state();
-        assert!(capture.end.index <= state.written_end, "what is durable was written");
+        assert!(capture.end.index <= state.written_end, "durable frames must have been written");
         let unsettled = state.unsettled();
         for segment in state.segments.range_mut(unsettled..) {
             if segment.dirty.is_some_and(|write| write <= capture.writes) {

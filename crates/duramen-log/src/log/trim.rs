@@ -137,9 +137,9 @@ impl Log {
         meta.store(record).map_err(self.poison("write the metadata"))?;
         let mut segment_writer = lock(&self.segment_writer);
         segment_writer.shed();
-        let doomed = self.replace(start.clone(), record.generation);
+        let obsolete = self.replace(start.clone(), record.generation);
         drop(segment_writer);
-        doomed
+        obsolete
             .iter()
             .rev()
             .try_for_each(|file| file.remove())
@@ -155,8 +155,8 @@ impl Log {
     fn replace(&self, start: LogStart, generation: u64) -> Vec<Arc<SegmentFile>> {
         let mut state = self.state();
         let segments = std::mem::take(&mut state.segments);
-        let mut doomed = std::mem::take(&mut state.garbage);
-        doomed.extend(segments.into_iter().map(|segment| segment.file));
+        let mut obsolete = std::mem::take(&mut state.garbage);
+        obsolete.extend(segments.into_iter().map(|segment| segment.file));
         state.end = start.boundary();
         state.durable_end = start.first_index;
         state.committed_end = start.first_index;
@@ -170,7 +170,7 @@ impl Log {
         state.settled_end = LogIndex::ZERO;
         state.cache.clear();
         state.start = start;
-        doomed
+        obsolete
     }
 
     fn start_file(&self, start: &LogStart, reset: bool) -> StartFile {

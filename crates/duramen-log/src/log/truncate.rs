@@ -60,9 +60,10 @@ impl Log {
         writer.set_active(None);
         let mut segment_writer = lock(&self.segment_writer);
         segment_writer.shed();
-        let doomed = self.state().cut(&cut, &record);
+        let obsolete = self.state().cut(&cut, &record);
         drop(segment_writer);
-        let active = self.carry_out(&cut, &doomed).map_err(self.poison("truncate the log"))?;
+        let active =
+            self.truncate_files(&cut, &obsolete).map_err(self.poison("truncate the log"))?;
         meta.store(MetaRecord { cut_end: None, ..record })
             .map_err(self.poison("write the metadata"))?;
         writer.set_active(active);
@@ -104,8 +105,12 @@ impl Log {
     }
 
     /// Deletes and truncates the files durably. Returns the new active segment.
-    fn carry_out(&self, cut: &Cut, doomed: &[Arc<SegmentFile>]) -> std::io::Result<Option<Active>> {
-        for file in doomed.iter().rev() {
+    fn truncate_files(
+        &self,
+        cut: &Cut,
+        obsolete: &[Arc<SegmentFile>],
+    ) -> std::io::Result<Option<Active>> {
+        for file in obsolete.iter().rev() {
             file.remove()?;
         }
         let shortened = {
@@ -143,7 +148,7 @@ impl State {
 
     /// Removes the truncated frames from the state. Returns the files to delete.
     fn cut(&mut self, cut: &Cut, record: &MetaRecord) -> Vec<Arc<SegmentFile>> {
-        let doomed = self.segments.drain(cut.kept..).map(|segment| segment.file).collect();
+        let obsolete = self.segments.drain(cut.kept..).map(|segment| segment.file).collect();
         if let (Some(summary), Some(last)) = (&cut.last, self.segments.back_mut()) {
             last.summary = summary.clone();
             last.written_bytes = last.written_bytes.min(summary.bytes);
@@ -172,7 +177,7 @@ impl State {
         for range in &mut self.damaged {
             *range = DamagedRange { last: range.last.min(end.saturating_sub(1)), ..*range };
         }
-        doomed
+        obsolete
     }
 }
 
@@ -198,7 +203,7 @@ fn shorten(
         ..summary.clone()
     };
     short.end.index = last.index;
-    let mut spacing = Spacing { bytes: spacing_bytes, landmark: true };
+    let mut spacing = Spacing { bytes: spacing_bytes, force_entry: true };
     let written_end = unwritten.first().map_or(end, |header| header.index);
     if short.end.index < written_end {
         let handle = file.file().map_err(LogError::io("open a segment"))?;
@@ -213,13 +218,13 @@ fn shorten(
                 return Err(corrupt(FrameFault::Index { found, expected }));
             }
             short.push(&header, position, spacing);
-            spacing.landmark = false;
+            spacing.force_entry = false;
         }
     }
     for header in unwritten {
         if header.index >= short.end.index {
             short.push(header, short.bytes, spacing);
-            spacing.landmark = false;
+            spacing.force_entry = false;
         }
     }
     Ok(short)

@@ -37,7 +37,8 @@ impl Piece {
         self.nonzero_end.max(self.summary.bytes)
     }
 
-    /// The same without the head, for the comparison with the in-flight limit.
+    /// Like `bytes_end`, but without the segment's head, for the comparison with the in-flight
+    /// limit.
     pub(super) fn frame_bytes(&self) -> u64 {
         self.bytes_end().saturating_sub(SEGMENT_HEAD_BYTES as u64)
     }

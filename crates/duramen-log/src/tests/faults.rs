@@ -70,7 +70,7 @@ fn failed_write_poisons_the_log() {
     assert!(matches!(log.sync(), Err(LogError::Poisoned)));
     assert_eq!(log.durable_index(), Some(at(2)));
     let after = all(&log);
-    assert_eq!(after.split_last().unwrap().1, before, "it still reads");
+    assert_eq!(after.split_last().unwrap().1, before, "reads still work");
 }
 
 /// Fills the disk until only this many bytes are free.
@@ -214,7 +214,7 @@ fn frame_rejected_by_a_full_disk_does_not_reappear() {
         assert!(recovery.damaged.is_empty(), "{recovery:?}");
         let found = log.read(at(6).min(log.end_index()), log.end_index(), 1).unwrap_or_default();
         assert!(found.iter().all(|frame| frame.payload == other.payload), "{mode:?} {seed}");
-        assert!(seed % 2 == 1 || log.end_index() == at(7), "what was synced is there");
+        assert!(seed % 2 == 1 || log.end_index() == at(7), "synced frames must survive");
     }
 }
 

@@ -1,4 +1,5 @@
-//! A log with a file or a frame of a newer version of Duramen: it is not opened, and nothing changes.
+//! A log with a file or a frame of a newer version of Duramen: it is not opened, and nothing
+//! changes.
 
 use std::ops::Range;
 use std::slice::from_ref;

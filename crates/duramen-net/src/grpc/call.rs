@@ -47,7 +47,7 @@ where
     }
 }
 
-/// The response that carries a stream of answers, or a refusal.
+/// Creates the HTTP response for a stream of messages, or for an error status.
 pub fn respond<S, P>(answers: Result<S, Status>) -> Response<Body>
 where
     S: Stream<Item = Result<P, Status>> + Send + Unpin + 'static,

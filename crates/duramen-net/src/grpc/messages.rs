@@ -68,9 +68,9 @@ impl<T: Message + Default> Messages<T> {
         Self { body, side, bytes_max, chunks, due, ended, charge, weight, _messages }
     }
 
-    /// Charges the received data to an account: `weight` bytes of memory for each byte. The charge for
-    /// a message ends when the next one is requested. Without room for more, the stream ends with an
-    /// error.
+    /// Charges the received data to an account: `weight` bytes of memory for each byte. The charge
+    /// for a message ends when the next one is requested. Without room for more, the stream ends
+    /// with an error.
     #[must_use]
     pub fn charged_to(self, account: &Account, weight: usize) -> Self {
         Self { charge: Some(account.empty()), weight, ..self }
@@ -121,8 +121,8 @@ impl<T: Message + Default> Messages<T> {
         }
     }
 
-    /// Adjusts the charge to the data that was received but not returned. Returns `false` if there is
-    /// no room.
+    /// Adjusts the charge to the data that was received but not returned. Returns `false` if there
+    /// is no room.
     fn cover_received(&mut self) -> bool {
         let bytes = self.chunks.remaining().saturating_mul(self.weight);
         self.charge.as_mut().is_none_or(|charge| charge.cover(bytes))

@@ -75,8 +75,8 @@ pub struct Outgoing<S> {
     rope: Rope,
     /// Total number of bytes that were removed from the rope.
     sent: u64,
-    /// The charges of the messages in the rope. Each has the position after its message, counted like
-    /// `sent`.
+    /// The charges of the messages in the rope. Each has the position after its message, counted
+    /// like `sent`.
     charges: VecDeque<(u64, Arc<Charge>)>,
     /// The status at the end of a server's body. A client's body has none.
     trailers: Option<HeaderMap>,

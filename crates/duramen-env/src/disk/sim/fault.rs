@@ -127,7 +127,7 @@ impl Fault {
 
     /// Returns whether the fault affects this call. Updates the remaining counts if the call
     /// matches.
-    pub(super) fn strike(&mut self, call: DiskCall, path: &Path) -> bool {
+    pub(super) fn try_trigger(&mut self, call: DiskCall, path: &Path) -> bool {
         if self.times == 0 || self.call != call || !path.to_string_lossy().contains(&self.path_part)
         {
             return false;

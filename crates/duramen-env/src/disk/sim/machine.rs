@@ -96,7 +96,7 @@ impl Machine {
             return Err(eio());
         }
         let Some(fault) = self.faults.iter_mut().find_map(|fault| {
-            let hit = fault.strike(call, path);
+            let hit = fault.try_trigger(call, path);
             hit.then(|| fault.clone())
         }) else {
             return Ok(Verdict::Proceed);
