@@ -1,4 +1,4 @@
-//! The loops that keep a node and its replicas in line with the metadata.
+//! The background loops that keep a node and its replicas consistent with the metadata.
 
 mod clock;
 mod disk;

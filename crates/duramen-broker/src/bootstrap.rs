@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn wiped_seeds_never_found_while_one_remembers_or_is_silent() {
+    fn wiped_seeds_form_no_cluster_if_another_seed_has_one_or_is_down() {
         let list = list();
         let remembers: Vec<_> = [&[][..], &[], &[7; 16]]
             .into_iter()

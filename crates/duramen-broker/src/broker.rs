@@ -44,7 +44,7 @@ pub struct Broker {
     status: watch::Sender<String>,
     local: OnceLock<Arc<LocalNode>>,
     shutdown: watch::Sender<bool>,
-    /// Shared by the connections of the Kafka listener.
+    /// Counts the connections of the Kafka listener: each one holds a clone.
     places: Arc<()>,
     client_memory: Arc<ClientMemory>,
     _lock: Box<dyn duramen_env::DirLock>,
@@ -150,8 +150,7 @@ impl Broker {
         Ok(local)
     }
 
-    /// Whether the node is a member of a running cluster and its partitions are served; otherwise
-    /// what it waits for.
+    /// Checks that the node belongs to a running cluster and that its partitions are served.
     ///
     /// # Errors
     /// Returns a description of what the node is waiting for.

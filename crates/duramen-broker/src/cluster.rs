@@ -64,8 +64,8 @@ pub struct NodeDescription {
     pub level: Option<FeatureLevel>,
     /// Whether it is being removed from the cluster.
     pub leaving: bool,
-    /// How far its clock is ahead of those of a majority, in milliseconds. `None` if its clock is not
-    /// known, or if no majority agrees.
+    /// How far its clock is ahead of those of a majority, in milliseconds. `None` if its clock is
+    /// not known, or if no majority agrees.
     pub clock_ahead_ms: Option<i64>,
 }
 
@@ -148,11 +148,11 @@ impl Broker {
         }
     }
 
-    /// Starts to remove a node. The cluster then moves its replicas to other nodes and forgets it.
-    /// Returns the metadata index of the change.
+    /// Starts to remove a node. The cluster then moves its replicas to other nodes and unregisters
+    /// it. Returns the metadata index of the change.
     ///
     /// # Errors
-    /// [`BrokerError::Remove`] if the other nodes cannot take over what the node has.
+    /// [`BrokerError::Remove`] if the other nodes cannot take over the node's replicas.
     pub async fn remove_node(
         &self,
         caller: &Caller,

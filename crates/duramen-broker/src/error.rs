@@ -68,7 +68,7 @@ pub enum BrokerError {
     /// The partition currently has no leader.
     #[error("the partition currently has no leader")]
     NoLeader,
-    /// The client knows the leader in another term.
+    /// The client's leader epoch differs from the current one.
     #[error("the leader epoch is {current}, not {known}")]
     LeaderEpoch {
         /// The term that the client named.
@@ -132,7 +132,7 @@ pub enum BrokerError {
     },
     /// A record is too large for a response with plain records.
     #[error(
-        "the record at offset {offset} has {bytes} bytes, and a response with plain records at \
+        "the record at offset {offset} has {bytes} bytes, but a plain record may have at \
          most {}: fetch it as a batch",
         limits::PLAIN_RECORD_BYTES_MAX
     )]
@@ -142,7 +142,7 @@ pub enum BrokerError {
         /// Its size.
         bytes: usize,
     },
-    /// A record cannot be given in plain form.
+    /// A record has too many headers for a response with plain records.
     #[error(
         "the record at offset {offset} has {headers} headers, but a response with plain records \
          has room for {} records and headers: read it as a batch",
@@ -217,13 +217,13 @@ pub enum BrokerError {
     /// The node cannot be removed.
     #[error(transparent)]
     Remove(#[from] RemoveError),
-    /// The metadata group refused.
+    /// The metadata group has rejected the command.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The consumer group has rejected the command.
     #[error(transparent)]
     Group(GroupRefusal),
-    /// A member of a classic group has to do something else.
+    /// A request to a classic group was rejected.
     #[error(transparent)]
     Classic(ClassicError),
     /// The caller is not authorized.

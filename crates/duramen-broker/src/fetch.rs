@@ -317,7 +317,7 @@ impl Reader {
         }
     }
 
-    /// Reads batches. Their memory is charged to the client's connection before.
+    /// Charges memory to the client's connection, then reads batches.
     pub(crate) async fn read(
         &self,
         offset: Offset,

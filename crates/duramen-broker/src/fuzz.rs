@@ -83,7 +83,7 @@ fn produced(bytes: &[u8]) -> Verdict {
         {
             Verdict::Broken("the number of records in a validated batch differs from its header")
         }
-        // More records or headers than one answer may have are read as batches.
+        // A record that exceeds the limits of a plain response can still be fetched as a batch.
         Ok(_) | Err(BrokerError::TooManyHeaders { .. } | BrokerError::RecordNotPlain { .. }) => {
             Verdict::Accepted
         }

@@ -350,7 +350,7 @@ async fn make_topic(local: &LocalNode) -> Result<(), BrokerError> {
     let command = {
         let state = local.metadata().state();
         let replicas = usize::try_from(REPLICATION_FACTOR_DEFAULT).unwrap_or(usize::MAX);
-        // Founders that have not registered yet are waited for; removed ones are not.
+        // Wait for founders that have not registered yet, unless they were removed.
         let is_expected =
             |founder: &&Founder| !state.is_retired(ReplicaId::new(founder.incarnation));
         let wanted = local.writer.founders.iter().filter(is_expected).count().min(replicas);

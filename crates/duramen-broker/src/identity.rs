@@ -166,7 +166,7 @@ pub struct Identity {
     phase: Phase,
 }
 
-/// Returns a random incarnation below 2^63, which every JSON parser can represent.
+/// Returns a random incarnation that fits into a signed 64-bit integer.
 fn draw_incarnation(random: &dyn Random) -> u64 {
     (random.next_u64() >> 1).max(1)
 }
@@ -196,7 +196,7 @@ impl Identity {
                     return Err(IdentityError::Lost { dir: dir.to_owned() });
                 }
             }
-            sync_names_above(disk, dir).map_err(io("make durable the name of", dir))?;
+            sync_names_above(disk, dir).map_err(io("sync the parents of", dir))?;
             let incarnation = draw_incarnation(random);
             let identity =
                 Self { format: FORMAT, node: node.get(), incarnation, phase: Phase::Empty };

@@ -1,6 +1,6 @@
 //! The operations of a node (produce, fetch, topics, groups and cluster), and the processes that
-//! form a cluster and keep the node running. This crate does not depend on wire formats, which the
-//! listeners translate.
+//! form a cluster and keep the node running. The listeners translate the clients' wire formats into
+//! these operations.
 
 mod authorize;
 mod background;

@@ -24,9 +24,9 @@ pub const PLAIN_ITEMS_MAX: usize = duramen_proto::limits::RECORD_ITEMS_MAX;
 /// larger record is sent alone.
 pub const PLAIN_BYTES_MAX: usize = 16 << 20;
 
-/// Largest record in such an answer. The rest of a message of 32 MiB is left for the lengths of its
-/// headers. Compressed batches can contain larger records, which only clients that fetch batches
-/// can read.
+/// Largest record in a response with plain records. The rest of the 32 MiB message is reserved for
+/// the length fields of the record's headers. Compressed batches can contain larger records, which
+/// only clients that fetch batches can read.
 pub const PLAIN_RECORD_BYTES_MAX: usize = 30 << 20;
 
 /// How long a fetch may wait for records.
@@ -127,11 +127,11 @@ pub const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
 /// timeout, so that a restarted node has seen other clocks before it leads.
 pub const CLOCK_UNKNOWN_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often a replica's log is read whole to see that it still checks.
+/// How often the scrubber verifies a replica's whole log.
 pub const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// How often the scrubber checks which replicas are due.
-pub const SCRUB_LOOK: Duration = Duration::from_secs(1);
+pub const SCRUB_POLL: Duration = Duration::from_secs(1);
 
 /// Bytes that the scrubber reads at a time.
 pub const SCRUB_STEP_BYTES: u64 = 1 << 20;
@@ -154,8 +154,8 @@ pub const DISK_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a node that is short of space tries to transfer the leadership of its partitions.
 pub const DISK_HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Free space below which leaders take no new records. Followers store what is in flight from the
-/// first half of it; the other half is for trimming, elections and restarts.
+/// Free space below which leaders reject new records. Followers use half of this reserve for
+/// entries in flight; the other half is for trimming, elections and restarts.
 pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
 
 /// For this long after its start, a node assumes that unreachable nodes of its partitions are
@@ -199,12 +199,12 @@ pub const STOPPED_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader of the metadata group looks for partitions that need other replicas.
 pub const REPLICATION_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often the leader of a partition looks at the replacement of one of its replicas.
+/// How often the leader of a partition checks the progress of a replacement.
 pub const REPLACE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often a node checks whether there are replacements. It also does so when the metadata
 /// changes.
-pub const REPLACE_LOOK: Duration = Duration::from_secs(1);
+pub const REPLACE_POLL: Duration = Duration::from_secs(1);
 
 /// Timeout of one step of a replacement. After that, the step is determined again.
 pub const REPLACE_STEP: Duration = Duration::from_secs(10);
@@ -219,9 +219,8 @@ pub const PROMOTE_LAG_MAX: u64 = 64;
 /// heartbeats.
 pub const PROMOTE_SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// How long a replica that was caught up before, and is not any more, is waited for when it should
-/// become a voter. After that, the voters change without waiting, so that the replica can be
-/// replaced as well.
+/// How long the leader waits for a promoted replica that has fallen behind again. After that, the
+/// voters change without waiting, so that the replica can be replaced as well.
 pub const PROMOTE_WAIT: Duration = Duration::from_secs(60);
 
 /// Producer ids that a node allocates at a time.
@@ -255,8 +254,8 @@ pub const REQUEST_CHECKED_IN_PLACE_BYTES: usize = 4 << 20;
 /// processor, and up to 64 MiB of memory for the window of a zstd payload.
 pub const LARGE_CHECKS_MAX: usize = 2;
 
-/// Number of reads that decompress batches at the same time. Each needs a processor, and up to 64 MiB
-/// for the records of a batch.
+/// Number of reads that decompress batches at the same time. Each needs a processor, and up to 64
+/// MiB for the records of a batch.
 pub const OPENING_READS_MAX: usize = 2;
 
 /// Effects of commands that the coordinator of a shard has not processed yet. If there are more, it

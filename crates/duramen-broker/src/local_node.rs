@@ -1,4 +1,5 @@
-//! The state of a node that belongs to a running cluster. Client calls and background loops share it.
+//! The state of a node that belongs to a running cluster. Client calls and background loops share
+//! it.
 
 mod claim;
 mod peers;
@@ -58,7 +59,7 @@ pub(crate) struct LocalNode {
     pub(crate) producer_ids: ProducerIds,
     pub(crate) fail_stop: FailStop,
     pub(crate) replicas: LocalReplicas,
-    /// The applied metadata when the files of replaced replicas were last removed.
+    /// The applied metadata index when the files of replaced replicas were last removed.
     pub(crate) swept: watch::Sender<MetadataIndex>,
     /// Whether the copy of the metadata includes everything that earlier processes of this node
     /// did.
@@ -73,7 +74,7 @@ pub(crate) struct LocalNode {
     pub(crate) moved: peers::MovedNodes,
     /// The last comparison of the nodes' clocks.
     clocks: RwLock<Clocks>,
-    /// When this process became a member, and whether its partitions have been served since.
+    /// When this process started to run as a node of the cluster.
     started: Instant,
     has_served: AtomicBool,
     /// Bytes that are waiting or in flight in the produce queues of all partitions.
@@ -207,7 +208,7 @@ impl LocalNode {
     ) -> Result<ResolvedPartition, BrokerError> {
         let found = self.find(name, id, partition)?;
         if found.topic.is_internal() {
-            return Err(BrokerError::invalid("topic", "a topic with records"));
+            return Err(BrokerError::invalid("topic", "must not be an internal topic"));
         }
         Ok(found)
     }

@@ -30,8 +30,8 @@ pub const DISK_FREE_BYTES: &str = "duramen_disk_free_bytes";
 /// Number of replicas that are not participating because they are lost or damaged.
 pub const REPLICAS_OUT: &str = "duramen_replicas_out";
 
-/// Whether this node's clock agrees with those of a majority (1) or may be wrong (0). While it may be
-/// wrong, the node deletes nothing because of its age.
+/// Whether this node's clock agrees with those of a majority (1) or may be wrong (0). While it may
+/// be wrong, the node pauses retention by time.
 pub const CLOCK_RIGHT: &str = "duramen_clock_right";
 /// How far this node's clock is ahead of the median of all known clocks, in seconds.
 pub const CLOCK_AHEAD_SECONDS: &str = "duramen_clock_ahead_seconds";
@@ -41,7 +41,7 @@ pub const REPLACEMENTS: &str = "duramen_replacements";
 /// Number of replicas that were replaced while this node was the leader.
 pub const REPLACED: &str = "duramen_replicas_replaced_total";
 
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 ms are far away")]
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn clock(state: ClockState, ahead_ms: i64) {
     metrics::gauge!(CLOCK_RIGHT).set(f64::from(u8::from(state == ClockState::Right)));
     metrics::gauge!(CLOCK_AHEAD_SECONDS).set(ahead_ms as f64 / 1_000.0);
@@ -51,7 +51,7 @@ pub(crate) fn replaced() {
     metrics::counter!(REPLACED).increment(1);
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 is far away")]
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn replacements(count: usize) {
     metrics::gauge!(REPLACEMENTS).set(count as f64);
 }
@@ -66,17 +66,17 @@ pub(crate) fn fetched(bytes: usize) {
     metrics::counter!(FETCH_BYTES).increment(bytes as u64);
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 bytes are far away")]
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn disk_free(bytes: u64) {
     metrics::gauge!(DISK_FREE_BYTES).set(bytes as f64);
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 is far away")]
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn replicas_out(count: usize) {
     metrics::gauge!(REPLICAS_OUT).set(count as f64);
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 is far away")]
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn partition(local: &LocalNode, id: TopicPartition, handle: &PartitionHandle) {
     let Some(topic) = local.metadata().state().topic_by_id(id.topic).map(|t| t.name.clone()) else {
         return;
@@ -96,7 +96,7 @@ pub const GROUP_LAG_SECONDS: &str = "duramen_group_lag_seconds";
 /// Number of consumer groups, by shard that this node coordinates.
 pub const CONSUMER_GROUPS: &str = "duramen_consumer_groups";
 
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 is far away")]
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn group_lag(
     group: &GroupName,
     topic: &str,
@@ -113,7 +113,7 @@ pub(crate) fn group_lag(
     metrics::gauge!(GROUP_LAG_SECONDS, &labels).set(millis as f64 / 1_000.0);
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a gauge is a float; 2^53 is far away")]
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn groups(shard: PartitionId, count: usize) {
     metrics::gauge!(CONSUMER_GROUPS, "shard" => shard.to_string()).set(count as f64);
 }

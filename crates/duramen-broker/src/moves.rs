@@ -134,7 +134,7 @@ impl Broker {
     }
 }
 
-/// Starts or cancels a change of replicas. Returns the index from which on this node knows it.
+/// Starts or cancels a change of replicas. Returns a metadata index that includes the change.
 async fn replace(local: &LocalNode, command: &Command) -> Result<MetadataIndex, BrokerError> {
     let (index, outcome) = local.writer.propose(command).await?;
     let Outcome::ReplacementSet { .. } = outcome else { return Err(refused(outcome)) };

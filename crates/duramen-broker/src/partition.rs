@@ -96,8 +96,8 @@ impl Drop for QueuedBytes {
 }
 
 /// Returns whether a request has room if this many bytes are pending in its partition and in all
-/// others. A partition may use half of what the others leave free, so that a few stuck partitions do not
-/// stop the rest. The only request of a partition may use all of it.
+/// others. A partition may use half of what the others leave free, so that a few stuck partitions
+/// do not stop the rest. The only request of a partition may use all of it.
 fn fits((waiting, others): (usize, usize), size: usize, refused_for: Duration) -> bool {
     let (waited, half) = (refused_for.as_millis(), limits::REFUSED_HALF.as_millis());
     let reserved = limits::PARTITION_BYTES_RESERVED as u128 * waited / (waited + half);

@@ -28,7 +28,7 @@ impl Handler {
         let group = self.local.host.group(GroupId::Metadata);
         let group = group.ok_or_else(|| Refused::now("no metadata replica here"))?;
         if group.serving_term().is_none() {
-            return Err(Refused::now("the metadata group's leader is another node, or none"));
+            return Err(Refused::now("this node does not lead the metadata group"));
         }
         let (node, replica) = (NodeId::new(joining.node_id), ReplicaId::new(joining.incarnation));
         if self.local.metadata().state().is_retired(replica) {

@@ -50,11 +50,10 @@ pub struct ProduceRequest {
     pub payload: ProducePayload,
     /// Timeout of the request; zero means 30 s.
     pub timeout: Duration,
-    /// For how long requests of this producer to this partition have been rejected because of
-    /// missing room; zero if they were not. The longer this takes, the more room the producer may
-    /// use.
+    /// How long the partition has been rejecting this producer's requests as overloaded, or zero.
+    /// The longer the time, the more of the reserve the producer may use.
     pub refused_for: Duration,
-    /// The request waits until this node has this much of the metadata.
+    /// The request waits until this node has applied the metadata up to this index.
     pub metadata_index: MetadataIndex,
 }
 
@@ -127,7 +126,7 @@ impl Broker {
         }
         let bytes_max = found.topic.config().max_message_bytes;
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        // Nothing is spent on what is refused.
+        // Check for room first, so that rejected requests are not validated.
         if !handle.has_room(batches.len(), request.refused_for) {
             return Err(BrokerError::Overloaded);
         }

@@ -50,8 +50,8 @@ pub struct PlainRecords {
 /// the limits of one response ([`limits::PLAIN_ITEMS_MAX`], [`limits::PLAIN_BYTES_MAX`]).
 ///
 /// # Errors
-/// [`BrokerError::Batch`] if a batch does not hold together, [`BrokerError::TooManyHeaders`] or
-/// [`BrokerError::RecordNotPlain`] if the first record alone has more than one answer may have.
+/// [`BrokerError::Batch`] if a batch is malformed, [`BrokerError::TooManyHeaders`] or
+/// [`BrokerError::RecordNotPlain`] if the first record alone exceeds the limits of a response.
 pub(crate) fn plain_records(
     batches: &[Bytes],
     from: Offset,

@@ -104,7 +104,8 @@ impl Broker {
         Ok((describe(local, &topic), index))
     }
 
-    /// Changes a topic's configuration and its number of replicas, which follow in the background.
+    /// Changes a topic's configuration and its number of replicas. Replicas are added and removed
+    /// in the background.
     ///
     /// # Errors
     /// [`BrokerError`].

@@ -1,4 +1,4 @@
-//! How callers should react to rejections, and errors of decoding.
+//! Decoding errors.
 
 /// Why bytes are not a valid command, outcome or snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -57,7 +57,7 @@ pub const OFFSET_METADATA_BYTES_MAX: usize = 4_096;
 /// look like a crash.
 pub const SESSION_MS_MIN: u32 = 1_000;
 
-/// Longest session timeout in milliseconds. After a crash, nobody reads the member's partitions for
+/// Longest session timeout in milliseconds. After a crash, the member's partitions are not read for
 /// this time.
 pub const SESSION_MS_MAX: u32 = 30 * 60 * 1_000;
 

@@ -29,7 +29,7 @@ pub struct State {
     pub(crate) clock: Timestamp,
     pub(crate) groups: BTreeMap<GroupName, Arc<Group>>,
     /// The highest counters of deleted groups.
-    pub(crate) buried: (GroupEpoch, MemberEpoch),
+    pub(crate) deleted_epochs: (GroupEpoch, MemberEpoch),
     pub(crate) size: Size,
 }
 
@@ -92,7 +92,8 @@ impl State {
             && let Some(gone) = self.groups.remove(name)
         {
             self.size = self.size.less(gone.size()).less(Size::of_name(name));
-            self.buried = (self.buried.0.max(gone.epoch), self.buried.1.max(gone.fence));
+            self.deleted_epochs =
+                (self.deleted_epochs.0.max(gone.epoch), self.deleted_epochs.1.max(gone.fence));
             context.effects.push(Effect::GroupRemoved { group: name.clone() });
         }
         Ok((outcome, context.effects))
@@ -120,7 +121,8 @@ impl State {
             return Err(Refusal::TooMany { what: Bound::ShardText });
         }
         let mut context = Context::new(name, self.clock, LIMIT.less(size));
-        let mut group = Group::after(self.buried.0.next(), self.buried.1.next(), self.clock);
+        let mut group =
+            Group::after(self.deleted_epochs.0.next(), self.deleted_epochs.1.next(), self.clock);
         let outcome = group.execute(action, &mut context)?;
         self.size = size.plus(group.size());
         self.groups.insert(name.clone(), Arc::new(group));

@@ -24,7 +24,7 @@ proptest! {
             world.step(kind, usize::from(one), usize::from(two));
             world.judge();
         }
-        world.calm_down();
+        world.run_until_stable();
     }
 }
 
@@ -40,7 +40,7 @@ fn growth_of_a_topic_is_noticed_despite_the_deletion_of_another() {
         world.step(kind, one, two);
         world.judge();
     }
-    world.calm_down();
+    world.run_until_stable();
 }
 
 #[test]
@@ -58,6 +58,6 @@ fn long_simulation_with_many_members_ends_balanced() {
         world.step(kind, next(), next());
         world.judge();
     }
-    world.calm_down();
+    world.run_until_stable();
     println!("{}", world.tally());
 }

@@ -103,7 +103,7 @@ fn code(error: &BrokerError) -> ErrorCode {
         BrokerError::Remove(_) => ErrorCode::InvalidRequest,
         BrokerError::Refused(refusal) => refusal_code(refusal),
         BrokerError::Group(refusal) => group_code(*refusal),
-        // Only members of classic groups get it, and no call of this API is theirs.
+        // Not expected here: only the Kafka listener serves classic groups.
         BrokerError::Classic(_) => ErrorCode::UnknownMember,
         BrokerError::Denied { .. } => ErrorCode::Denied,
     }

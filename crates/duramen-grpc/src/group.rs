@@ -35,7 +35,8 @@ impl GroupApi {
         Self { env, broker }
     }
 
-    /// Serves member streams. The generated code could not charge their memory. Returns other requests.
+    /// Serves member streams without the generated code, which cannot charge their memory. Returns
+    /// any other request unchanged.
     pub(crate) fn direct(
         self: &Arc<Self>,
         request: http::Request<Body>,

@@ -66,7 +66,7 @@ impl LogApi {
     }
 
     /// Serves the calls with records. The generated code would copy the records, and could not
-    /// charge their memory. Returns other requests.
+    /// charge their memory. Returns any other request unchanged.
     pub(crate) fn direct(
         self: &Arc<Self>,
         request: http::Request<Body>,

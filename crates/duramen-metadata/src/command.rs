@@ -126,8 +126,8 @@ pub struct TopicChange {
     pub set: Settings,
     /// Keys to reset to their default. A key that is also in `set` is set.
     pub unset: Vec<String>,
-    /// The new number of replicas per partition; `None` keeps it. The replicas follow in the
-    /// background; see [`crate::plan_replication`].
+    /// The new number of replicas per partition; `None` keeps it. Replicas are added and removed in
+    /// the background; see [`crate::plan_replication`].
     pub replication_factor: Option<u32>,
 }
 
@@ -175,14 +175,14 @@ pub struct ReplaceReplicas {
 }
 
 impl ReplaceReplicas {
-    /// Whether one replica replaces another, which is all that the lowest feature level knows.
+    /// Whether exactly one replica replaces another. Feature level 0 supports no other change.
     const fn is_one_by_one(&self) -> bool {
         self.old.len() == 1 && self.new.len() == 1
     }
 }
 
 /// Removes a node. The first step excludes it from new replicas, and the cluster moves its replicas
-/// to other nodes. The last one forgets the node, whose incarnation can never return.
+/// to other nodes. The last step unregisters the node, whose incarnation can never return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemoveNode {
     /// The node.

@@ -80,7 +80,7 @@ impl ConfigKey {
     pub const fn documentation(self) -> &'static str {
         match self {
             Self::CompressionType => {
-                "Who compresses batches. Only `producer` is supported: they are stored as it sent \
+                "Only `producer` is supported: batches are stored as the producer compressed \
                  them."
             }
             Self::MaxMessageBytes => {

@@ -47,7 +47,7 @@ pub enum Outcome {
         /// The number of ids.
         count: u64,
     },
-    /// The cluster has this feature level, either since now or since an earlier attempt.
+    /// The cluster has this feature level, now or by an earlier attempt.
     LevelFinalized {
         /// The level.
         level: FeatureLevel,
@@ -143,7 +143,7 @@ pub enum Refusal {
     /// All other nodes are being removed already.
     #[error("the last node of a cluster cannot be removed")]
     LastNode,
-    /// The node still has replicas, so it cannot be forgotten yet.
+    /// The node still has replicas, so it cannot be unregistered yet.
     #[error("node {node} still has replicas")]
     NodeInUse {
         /// The node.

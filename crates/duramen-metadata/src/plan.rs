@@ -271,7 +271,7 @@ fn check_replicas(state: &State, topic: &Topic, asked: u32) -> Result<(), PlanEr
     Ok(())
 }
 
-/// The least number of replicas of internal topics in a cluster of so many nodes.
+/// Returns the minimum replication factor of internal topics for this number of nodes.
 pub(crate) fn internal_replicas(nodes: usize) -> u32 {
     let is_enough = u32::try_from(nodes).is_ok_and(|nodes| nodes >= REPLICATION_FACTOR_DEFAULT);
     if is_enough { REPLICATION_FACTOR_DEFAULT } else { 1 }

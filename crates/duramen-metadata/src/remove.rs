@@ -48,11 +48,11 @@ pub enum RemoveError {
 }
 
 /// Plans the removal of a node: no new replicas are placed on it, its replicas move to other nodes,
-/// and then the cluster forgets it (see [`crate::plan_replication`]). `down` are the nodes that do
-/// not answer. Returns `None` if the node is being removed already.
+/// and then the cluster unregisters it (see [`crate::plan_replication`]). `down` are the nodes that
+/// do not answer. Returns `None` if the node is being removed already.
 ///
 /// # Errors
-/// [`RemoveError`] if the other nodes cannot take over what the node has.
+/// [`RemoveError`] if the other nodes cannot take over the node's replicas.
 pub fn plan_remove_node(
     state: &State,
     node: NodeId,
@@ -136,14 +136,14 @@ mod tests {
     }
 
     #[test]
-    fn node_that_a_topic_needs_stays() {
+    fn removal_is_rejected_if_too_few_nodes_would_remain() {
         let state = cluster(3);
         let refused = plan_remove_node(&state, NodeId::new(1), &BTreeSet::new()).unwrap_err();
         assert!(refused.to_string().contains("topic alter a --replicas 2"), "{refused}");
     }
 
     #[test]
-    fn dead_node_with_the_only_copy_stays() {
+    fn dead_node_with_the_only_replica_cannot_be_removed() {
         let state = cluster(1);
         let node = holder(&state);
         let refused = plan_remove_node(&state, node, &BTreeSet::from([node])).unwrap_err();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn last_node_stays() {
+    fn last_node_cannot_be_removed() {
         let mut state = cluster(1);
         for id in 1..=2 {
             let planned = plan_remove_node(&state, NodeId::new(id), &BTreeSet::new()).unwrap();

@@ -8,8 +8,8 @@ use crate::command::{AdvanceReplacement, Command, ReplaceReplicas, ReplacementSt
 use crate::state::State;
 use crate::topic::{Partition, Replacement, Replica};
 
-/// Number of replicas from which a lost one can be repaired. With fewer, the remaining ones are not
-/// a majority.
+/// Smallest replication factor at which a lost replica can be repaired. Below it, the remaining
+/// ones are not a majority.
 const REPAIRABLE_MIN: usize = 3;
 
 /// Why a replica cannot be moved.

@@ -1,7 +1,7 @@
-//! Plans what a cluster changes by itself: each partition gets as many replicas as its topic asks
+//! Plans the cluster's automatic changes: each partition gets as many replicas as its topic asks
 //! for, and a node that is being removed loses its replicas.
 //!
-//! The leader of the metadata group calls [`plan_replication`] again and again. Each command is one
+//! The leader of the metadata group calls [`plan_replication`] periodically. Each command is one
 //! small change, so a new leader continues where the last one stopped.
 
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use crate::replace::{cancel, draw};
 use crate::state::State;
 use crate::topic::{Partition, Replacement, Replica, Topic};
 
-/// What the leader of the metadata group knows of the nodes besides the metadata.
+/// The state of the nodes as observed by the leader of the metadata group. It is not replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Reachability {
     /// Nodes that do not answer.
@@ -41,7 +41,7 @@ impl Reachability {
 /// Plans the next change, or returns `None` if there is nothing to do at the moment.
 ///
 /// 1. Internal topics get three replicas once there are three nodes.
-/// 2. A removed node without replicas and without a vote is forgotten.
+/// 2. A removed node without replicas and without a vote is unregistered.
 /// 3. A replacement that is no longer wanted is cancelled.
 /// 4. A partition gets missing replicas, or loses surplus ones and those on removed nodes. Only
 ///    [`REPLACEMENTS_MAX`] partitions change at the same time. Changes that wait for a node that
@@ -130,15 +130,14 @@ fn change_partition(
     None
 }
 
-/// The number of replicas that each partition of a topic is to have: what the topic asks for, if
-/// there are enough nodes.
+/// Returns the topic's replication factor, limited by the number of nodes.
 fn wanted_replicas(state: &State, topic: &Topic) -> usize {
     let asked = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
     asked.clamp(1, state.staying_nodes().max(1))
 }
 
-/// Whether a replacement leads to a removed node or to another number of replicas than the topic
-/// asks for by now.
+/// Whether a replacement is obsolete: it targets a removed node, or its result differs from the
+/// topic's current replication factor.
 fn is_unwanted(state: &State, topic: &Topic, partition: &Partition, now: &Replacement) -> bool {
     let is_resize = now.old.len() != now.new.len();
     let replicas = partition.next_replica_ids().len();
@@ -146,8 +145,8 @@ fn is_unwanted(state: &State, topic: &Topic, partition: &Partition, now: &Replac
         || (is_resize && replicas != wanted_replicas(state, topic))
 }
 
-/// Returns the replicas that are to leave a partition, and the nodes of those that are to join.
-/// Returns `None` if the partition is as it should be, or if the nodes for the change are down.
+/// Returns the replicas to remove from a partition, and the nodes for new replicas.
+/// Returns `None` if the partition needs no change, or if the nodes for the change are down.
 fn resize(
     state: &State,
     nodes: &Reachability,
@@ -353,7 +352,7 @@ mod tests {
             assert!(matches!(cluster.start(), Some(Command::ReplaceReplicas(_))));
         }
         assert_eq!(cluster.plan(), None);
-        // They would wait for node 3, which does not keep others from changing.
+        // Changes that wait for node 3 do not block those of other partitions.
         cluster.nodes.down = BTreeSet::from([NodeId::new(3)]);
         cluster.create("b", 2, 1, &[1]);
         cluster.alter("b", 2);

@@ -71,8 +71,8 @@ impl<'a> BatchView<'a> {
     }
 
     /// Checks a batch of any origin: checksum, attributes, counts and, if it is not compressed,
-    /// the structure of every record. Compressed payloads are not opened;
-    /// [`records`](Self::records) finds what is wrong in them.
+    /// the structure of every record. Compressed payloads are not decompressed;
+    /// [`records`](Self::records) detects their errors.
     ///
     /// # Errors
     /// The first error found.
@@ -103,9 +103,9 @@ impl<'a> BatchView<'a> {
 
     /// Checks a batch that a client produces, before it is stored. The checks of
     /// [`validate`](Self::validate) apply. In addition, it must be an ordinary batch with the
-    /// client's timestamps, and its payload must hold the records that the header announces: as
-    /// many, with offset deltas 0, 1, 2 …, with the same largest timestamp, in at most `limit`
-    /// decompressed bytes. The payload is decompressed piece by piece and not kept.
+    /// client's timestamps, and its payload must hold the records that the header announces: the
+    /// same number, with offset deltas 0, 1, 2 …, with the same largest timestamp, in at most
+    /// `limit` decompressed bytes. The payload is decompressed piece by piece and not kept.
     ///
     /// Returns the number of bytes that the decoder wrote, or 0 for an uncompressed batch.
     ///

@@ -11,7 +11,7 @@ use crate::{BatchError, BatchHeader, Compression, Decoders, varint};
 /// Largest size of a varint.
 const VARINT_BYTES_MAX: usize = 10;
 
-/// What a payload turned out to be.
+/// A summary of a validated payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Opened {
     /// Bytes that the decoder wrote: the decompressed payload, or more for LZ4 frames with large
@@ -21,8 +21,8 @@ pub(crate) struct Opened {
     pub(crate) max_timestamp: Timestamp,
 }
 
-/// Checks that a compressed payload holds the records that the header announces: as many, with
-/// offset deltas 0, 1, 2 …, and nothing after them. The decompressed payload may have at most
+/// Checks that a compressed payload holds the records that the header announces: the same number,
+/// with offset deltas 0, 1, 2 …, and nothing after them. The decompressed payload may have at most
 /// `limit` bytes.
 pub(crate) fn check(
     header: &BatchHeader,

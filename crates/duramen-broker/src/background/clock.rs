@@ -1,8 +1,9 @@
 //! Compares this node's clock with those of the other nodes.
 //!
-//! A wrong clock would delete records and consumer groups too early. While this node's clock differs
-//! from those of a majority, the node deletes nothing because of its age, and transfers the leadership
-//! of its partitions to nodes whose clocks are right. If there is none, it continues to lead.
+//! A wrong clock would delete records and consumer groups too early. While this node's clock
+//! differs from those of a majority, the node pauses retention by time, and transfers the
+//! leadership of its partitions to nodes whose clocks are correct. If there is no such node, it
+//! continues to lead.
 
 use duramen_raft::{ClockState, Clocks};
 use duramen_types::NodeId;
@@ -40,20 +41,20 @@ fn report(own: NodeId, before: ClockState, clocks: &Clocks) {
         ClockState::Right => tracing::info!("this node's clock agrees with those of a majority"),
         ClockState::Wrong => tracing::error!(
             ahead_ms,
-            "this node's clock differs from those of a majority: set it right. Until then, this node \
-             deletes nothing because of its age, and lets other nodes lead"
+            "this node's clock differs from those of a majority: correct it. Until then, this node \
+             pauses retention by time and transfers its leaderships to other nodes"
         ),
         ClockState::Unknown => tracing::warn!(
             ahead_ms = ?clocks.ahead_ms,
-            "no majority of the nodes is known to have the same time: this node deletes nothing \
-             because of its age"
+            "no majority of the nodes is known to have the same time: this node pauses \
+             retention by time"
         ),
     }
 }
 
-/// Transfers the leadership of this node's partitions to nodes whose clocks are right and whose disks
-/// have room: a node without room would transfer it back. What takes too long is left for the next
-/// comparison.
+/// Transfers the leadership of this node's partitions to nodes whose clocks are right and whose
+/// disks have room: a node without room would transfer it back. Stops after one clock interval; the
+/// next call handles the remaining partitions.
 async fn hand_over(local: &LocalNode, clocks: &Clocks) {
     let until = Instant::now() + limits::CLOCK_INTERVAL;
     for (id, handle) in local.replicas.all() {
@@ -66,7 +67,7 @@ async fn hand_over(local: &LocalNode, clocks: &Clocks) {
         let is_suitable = |node| clocks.is_right(node) && local.host.has_room(node);
         let Some(to) = handle.group.successor(is_suitable) else { continue };
         match handle.group.transfer_leader(to).await {
-            Ok(()) => tracing::info!(partition = %id, "another node leads, whose clock is right"),
+            Ok(()) => tracing::info!(partition = %id, "wrong clock: transferred leadership"),
             Err(error) => tracing::info!(partition = %id, %error, "could not transfer leadership"),
         }
     }

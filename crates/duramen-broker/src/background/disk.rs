@@ -48,7 +48,7 @@ async fn hand_over(local: &LocalNode) {
             let successor = local.host.successor_with_room(&handle.group);
             let Some(to) = successor.filter(|_| !is_internal) else { continue };
             match handle.group.transfer_leader(to).await {
-                Ok(()) => tracing::info!(partition = %id, %to, "the disk is full: another leads"),
+                Ok(()) => tracing::info!(partition = %id, %to, "disk full: transferred leadership"),
                 Err(error) => {
                     tracing::info!(partition = %id, %error, "could not transfer the leadership");
                 }

@@ -17,7 +17,7 @@ use crate::limits;
 use crate::local_node::LocalNode;
 use crate::partition::PartitionHandle;
 
-/// Creates groups, and remembers since when this has been possible for each of them.
+/// Creates Raft groups, and tracks how long each of them has been ready for creation.
 #[derive(Default)]
 pub(super) struct Initializer {
     possible_since: BTreeMap<TopicPartition, Instant>,
@@ -46,7 +46,8 @@ impl Initializer {
                 if !self.is_creator(local, partition, placed) {
                     continue;
                 }
-                // Two nodes can do this at the same time, if one of them has a full disk or a slow link.
+                // Two nodes can do this at the same time, if one of them has a full disk or a slow
+                // link.
                 let created_at = state.topic_by_id(placed.id.topic).map(|topic| topic.created_at);
                 if let (Some(first), Some(created_at)) = (partition.replicas.first(), created_at) {
                     handle.group.set_first_entry(first.node, created_at);

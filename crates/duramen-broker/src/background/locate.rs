@@ -3,8 +3,8 @@
 //! A node that moves registers its new address, which needs a leader of the metadata group. After a
 //! restart of all nodes under new addresses there is none, and no node can reach the others. A node
 //! without a leader therefore asks its seeds, and every address that it learns of, which node is
-//! there. It tells them its own address as well. A node is identified by the cluster's id and its own
-//! incarnation, which the metadata contains.
+//! there. It tells them its own address as well. A node is identified by the cluster's id and its
+//! own incarnation, which the metadata contains.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ pub(super) async fn run(local: &LocalNode) -> NodeError {
 /// This node's incarnation was replaced by a later one, or the node was removed from the cluster.
 struct Retired;
 
-/// Asks at the seeds and at every address that becomes known which node is there.
+/// Identifies the node at each seed address, and at each address that the responses contain.
 async fn ask_all(local: &LocalNode) -> Result<(), Retired> {
     let mut asked = BTreeSet::from([local.options.peer_address.clone()]);
     let known = local.cluster_members().into_iter().chain(members_among_seeds(local).await);

@@ -100,7 +100,7 @@ impl LocalNode {
 
     /// Waits once until the copy of the metadata includes everything that earlier processes of this
     /// node did. If it lacked a mark, this node could replace an existing log by a new one.
-    async fn freshen(&self) -> bool {
+    async fn await_current_metadata(&self) -> bool {
         if self.is_fresh.load(Ordering::Relaxed) {
             return true;
         }
@@ -170,7 +170,7 @@ async fn form(local: &LocalNode, placed: &[Placed]) -> bool {
     if placed.iter().all(|placed| placed.formed) {
         return true;
     }
-    if !local.freshen().await {
+    if !local.await_current_metadata().await {
         return false;
     }
     let state = local.metadata().state().clone();
@@ -282,7 +282,11 @@ async fn open(local: &LocalNode, placed: Placed) -> bool {
         }
         Err(error) => {
             stop_if_newer(local, &error);
-            tracing::warn!(partition = %placed.id, error = with_causes(&error), "not opened yet");
+            tracing::warn!(
+                partition = %placed.id,
+                error = with_causes(&error),
+                "could not open a replica"
+            );
             false
         }
     }

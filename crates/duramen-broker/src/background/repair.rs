@@ -37,14 +37,14 @@ async fn examine_replaced(local: &LocalNode) {
         };
         let old = held.id;
         let is_here = now.old.contains(&old) && now.new.iter().any(|new| new.node == node);
-        // One that is open still is closed first, in the next pass.
+        // A replica that is still open is closed first, in the next pass.
         let is_open = local.replicas.get(id).is_some_and(|open| open.group.replica() == old);
         if !is_here || is_open || local.replicas.is_out(id, old) {
             continue;
         }
         let (group, options) = (GroupId::Partition(id), partition_log(topic));
         let reason = match local.host.examine(group, old, options).await {
-            Ok(()) => "it was found damaged while it was open, or without entries that it had \
+            Ok(()) => "it was damaged while it was open, or it lost entries that it had \
                        acknowledged to its leader"
                 .to_owned(),
             Err(error) => with_causes(&error),
@@ -81,7 +81,7 @@ async fn replace(local: &LocalNode) -> bool {
                 );
             }
             Ok((_, outcome)) => {
-                tracing::info!(partition = %id, ?command, ?outcome, "a replica is not replaced now");
+                tracing::info!(partition = %id, ?command, ?outcome, "no replacement was started");
                 settled = false;
             }
             Err(error) => {

@@ -25,12 +25,12 @@ use crate::local_node::LocalNode;
 /// The next step of a replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
-    /// Nothing, or wait.
+    /// No step is needed or possible now.
     Nothing,
     /// Remove a learner whose replacement was cancelled.
-    Forget(ReplicaId),
+    RemoveLearner(ReplicaId),
     /// Make a new replica a learner.
-    Invite(ReplicaId),
+    AddLearner(ReplicaId),
     /// Announce in the metadata that the voters will change.
     Promote,
     /// This replica leaves: transfer leadership to one that stays.
@@ -52,9 +52,9 @@ struct View {
     members: GroupMembers,
     /// Whether the last change of members is complete and committed.
     settled: bool,
-    /// Members that answered lately, the leader included.
+    /// Replicas that responded recently, including the leader.
     answering: BTreeSet<ReplicaId>,
-    /// Those of them that lack few entries.
+    /// Responding replicas that lag by only a few entries.
     caught_up: BTreeSet<ReplicaId>,
     /// The leader has waited long enough for promoted replicas that are not caught up.
     has_waited: bool,
@@ -82,7 +82,7 @@ impl View {
 /// Never returns.
 pub(super) async fn run(local: &LocalNode) {
     let mut changes = local.metadata().changes();
-    // Since when promoted replicas have been lagging.
+    // When each promoted replica started to lag.
     let mut waiting: BTreeMap<(TopicPartition, ReplicaId), Instant> = BTreeMap::new();
     loop {
         changes.borrow_and_update();
@@ -93,7 +93,7 @@ pub(super) async fn run(local: &LocalNode) {
             .buffer_unordered(limits::REPLACED_IN_PARALLEL)
             .collect::<()>()
             .await;
-        let pause = if is_under_way { limits::REPLACE_INTERVAL } else { limits::REPLACE_LOOK };
+        let pause = if is_under_way { limits::REPLACE_INTERVAL } else { limits::REPLACE_POLL };
         tokio::select! {
             biased;
             changed = changes.changed(), if is_idle => if changed.is_err() { return },
@@ -176,7 +176,7 @@ fn next(partition: &Partition, view: &View, is_removed: &dyn Fn(ReplicaId) -> bo
     // the newest one yet.
     let given_up = members.learners.iter().find(|id| is_removed(**id));
     if let (Some(given_up), true) = (given_up, view.settled) {
-        return Step::Forget(*given_up);
+        return Step::RemoveLearner(*given_up);
     }
     let Some(now) = &partition.replacement else { return Step::Nothing };
     let (from, to) = (partition.replica_ids(), partition.next_replica_ids());
@@ -193,7 +193,7 @@ fn next(partition: &Partition, view: &View, is_removed: &dyn Fn(ReplicaId) -> bo
         return Step::Nothing;
     }
     if let Some(new) = now.new.iter().find(|new| !members.learners.contains(&new.id)) {
-        return Step::Invite(new.id);
+        return Step::AddLearner(new.id);
     }
     let is_safe = view.has_majority_of(&from) && view.has_majority_of(&to);
     if !is_safe || !view.may_vote(now, &to) {
@@ -215,8 +215,8 @@ async fn take(local: &LocalNode, due: Due) {
     let done = async {
         match step {
             Step::Nothing => Ok(()),
-            Step::Forget(replica) => text(group.remove_learner(*replica).await),
-            Step::Invite(replica) => text(group.add_learner(*replica).await),
+            Step::RemoveLearner(replica) => text(group.remove_learner(*replica).await),
+            Step::AddLearner(replica) => text(group.add_learner(*replica).await),
             Step::Promote => advance(local, &due, ReplacementStep::Promote).await,
             Step::HandOver => hand_over(&due).await,
             Step::Change { from, to } => text(group.change_voters_from(from, to).await),
@@ -253,7 +253,7 @@ async fn advance(local: &LocalNode, due: &Due, step: ReplacementStep) -> Result<
     }
 }
 
-/// Transfers leadership to the voter that is the least behind, among those that stay.
+/// Transfers leadership to the remaining voter with the smallest lag.
 async fn hand_over(due: &Due) -> Result<(), String> {
     let (from, to) = (due.partition.replica_ids(), due.partition.next_replica_ids());
     let replication = due.group.replication().unwrap_or_default();
@@ -299,7 +299,7 @@ mod tests {
         Partition { replicas: formed(replicas), formed: true, replacement, ..Partition::default() }
     }
 
-    /// Replica 2 leads, and all members answer. Learners are caught up or not.
+    /// Replica 2 leads, and all replicas respond.
     fn view(voters: &[u64], learners: &[u64], caught_up: bool) -> View {
         let members = GroupMembers { voters: ids(voters), learners: ids(learners) };
         let answering: BTreeSet<_> = members.voters.union(&members.learners).copied().collect();
@@ -330,7 +330,7 @@ mod tests {
     fn replica_is_replaced_step_by_step() {
         let new = ReplicaId::new(9);
         let (invited, promoting) = (partition(false), partition(true));
-        assert_eq!(step(&invited, &view(&[1, 2, 3], &[], false)), Step::Invite(new));
+        assert_eq!(step(&invited, &view(&[1, 2, 3], &[], false)), Step::AddLearner(new));
         assert_eq!(step(&invited, &view(&[1, 2, 3], &[9], false)), Step::Nothing);
         assert_eq!(step(&invited, &view(&[1, 2, 3], &[9], true)), Step::Promote);
         assert_eq!(step(&promoting, &view(&[1, 2, 3], &[9], false)), Step::Nothing);
@@ -346,8 +346,8 @@ mod tests {
     fn new_replicas_vote_together_once_all_are_caught_up() {
         let (invited, promoting) =
             (changing(&[2], &[], &[4, 5], false), changing(&[2], &[], &[4, 5], true));
-        assert_eq!(step(&invited, &view(&[2], &[], true)), Step::Invite(ReplicaId::new(4)));
-        assert_eq!(step(&invited, &view(&[2], &[4], true)), Step::Invite(ReplicaId::new(5)));
+        assert_eq!(step(&invited, &view(&[2], &[], true)), Step::AddLearner(ReplicaId::new(4)));
+        assert_eq!(step(&invited, &view(&[2], &[4], true)), Step::AddLearner(ReplicaId::new(5)));
         let one = View { caught_up: ids(&[2, 4]), ..view(&[2], &[4, 5], true) };
         assert_eq!(step(&invited, &one), Step::Nothing);
         assert_eq!(step(&invited, &view(&[2], &[4, 5], true)), Step::Promote);
@@ -374,15 +374,15 @@ mod tests {
                 let view = view(&[1, 2, 3], &[9], true).answering(answering);
                 step(&partition(promoting), &view)
             };
-            assert_eq!(step(&[1, 2]), Step::Nothing, "2 alone of 2, 3 and 9");
-            assert_eq!(step(&[2, 9]), Step::Nothing, "2 alone of 1, 2 and 3");
+            assert_eq!(step(&[1, 2]), Step::Nothing, "no majority of the new voters");
+            assert_eq!(step(&[2, 9]), Step::Nothing, "no majority of the old voters");
             let changed = change(&[1, 2, 3], &[2, 3, 9]);
             assert_eq!(step(&[1, 2, 9]), if promoting { changed } else { Step::Promote });
         }
     }
 
     #[test]
-    fn promoted_replica_that_is_lost_is_waited_for_only_for_a_while() {
+    fn wait_for_a_lost_promoted_replica_times_out() {
         let lost = || view(&[1, 2, 3], &[9], true).answering(&[1, 2, 3]);
         assert_eq!(step(&partition(true), &lost()), Step::Nothing);
         let waited = || View { has_waited: true, ..lost() };
@@ -390,7 +390,7 @@ mod tests {
         assert_eq!(step(&partition(false), &waited()), Step::Nothing, "it can still be cancelled");
         let two = changing(&[1, 2], &[1], &[9], true);
         let waited = View { has_waited: true, ..view(&[1, 2], &[9], false) };
-        assert_eq!(step(&two, &waited), Step::Nothing, "2 alone of 2 and 9");
+        assert_eq!(step(&two, &waited), Step::Nothing, "no majority of the new voters");
     }
 
     #[test]
@@ -424,7 +424,7 @@ mod tests {
 
     #[test]
     fn learner_of_a_cancelled_replacement_is_removed() {
-        let forget = Step::Forget(ReplicaId::new(8));
+        let forget = Step::RemoveLearner(ReplicaId::new(8));
         let none = Partition { replacement: None, ..partition(false) };
         assert_eq!(step(&none, &view(&[1, 2, 3], &[8], false)), forget);
         assert_eq!(step(&partition(false), &view(&[1, 2, 3], &[8, 9], true)), forget);

@@ -1,6 +1,6 @@
-//! Makes the changes that the cluster plans by itself: the number of replicas of each partition, and
-//! the removal of nodes. The leader of the metadata group does this; the leaders of the partitions
-//! then carry out each replacement (`replace`).
+//! Makes the changes that the cluster plans by itself: the number of replicas of each partition,
+//! and the removal of nodes. The leader of the metadata group does this; the leaders of the
+//! partitions then carry out each replacement (`replace`).
 
 use duramen_metadata::{Command, Outcome, Reachability, plan_replication};
 use duramen_raft::GroupId;
@@ -8,7 +8,7 @@ use duramen_raft::GroupId;
 use crate::limits;
 use crate::local_node::LocalNode;
 
-/// Runs for ever.
+/// Runs forever.
 pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::REPLICATION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -20,9 +20,9 @@ pub(super) async fn run(local: &LocalNode) {
                     tracing::debug!(?command, %refusal, "a planned change was refused");
                     break;
                 }
-                Ok(_) => tracing::info!(?command, "the cluster changes its replicas"),
+                Ok(_) => tracing::info!(?command, "applied a planned change"),
                 Err(error) => {
-                    tracing::debug!(?command, %error, "a planned change waits");
+                    tracing::debug!(?command, %error, "could not propose a planned change");
                     break;
                 }
             }

@@ -3,7 +3,7 @@
 //! segments on its own, because the command may be behind records that it cannot store.
 //!
 //! Age counts from the append time, not from the records' own timestamps, so old data can be
-//! loaded. Nothing is deleted because of its age while this node's clock is not known to be right.
+//! loaded. Retention by time pauses while this node's clock may be wrong.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ fn decide(local: &LocalNode, id: TopicPartition, group: &RaftGroup) -> Option<(T
     if let Some(term) = term
         && group.is_ahead_of_time()
     {
-        // This deletes nothing. The entry has the right append time, so that the log ages again.
+        // This deletes nothing. The entry has a correct append time, so retention by time resumes.
         return Some((TrimTarget { index: LogIndex::ZERO, bytes: 0 }, term));
     }
     let deleted = deleted_target(&group.segments(), first_offset);
@@ -105,7 +105,7 @@ async fn propose(
     let proposed = group.propose_log_start(target.index, term);
     match tokio::time::timeout(limits::RETENTION_TIMEOUT, proposed).await {
         Ok(Ok(())) if target.bytes == 0 => {
-            tracing::info!(partition = %id, "append times in the future are not continued");
+            tracing::info!(partition = %id, "corrected an append time that was in the future");
         }
         Ok(Ok(())) => {
             tracing::info!(partition = %id, bytes = target.bytes, "retention trims the log");

@@ -56,7 +56,7 @@ pub(super) async fn run(local: &LocalNode) {
                 *pass = Pass::Done(Instant::now());
             }
         }
-        tokio::time::sleep(limits::SCRUB_LOOK).await;
+        tokio::time::sleep(limits::SCRUB_POLL).await;
     }
 }
 

@@ -43,7 +43,7 @@ pub(super) async fn run(local: &LocalNode) {
                 Ok(()) => {
                     tracing::info!(%retired, "removed a retired member from the metadata group")
                 }
-                Err(error) => tracing::warn!(%error, "a retired member stays for now"),
+                Err(error) => tracing::warn!(%error, "could not remove a retired member"),
             }
         }
     }
@@ -59,15 +59,15 @@ struct View {
     settled: bool,
     /// Incarnations of registered nodes, without those that are being removed.
     registered: BTreeSet<ReplicaId>,
-    /// Members whose node is being removed. They give up their vote first: a node that is forgotten
-    /// stops, and its vote would be missing.
+    /// Members whose node is being removed. They stop being voters first, because a node exits as
+    /// soon as it is removed from the metadata.
     leaving: BTreeSet<ReplicaId>,
     /// Members whose node has a later incarnation or was removed from the cluster. A member that is
     /// neither registered nor retired has not registered yet.
     retired: BTreeSet<ReplicaId>,
     /// Members that respond, including the leader.
     alive: BTreeSet<ReplicaId>,
-    /// Members that respond and lack few entries.
+    /// Responding members that lag by only a few entries.
     caught_up: BTreeSet<ReplicaId>,
     /// Voters that have not responded for a long time.
     dead: BTreeSet<ReplicaId>,
@@ -138,7 +138,7 @@ fn target(view: &View) -> Option<BTreeSet<ReplicaId>> {
         let last = voters.iter().rev().find(|id| **id != view.own).copied()?;
         voters.remove(&last);
     }
-    // A voter leaves only together with the arrival of the one that takes its place.
+    // A voter is removed only in the same change that adds its replacement.
     let grows = voters.len() >= current.len().min(wanted);
     let is_changed = voters != *current || !view.settled;
     let is_safe = has_majority(current, &view.alive) && has_majority(&voters, &view.alive);

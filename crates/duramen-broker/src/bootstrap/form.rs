@@ -14,7 +14,7 @@ use super::calls::member_from_wire;
 use crate::identity::{Founder, Phase};
 use crate::shared_identity::SharedIdentity;
 
-/// Accepts to be a founder, durably, and rejects all other requests.
+/// Durably records this node's agreement to be a founder, and rejects all other requests.
 pub(crate) struct FormServer {
     identity: Arc<SharedIdentity>,
 }

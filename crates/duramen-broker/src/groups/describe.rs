@@ -186,7 +186,7 @@ fn describe_partition(
 ) -> GroupPartition {
     let reason = explainer.partition(name, partition);
     // Without the bounds, it is unknown whether there is a problem.
-    let is_blind = bounds.is_none() && matches!(reason, Reason::Reading { .. });
+    let is_unknown = bounds.is_none() && matches!(reason, Reason::Reading { .. });
     let committed = group.committed(partition).cloned();
     GroupPartition {
         partition,
@@ -195,7 +195,7 @@ fn describe_partition(
         lag: bounds.map(|bounds| lag(shard, bounds, committed.as_ref())),
         committed,
         bounds: bounds.map(|bounds| (bounds.log_start, bounds.high_watermark)),
-        reason: (!is_blind).then_some(reason),
+        reason: (!is_unknown).then_some(reason),
     }
 }
 

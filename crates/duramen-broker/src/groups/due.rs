@@ -28,7 +28,7 @@ impl Due {
         self.assign.extend(self.resolve.iter().cloned());
     }
 
-    /// Adds all subscribed groups to the resolutions.
+    /// Schedules a resolution for every group with subscriptions.
     pub(super) fn resolve_all(&mut self, state: &State) {
         let groups = state.groups().filter(|(_, group)| group.phase() != Phase::Empty);
         self.resolve.extend(groups.map(|(name, _)| name.clone()));

@@ -30,8 +30,7 @@ impl MovedNodes {
     }
 }
 
-/// Since when members of the metadata group have not responded to this node, while it is the
-/// leader.
+/// When each member of the metadata group stopped responding. Only tracked on the leader.
 #[derive(Debug, Default)]
 pub(crate) struct Silence(Mutex<BTreeMap<ReplicaId, Instant>>);
 
@@ -59,7 +58,7 @@ impl LocalNode {
         }
         let members = self.metadata_members();
         if self.is_registered() {
-            // Before, the copy of the metadata may not have all members yet.
+            // Until this node is registered, its copy of the metadata may lack some members.
             self.host.retain_nodes(&members.values().copied().collect());
         }
         self.host.set_members(GroupId::Metadata, members);
@@ -138,7 +137,7 @@ impl LocalNode {
         {
             return;
         }
-        tracing::info!(%node, address, "a node has another address than the registered one");
+        tracing::info!(%node, address, "a node's address differs from its registration");
         self.moved.lock().insert(node, address.to_owned());
         self.host.set_node_address(node, address);
     }

@@ -42,7 +42,7 @@ impl Unserved {
 }
 
 impl LocalNode {
-    /// Whether this node's partitions have been served since it started.
+    /// Checks that this node's partitions have been served at some point since it started.
     ///
     /// # Errors
     /// What the node is waiting for.

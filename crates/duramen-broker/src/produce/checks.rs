@@ -1,9 +1,9 @@
 //! Checks produced batches before they are stored.
 //!
-//! Everything that readers rely on is checked: checksum, size, producer sequence, and that the payload
-//! can be decompressed and holds the records that the header announces. Small requests are checked on
-//! the calling thread. Larger ones are checked on another thread, a few at a time, so that they do not
-//! delay other requests.
+//! Everything that readers rely on is checked: checksum, size, producer sequence, and that the
+//! payload can be decompressed and holds the records that the header announces. Small requests are
+//! checked on the calling thread. Larger ones are checked on another thread, a few at a time, so
+//! that they do not delay other requests.
 
 use std::cell::RefCell;
 
@@ -87,7 +87,7 @@ fn check(
     decoders: &mut Decoders,
 ) -> Result<Option<Checked>, BrokerError> {
     if batches.is_empty() {
-        return Err(BrokerError::invalid("batches", "at least one batch"));
+        return Err(BrokerError::invalid("batches", "must contain at least one batch"));
     }
     let (bytes, bytes_max) = (batches.len(), limits::PRODUCE_BYTES_MAX);
     if bytes > bytes_max {
@@ -148,8 +148,8 @@ impl Checked {
         };
         all.summaries.push(summary);
         let records = all.records.checked_add(records);
-        all.records =
-            records.ok_or_else(|| BrokerError::invalid("batches", "fewer than 2^32 records"))?;
+        all.records = records
+            .ok_or_else(|| BrokerError::invalid("batches", "must have under 2^32 records"))?;
         all.max_timestamp = all.max_timestamp.max(max_timestamp);
         let continues = match (&mut all.producer, producer) {
             (None, None) => true,
@@ -159,7 +159,7 @@ impl Checked {
         if continues {
             return Ok(all);
         }
-        let rule = "consecutive batches of one producer";
+        let rule = "must be consecutive batches of one producer";
         Err(BrokerError::invalid("batches", rule))
     }
 }

@@ -193,7 +193,7 @@ impl Flow {
             .filter_map(|(member, (cost, load))| Some(((*cost)?, *load, member)))
             .filter(|(cost, load, _)| serves(*load, *cost))
             .min();
-        best.is_some_and(|(_, _, to)| self.wander(from, to))
+        best.is_some_and(|(_, _, to)| self.move_along_path(from, to))
     }
 
     /// Finds the cheapest paths from a member by label correction, because costs may be negative
@@ -240,7 +240,7 @@ impl Flow {
     }
 
     /// Moves one partition along each step of the path.
-    fn wander(&mut self, from: usize, to: usize) -> bool {
+    fn move_along_path(&mut self, from: usize, to: usize) -> bool {
         let mut steps = Vec::new();
         let mut at = to;
         while at != from {

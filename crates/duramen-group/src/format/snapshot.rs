@@ -40,8 +40,8 @@ impl State {
         let version = if is_classic { VERSION_CLASSIC } else { VERSION };
         let mut to = begin_version(version);
         to.time(self.clock);
-        to.number(self.buried.0.get());
-        to.epoch(self.buried.1);
+        to.number(self.deleted_epochs.0.get());
+        to.epoch(self.deleted_epochs.1);
         to.len(self.groups.len());
         for (name, group) in &self.groups {
             to.text(name.as_str());
@@ -73,8 +73,8 @@ impl State {
         let mut from = open(bytes)?;
         let is_classic = bytes.first() == Some(&VERSION_CLASSIC);
         let mut state = Self { clock: from.time()?, ..Self::default() };
-        state.buried = (GroupEpoch::new(from.number()?), from.epoch()?);
-        if state.buried.0.get().max(state.buried.1.get()) > COUNTER_MAX {
+        state.deleted_epochs = (GroupEpoch::new(from.number()?), from.epoch()?);
+        if state.deleted_epochs.0.get().max(state.deleted_epochs.1.get()) > COUNTER_MAX {
             return Err(DecodeError::Field { field: "epoch" });
         }
         for _ in 0..from.count(10)? {
@@ -84,7 +84,7 @@ impl State {
                 if !group.members.is_empty() || classic.since > group.fence {
                     return Err(DecodeError::Field { field: "generation" });
                 }
-                group.seat(classic);
+                group.install_generation(classic);
             }
             state.size = state.size.plus(group.size()).plus(Size::of_name(&name));
             if state.groups.insert(name, Arc::new(group)).is_some() {

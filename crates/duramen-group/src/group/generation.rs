@@ -49,13 +49,13 @@ impl Group {
         }
         let since = self.tick();
         self.epoch = self.epoch.next();
-        self.seat(Classic { generation: Arc::clone(generation), since });
+        self.install_generation(Classic { generation: Arc::clone(generation), since });
         Ok(Outcome::Assigned { moving: 0 })
     }
 
     /// Derives members, target and holdings from a generation, so that descriptions are the same
     /// for all groups.
-    pub(crate) fn seat(&mut self, classic: Classic) {
+    pub(crate) fn install_generation(&mut self, classic: Classic) {
         let (members, since) = (&classic.generation.members, classic.since);
         self.target_epoch = self.epoch;
         self.member_text_bytes = members.iter().map(|(id, member)| member.bytes(id)).sum();

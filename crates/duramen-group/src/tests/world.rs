@@ -402,7 +402,7 @@ impl World {
 
     /// Delivers all messages without faults. Afterwards, the group must be balanced and all
     /// partitions must be read.
-    pub(super) fn calm_down(&mut self) {
+    pub(super) fn run_until_stable(&mut self) {
         for _ in 0..100 {
             while !self.network.is_empty() {
                 for message in std::mem::take(&mut self.network) {
@@ -418,7 +418,7 @@ impl World {
             {
                 self.call(at);
             }
-            self.want_what_they_want();
+            self.resend_subscriptions();
             self.resolve();
             self.plan();
             self.pass(1_000);
@@ -427,7 +427,7 @@ impl World {
         panic!("the group does not become stable: {:?} {clients:?}", self.here());
     }
 
-    fn want_what_they_want(&mut self) {
+    fn resend_subscriptions(&mut self) {
         for client in self.clients.iter().filter(|client| client.alive) {
             let group = self.state.group(&self.group);
             let member = group.and_then(|group| group.member(&client.id));

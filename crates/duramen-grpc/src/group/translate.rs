@@ -18,7 +18,7 @@ use crate::error;
 use crate::limits;
 use crate::translate::{invalid, topic_id, topic_id_to_wire};
 
-const NAME_RULE: &str = "1 to 249 bytes without control characters";
+const NAME_RULE: &str = "must have 1 to 249 bytes without control characters";
 
 pub(super) fn group_name(text: &str) -> Result<GroupName, BrokerError> {
     GroupName::new(text).ok_or_else(|| invalid("group", NAME_RULE))
@@ -36,7 +36,7 @@ fn instance_id(text: &str) -> Result<Option<InstanceId>, BrokerError> {
 }
 
 pub(super) fn subscription(wire: Option<v1::Subscription>) -> Result<Subscription, BrokerError> {
-    let wire = wire.ok_or_else(|| invalid("subscription", "topics or a pattern"))?;
+    let wire = wire.ok_or_else(|| invalid("subscription", "must contain topics or a pattern"))?;
     let subscription = Subscription {
         names: wire.topics.iter().map(|name| name.as_str().into()).collect(),
         pattern: (!wire.pattern.is_empty()).then(|| wire.pattern.as_str().into()),
@@ -90,7 +90,7 @@ pub(super) fn commits(
 ) -> Result<Vec<OffsetCommit>, BrokerError> {
     let max = duramen_broker::limits::COMMIT_OFFSETS_MAX;
     if wire.len() > max {
-        return Err(invalid("offsets", &format!("at most {max}")));
+        return Err(invalid("offsets", &format!("can contain at most {max}")));
     }
     let commit = |wire: v1::OffsetCommit| {
         let partition = wire.partition.ok_or_else(|| invalid("partition", "set"))?;

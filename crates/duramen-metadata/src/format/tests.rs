@@ -307,7 +307,7 @@ proptest! {
     }
 
     #[test]
-    fn decoders_take_damaged_bytes(which in 0..15usize, at: prop::sample::Index, byte: u8) {
+    fn damaged_bytes_cause_no_panic(which in 0..15usize, at: prop::sample::Index, byte: u8) {
         let mut bytes = commands()[which].encode().to_vec();
         let at = at.index(bytes.len());
         bytes[at] = byte;

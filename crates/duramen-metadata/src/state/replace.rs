@@ -66,7 +66,7 @@ impl State {
         done
     }
 
-    /// Whether a replacement was completed: by an earlier attempt of the same command.
+    /// Whether a replacement was completed by an earlier attempt of the same command.
     fn is_over(&self, partition: &Partition, asked: &Replacement) -> bool {
         let is_held = |new: &Replica| {
             partition.replicas.iter().any(|held| held.id == new.id && held.node == new.node)

@@ -350,7 +350,7 @@ fn wrong_record_count_is_rejected_for_every_codec() {
 }
 
 #[test]
-fn a_largest_timestamp_that_no_record_has_is_refused_in_every_codec() {
+fn wrong_max_timestamp_is_rejected_for_every_codec() {
     for codec in Compression::ALL {
         let mut batch = claiming(codec, 100, 100);
         for claimed in [FIRST - 1, FIRST + 1, i64::MAX] {
@@ -363,7 +363,7 @@ fn a_largest_timestamp_that_no_record_has_is_refused_in_every_codec() {
 }
 
 #[test]
-fn a_compressed_payload_that_cannot_be_read_is_refused() {
+fn unreadable_compressed_payload_is_rejected() {
     for (codec, batch) in COMPRESSED {
         let mut cut = batch[..batch.len() - 8].to_vec();
         let length = i32::try_from(cut.len() - 12).unwrap();
@@ -418,7 +418,7 @@ fn lz4_frame_with_large_blocks_counts_as_a_whole_block() {
 }
 
 #[test]
-fn a_limit_within_a_batch_is_reported_as_such_wherever_it_lies() {
+fn exceeded_limit_is_reported_at_any_position_in_a_batch() {
     for codec in [Compression::Gzip, Compression::Zstd] {
         let batch = claiming(codec, 20, 20);
         let view = BatchView::parse(&batch).unwrap();

@@ -17,9 +17,9 @@ const PIECE_BYTES: usize = 32 << 10;
 /// Binary logarithm of the largest window of a gzip stream.
 const GZIP_WINDOW_LOG: u8 = 15;
 
-/// Decoder state for payloads that are checked but not kept. Use the same value for many batches, so
-/// that they share the decoders. It keeps memory for the largest Snappy block and for zstd's window:
-/// up to 128 MiB of address space, of which only the size of the largest payload is used.
+/// Decoder state for payloads that are checked but not kept. Use the same value for many batches,
+/// so that they share the decoders. It keeps memory for the largest Snappy block and for zstd's
+/// window: up to 128 MiB of address space, of which only the size of the largest payload is used.
 #[derive(Default)]
 pub struct Decoders {
     gzip: Option<Decompress>,
@@ -58,8 +58,8 @@ impl Decoders {
         Snappy { blocks: snappy::Blocks::new(payload), block: &mut self.snappy, read: 0, limit }
     }
 
-    /// Reads an LZ4 payload, or returns `None` if it is no complete frame. The caller must check that
-    /// nothing follows the frame.
+    /// Reads an LZ4 payload, or returns `None` if it is not a complete frame. The caller must check
+    /// that nothing follows the frame.
     pub(crate) fn lz4(payload: &[u8]) -> Option<FrameDecoder<&[u8]>> {
         lz4::is_whole_frame(payload).then(|| FrameDecoder::new(payload))
     }

@@ -38,8 +38,8 @@ pub(super) fn is_whole_frame(payload: &[u8]) -> bool {
     is_frame(payload) && end.is_some_and(|end| end.ends_with(&END_MARK))
 }
 
-/// Returns the size of a frame's blocks if they are larger than the usual 64 KiB, else 0. The decoder
-/// clears memory for a whole block, however little the frame contains.
+/// Returns the size of a frame's blocks if they are larger than the usual 64 KiB, else 0. The
+/// decoder clears memory for a whole block, however little the frame contains.
 pub(crate) fn large_block_bytes(payload: &[u8]) -> usize {
     match payload.get(MAGIC.len() + 1).map(|descriptor| (descriptor >> 4) & 7) {
         Some(5) => 256 << 10,
@@ -49,7 +49,8 @@ pub(crate) fn large_block_bytes(payload: &[u8]) -> usize {
     }
 }
 
-/// Decompresses one frame. Besides the output it takes memory for one block, 8 MiB at most.
+/// Decompresses one frame. Besides the output, the decoder needs buffers for a few blocks of up to
+/// 4 MiB each.
 pub(super) fn decompress(payload: &[u8], limit: usize) -> Result<Vec<u8>, Failure> {
     if !is_frame(payload) {
         return Err(Failure::Malformed);

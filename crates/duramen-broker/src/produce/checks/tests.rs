@@ -113,7 +113,7 @@ async fn wrong_record_count_is_rejected_for_every_codec() {
 
 #[tokio::test]
 async fn a_batch_may_decompress_to_the_limit_and_no_further() {
-    // One record that decompresses to this many bytes. All fields but the value have 13.
+    // One record that decompresses to this many bytes. Its other fields take 13 bytes.
     let batch = |bytes: usize| zeros(Compression::Zstd, 1, bytes - 13);
     let max = limits::DECOMPRESSED_BYTES_MAX;
     let opened = |batch: &Bytes| {
