@@ -18,7 +18,7 @@ pub type Process = u32;
 pub type Micros = u64;
 
 /// Placeholder for an unknown offset.
-const NOT_TOLD: u64 = u64::MAX;
+const UNKNOWN_OFFSET: u64 = u64::MAX;
 
 /// An operation of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -166,7 +166,7 @@ pub(crate) struct Pair {
 impl Pair {
     /// Returns the acknowledged offset, if it is known.
     pub(crate) fn offset(&self) -> Option<u64> {
-        (self.offset != NOT_TOLD).then_some(self.offset)
+        (self.offset != UNKNOWN_OFFSET).then_some(self.offset)
     }
 }
 
@@ -196,7 +196,8 @@ impl History {
     pub fn invoke(&mut self, process: Process, time: Micros, call: Call<'_>) -> OpId {
         let (kind, payload) = match call {
             Call::Send(values) => {
-                let pair = |&(key, value): &_| Pair { key, value, offset: NOT_TOLD, epoch: 0 };
+                let pair =
+                    |&(key, value): &_| Pair { key, value, offset: UNKNOWN_OFFSET, epoch: 0 };
                 (Kind::Send, append(&mut self.pairs, values.iter().map(pair)))
             }
             Call::Poll => (Kind::Poll, 0..0),
@@ -241,7 +242,7 @@ impl History {
                 let pairs = &mut self.pairs[op.payload.clone()];
                 assert_eq!(pairs.len(), placed.len(), "one place for each value");
                 for (pair, placed) in pairs.iter_mut().zip(placed) {
-                    pair.offset = placed.offset.unwrap_or(NOT_TOLD);
+                    pair.offset = placed.offset.unwrap_or(UNKNOWN_OFFSET);
                     pair.epoch = placed.epoch;
                 }
             }

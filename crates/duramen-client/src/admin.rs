@@ -316,8 +316,8 @@ impl Admin {
         describe(self.cluster.describe_topic(&Arc::from(name)).await?)
     }
 
-    /// Where positions of a topic's partitions are, as their leaders say. No positions = all
-    /// partitions at their end.
+    /// Asks the partitions' leaders for the offsets of these positions. Without any positions,
+    /// returns the end of every partition.
     ///
     /// # Errors
     /// [`ClientError::UnknownTopic`], [`ClientError::UnknownPartition`].

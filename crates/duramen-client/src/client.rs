@@ -82,7 +82,7 @@ impl Client {
         Ok(self.cluster.init_producer().await?.0)
     }
 
-    /// A consumer of partitions of one topic.
+    /// Creates a consumer for partitions of one topic.
     ///
     /// # Errors
     /// [`ClientError::UnknownTopic`], [`ClientError::UnknownPartition`],

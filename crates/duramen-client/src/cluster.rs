@@ -310,7 +310,7 @@ impl Cluster {
     /// Requests a new producer id.
     pub(crate) async fn init_producer(&self) -> Result<(ProducerId, ProducerEpoch), ClientError> {
         let answer = self
-            .call_any("draw a producer id", |node| async move {
+            .call_any("allocate a producer id", |node| async move {
                 node.log().init_producer(v1::InitProducerRequest {}).await
             })
             .await?;

@@ -38,16 +38,16 @@ pub(crate) const OVERLOADED_WAIT_MAX: Duration = Duration::from_secs(2);
 /// replica is intact.
 pub(crate) const DAMAGED_ANSWERS_MAX: u32 = 12;
 
-/// How often nodes may report an unknown topic before the client believes it. A node that has just
-/// started may not know the topic yet.
+/// Number of retries after a node reports an unknown topic. A node that has just started may not
+/// know the topic yet.
 pub(crate) const UNKNOWN_TOPIC_RETRIES: u32 = 3;
 
 /// Number of redirects to another leader that are followed immediately. Later ones are delayed.
 pub(crate) const REDIRECTS_AT_ONCE: u32 = 3;
 
-/// Number of rejected joins that are not reported. During this time, the coordinator may still be
-/// being elected.
-pub(crate) const JOINS_NOT_TOLD: u32 = 10;
+/// Number of rejected joins that are not reported, because the coordinator's election may still be
+/// in progress.
+pub(crate) const UNREPORTED_JOINS: u32 = 10;
 
 /// Default time for which a batch waits for more records.
 pub(crate) const LINGER: Duration = Duration::from_millis(5);

@@ -56,7 +56,7 @@ impl Default for ClientOptions {
 pub enum Start {
     /// At this offset.
     Offset(Offset),
-    /// At the first record after which no record is older than this timestamp.
+    /// At the first record with this timestamp or a later one.
     Timestamp(Timestamp),
     /// At the first retained record.
     First,

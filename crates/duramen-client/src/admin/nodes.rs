@@ -29,12 +29,12 @@ pub struct ClusterDescription {
     pub level: u32,
 }
 
-/// What became of the cluster's feature level.
+/// The cluster's feature level before and after it was finalized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finalized {
-    /// The level now.
+    /// The current level.
     pub level: u32,
-    /// The level before; the same if the cluster had the newest one already.
+    /// The previous level; equal to `level` if nothing changed.
     pub previous: u32,
 }
 
@@ -105,12 +105,12 @@ impl Admin {
         Ok(Finalized { level: answer.level, previous: answer.previous })
     }
 
-    /// Starts to remove a node. The cluster moves the node's replicas to other nodes, and then
-    /// forgets the node: [`Admin::describe_cluster`] does not list it any more.
+    /// Starts to remove a node. The cluster moves its replicas to other nodes in the background.
+    /// The removal is complete when [`Admin::describe_cluster`] no longer lists the node.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with `INVALID_REQUEST` if the node does not exist, or if the other
-    /// nodes cannot take over what it has.
+    /// nodes cannot take over its replicas.
     pub async fn remove_node(&self, node: NodeId) -> Result<(), ClientError> {
         let node_id = node.get();
         let mut attempts = Attempts::new("remove the node", self.cluster.options.request_timeout);

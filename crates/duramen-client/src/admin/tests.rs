@@ -80,7 +80,7 @@ async fn move_without_a_response_is_checked_before_an_error_is_returned() {
 }
 
 #[tokio::test]
-async fn calls_go_on_while_the_cluster_is_busy_and_end_with_a_typed_error() {
+async fn calls_are_retried_while_the_cluster_is_busy_and_end_with_a_typed_error() {
     let fake = Fake::start(2).await;
     let options = ClientOptions { request_timeout: Duration::from_millis(200), ..fake.options() };
     let client = Client::with_env(fake.env.clone(), options).await.unwrap();

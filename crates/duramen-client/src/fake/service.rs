@@ -33,7 +33,7 @@ pub(super) fn refusal(error: &v1::Error) -> Status {
 }
 
 fn error(code: ErrorCode) -> v1::Error {
-    v1::Error { code: code.into(), message: "as the test wants it".into(), ..v1::Error::default() }
+    v1::Error { code: code.into(), message: "injected by the test".into(), ..v1::Error::default() }
 }
 
 impl FakeNode {
@@ -313,7 +313,7 @@ impl AdminService for FakeNode {
         &self,
         _request: Request<v1::RemoveNodeRequest>,
     ) -> Reply<v1::RemoveNodeResponse> {
-        Err(Status::unimplemented("the fake keeps its nodes"))
+        Err(Status::unimplemented("the fake cannot remove nodes"))
     }
 
     async fn describe_cluster(

@@ -154,7 +154,7 @@ impl Member {
                 return;
             }
             let is_joining = core.epoch == 0 && matches!(failure, Failure::Refused(_));
-            if !is_joining || self.backoff.attempts() > limits::JOINS_NOT_TOLD {
+            if !is_joining || self.backoff.attempts() > limits::UNREPORTED_JOINS {
                 core.events.push(GroupEvent::Disconnected(failure.into_error()));
             }
         }

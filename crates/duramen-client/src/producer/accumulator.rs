@@ -48,7 +48,7 @@ pub(super) struct Append {
 }
 
 /// The next batch to send.
-pub(super) enum Ripe {
+pub(super) enum NextBatch {
     /// A batch.
     Batch(Box<Open>),
     /// A batch becomes ready at this time.
@@ -62,7 +62,7 @@ pub(super) enum Ripe {
 pub(super) struct Accumulator {
     full: VecDeque<Open>,
     open: Option<Open>,
-    /// Unknown outcomes, of these batches and of those that the worker has taken.
+    /// Pending outcomes of the waiting batches and of those that the worker has taken.
     unresolved: VecDeque<Arc<Outcome>>,
     /// The number of batches opened so far.
     batches: u64,
@@ -124,16 +124,18 @@ impl Accumulator {
     }
 
     /// Takes the oldest batch that is full or has waited for `linger`.
-    pub(super) fn take_ripe(&mut self, now: Instant, linger: Duration) -> Ripe {
+    pub(super) fn take_due(&mut self, now: Instant, linger: Duration) -> NextBatch {
         if let Some(full) = self.full.pop_front() {
-            return Ripe::Batch(Box::new(full));
+            return NextBatch::Batch(Box::new(full));
         }
-        let Some(since) = self.open.as_ref().map(|open| open.since) else { return Ripe::Nothing };
+        let Some(since) = self.open.as_ref().map(|open| open.since) else {
+            return NextBatch::Nothing;
+        };
         let at = end_of(since, linger);
         if at > now {
-            return Ripe::At(at);
+            return NextBatch::At(at);
         }
-        self.close_if(|_| true).map_or(Ripe::Nothing, |open| Ripe::Batch(Box::new(open)))
+        self.close_if(|_| true).map_or(NextBatch::Nothing, |open| NextBatch::Batch(Box::new(open)))
     }
 
     /// Takes the oldest batch if it was opened before `then`.
@@ -160,7 +162,7 @@ impl Accumulator {
         self.open.is_none() && self.full.is_empty()
     }
 
-    /// The outcomes that are still unknown.
+    /// Returns the pending outcomes.
     pub(super) fn unresolved(&mut self) -> Vec<Arc<Outcome>> {
         self.forget_resolved();
         self.unresolved.iter().map(Arc::clone).collect()
@@ -199,7 +201,7 @@ mod tests {
     fn new_batch_starts_with_the_size_of_the_last_one() {
         type Close = fn(&mut Accumulator);
         let closings: [(&str, Close); 4] = [
-            ("ripe", |batches| drop(batches.take_ripe(Instant::now(), Duration::ZERO))),
+            ("ripe", |batches| drop(batches.take_due(Instant::now(), Duration::ZERO))),
             ("old", |batches| drop(batches.take_older(Instant::now() + Duration::from_secs(1)))),
             ("flushed", |batches| drop(batches.take_all())),
             ("other timestamps", |batches| append(batches, 10, i64::MAX)),

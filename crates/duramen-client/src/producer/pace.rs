@@ -1,15 +1,15 @@
-//! Limits the batches in flight to an overloaded node.
+//! Limits the requests in flight to an overloaded node.
 //!
 //! Sending a batch that is then rejected wastes capacity that accepted batches could use. Therefore
 //! the window halves with every rejection, and grows by one whenever a whole window was accepted,
 //! as in TCP.
 
-/// The number of batches that may be in flight: 1 ≤ now ≤ most.
+/// The number of requests that may be in flight: 1 ≤ now ≤ most.
 #[derive(Debug)]
 pub(super) struct Pace {
     now: usize,
     most: usize,
-    /// Batches accepted since the window last changed.
+    /// Requests accepted since the window last changed.
     accepted: usize,
 }
 

@@ -28,7 +28,7 @@ impl<'a> Taken<'a> {
                 permit.forget();
                 Self { room, bytes }
             }
-            // The semaphore is never closed. In that case, there would be nothing to release.
+            // Cannot happen, because the semaphore is never closed.
             Err(_) => Self { room, bytes: 0 },
         }
     }

@@ -70,7 +70,7 @@ pub(super) fn settle(failed: Vec<Failed>, terms: &Terms<'_>) -> Settled {
             continue;
         }
         match verdict(&batch, &failure, explained) {
-            Verdict::Anew | Verdict::Never if terms.ends_at_failure => {
+            Verdict::WithNewId | Verdict::Never if terms.ends_at_failure => {
                 let error = reason(failure, batch.maybe_stored, terms);
                 batch.fail(error.clone());
                 settled.dead = Some(error);
@@ -80,7 +80,7 @@ pub(super) fn settle(failed: Vec<Failed>, terms: &Terms<'_>) -> Settled {
                 batch.alone = true;
                 settled.keep(batch);
             }
-            Verdict::Anew => {
+            Verdict::WithNewId => {
                 settled.renew = true;
                 settled.keep(batch);
             }
@@ -102,7 +102,7 @@ enum Verdict {
     /// Send the batch again in its own request.
     Alone,
     /// Send the batch again with a new producer id.
-    Anew,
+    WithNewId,
     /// Fail the batch.
     Never,
     /// Fail this batch and all others.
@@ -114,7 +114,7 @@ fn verdict(batch: &Sealed, failure: &Failure, explained: bool) -> Verdict {
         Some(ErrorCode::UnknownProducer | ErrorCode::OutOfOrderSequence) if explained => {
             Verdict::Again
         }
-        Some(ErrorCode::UnknownProducer) if !batch.maybe_stored => Verdict::Anew,
+        Some(ErrorCode::UnknownProducer) if !batch.maybe_stored => Verdict::WithNewId,
         Some(ErrorCode::ProducerFenced | ErrorCode::UnknownTopicId) => Verdict::Dead,
         Some(_) if !failure.is_transient() && !batch.alone => Verdict::Alone,
         _ if !failure.is_transient() => Verdict::Never,

@@ -279,7 +279,7 @@ async fn end_of_a_producer_affects_all_partitions() {
     // This must happen long before the response times out.
     let held = tokio::time::timeout(Duration::from_secs(5), held).await.unwrap();
     let ClientError::UnknownOutcome { source: Some(source), .. } = held.unwrap_err() else {
-        panic!("what is under way may be stored");
+        panic!("a record in flight may be stored");
     };
     assert_eq!(source.code(), Some(ErrorCode::ProducerFenced));
 }
@@ -309,7 +309,7 @@ async fn continued_producer_stores_nothing_after_a_failed_record() {
     assert_eq!(stored, [true, true, false, false, false]);
     assert!(first.send(record(1, "e")).await.is_err());
 
-    // The next process sends `b` once more, as if it had not heard of its delivery.
+    // The next process sends `b` again, as if its acknowledgement had been lost.
     fake.lock().too_large = None;
     let second = producer(&fake, continued(1)).await;
     for value in ["b", "heartwood", "c", "d"] {

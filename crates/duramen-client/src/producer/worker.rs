@@ -17,7 +17,7 @@ use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::accumulator::Ripe;
+use super::accumulator::NextBatch;
 use super::pace::Pace;
 use super::sealed::Sealed;
 use super::settle::{Failed, Settled, Terms, settle};
@@ -119,7 +119,7 @@ impl Worker {
         }
     }
 
-    /// Sends requests while the window has space. Returns when the next batch will be ready.
+    /// Sends requests while the window has space. Returns the time at which the next batch is due.
     async fn fill(&mut self, cell: &Cell) -> Option<Instant> {
         let has_work = !self.retry.is_empty() || !cell.lock().is_empty();
         if self.renew && self.window.is_empty() && has_work && !self.renew_identity(cell).await {
@@ -135,8 +135,7 @@ impl Worker {
         None
     }
 
-    /// Returns the batches of the next request. If there are none, returns when the next batch will
-    /// be ready.
+    /// Returns the batches of the next request, and the time at which a lingering batch is due.
     fn next_request(&mut self, cell: &Cell) -> (Vec<Sealed>, Option<Instant>) {
         let now = Instant::now();
         let mut batches: Vec<Sealed> = Vec::new();
@@ -147,13 +146,13 @@ impl Worker {
         {
             let next = match self.retry.pop_front() {
                 Some(batch) => batch,
-                None => match self.take_ripe(cell) {
-                    Ripe::Batch(open) => match self.seal(*open) {
+                None => match self.take_due(cell) {
+                    NextBatch::Batch(open) => match self.seal(*open) {
                         Some(batch) => batch,
                         None => continue,
                     },
-                    Ripe::At(at) => return (batches, Some(at)),
-                    Ripe::Nothing => break,
+                    NextBatch::At(at) => return (batches, Some(at)),
+                    NextBatch::Nothing => break,
                 },
             };
             if let Some(first) = batches.first() {
@@ -170,10 +169,10 @@ impl Worker {
         (batches, None)
     }
 
-    fn take_ripe(&self, cell: &Cell) -> Ripe {
+    fn take_due(&self, cell: &Cell) -> NextBatch {
         let is_flushing = self.shared.is_flushing();
         let linger = if is_flushing { Duration::ZERO } else { self.shared.options.linger };
-        cell.lock().take_ripe(Instant::now(), linger)
+        cell.lock().take_due(Instant::now(), linger)
     }
 
     fn seal(&mut self, open: super::accumulator::Open) -> Option<Sealed> {
@@ -422,8 +421,8 @@ impl Worker {
     }
 
     fn fail_all(&mut self, cell: &Cell, error: &ClientError) {
-        let under_way = std::mem::take(&mut self.window).into_iter().flat_map(|one| one.batches);
-        for mut batch in under_way {
+        let in_flight = std::mem::take(&mut self.window).into_iter().flat_map(|one| one.batches);
+        for mut batch in in_flight {
             batch.maybe_stored = true;
             batch.fail_with(error);
         }

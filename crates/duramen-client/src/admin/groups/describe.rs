@@ -146,7 +146,7 @@ pub struct CommittedOffset {
 pub struct GroupReason {
     /// A code for programs, such as `no-members`, `waits-for-revocation` or `reading`.
     pub code: String,
-    /// One line for people.
+    /// A human-readable explanation on one line.
     pub text: String,
 }
 

@@ -40,7 +40,7 @@ struct InFlight {
     sent: Instant,
     /// Whether it contains all pending offsets, not only initial positions.
     whole: bool,
-    /// Each with the part's `life`, which may have changed when the response arrives.
+    /// The offsets, each with its partition's `life`, which may change before the response arrives.
     offsets: BTreeMap<TopicPartition, (u64, GroupOffset)>,
     waiters: Vec<Waiter>,
     /// Whether further offsets did not fit. The waiters wait for them, too.

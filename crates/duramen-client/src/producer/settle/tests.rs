@@ -88,7 +88,7 @@ fn fates_of(failures: Vec<(bool, Failure)>, ends_at_failure: bool) -> (Vec<Fate>
         None => {
             let batch = kept.next().unwrap();
             let header = Batch::parse(batch.bytes.clone()).unwrap().header().clone();
-            assert_eq!(header.producer, batch.stamp, "the bytes say what the batch says");
+            assert_eq!(header.producer, batch.stamp, "the encoded header matches the stamp");
             At(batch.stamp.unwrap().base_sequence.get())
         }
     });
