@@ -99,8 +99,8 @@ impl ClusterPlan {
         true
     }
 
-    /// Uses Kafka's usual ports: 9092 for the first node, 9093 for the second one. Changes nothing
-    /// if one of them is in use.
+    /// Uses Kafka's usual ports: 9092 for the first node, 9093 for the second, and so on. Changes
+    /// nothing if one of them is in use.
     pub(crate) async fn use_kafka_ports(&mut self, env: &Env) {
         let ports = (limits::KAFKA_PORT..).map(|port| format!("{HOST}:{port}"));
         let ports: Vec<String> = ports.take(self.nodes.len()).collect();

@@ -25,10 +25,10 @@ Examples:
   duramen server --id 1 --dir data/1 --listen 127.0.0.1:7650 \\
       --seed 127.0.0.1:7650,127.0.0.1:7660,127.0.0.1:7670
 
-Three servers started with the same seed list form a cluster by themselves; a later one joins
-through any of them. Every option can also be set in the file of --config and by a variable: --id is
-id there and DURAMEN_ID here. A flag wins over a variable, a variable over the file, the file over
-the default. SIGTERM and SIGINT end the server in good order.";
+Servers started with the same seed list form a cluster; further servers join through any seed.
+Options can also be set in the --config file or the environment: --id is `id` in the file and
+DURAMEN_ID in the environment. Flags override variables, and variables override the file.
+SIGTERM and SIGINT shut the server down cleanly.";
 
 /// Options of `duramen server`. Missing ones are taken from the environment, the configuration file
 /// or the defaults.
@@ -87,10 +87,10 @@ pub(crate) struct ServerArgs {
     /// How long a new group of Kafka clients waits for more members [default: 3000]
     #[arg(long, value_name = "MS")]
     group_initial_delay_ms: Option<u64>,
-    /// Create topics that Kafka clients name and that do not exist
+    /// Create missing topics when Kafka clients request them
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     auto_create_topics: Option<bool>,
-    /// Partitions of topics that Kafka clients create without a number [default: 1]
+    /// Default number of partitions for topics that Kafka clients create [default: 1]
     #[arg(long, value_name = "N")]
     default_partitions: Option<u32>,
     /// Exit when stdin is closed, for programs that start servers and may crash

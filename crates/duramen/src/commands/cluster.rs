@@ -38,7 +38,7 @@ pub(crate) enum ClusterCommand {
     /// Show all nodes
     #[command(after_help = EXAMPLES)]
     Describe(DescribeArgs),
-    /// Complete an upgrade: allow what all nodes support now. It cannot be undone
+    /// Complete an upgrade and enable the features that all nodes support; cannot be undone
     #[command(after_help = FINALIZE_EXAMPLES)]
     Finalize(FinalizeArgs),
     /// Remove a node permanently, after moving its replicas to other nodes
@@ -92,7 +92,7 @@ async fn remove_node(args: RemoveNodeArgs, context: Context) -> Result<(), CliEr
     output::line(&format!("node {node} {state}"))
 }
 
-/// Waits until the cluster has forgotten a node. Reports how many replicas are left on it.
+/// Waits until a node is removed. Reports how many replicas are left on it.
 async fn wait_until_removed(admin: &Admin, node: NodeId) -> Result<(), CliError> {
     let mut replicas_before = None;
     loop {
@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn difference_of_a_clock_is_short() {
+    fn clock_difference_is_formatted_compactly() {
         let day = 86_400_000;
         let shown = [0, -900, 1_000, -119_000, 3_600_000, -day, 40 * day].map(clock);
         assert_eq!(shown, ["0s", "0s", "+1s", "-119s", "+60m", "-24h", "+40d"]);

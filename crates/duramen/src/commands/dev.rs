@@ -23,8 +23,8 @@ use crate::faults::{EXAMPLE, Occurrence, Plan, Target};
 use crate::nodes::{ClusterPlan, LogTo, NodePlan, wait_ready};
 use crate::signals::Signals;
 use crate::{limits, output};
-use faults::{Blow, Faults};
-use processes::{Heard, Processes};
+use faults::{FaultEffect, Faults};
+use processes::{ProcessEvent, Processes};
 use report::Reporter;
 use supervisor::{Effect, Event, Supervisor};
 
@@ -200,7 +200,7 @@ struct Dev {
 /// The event that woke the main loop.
 enum Woken {
     Signal,
-    Heard(Heard),
+    ProcessEvent(ProcessEvent),
     Ready(Result<(), CliError>),
     Found(Occurrence, Option<u64>),
     Due,
@@ -226,7 +226,7 @@ impl Dev {
             let wait = due.map_or(Duration::MAX, |due| due.saturating_sub(self.now()));
             let woken = tokio::select! {
                 () = signals.next() => Woken::Signal,
-                heard = self.processes.next() => Woken::Heard(heard),
+                heard = self.processes.next() => Woken::ProcessEvent(heard),
                 outcome = &mut ready, if is_waiting => Woken::Ready(outcome),
                 Some((occurrence, leader)) = self.lookups.next() => Woken::Found(occurrence, leader),
                 () = tokio::time::sleep(wait), if due.is_some() => Woken::Due,
@@ -244,19 +244,19 @@ impl Dev {
                 Event::Stop
             }
             Woken::Due => Event::Tick,
-            Woken::Heard(Heard::Exit((node, status))) => {
+            Woken::ProcessEvent(ProcessEvent::Exit((node, status))) => {
                 self.reporter.exited(node, status.as_ref().ok());
                 Event::Exited { node }
             }
-            Woken::Heard(Heard::Report(node, report)) => {
+            Woken::ProcessEvent(ProcessEvent::Report(node, report)) => {
                 let now = self.now();
-                let blows = self.faults.as_mut().map(|faults| faults.reported(now, node, report));
-                self.strike(blows.unwrap_or_default()).await;
+                let effects = self.faults.as_mut().map(|faults| faults.reported(now, node, report));
+                self.inject(effects.unwrap_or_default()).await;
                 Event::Tick
             }
             Woken::Found(occurrence, leader) => {
-                let blows = self.faults.as_mut().map(|faults| faults.found(&occurrence, leader));
-                self.strike(blows.unwrap_or_default()).await;
+                let effects = self.faults.as_mut().map(|faults| faults.found(&occurrence, leader));
+                self.inject(effects.unwrap_or_default()).await;
                 Event::Tick
             }
             Woken::Ready(Ok(())) => {
@@ -317,56 +317,56 @@ impl Dev {
     async fn step_faults(&mut self) {
         let now = self.now();
         if let Some(faults) = self.faults.as_mut().filter(|_| !self.supervisor.is_stopping()) {
-            let blows = faults.step(now);
-            self.strike(blows).await;
+            let effects = faults.step(now);
+            self.inject(effects).await;
         }
     }
 
-    async fn strike(&mut self, blows: Vec<Blow>) {
-        for blow in blows {
-            let dealt = match blow {
-                Blow::Say(said) => {
+    async fn inject(&mut self, effects: Vec<FaultEffect>) {
+        for effect in effects {
+            let injected = match effect {
+                FaultEffect::Say(said) => {
                     self.reporter.fault(&said);
                     continue;
                 }
-                Blow::Order { node, order } => {
+                FaultEffect::Order { node, order } => {
                     self.processes.order(node, &order).await;
                     continue;
                 }
-                Blow::Find { occurrence } => {
+                FaultEffect::Find { occurrence } => {
                     let finding = find_leader(self.env.clone(), self.plan.clone(), occurrence);
                     self.lookups.push(Box::pin(finding));
                     continue;
                 }
                 _ if self.supervisor.is_stopping() => continue,
-                Blow::Kill { node, down, id } => {
-                    let is_dealt = self.processes.signal(node, Signal::KILL);
-                    if is_dealt {
+                FaultEffect::Kill { node, down, id } => {
+                    let is_injected = self.processes.signal(node, Signal::KILL);
+                    if is_injected {
                         self.supervisor.expect_exit(node, down);
                     }
-                    (id, node, is_dealt, "kill -9")
+                    (id, node, is_injected, "kill -9")
                 }
-                Blow::Freeze { node, still: true, id } => {
+                FaultEffect::Freeze { node, still: true, id } => {
                     (id, node, self.processes.signal(node, Signal::STOP), "SIGSTOP")
                 }
-                Blow::Freeze { node, still: false, .. } => {
+                FaultEffect::Freeze { node, still: false, .. } => {
                     self.processes.signal(node, Signal::CONT);
                     continue;
                 }
             };
-            self.note(dealt);
+            self.note(injected);
         }
     }
 
     /// Counts and reports a fault that was executed or skipped.
-    fn note(&mut self, (id, node, is_dealt, how): (u64, u64, bool, &str)) {
+    fn note(&mut self, (id, node, is_injected, how): (u64, u64, bool, &str)) {
         let now = self.now();
         let Some(faults) = &mut self.faults else { return };
-        let said = match is_dealt {
+        let said = match is_injected {
             true => faults.hit(now, id, node, 1, how.to_owned()),
             false => faults.missed(now, id, node),
         };
-        if let Some(Blow::Say(said)) = said {
+        if let Some(FaultEffect::Say(said)) = said {
             self.reporter.fault(&said);
         }
     }

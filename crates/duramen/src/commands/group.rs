@@ -165,7 +165,7 @@ pub(crate) struct ResetArgs {
     /// Reset to the end
     #[arg(long, group = "target")]
     to_latest: bool,
-    /// Reset to the first record after which no record is older than this time
+    /// Reset to the first record with this timestamp or a later one
     #[arg(long, value_name = "TIME", group = "target", value_parser = TimeSpec::parse)]
     to_time: Option<TimeSpec>,
     /// Move forward by this number of records, or back if negative

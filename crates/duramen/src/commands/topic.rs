@@ -134,7 +134,7 @@ pub(crate) struct AlterArgs {
 pub(crate) fn parse_pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().into(), value.into())),
-        _ => Err("give KEY=VALUE, such as retention.ms=7d".into()),
+        _ => Err("must be KEY=VALUE, such as retention.ms=7d".into()),
     }
 }
 
@@ -226,7 +226,7 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     }
     let rows = topic.config.into_iter().filter(|entry| entry.explicit);
     let rows: Vec<Vec<String>> = rows.map(|entry| vec![entry.name, entry.value]).collect();
-    output::line(&format!("altered {}; set for it now:", topic.name))?;
+    output::line(&format!("altered {}; its settings are now:", topic.name))?;
     table::print(&["KEY", "VALUE"], rows)
 }
 
@@ -269,7 +269,7 @@ async fn ask_nodes(context: &Context, admin: &Admin, topic: &mut TopicDescriptio
                 problems.push((known.id, node, told.problem.clone()));
             }
             if told.leader == node.get() {
-                take_leaders_word(known, node, told);
+                merge_leader_view(known, node, told);
             }
         }
     }
@@ -279,7 +279,7 @@ async fn ask_nodes(context: &Context, admin: &Admin, topic: &mut TopicDescriptio
 
 /// Adds the information of the leader. The leader may not know yet that a replacement has started
 /// or ended, so it only provides the progress of the known one.
-fn take_leaders_word(known: &mut PartitionDescription, node: NodeId, told: v1::Partition) {
+fn merge_leader_view(known: &mut PartitionDescription, node: NodeId, told: v1::Partition) {
     known.leader = Some(node);
     known.leader_epoch = Term::new(told.leader_epoch);
     known.in_sync = told.in_sync.into_iter().map(NodeId::new).collect();
@@ -332,14 +332,14 @@ fn print(topic: &TopicDescription, problems: &Problems) -> Result<(), CliError> 
     table::print(&["KEY", "VALUE", "SET BY"], rows.collect())
 }
 
-/// Says how many partitions still have more or fewer replicas than the topic asks for.
+/// Describes the progress of a change to the topic's number of replicas.
 fn resizing(topic: &TopicDescription) -> Option<String> {
     let wanted = usize::try_from(topic.replication_factor).unwrap_or(usize::MAX);
     let count = topic.partitions.len();
     let done = topic.partitions.iter().filter(|found| found.replicas.len() == wanted).count();
     (done < count).then(|| {
         format!(
-            "{done} of {count} partitions have {wanted} replicas; the others follow by themselves"
+            "{done} of {count} partitions have {wanted} replicas; the others are still changing"
         )
     })
 }
@@ -440,7 +440,7 @@ mod tests {
         };
         for (told, lag) in [(None, None), (Some(replacement(Some(7))), Some(7)), (None, Some(7))] {
             let told = v1::Partition { replacement: told, ..v1::Partition::default() };
-            take_leaders_word(&mut known, NodeId::new(1), told);
+            merge_leader_view(&mut known, NodeId::new(1), told);
             assert_eq!(known.replacement.unwrap().lag_entries, lag);
         }
     }

@@ -30,7 +30,7 @@ struct State {
     /// Partitions whose next fetch starts before its offset, with the number of repeated records.
     again: BTreeMap<(String, u32), u64>,
     /// Effects that are not reported yet.
-    unsaid: BTreeMap<u64, (u64, String)>,
+    unreported: BTreeMap<u64, (u64, String)>,
 }
 
 #[derive(Debug)]
@@ -89,20 +89,20 @@ impl NodeFaults {
 
     /// Reports an effect, or stores it until the channel has space.
     fn report(&self, state: &mut State, id: u64, detail: String) {
-        let (before, _) = state.unsaid.remove(&id).unwrap_or_default();
+        let (before, _) = state.unreported.remove(&id).unwrap_or_default();
         let report = Report::Hit { id, count: before + 1, detail };
         if let Err(error) = self.reports.try_send(report)
             && let Report::Hit { id, count, detail } = error.into_inner()
         {
-            state.unsaid.insert(id, (count, detail));
+            state.unreported.insert(id, (count, detail));
         }
     }
 
     /// Takes the effects that could not be reported yet.
-    pub(crate) fn unsaid(&self) -> Vec<Report> {
-        let unsaid = std::mem::take(&mut self.lock().unsaid);
+    pub(crate) fn unreported(&self) -> Vec<Report> {
+        let unreported = std::mem::take(&mut self.lock().unreported);
         let report = |(id, (count, detail))| Report::Hit { id, count, detail };
-        unsaid.into_iter().map(report).collect()
+        unreported.into_iter().map(report).collect()
     }
 
     /// Returns the delay of the current operation by faults of this kind.
@@ -253,14 +253,14 @@ mod tests {
         let (node, mut reports) = node(7, LOST);
         let hits = (0..10_000).filter(|_| node.produce("a", 0).lost).count();
         let mut counted = 0;
-        for report in said(&mut reports).into_iter().chain(node.unsaid()) {
+        for report in said(&mut reports).into_iter().chain(node.unreported()) {
             let Report::Hit { id: 0, count, detail } = report else { panic!("{report:?}") };
             assert_eq!(detail, "a/0");
             counted += count;
         }
         assert!(hits > REPORTS_WAITING);
         assert_eq!(counted, hits as u64);
-        assert!(node.unsaid().is_empty());
+        assert!(node.unreported().is_empty());
     }
 
     #[test]

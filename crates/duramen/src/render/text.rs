@@ -7,7 +7,7 @@ use crate::time;
 
 /// The selected columns.
 #[derive(Clone, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "one switch a column, as on the command line")]
+#[expect(clippy::struct_excessive_bools, reason = "one flag per column, as on the command line")]
 pub(crate) struct TextFormat {
     pub(super) timestamp: bool,
     pub(super) partition: bool,
@@ -51,7 +51,7 @@ impl TextFormat {
 
 /// Appends a number.
 pub(super) fn number(number: u64, out: &mut Vec<u8>) {
-    write!(out, "{number}").expect("memory takes every write");
+    write!(out, "{number}").expect("writing to memory cannot fail");
 }
 
 #[cfg(test)]

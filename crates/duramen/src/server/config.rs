@@ -208,7 +208,7 @@ pub(crate) struct ServerConfig {
     pub(crate) group_assignor: &'static dyn Assignor,
     /// How long the first rebalance of an empty group of Kafka clients waits for more members.
     pub(crate) group_initial_delay: Duration,
-    /// Whether topics are created that a Kafka client names and that do not exist.
+    /// Whether missing topics are created when Kafka clients request them.
     pub(crate) auto_create_topics: bool,
     pub(crate) default_partitions: u32,
     /// The logging options.
@@ -242,7 +242,8 @@ impl ServerConfig {
         let kafka_listen = match layer.kafka_listen {
             Some(kafka) if kafka == OFF => None,
             Some(kafka) => Some(kafka),
-            // Where Kafka's clients look first, and further servers of this machine beside them.
+            // Only the server on the default port uses Kafka's, so that several can share a
+            // machine.
             None if port == limits::DEV_PORT => Some(format!("{host}:{}", limits::KAFKA_PORT)),
             None => Some(behind(limits::KAFKA_PORT_STEP)?),
         };
@@ -367,8 +368,8 @@ fn advertised(name: &str, given: Option<String>, listen: &str) -> Result<String,
     Ok(listen.to_owned())
 }
 
-/// Returns the address to advertise to Kafka clients. If the listener takes connections to all
-/// addresses of the machine, this is the one at which other clients reach it.
+/// Returns the address to advertise to Kafka clients. If the listener is bound to all addresses of
+/// the machine, uses the host that is advertised to gRPC clients.
 fn advertised_kafka(
     given: Option<String>,
     listen: &str,

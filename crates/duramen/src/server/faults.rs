@@ -13,7 +13,7 @@ use crate::faults::{NodeFaults, Order, REPORTS_WAITING, Report};
 use crate::output;
 
 /// How often to send combined reports.
-const UNSAID_INTERVAL: Duration = Duration::from_millis(200);
+const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The injected faults of this process.
 pub(super) struct Faults {
@@ -48,11 +48,11 @@ impl Faults {
 /// Writes reports to stdout until the channel is closed.
 async fn tell(env: Env, node: Arc<NodeFaults>, mut waiting: mpsc::Receiver<Report>) {
     loop {
-        let next = tokio::time::timeout(UNSAID_INTERVAL, waiting.recv()).await;
+        let next = tokio::time::timeout(REPORT_INTERVAL, waiting.recv()).await;
         let reports = match next {
             Ok(Some(report)) => vec![report],
             Ok(None) => return,
-            Err(_) => node.unsaid(),
+            Err(_) => node.unreported(),
         };
         for report in reports {
             let written = env.tasks.blocking("fault-report", move || output::json(&report));

@@ -157,7 +157,7 @@ async fn asked_to_end(signals: &mut Signals, stdin: Stdin, orders: Option<Orders
             Asked::BySignal
         }
         () = stdin_closed(orders), if stdin != Stdin::Unused => {
-            tracing::info!("stdin was closed: the node ends");
+            tracing::info!("stdin was closed: stopping the node");
             Asked::ByStdin
         }
     }

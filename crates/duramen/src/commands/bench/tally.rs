@@ -19,7 +19,7 @@ const LATENCY_US_MAX: u64 = 3_600_000_000;
 /// Creates an empty histogram with three significant digits. Its range is fixed, because
 /// `saturating_record` does not extend the range but records larger values as the maximum.
 pub(super) fn latencies() -> Latencies {
-    Histogram::new_with_max(LATENCY_US_MAX, 3).expect("an hour in three digits is allowed")
+    Histogram::new_with_max(LATENCY_US_MAX, 3).expect("the histogram's range is valid")
 }
 
 /// Adds a latency.

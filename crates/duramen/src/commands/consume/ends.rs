@@ -23,7 +23,7 @@ pub(super) struct End {
 }
 
 impl End {
-    /// Whether a record is beyond the end.
+    /// Whether the range ends before this record.
     pub(super) fn is_before(self, offset: Offset) -> bool {
         offset >= self.high_watermark
     }

@@ -91,7 +91,7 @@ pub(super) async fn run(
         consumer = client.group_consumer(group, subscription, options) => consumer?,
     };
     if !args.group.quiet {
-        consumer.listen(Teller { group: group.to_owned(), lost_at: None });
+        consumer.listen(EventPrinter { group: group.to_owned(), lost_at: None });
     }
     let outcome = reader.pump(&mut consumer, &mut signals).await;
     let outcome = outcome.and_then(|ended| reader.flush().map(|()| ended));
@@ -264,13 +264,13 @@ fn same(granted: &[NamedPartition], assigned: &[NamedPartition]) -> bool {
 }
 
 /// Reports group events on stderr.
-struct Teller {
+struct EventPrinter {
     group: String,
     /// When the unreachable coordinator was last reported.
     lost_at: Option<Instant>,
 }
 
-impl RebalanceListener for Teller {
+impl RebalanceListener for EventPrinter {
     fn event(&mut self, event: &GroupEvent) {
         if matches!(event, GroupEvent::Disconnected(_)) {
             // Every attempt, several per second, reports this.

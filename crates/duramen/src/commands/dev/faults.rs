@@ -10,7 +10,7 @@ use crate::faults::{
 
 /// An action to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Blow {
+pub(super) enum FaultEffect {
     /// Send an order to a node.
     Order {
         /// The node.
@@ -42,12 +42,12 @@ pub(super) enum Blow {
         occurrence: Occurrence,
     },
     /// Report an event of a fault.
-    Say(Said),
+    Say(FaultEvent),
 }
 
 /// An event of a fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Said {
+pub(super) struct FaultEvent {
     /// The fault's number in the plan, starting at 1.
     pub(super) fault: usize,
     /// Its kind.
@@ -112,63 +112,69 @@ impl Faults {
     }
 
     /// Returns the actions that are due.
-    pub(super) fn step(&mut self, now: Duration) -> Vec<Blow> {
+    pub(super) fn step(&mut self, now: Duration) -> Vec<FaultEffect> {
         let Some(since) = self.since else { return Vec::new() };
         let at = now.saturating_sub(since);
-        let mut blows = Vec::new();
+        let mut effects = Vec::new();
         for change in self.schedule.step(at) {
             match change {
                 Change::Begin(occurrence) => match &occurrence.target {
-                    Target::Leader { .. } => blows.push(Blow::Find { occurrence }),
+                    Target::Leader { .. } => effects.push(FaultEffect::Find { occurrence }),
                     Target::Node(node) => {
                         let nodes = vec![*node];
-                        self.strike(&occurrence, nodes, &mut blows);
+                        self.inject(&occurrence, nodes, &mut effects);
                     }
                     Target::All | Target::Any => {
                         let nodes = (1..=self.nodes).collect();
-                        self.strike(&occurrence, nodes, &mut blows);
+                        self.inject(&occurrence, nodes, &mut effects);
                     }
                 },
-                Change::End { id } => self.end(id, at, &mut blows),
+                Change::End { id } => self.end(id, at, &mut effects),
             }
         }
-        blows
+        effects
     }
 
     /// Starts a fault after its leader was looked up. Skips it if there is no leader.
-    pub(super) fn found(&mut self, occurrence: &Occurrence, leader: Option<u64>) -> Vec<Blow> {
-        let mut blows = Vec::new();
+    pub(super) fn found(
+        &mut self,
+        occurrence: &Occurrence,
+        leader: Option<u64>,
+    ) -> Vec<FaultEffect> {
+        let mut effects = Vec::new();
         match leader {
-            Some(node) => self.strike(occurrence, vec![node], &mut blows),
+            Some(node) => self.inject(occurrence, vec![node], &mut effects),
             None => {
                 let detail = format!("{} is unknown", occurrence.target);
-                blows.extend(self.say(occurrence.id, "skipped", occurrence.at, None, detail));
+                effects.extend(self.say(occurrence.id, "skipped", occurrence.at, None, detail));
             }
         }
-        blows
+        effects
     }
 
-    fn strike(&mut self, occurrence: &Occurrence, nodes: Vec<u64>, blows: &mut Vec<Blow>) {
+    fn inject(&mut self, occurrence: &Occurrence, nodes: Vec<u64>, effects: &mut Vec<FaultEffect>) {
         let Some(fault) = self.plan.faults.get(occurrence.fault) else { return };
         let (id, at, action) = (occurrence.id, occurrence.at, fault.action.clone());
         let (kind, down) = (action.kind, fault.down);
         if kind.shape() != Shape::Once {
             let node = if nodes.len() == 1 { nodes.first().copied() } else { None };
-            blows.extend(self.say(id, "begin", at, node, length(fault.length)));
+            effects.extend(self.say(id, "begin", at, node, length(fault.length)));
         }
         for node in &nodes {
             let node = *node;
-            blows.push(match kind {
-                Kind::Kill => Blow::Kill { node, down, id },
-                Kind::Freeze => Blow::Freeze { node, still: true, id },
+            effects.push(match kind {
+                Kind::Kill => FaultEffect::Kill { node, down, id },
+                Kind::Freeze => FaultEffect::Freeze { node, still: true, id },
                 Kind::LeaderChange => {
                     let partition = match &occurrence.target {
                         Target::Leader { topic, partition } => Some((topic.clone(), *partition)),
                         _ => None,
                     };
-                    Blow::Order { node, order: Order::HandOver { id, partition } }
+                    FaultEffect::Order { node, order: Order::HandOver { id, partition } }
                 }
-                _ => Blow::Order { node, order: Order::Begin { id, action: action.clone() } },
+                _ => {
+                    FaultEffect::Order { node, order: Order::Begin { id, action: action.clone() } }
+                }
             });
         }
         if !matches!(kind, Kind::Kill | Kind::LeaderChange) {
@@ -176,18 +182,18 @@ impl Faults {
         }
     }
 
-    fn end(&mut self, id: u64, at: Duration, blows: &mut Vec<Blow>) {
+    fn end(&mut self, id: u64, at: Duration, effects: &mut Vec<FaultEffect>) {
         let Some(nodes) = self.active.remove(&id) else { return };
         let is_freeze = self.kind(id) == Some(Kind::Freeze);
         for node in &nodes {
             let node = *node;
-            blows.push(match is_freeze {
-                true => Blow::Freeze { node, still: false, id },
-                false => Blow::Order { node, order: Order::End { id } },
+            effects.push(match is_freeze {
+                true => FaultEffect::Freeze { node, still: false, id },
+                false => FaultEffect::Order { node, order: Order::End { id } },
             });
         }
         let node = if nodes.len() == 1 { nodes.first().copied() } else { None };
-        blows.extend(self.say(id, "end", at, node, String::new()));
+        effects.extend(self.say(id, "end", at, node, String::new()));
     }
 
     /// Returns the orders for a node that was just started.
@@ -201,7 +207,12 @@ impl Faults {
     }
 
     /// Handles a node's report. If the node could not transfer its leadership, it is killed.
-    pub(super) fn reported(&mut self, now: Duration, node: u64, report: Report) -> Vec<Blow> {
+    pub(super) fn reported(
+        &mut self,
+        now: Duration,
+        node: u64,
+        report: Report,
+    ) -> Vec<FaultEffect> {
         match report {
             Report::Hit { id, count, detail } => {
                 if self.kind(id).is_some_and(|kind| kind.shape() == Shape::Once) {
@@ -215,7 +226,7 @@ impl Faults {
                 self.say(id, "skipped", at, Some(node), why).into_iter().collect()
             }
             Report::Moved { id, moved: 0, .. } => {
-                vec![Blow::Kill { node, down: Duration::ZERO, id }]
+                vec![FaultEffect::Kill { node, down: Duration::ZERO, id }]
             }
             Report::Moved { id, led, moved } => {
                 let detail = format!("{moved} of {led} partitions");
@@ -237,18 +248,18 @@ impl Faults {
         node: u64,
         count: u64,
         detail: String,
-    ) -> Option<Blow> {
+    ) -> Option<FaultEffect> {
         let kind = self.kind(id)?;
         *self.counts.entry(kind).or_default() += count;
         let mut said = self.say(id, "hit", self.at(now), Some(node), detail)?;
-        if let Blow::Say(said) = &mut said {
+        if let FaultEffect::Say(said) = &mut said {
             said.count = count;
         }
         Some(said)
     }
 
     /// Records that an action was skipped because the node is not running.
-    pub(super) fn missed(&self, now: Duration, id: u64, node: u64) -> Option<Blow> {
+    pub(super) fn missed(&self, now: Duration, id: u64, node: u64) -> Option<FaultEffect> {
         self.say(id, "skipped", self.at(now), Some(node), "the node is not running".to_owned())
     }
 
@@ -263,9 +274,9 @@ impl Faults {
         at: Duration,
         node: Option<u64>,
         detail: String,
-    ) -> Option<Blow> {
+    ) -> Option<FaultEffect> {
         let (kind, fault) = (self.kind(id)?, fault_of(id) + 1);
-        Some(Blow::Say(Said { fault, kind, what, at, node, count: 0, detail }))
+        Some(FaultEffect::Say(FaultEvent { fault, kind, what, at, node, count: 0, detail }))
     }
 }
 
@@ -290,20 +301,23 @@ mod tests {
     }
 
     /// Returns the actions without the reports.
-    fn blows(blows: Vec<Blow>) -> Vec<Blow> {
-        blows.into_iter().filter(|blow| !matches!(blow, Blow::Say(_))).collect()
+    fn effects(effects: Vec<FaultEffect>) -> Vec<FaultEffect> {
+        effects.into_iter().filter(|effect| !matches!(effect, FaultEffect::Say(_))).collect()
     }
 
     #[test]
     fn operation_faults_are_sent_to_all_nodes_including_restarted_ones() {
         let mut faults = faults("[[fault]]\nkind = 'lost_ack'\nstart = '5s'\nfor = '10s'\n");
         assert_eq!(faults.next_due(), Some(secs(105)));
-        let begun = blows(faults.step(secs(105)));
+        let begun = effects(faults.step(secs(105)));
         assert_eq!(begun.len(), 3);
-        assert!(matches!(begun[2], Blow::Order { node: 3, order: Order::Begin { id: 0, .. } }));
+        assert!(matches!(
+            begun[2],
+            FaultEffect::Order { node: 3, order: Order::Begin { id: 0, .. } }
+        ));
         assert_eq!(faults.orders_for(2).len(), 1);
-        let end = |node| Blow::Order { node, order: Order::End { id: 0 } };
-        assert_eq!(blows(faults.step(secs(115))), [end(1), end(2), end(3)]);
+        let end = |node| FaultEffect::Order { node, order: Order::End { id: 0 } };
+        assert_eq!(effects(faults.step(secs(115))), [end(1), end(2), end(3)]);
         assert_eq!((faults.orders_for(2), faults.next_due()), (Vec::new(), None));
         let report = Report::Hit { id: 0, count: 4, detail: "a/0".into() };
         assert_eq!(faults.reported(secs(116), 1, report).len(), 1);
@@ -313,10 +327,10 @@ mod tests {
     #[test]
     fn node_is_frozen_and_resumed() {
         let mut faults = faults("[[fault]]\nkind = 'freeze'\nfor = '2s'\ntarget = 2\n");
-        let freeze = |still| Blow::Freeze { node: 2, still, id: 0 };
-        assert_eq!(blows(faults.step(secs(100))), [freeze(true)]);
+        let freeze = |still| FaultEffect::Freeze { node: 2, still, id: 0 };
+        assert_eq!(effects(faults.step(secs(100))), [freeze(true)]);
         assert_eq!(faults.orders_for(2), []);
-        assert_eq!(blows(faults.step(secs(102))), [freeze(false)]);
+        assert_eq!(effects(faults.step(secs(102))), [freeze(false)]);
     }
 
     #[test]
@@ -324,11 +338,11 @@ mod tests {
         let mut faults =
             faults("[[fault]]\nkind = 'kill'\ntarget = 'leader of a/1'\ndown = '3s'\n");
         let found = faults.step(secs(100));
-        let [Blow::Find { occurrence }] = &found[..] else { panic!("{found:?}") };
-        let kill = Blow::Kill { node: 3, down: secs(3), id: 0 };
+        let [FaultEffect::Find { occurrence }] = &found[..] else { panic!("{found:?}") };
+        let kill = FaultEffect::Kill { node: 3, down: secs(3), id: 0 };
         assert_eq!(faults.found(occurrence, Some(3)), [kill]);
         let skipped = faults.found(occurrence, None);
-        let [Blow::Say(said)] = &skipped[..] else { panic!("{skipped:?}") };
+        let [FaultEffect::Say(said)] = &skipped[..] else { panic!("{skipped:?}") };
         assert_eq!((said.what, said.detail.as_str()), ("skipped", "the leader of a/1 is unknown"));
         assert_eq!(faults.counts()[&Kind::Kill], 0, "only executed faults are counted");
         assert!(faults.hit(secs(101), 0, 3, 1, String::new()).is_some());
@@ -339,11 +353,11 @@ mod tests {
     fn leader_that_cannot_transfer_its_leadership_is_killed() {
         let mut faults = faults("[[fault]]\nkind = 'leader_change'\ntarget = 1\n");
         let order = Order::HandOver { id: 0, partition: None };
-        assert_eq!(faults.step(secs(100)), [Blow::Order { node: 1, order }]);
-        let kill = Blow::Kill { node: 1, down: Duration::ZERO, id: 0 };
+        assert_eq!(faults.step(secs(100)), [FaultEffect::Order { node: 1, order }]);
+        let kill = FaultEffect::Kill { node: 1, down: Duration::ZERO, id: 0 };
         let moved = |led, moved| Report::Moved { id: 0, led, moved };
         assert_eq!(faults.reported(secs(101), 1, moved(2, 0)), [kill]);
-        assert_eq!(blows(faults.reported(secs(101), 1, moved(0, 0))), []);
+        assert_eq!(effects(faults.reported(secs(101), 1, moved(0, 0))), []);
         faults.reported(secs(101), 1, moved(2, 2));
         assert_eq!(faults.counts()[&Kind::LeaderChange], 1);
     }
@@ -351,7 +365,7 @@ mod tests {
     #[test]
     fn failed_sync_does_not_fail_again_after_the_restart() {
         let mut faults = faults("[[fault]]\nkind = 'fsync_error'\ntarget = 1\n");
-        assert_eq!(blows(faults.step(secs(100))).len(), 1);
+        assert_eq!(effects(faults.step(secs(100))).len(), 1);
         assert_eq!(faults.orders_for(1).len(), 1, "no sync has failed yet");
         faults.reported(secs(101), 1, Report::Hit { id: 0, count: 1, detail: "EIO".into() });
         assert_eq!(faults.orders_for(1), []);

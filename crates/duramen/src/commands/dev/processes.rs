@@ -91,13 +91,13 @@ impl Processes {
     }
 
     /// Returns the next exit or report of a node.
-    pub(super) async fn next(&mut self) -> Heard {
+    pub(super) async fn next(&mut self) -> ProcessEvent {
         tokio::select! {
-            Some((node, report)) = self.said.recv() => Heard::Report(node, report),
+            Some((node, report)) = self.said.recv() => ProcessEvent::Report(node, report),
             Some((id, status)) = self.exits.next() => {
                 self.stdins.remove(&id);
                 self.pids.remove(&id);
-                Heard::Exit((id, status))
+                ProcessEvent::Exit((id, status))
             }
             else => std::future::pending().await,
         }
@@ -139,7 +139,7 @@ impl Processes {
 }
 
 /// An event from a node's process.
-pub(super) enum Heard {
+pub(super) enum ProcessEvent {
     /// The process exited.
     Exit(Exit),
     /// The node reports a fault.

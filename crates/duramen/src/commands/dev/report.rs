@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::faults::Said;
+use super::faults::FaultEvent;
 use crate::faults::Kind;
 use crate::nodes::{ClusterPlan, NodePlan};
 use crate::{limits, output};
@@ -66,8 +66,8 @@ impl Reporter {
     }
 
     /// An event of a fault.
-    pub(super) fn fault(&self, said: &Said) {
-        let Said { fault, kind, what, at, node, count, detail } = said;
+    pub(super) fn fault(&self, said: &FaultEvent) {
+        let FaultEvent { fault, kind, what, at, node, count, detail } = said;
         if self.json {
             let at_ms = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
             return event(json!({

@@ -136,7 +136,7 @@ fn row(step: &ResetStep) -> Vec<String> {
     ]
 }
 
-/// Returns the requested offset of a step that goes to another one.
+/// Describes the requested offset if it was outside of the partition's retained range.
 fn asked(clamp: Clamp) -> String {
     match clamp {
         Clamp::ToLogStart(asked) => format!("{asked}, already deleted"),

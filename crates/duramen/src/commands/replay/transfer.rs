@@ -41,7 +41,7 @@ pub(super) struct Transfer {
     pub(super) merge: bool,
 }
 
-/// What was done.
+/// The summary that a replay prints.
 #[derive(Debug, Serialize)]
 struct Summary {
     from: String,
@@ -66,7 +66,7 @@ impl Transfer {
         let lock_path = self.path.with_extension("lock");
         let _lock = disk.lock(&lock_path).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => {
-                CliError::Failed("this replay is running already, in another process".into())
+                CliError::Failed("this replay is already running in another process".into())
             }
             _ => CliError::file("lock", &lock_path)(error),
         })?;
@@ -97,9 +97,8 @@ impl Transfer {
         self.finish(&state, outcome, &counts, (resumed, took))
     }
 
-    /// Replays until the ranges are done, something fails or a signal comes. Saves the state before
-    /// the first record and after the last. `forgotten` is a target partition whose nodes have
-    /// forgotten the producer.
+    /// Makes one attempt at the replay. Saves the state before the first record and after the last.
+    /// `forgotten` is a target partition whose nodes have forgotten the producer.
     async fn attempt(
         &self,
         forgotten: Option<PartitionId>,
@@ -130,10 +129,10 @@ impl Transfer {
             partitions: u32::try_from(state.targets.len()).unwrap_or(u32::MAX),
         };
         let (items, waiting) = mpsc::channel(limits::DELIVERIES);
-        let mut keeper = Keeper { transfer: self, state, counts };
+        let mut tracker = ProgressTracker { transfer: self, state, counts };
         let (fed, kept) =
-            tokio::join!(Box::pin(feed.run(items, signals)), Box::pin(keeper.run(waiting)));
-        // The first failure stops the producer, and causes the others.
+            tokio::join!(Box::pin(feed.run(items, signals)), Box::pin(tracker.run(waiting)));
+        // The first failure stops the producer and is the cause of all later ones.
         let ended = producer.close().await;
         state.is_exact = kept.is_ok() && ended.is_ok();
         self.save(state)?;
@@ -244,7 +243,7 @@ struct Counts {
     found: u64,
 }
 
-/// A record of the source that belongs into the target.
+/// A source record that is copied to the target.
 #[derive(Debug)]
 struct Item {
     /// Source partition, and the offset after the record.
@@ -255,7 +254,7 @@ struct Item {
     delivery: Option<Delivery>,
 }
 
-/// Reads, paces and sends.
+/// Reads records from the source and sends them to the target at the requested pace.
 struct Feed<'a> {
     source: Source,
     producer: Producer,
@@ -366,13 +365,13 @@ fn produced(record: ConsumerRecord, target: u32) -> ProducerRecord {
 }
 
 /// Waits for the deliveries in order and records them in the state.
-struct Keeper<'a> {
+struct ProgressTracker<'a> {
     transfer: &'a Transfer,
     state: &'a mut State,
     counts: &'a mut Counts,
 }
 
-impl Keeper<'_> {
+impl ProgressTracker<'_> {
     async fn run(&mut self, mut waiting: mpsc::Receiver<Item>) -> Result<(), CliError> {
         let mut saved = Instant::now();
         while let Some(Item { source, target, delivery }) = waiting.recv().await {

@@ -55,7 +55,7 @@ pub(super) async fn run(args: MoveArgs, context: &Context) -> Result<(), CliErro
             let waited = wait(context, &admin, &replica).await;
             if matches!(waited, Err(CliError::Client(_))) {
                 output::note(
-                    "the move continues by itself; duramen topic describe shows its state",
+                    "the move continues in the background; duramen topic describe shows its state",
                 );
             }
             (waited?, "done:")
