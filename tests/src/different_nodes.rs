@@ -38,7 +38,7 @@ const WRONG_FOR: Duration = Duration::from_secs(70);
 
 const GROUP: &str = "readers";
 
-/// Something that the client cannot do itself.
+/// A request from the client to the driver of the simulation.
 #[derive(Clone, Copy, Debug)]
 enum Order {
     Stop(u64),

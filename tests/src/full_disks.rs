@@ -46,7 +46,7 @@ pub struct Case {
 /// The number of acknowledged records.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Figures {
-    /// Before a record was rejected.
+    /// Records acknowledged before the first rejection.
     pub before: usize,
     /// Records acknowledged after retention was lowered.
     pub after: usize,

@@ -1,5 +1,5 @@
-//! Hostile clients: they send every call of the public API to live nodes, with valid envelopes
-//! whose contents claim anything, in sequences and in parallel. Some of them read no responses.
+//! Hostile clients send every call of the public API to live nodes, in sequence and in parallel.
+//! The requests are well-formed but have arbitrary contents. Some clients never read the responses.
 //!
 //! The nodes must survive, their memory must stay bounded, and an ordinary client must not notice.
 
@@ -46,18 +46,18 @@ const MEMORY_MAX: u64 = 768 << 20;
 /// The longest time that the ordinary client may wait for one of its records.
 const NOTICED_MAX: Duration = Duration::from_secs(5);
 
-/// Interval between two looks at the nodes.
+/// Interval between two checks of the nodes.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Interval between two lines about the progress.
+/// Interval between two progress messages.
 const PROGRESS: Duration = Duration::from_secs(60);
 
-/// The size of a run.
+/// Options of a run.
 #[derive(Clone, Debug)]
 pub struct HostileOptions {
     /// Duration of the run.
     pub time: Duration,
-    /// Determines what every client sends.
+    /// Seed for generating the requests.
     pub seed: u64,
     /// Number of parallel hostile clients.
     pub clients: u64,
@@ -144,7 +144,7 @@ pub async fn hostile(program: &Path, options: HostileOptions) -> Outcome<(Figure
     }
     found.extend(memory.finding(MEMORY_MAX));
     if let Err(error) = cluster.wait_ready().await {
-        found.push(format!("a node does not serve any more: {error}"));
+        found.push(format!("a node no longer responds: {error}"));
     }
     let mut figures = Figures::default();
     let statuses: Map<String, Value> =
@@ -224,7 +224,7 @@ async fn lie_until(
     Ok(statuses)
 }
 
-/// Calls a random method. Returns the gRPC status, or what else happened.
+/// Calls a random method. Returns the gRPC status, or a description of another outcome.
 async fn call_once(
     client: &mut RawClient,
     schema: &Schema,

@@ -166,7 +166,7 @@ fn seeds() -> Vec<String> {
     (1..=NODES).map(|node| format!("{}:7650", name(node))).collect()
 }
 
-/// The time of a clock that is right, for a process that starts now.
+/// Returns the correct wall-clock time for a process that starts now.
 fn time() -> Timestamp {
     let elapsed = turmoil::sim_elapsed().unwrap_or_default();
     EPOCH.saturating_add_millis(i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX))

@@ -17,7 +17,7 @@ fn errors(output: &Output) -> String {
 }
 
 #[test]
-fn every_decoder_accepts_arbitrary_input() {
+fn every_decoder_survives_arbitrary_input() {
     let (output, figures) = fuzz(&["--seconds", "20", "--seed", "7"]);
     assert!(output.status.success(), "{}", errors(&output));
     for (name, executions) in figures["by_decoder"].as_object().expect("figures by decoder") {

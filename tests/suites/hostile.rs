@@ -192,7 +192,7 @@ async fn node_rejects_topics_and_connections_that_need_too_many_files() {
     for _ in 0..FILES_MAX {
         idle.push(tokio::net::TcpStream::connect(&address).await.unwrap());
     }
-    // New segments and votes still find a file.
+    // File descriptors remain for new segments and votes.
     produce_everywhere(&client, "fits", 40).await.unwrap();
     let open = format!("/proc/{}/fd", cluster.nodes[0].pid().unwrap());
     let open = std::fs::read_dir(open).unwrap().count();

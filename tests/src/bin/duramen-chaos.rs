@@ -17,7 +17,7 @@ Examples:
   cargo xtask chaos --scenario nats-7567
   cargo xtask chaos --scenario all
 
-DURAMEN_PROGRAM names another program to test than the one built beside this.";
+DURAMEN_PROGRAM selects another program to test, such as a release build.";
 
 /// Injects faults into clusters of real processes under load and checks that no acknowledged record
 /// is lost.

@@ -18,7 +18,7 @@ Examples:
   duramen-fuzz --seconds 600                       all decoders, ten minutes in total
   duramen-fuzz --seconds 60 --target log-directory --seed 7
   duramen-fuzz --target log-directory --input FILE     repeat one input
-  duramen-fuzz --seconds 3600 --coverage           with libFuzzer, where nightly and cargo-fuzz are";
+  duramen-fuzz --seconds 3600 --coverage           use libFuzzer; needs nightly and cargo-fuzz";
 
 /// Feeds damaged variants of valid inputs to every decoder of data from disk or network.
 #[derive(Debug, Parser)]

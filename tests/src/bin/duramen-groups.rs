@@ -54,8 +54,8 @@ enum What {
         seconds: u64,
         #[arg(long, default_value_t = 3)]
         session_seconds: u64,
-        /// Maximum time that a partition may not be read, in addition to the session of a killed
-        /// member
+        /// Longest allowed pause in reading a partition, in addition to the session timeout of a
+        /// killed member
         #[arg(long, default_value_t = 1_000)]
         gap_max_ms: u64,
     },
@@ -68,7 +68,7 @@ enum What {
         offsets: u32,
         /// Number of commits in flight
         #[arg(long, default_value_t = 64)]
-        under_way: u64,
+        in_flight: u64,
         /// Number of commits per group
         #[arg(long, default_value_t = 2)]
         times: u64,
@@ -95,8 +95,8 @@ async fn main() -> ExitCode {
             let gap_max = Some(Duration::from_millis(gap_max_ms));
             moves(&program, MoveOptions { partitions, members, seconds, session, gap_max }).await
         }
-        What::Many { groups, offsets, under_way, times } => {
-            many(&program, ManyOptions { groups, offsets, under_way, times }).await
+        What::Many { groups, offsets, in_flight, times } => {
+            many(&program, ManyOptions { groups, offsets, in_flight, times }).await
         }
         What::Zombie => {
             let mut figures = Figures::default();

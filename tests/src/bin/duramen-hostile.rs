@@ -8,17 +8,17 @@ use clap::Parser;
 use duramen_tests::campaign::{finish, progress};
 use duramen_tests::hostile::{CrowdOptions, HostileOptions, crowd, hostile};
 
-/// Sends random and false requests of every kind to live nodes, while another client produces and
+/// Sends random and forged requests of every kind to live nodes, while another client produces and
 /// reads.
 #[derive(Debug, Parser)]
 #[command(after_help = "Examples:
   cargo xtask hostile --minutes 60
   cargo xtask hostile --crowd 1000 --memory-mb 1024,768,512,384,256,192,128")]
 struct Arguments {
-    /// Duration of the run, or of each run with another memory limit
+    /// Duration of the run; with --memory-mb, duration for each limit
     #[arg(long, default_value_t = 1.0)]
     minutes: f64,
-    /// Determines the requests
+    /// Seed for generating the requests
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Number of parallel hostile clients

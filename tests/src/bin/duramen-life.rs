@@ -1,4 +1,4 @@
-//! `cargo xtask life`: takes a cluster of real processes through its life.
+//! `cargo xtask life`: tests the life cycle of a cluster of real processes.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -15,7 +15,7 @@ use crate::processes::Outcome;
 const TICK: Duration = Duration::from_millis(5);
 
 /// Maximum number of records in flight.
-const UNDER_WAY: usize = 20_000;
+const IN_FLIGHT_MAX: usize = 20_000;
 
 /// A running producer.
 pub(super) struct Feed {
@@ -34,7 +34,7 @@ impl Feed {
         task.spawn(async move {
             let options = ProducerOptions::default();
             let producer = client.producer(TOPIC, options).await?;
-            let mut under_way: VecDeque<Delivery> = VecDeque::new();
+            let mut in_flight: VecDeque<Delivery> = VecDeque::new();
             let mut tick = tokio::time::interval(TICK);
             let mut credit = 0;
             while !stopped.load(Ordering::Relaxed) && counted.load(Ordering::Relaxed) < most {
@@ -46,15 +46,15 @@ impl Feed {
                     let partition = u32::try_from(number % u64::from(partitions)).unwrap_or(0);
                     let mut record = ProducerRecord::new(format!("record {number:>20}"));
                     record.partition = Some(PartitionId::new(partition));
-                    under_way.push_back(producer.send(record).await?);
-                    if under_way.len() >= UNDER_WAY
-                        && let Some(first) = under_way.pop_front()
+                    in_flight.push_back(producer.send(record).await?);
+                    if in_flight.len() >= IN_FLIGHT_MAX
+                        && let Some(first) = in_flight.pop_front()
                     {
                         first.await?;
                     }
                 }
             }
-            for delivery in under_way {
+            for delivery in in_flight {
                 delivery.await?;
             }
             Ok(())

@@ -21,7 +21,7 @@ pub struct ManyOptions {
     /// Number of offsets per group.
     pub offsets: u32,
     /// Number of commits in flight.
-    pub under_way: u64,
+    pub in_flight: u64,
     /// Number of commits per group.
     pub times: u64,
 }
@@ -105,7 +105,7 @@ async fn commit_all(
 ) -> Outcome<Vec<Duration>> {
     let next = Arc::new(AtomicU64::new(0));
     let mut tasks = JoinSet::new();
-    for _ in 0..options.under_way {
+    for _ in 0..options.in_flight {
         let (client, partitions, next) =
             (client.clone(), Arc::clone(partitions), Arc::clone(&next));
         tasks.spawn(async move {

@@ -32,7 +32,7 @@ pub struct MoveOptions {
     pub seconds: u64,
     /// Session timeout of all members.
     pub session: Duration,
-    /// Maximum time that a partition may not be read, in addition to the session of a killed
+    /// Longest allowed pause in reading a partition, in addition to the session timeout of a killed
     /// member. `None` if other load makes the limit meaningless.
     pub gap_max: Option<Duration>,
 }

@@ -1,4 +1,4 @@
-//! Records which records the consumers of a group have processed.
+//! Tracks which records the consumers of a group have processed.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

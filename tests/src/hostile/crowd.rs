@@ -27,7 +27,7 @@ const SLOWEST_MAX: Duration = Duration::from_secs(10);
 /// Size of a record in bytes.
 const VALUE_BYTES: usize = 1_000;
 
-/// The size of a run.
+/// Options of a run.
 #[derive(Clone, Debug)]
 pub struct CrowdOptions {
     /// Number of clients that produce and read.

@@ -9,10 +9,10 @@ use crate::processes::{Node, Outcome};
 /// its caches are full, so more growth is a leak.
 const GROWTH_MAX: f64 = 1.25;
 
-/// Runs with fewer looks than this are too short to judge growth: half an hour.
+/// Minimum number of samples for judging growth: half an hour's worth.
 const LOOKS_MIN: usize = 3_600;
 
-/// The memory of each node, in bytes, at every look.
+/// Samples of each node's memory, in bytes.
 #[derive(Clone, Debug)]
 pub(super) struct Memory {
     nodes: Vec<Vec<u64>>,
@@ -39,7 +39,7 @@ impl Memory {
         Ok(())
     }
 
-    /// Returns a finding if a node used more than `bytes_max`, or more and more.
+    /// Returns a finding if a node's memory exceeded `bytes_max` or kept growing.
     pub(super) fn finding(&self, bytes_max: u64) -> Option<String> {
         let peak = self.peak();
         if peak > bytes_max {

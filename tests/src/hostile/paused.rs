@@ -8,7 +8,7 @@ use prost::Message as _;
 use super::raw::{RawClient, framed};
 use crate::processes::Outcome;
 
-/// The default window of HTTP/2: as much is received before the application reads.
+/// The default HTTP/2 window: the number of bytes received before the application must read.
 const WINDOW: u32 = 65_535;
 
 /// A paused consumer with a stream for each partition. Dropping it closes the connection.

@@ -1,4 +1,4 @@
-//! An HTTP/2 client for misbehavior: it sends arbitrary bytes and reads only on request.
+//! A misbehaving HTTP/2 client, which sends arbitrary bytes and reads only on request.
 
 use std::convert::Infallible;
 use std::time::Duration;

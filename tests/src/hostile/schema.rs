@@ -186,7 +186,7 @@ fn number(message: &str, field: &str, random: &SeededRandom) -> u64 {
     if message.ends_with(".CreateTopicRequest") && field == "partitions" {
         return pick(random, &[0, 1, 2, 10_001, 0x7fff_ffff, 0xffff_ffff]);
     }
-    // The nodes under test must stay.
+    // Never remove a node under test.
     if message.ends_with(".RemoveNodeRequest") {
         return pick(random, &[0, 99, u64::MAX]);
     }

@@ -45,7 +45,7 @@ impl Machines {
         Ok(Self { cluster, program: program.to_owned(), next_id: 2 })
     }
 
-    /// Lets an event happen, does the operator's work, and waits until the cluster has recovered.
+    /// Applies an event, runs the operator's commands, and waits until the cluster has recovered.
     ///
     /// # Errors
     /// A command failed, or the cluster has not recovered in time.

@@ -133,7 +133,7 @@ async fn all_rounds(options: &LifeOptions, machines: &mut Machines, seen: &mut S
     Ok(())
 }
 
-/// Lets an event happen while clients are running, and checks the result.
+/// Applies an event while clients are running, and checks the result.
 async fn round(
     machines: &mut Machines,
     event: Event,
@@ -144,7 +144,7 @@ async fn round(
     clients.load.wait_acknowledged(PARTITIONS, RECORDS).await?;
     let mut steps = Steps::new();
     if event == Event::Relocate {
-        // Clients only know the old addresses, so others must follow.
+        // The clients only know the old addresses, so they must be replaced.
         clients.finish().await?;
         machines.apply(event, random).await?;
         clients = Clients::start(machines, seen).await?;

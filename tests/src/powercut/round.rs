@@ -91,8 +91,8 @@ async fn targets(machines: &Machines, round_plan: RoundPlan) -> Outcome<Vec<u64>
     })
 }
 
-/// Lets one disk lie for a while, then cuts its node's power. The node stays down until the others
-/// are available again: only together with them would its lost data concern a majority.
+/// Lets one disk ignore syncs for a while, then cuts its node's power. The node stays down until
+/// the others serve again, so that it cannot form a majority that lacks the lost data.
 async fn lie(machines: &mut Machines, round_plan: RoundPlan, load: &Load) -> Outcome<Duration> {
     machines.disk(round_plan.node)?.set_lying(true);
     load.wait_acknowledged(PARTITIONS, round_plan.calm).await?;

@@ -101,8 +101,8 @@ impl Cluster {
         self.nodes.iter_mut().filter(|node| !node.is_started()).try_for_each(Node::start)
     }
 
-    /// Waits until every node serves and knows every other as alive.
     /// Waits until every node is ready and considers all others alive.
+    ///
     /// # Errors
     /// They are not ready in time.
     pub async fn wait_ready(&self) -> Outcome {

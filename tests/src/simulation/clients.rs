@@ -76,7 +76,7 @@ async fn connect(world: &World, number: u64) -> Option<Client> {
     }
 }
 
-/// Makes a producer of a topic a new process of the history.
+/// Wraps a producer in a writer with a new process number.
 fn writer(world: &World, topic: usize, producer: Producer, value_bytes: usize) -> Writer {
     let (recorder, process) = (world.recorder.clone(), Recorder::new_process());
     Writer { producer, recorder, process, first_key: world.first_key(topic), value_bytes }

@@ -74,7 +74,7 @@ impl Node {
         node
     }
 
-    /// Gives the disk its own size again.
+    /// Restores the disk's original size.
     pub(super) fn restore_disk_size(&self) {
         self.disk.set_capacity(self.plan.disk_bytes);
     }
@@ -92,7 +92,7 @@ impl Node {
         self.boots.get()
     }
 
-    /// Shifts the wall clock in addition to its own difference.
+    /// Shifts the wall clock, in addition to the node's permanent clock offset.
     pub(super) fn set_skew_ms(&self, skew: i64) {
         self.skew_ms.set(skew);
         if let Some(clock) = &*self.clock.borrow() {

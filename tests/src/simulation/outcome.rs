@@ -72,8 +72,8 @@ macro_rules! fields {
 }
 
 impl RunFigures {
-    /// Returns why a run does not count, or `None` if it had enough load and faults. If not, the
-    /// test itself is defective.
+    /// Returns why a run does not count: too little load or too few faults. This indicates a
+    /// defect of the test itself.
     #[must_use]
     pub fn lacks(&self, kinds_allowed: usize, faults_min_ms: u64) -> Option<String> {
         if self.faults_ms < faults_min_ms {

@@ -120,7 +120,7 @@ impl Recorder {
         state.history.complete(send.op, now(), outcome);
     }
 
-    /// Records the records that a poll has returned.
+    /// Adds the result of a poll to the history.
     pub(super) fn end_poll(&self, poll: OpId, records: &[Record]) {
         let mut state = self.lock();
         state.history.complete(poll, now(), Outcome::Polled(records));

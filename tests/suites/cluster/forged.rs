@@ -63,7 +63,7 @@ async fn forged_record_counts_and_unreadable_payloads_are_rejected() {
         let refused = refused.expect_err("an unreadable batch was acknowledged");
         assert_eq!(refused.code(), ErrorCode::CorruptBatch, "{codec}: {}", refused.message);
     }
-    // None of them was stored, and valid batches are.
+    // No forged batch was stored, and valid batches are still accepted.
     for (place, codec) in (0..).zip(Compression::ALL) {
         let answer = node.wire().send(request(batch(codec).unwrap())).await.unwrap();
         assert_eq!(answer.unwrap().base_offset, place * 100, "{codec}");

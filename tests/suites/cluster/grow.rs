@@ -19,7 +19,7 @@ const GROUPS_TOPIC: &str = "__duramen_groups";
 /// Consumer groups: enough that most shards have some.
 const GROUPS: u64 = 32;
 
-/// Commits an offset for each group; each has another one.
+/// Commits a different offset for each group.
 async fn commit(client: &Client) -> Outcome {
     for group in 0..GROUPS {
         let partition = NamedPartition::new(TOPIC, PartitionId::ZERO);
@@ -81,7 +81,7 @@ async fn lose(cluster: &mut Cluster, id: u64) -> Outcome {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cluster_that_grew_from_one_node_loses_nothing_with_that_node() {
+async fn grown_cluster_survives_the_loss_of_its_first_node() {
     let addresses = free_addresses(4).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().to_owned();
@@ -127,7 +127,7 @@ async fn cluster_that_grew_from_one_node_loses_nothing_with_that_node() {
         wait_replicas(&client, topic, &[2, 3, 4]).await.unwrap();
     }
 
-    // The node that leads the metadata group leaves: it gives away what it has, and stops.
+    // Remove the leader of the metadata group. It hands over its replicas and stops.
     cluster.tool().succeed(&["topic", "alter", TOPIC, "--replicas", "1"]).await.unwrap();
     let controller = client.admin().describe_cluster().await.unwrap().controller;
     let gone = controller.unwrap().get();

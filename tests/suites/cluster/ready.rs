@@ -11,7 +11,7 @@ use crate::cluster_with;
 /// Partitions: enough that their elections after a restart take a while.
 const PARTITIONS: u32 = 60;
 
-/// Less than a node waits for partitions that get no leader.
+/// Shorter than the time that a node waits for leaderless partitions.
 const SOON: Duration = Duration::from_secs(40);
 
 /// Waits until a node is ready, and returns how many of its partitions have no leader then.

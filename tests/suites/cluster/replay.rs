@@ -126,8 +126,8 @@ enum End {
     Refuse,
 }
 
-/// Starts the replay and ends it after a random time. Returns whether it was complete before. Then
-/// it has printed its result, even if the kill came before it could exit.
+/// Starts the replay and ends it after a random time. Returns whether it had completed, that is,
+/// printed its result, even if it was killed before it could exit.
 async fn run_to(
     tool: &Tool,
     target: &str,

@@ -86,7 +86,7 @@ async fn two_wiped_seeds_of_three_do_not_found_a_second_cluster() {
     check_they_wait(&mut cluster, &cluster_id).await.unwrap();
     refuse_all(&cluster, &history, "with one remaining member").await.unwrap();
 
-    // Neither while the last member is down nor after its restart.
+    // The wiped nodes must also wait while the last member is down, and after its restart.
     cluster.node(3).kill().await.unwrap();
     check_they_wait(&mut cluster, &cluster_id).await.unwrap();
     cluster.node(3).start().unwrap();
