@@ -19,9 +19,9 @@
 //! - openraft rejects proposals if the leader has had no response from a majority recently. So a
 //!   proposal to a hibernating group first wakes the group and waits for one round of heartbeats.
 
-mod follower;
+pub(crate) mod follower;
 mod group;
-mod leader;
+pub(crate) mod leader;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -32,10 +32,6 @@ use duramen_env::panics::lock;
 use duramen_types::{LogIndex, NodeId, ReplicaId};
 use tokio::time::Instant;
 
-pub(crate) use self::follower::Sleepers;
-#[cfg(feature = "fuzz")]
-pub(crate) use self::follower::call_from_wire;
-pub(crate) use self::leader::Beats;
 use crate::limits;
 use crate::types::{LogId, Vote};
 

@@ -13,17 +13,11 @@ mod commits;
 mod handshake;
 mod link;
 mod links;
-mod receiver;
-mod service;
+pub(crate) mod receiver;
+pub(crate) mod service;
 
 pub(crate) use acknowledged::Acknowledged;
 pub use acknowledged::Loss;
 pub(crate) use client::{GroupNetworkFactory, Members};
 pub use handshake::NodeIdentity;
 pub(crate) use links::Links;
-#[cfg(test)]
-pub(crate) use receiver::{answer, answer_heartbeats};
-#[cfg(feature = "fuzz")]
-pub(crate) use receiver::{append_request, lost_call};
-pub use service::PeerHandler;
-pub(crate) use service::PeerServer;

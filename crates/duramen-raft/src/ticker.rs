@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use tokio::time::Instant;
 
 use crate::group::RaftGroup;
-use crate::hibernation::Beats;
+use crate::hibernation::leader::Beats;
 use crate::limits;
 use crate::metrics;
 use crate::network::Links;

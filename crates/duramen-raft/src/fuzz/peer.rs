@@ -15,8 +15,8 @@ use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use prost::Message as _;
 
 use super::{membership, partition, snapshot_file, stored_membership, vote};
-use crate::hibernation::call_from_wire;
-use crate::network::append_request;
+use crate::hibernation::follower::call_from_wire;
+use crate::network::receiver::append_request;
 use crate::state_transfer::StatePart;
 use crate::tracker::Tracker;
 use crate::types::{LogId, SnapshotFile};
@@ -145,7 +145,7 @@ fn call(call: Call) -> Verdict {
             let last = call.last_log_id.map(wire::log_id_from_wire).transpose();
             if from.is_ok() && last.is_ok() { Verdict::Accepted } else { Verdict::Refused }
         }
-        Call::Lost(call) => match crate::network::lost_call(call) {
+        Call::Lost(call) => match crate::network::receiver::lost_call(call) {
             Ok(_) => Verdict::Accepted,
             Err(_) => Verdict::Refused,
         },

@@ -24,7 +24,7 @@ use tonic::Status;
 
 use crate::DiskRoom;
 use crate::group::RaftGroup;
-use crate::hibernation::Sleepers;
+use crate::hibernation::follower::Sleepers;
 use crate::limits;
 use crate::registry::RaftGroups;
 use crate::state_transfer::{StateId, StatePart, install_timeout};

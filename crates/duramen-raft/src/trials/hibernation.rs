@@ -13,7 +13,7 @@ use openraft::vote::leader_id_std::LeaderId;
 use super::cluster::{Cluster, PARTITION};
 use super::node::{address, replica};
 use crate::hibernation::Stage;
-use crate::network::answer;
+use crate::network::receiver::answer;
 use crate::types::{LogId, Vote};
 use crate::{Proposal, limits, wire};
 

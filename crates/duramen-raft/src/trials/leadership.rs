@@ -16,7 +16,7 @@ use futures::StreamExt as _;
 use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::{address, replica};
 use crate::limits;
-use crate::network::answer_heartbeats;
+use crate::network::receiver::answer_heartbeats;
 use crate::registry::RaftGroups;
 use crate::wire;
 use crate::{ChangeError, GroupId, ProposeError, TransferError};

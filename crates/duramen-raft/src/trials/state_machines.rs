@@ -12,7 +12,7 @@ use super::cluster::{Cluster, PARTITION};
 use super::content::value;
 use super::node::replica;
 use crate::limits;
-use crate::network::answer;
+use crate::network::receiver::answer;
 use crate::types::{LogId, SnapshotFile, StoredMembership};
 use crate::wire::{self, WireError};
 use crate::{GroupId, Proposal, ProposeError};
