@@ -26,7 +26,7 @@ struct Known {
     /// The cluster's time when this node's monotonic clock started, as of the last comparison in
     /// which a majority agreed.
     origin: Option<Timestamp>,
-    /// Like `origin`, but according to the clock that was furthest ahead in the last comparison.
+    /// Like `origin`, but according to the clock that was furthest ahead in any comparison.
     latest_origin: Option<Timestamp>,
     /// Whether a majority agrees, and this node's clock is part of it.
     is_confirmed: bool,
@@ -155,7 +155,7 @@ impl ClusterTime {
         if state != ClockState::Unknown {
             known.origin = Some(median);
         }
-        known.latest_origin = sorted.last().copied();
+        known.latest_origin = known.latest_origin.max(sorted.last().copied());
         known.is_confirmed = state == ClockState::Right;
         Clocks { state, ahead_ms }
     }
@@ -240,6 +240,8 @@ mod tests {
     fn clock_that_is_behind_does_not_age_records_while_no_majority_agrees() {
         let (_, time) = node(-40 * DAY);
         assert_eq!(compare(&time, &[0], 3).state, ClockState::Unknown);
+        // The other node misses the next comparison.
+        compare(&time, &[], 3);
         let last = Timestamp::from_millis(TIME - 30 * DAY);
         assert_eq!(time.append_time(last, true), Timestamp::from_millis(TIME));
     }
