@@ -242,15 +242,17 @@ impl Reader {
         time: Timestamp,
         progress: Progress,
     ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
-        // Reserved before the read, so that waiting requests hold no batches in memory.
-        let slot = self.local.opening_reads.reserve().await;
-        let found = self.handle.group.find_timestamp(time).await;
-        let found = found.map_err(|error| self.storage(&error))?;
-        let Some((base_offset, batches)) = found else { return Ok(None) };
-        let begin = progress.log_start_offset;
-        let found =
-            slot.run("open-batches", move || first_record_since(batches, time, begin)).await?;
-        Ok(Some(found.unwrap_or((base_offset.max(begin), time))))
+        let (group, begin) = (Arc::clone(self.group()), progress.log_start_offset);
+        let search = move || {
+            let entry = group.find_timestamp(time)?;
+            Ok(entry.map(|(base_offset, batches)| {
+                let found = first_record_since(batches, time, begin)?;
+                Ok(found.unwrap_or((base_offset.max(begin), time)))
+            }))
+        };
+        let slot = self.local.timestamp_searches.reserve().await;
+        let found: Result<_, LogError> = slot.run("find-timestamp", search).await;
+        found.map_err(|error| self.storage(&error))?.transpose()
     }
 
     /// Returns the records of fetched batches in plain form, as many as fit into a response.

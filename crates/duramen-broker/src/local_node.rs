@@ -83,6 +83,8 @@ pub(crate) struct LocalNode {
     pub(crate) without_files: AtomicUsize,
     /// Limits how many reads decompress batches at the same time.
     pub(crate) opening_reads: ComputeSlots,
+    /// Searches by timestamp have their own slots, because they may wait for the disk.
+    pub(crate) timestamp_searches: ComputeSlots,
 }
 
 /// The topic and the partition that a call names.
@@ -101,6 +103,7 @@ impl LocalNode {
     ) -> Arc<Self> {
         Arc::new(Self {
             opening_reads: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
+            timestamp_searches: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
             env,
             host,
             producer_ids: ProducerIds::new(writer.clone()),

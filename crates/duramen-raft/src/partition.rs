@@ -79,22 +79,15 @@ impl RaftGroup {
     }
 
     /// Returns base offset and batches of the first committed entry with a record that is not older
-    /// than a time. Returns `None` if all records are older. May read the disk.
+    /// than a time. Returns `None` if all records are older. Blocks while it reads the disk.
     ///
     /// # Errors
     /// [`LogError`].
-    pub async fn find_timestamp(
-        &self,
-        time: Timestamp,
-    ) -> Result<Option<(Offset, Bytes)>, LogError> {
+    pub fn find_timestamp(&self, time: Timestamp) -> Result<Option<(Offset, Bytes)>, LogError> {
         let below = self.progress().borrow().applied_end;
-        let replica = Arc::clone(&self.replica);
-        let finding = move || {
-            let Some(header) = replica.log.find_timestamp(time, below)? else { return Ok(None) };
-            let frames = replica.log.read(header.index, header.index.next(), 0)?;
-            Ok(frames.into_iter().next().map(|frame| (header.base_offset, frame.payload)))
-        };
-        self.replica.env.tasks.blocking("find-timestamp", finding).await
+        let Some(header) = self.replica.log.find_timestamp(time, below)? else { return Ok(None) };
+        let frames = self.replica.log.read(header.index, header.index.next(), 0)?;
+        Ok(frames.into_iter().next().map(|frame| (header.base_offset, frame.payload)))
     }
 
     /// Returns the term and the append time of the record at an offset, if it is still stored. May
