@@ -184,6 +184,9 @@ struct FetchFaults {
 impl FetchFaults {
     /// Marks repeated records as skipped, and returns the fault of the response.
     fn apply(&self, response: &mut v1::FetchResponse) -> FetchFault {
+        if let Some(v1::fetch_response::Data::Error(_)) = response.data {
+            return FetchFault::default();
+        }
         response.start_offset = response.start_offset.max(self.first_offset);
         response.next_offset = response.next_offset.max(self.first_offset);
         if response.next_offset == response.start_offset {

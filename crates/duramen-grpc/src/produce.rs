@@ -97,10 +97,10 @@ async fn serve(
             request = requests.try_next(), if room => match request {
                 Ok(Some(request)) => {
                     let correlation_id = request.correlation_id;
-                    let place = Refusals::place(&request);
-                    let refused_for = refusals.last_for(place);
+                    let partition_key = Refusals::partition_key(&request);
+                    let refused_for = refusals.rejected_for(partition_key);
                     let queued = queue(&broker, request, refused_for).await;
-                    refusals.note(place, queued.as_ref().err());
+                    refusals.note(partition_key, queued.as_ref().err());
                     match queued {
                         Ok(queued) => waiting.push(async move {
                             response(correlation_id, &queued.answer().await)
@@ -134,26 +134,26 @@ struct Refusals {
 impl Refusals {
     /// Returns a hash that identifies a partition. In case of a collision, two partitions share
     /// their time.
-    fn place(request: &v1::ProduceRequest) -> u64 {
+    fn partition_key(request: &v1::ProduceRequest) -> u64 {
         let mut hasher = DefaultHasher::new();
         (&request.topic, request.partition).hash(&mut hasher);
         hasher.finish()
     }
 
     /// Returns how long the requests to a partition have been rejected.
-    fn last_for(&self, place: u64) -> Duration {
-        self.since.get(&place).map(Instant::elapsed).unwrap_or_default()
+    fn rejected_for(&self, partition_key: u64) -> Duration {
+        self.since.get(&partition_key).map(Instant::elapsed).unwrap_or_default()
     }
 
     /// Updates the state after a request was queued or rejected.
-    fn note(&mut self, place: u64, error: Option<&BrokerError>) {
+    fn note(&mut self, partition_key: u64, error: Option<&BrokerError>) {
         match error {
             Some(BrokerError::Overloaded) => {
                 if self.since.len() < limits::STREAM_REFUSED_MAX {
-                    self.since.entry(place).or_insert_with(Instant::now);
+                    self.since.entry(partition_key).or_insert_with(Instant::now);
                 }
             }
-            _ => drop(self.since.remove(&place)),
+            _ => drop(self.since.remove(&partition_key)),
         }
     }
 }
@@ -187,34 +187,35 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rejection_time_counts_until_a_request_is_accepted() {
         let mut refusals = Refusals::default();
-        let place = Refusals::place(&request("rings", 1));
-        let others = [request("rings", 2), request("bark", 1)].map(|one| Refusals::place(&one));
+        let partition_key = Refusals::partition_key(&request("rings", 1));
+        let others =
+            [request("rings", 2), request("bark", 1)].map(|one| Refusals::partition_key(&one));
         for waited in [0, 3, 6] {
-            refusals.note(place, Some(&BrokerError::Overloaded));
+            refusals.note(partition_key, Some(&BrokerError::Overloaded));
             assert_eq!(
-                refusals.last_for(place),
+                refusals.rejected_for(partition_key),
                 Duration::from_secs(waited),
                 "since the first rejection"
             );
             tokio::time::advance(Duration::from_secs(3)).await;
         }
-        assert_eq!(others.map(|other| refusals.last_for(other)), [Duration::ZERO; 2]);
+        assert_eq!(others.map(|other| refusals.rejected_for(other)), [Duration::ZERO; 2]);
         refusals.note(others[0], None);
-        assert_eq!(refusals.last_for(place), Duration::from_secs(9));
+        assert_eq!(refusals.rejected_for(partition_key), Duration::from_secs(9));
         // Other errors do not mean that the partition is overloaded.
         for end in [None, Some(BrokerError::NoLeader)] {
-            refusals.note(place, Some(&BrokerError::Overloaded));
-            refusals.note(place, end.as_ref());
+            refusals.note(partition_key, Some(&BrokerError::Overloaded));
+            refusals.note(partition_key, end.as_ref());
             tokio::time::advance(Duration::from_secs(3)).await;
-            assert_eq!(refusals.last_for(place), Duration::ZERO);
+            assert_eq!(refusals.rejected_for(partition_key), Duration::ZERO);
         }
     }
 
     #[tokio::test]
     async fn number_of_tracked_partitions_is_limited() {
         let mut refusals = Refusals::default();
-        for place in 0..2_000 {
-            refusals.note(place, Some(&BrokerError::Overloaded));
+        for partition_key in 0..2_000 {
+            refusals.note(partition_key, Some(&BrokerError::Overloaded));
         }
         assert_eq!(refusals.since.len(), limits::STREAM_REFUSED_MAX);
     }
