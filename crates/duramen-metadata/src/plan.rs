@@ -589,4 +589,15 @@ mod tests {
         let other = plan(&cluster(1), 2).unwrap_err();
         assert!(matches!(other, PlanError::UnknownTopic { .. }));
     }
+
+    #[test]
+    fn largest_topic_survives_the_log_and_a_snapshot() {
+        let mut state = cluster(3);
+        let request = TopicRequest { partitions: PARTITIONS_MAX, ..named("a") };
+        let command = Command::CreateTopic(create(&state, &request).unwrap());
+        state.apply(MetadataIndex::new(9), &Command::decode(&command.encode()).unwrap());
+        let restored = State::decode(&state.encode()).unwrap();
+        assert_eq!(restored.partitions().count(), PARTITIONS_MAX as usize);
+        assert!(restored == state);
+    }
 }

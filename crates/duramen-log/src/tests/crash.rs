@@ -141,6 +141,7 @@ fn failed_disk_call_loses_no_synced_frames() {
                 break;
             }
             assert!(number < 399);
+            assert!(matches!(result, Ok(()) | Err(ModelError::Log(_))), "{result:?}");
             world.sim.clear_faults();
             if result.is_err() {
                 // This process must not undo or repeat an operation with an unknown outcome.

@@ -40,6 +40,7 @@ fn group_limits_are_enforced() {
     }
     let one_more = Action::Join(join("one more"));
     assert_eq!(log.refused(one_more), Refusal::TooMany { what: Bound::Members });
+    assert_eq!(State::decode(&log.state.encode()).as_ref(), Ok(&log.state));
     let partitions = log.resolve(2, 200_000);
     assert_eq!(partitions, Outcome::Refused(Refusal::TooMany { what: Bound::Partitions }));
 }
@@ -118,6 +119,7 @@ fn topic_names_of_a_group_are_limited() {
     assert_eq!(check(Action::Subscribe { member, epoch, subscription }), Ok(()));
     let instance = InstanceId::new("0");
     assert_eq!(check(Action::Join(Join { instance, ..wide("restarted") })), Ok(()));
+    assert_eq!(State::decode(&log.state.encode()), Ok(log.state));
 }
 
 /// Resolves all subscriptions of the group. None of the topics exists.
@@ -244,4 +246,39 @@ fn full_group_rejects_offsets_of_new_partitions_and_survives_a_snapshot() {
         "known partitions are still accepted"
     );
     assert_eq!(State::decode(&log.state.encode()), Ok(log.state));
+}
+
+/// Fills a shard with copies of its group, and returns the size of the shard after a snapshot.
+fn restored_size(mut log: Log, copies: usize) -> Size {
+    let group = Arc::clone(&log.state.groups[&name()]);
+    let numbered = |number: usize| GroupName::new(&format!("g{number}")).unwrap();
+    log.state.groups.extend((1..copies).map(|number| (numbered(number), Arc::clone(&group))));
+    let restored = State::decode(&log.state.encode()).unwrap();
+    assert!(restored.groups == log.state.groups);
+    restored.size
+}
+
+#[test]
+fn shards_at_their_limits_survive_a_snapshot() {
+    let mut members = Log::default();
+    (0..100).for_each(|number| members.join(&number.to_string()));
+    assert_eq!(restored_size(members, SHARD_MEMBERS_MAX / 100).members, SHARD_MEMBERS_MAX);
+
+    let mut log = Log::default();
+    let metadata = "m".repeat(SHARD_TEXT_BYTES_MAX / SHARD_OFFSETS_MAX);
+    let commit = |partition| OffsetCommit {
+        metadata: metadata.as_str().into(),
+        ..commit_of(at(1, partition), 7)
+    };
+    log.apply(Action::Reset { fence: None, offsets: (0..100).map(commit).collect() });
+    let size = restored_size(log, SHARD_OFFSETS_MAX / 100);
+    assert_eq!(size.offsets, SHARD_OFFSETS_MAX);
+    assert!(size.text_bytes > SHARD_TEXT_BYTES_MAX - (1 << 20));
+
+    let mut assigned = Log::default();
+    assigned.join("a");
+    assigned.resolve(1, 62);
+    assigned.assign();
+    let copies = SHARD_PARTITIONS_MAX / assigned.state.size.partitions;
+    assert_eq!(restored_size(assigned, copies).partitions, SHARD_PARTITIONS_MAX);
 }
