@@ -203,7 +203,7 @@ impl Member {
         Ok(revoked.map(|partition| (partition.topic.clone(), partition.partition)).collect())
     }
 
-    /// Returns the revoked partitions.
+    /// Acknowledges the revocation.
     pub fn give_back(&self) {
         self.send(Request::Acknowledge(v1::Acknowledge { epoch: self.told.epoch }));
     }

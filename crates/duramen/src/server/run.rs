@@ -84,15 +84,15 @@ pub(super) async fn run(
     };
     let broker = open(&env, &config).await?;
     let (ending, ended) = watch::channel(false);
+    let shutdown = || wait_for_shutdown(ended.clone());
     let call_faults = faults.as_ref().map(Faults::of_calls);
-    let serving =
-        serve_grpc(env.clone(), grpc, Arc::clone(&broker), call_faults, over(ended.clone()));
+    let serving = serve_grpc(env.clone(), grpc, Arc::clone(&broker), call_faults, shutdown());
     let serving = env.tasks.critical("grpc-listener", serving);
     let web = web.map(|listener| {
         let node = Arc::clone(&broker);
         let ready = Box::new(move || node.ready());
         let pages = Arc::new(Pages { metrics: metrics.clone(), ready });
-        let serving = http::serve(env.clone(), listener, pages, over(ended.clone()));
+        let serving = http::serve(env.clone(), listener, pages, shutdown());
         env.tasks.critical("http-listener", serving)
     });
     let kafka = kafka.map(|listener| {
@@ -101,15 +101,15 @@ pub(super) async fn run(
             default_partitions: config.default_partitions,
             faults: faults.as_ref().map(Faults::of_calls),
         };
-        serve_kafka(&env, listener, Arc::clone(&broker), options, over(ended.clone()))
+        serve_kafka(&env, listener, Arc::clone(&broker), options, shutdown())
     });
     let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics));
     announce(&config);
-    let (orders, telling) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
+    let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
     let stop = {
         let broker = Arc::clone(&broker);
         async move {
-            let asked = asked_to_end(&mut signals, stdin, orders).await;
+            let asked = stop_requested(&mut signals, stdin, orders).await;
             broker.stop();
             (signals, asked)
         }
@@ -125,7 +125,7 @@ pub(super) async fn run(
     if let Some(kafka) = kafka {
         drop(tokio::time::timeout_at(deadline, kafka.join()).await);
     }
-    drop((web, upkeep, telling));
+    drop((web, upkeep, reporting));
     tracing::info!("the node has ended");
     outcome.map_err(|error| CliError::Failed(full_text(&error)))
 }
@@ -150,7 +150,7 @@ enum Asked {
 }
 
 /// Waits until the shutdown is requested.
-async fn asked_to_end(signals: &mut Signals, stdin: Stdin, orders: Option<Orders>) -> Asked {
+async fn stop_requested(signals: &mut Signals, stdin: Stdin, orders: Option<Orders>) -> Asked {
     tokio::select! {
         () = signals.next() => {
             tracing::info!("received a signal to stop the node");
@@ -192,7 +192,7 @@ async fn end<T>(
 }
 
 /// Waits until the node has shut down.
-async fn over(mut ended: watch::Receiver<bool>) {
+async fn wait_for_shutdown(mut ended: watch::Receiver<bool>) {
     drop(ended.wait_for(|ended| *ended).await);
 }
 
