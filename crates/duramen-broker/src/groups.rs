@@ -27,7 +27,7 @@ use duramen_metadata::{
 };
 use duramen_types::{PartitionId, ReplicaId, Term, TopicId, TopicPartition};
 
-pub use self::classic::ClassicDescription;
+pub use self::classic::calls::ClassicDescription;
 pub use self::consumer::{ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState};
 pub use self::describe::{GroupDescription, GroupPartition, Lag, MemberDescription};
 pub use self::session::{Assignment, Beat, Done, Granted, GroupSession, JoinRequest, MemberAction};

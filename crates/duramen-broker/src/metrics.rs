@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use duramen_group::GroupName;
-use duramen_raft::ClockState;
-use duramen_types::{PartitionId, TopicPartition};
-
-use crate::local_node::LocalNode;
-use crate::partition::PartitionHandle;
+use duramen_raft::{ClockState, RaftGroup};
+use duramen_types::PartitionId;
 
 /// Duration of produce requests in seconds, from arrival to acknowledgement.
 pub const PRODUCE_SECONDS: &str = "duramen_produce_seconds";
@@ -77,16 +74,18 @@ pub(crate) fn replicas_out(count: usize) {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
-pub(crate) fn partition(local: &LocalNode, id: TopicPartition, handle: &PartitionHandle) {
-    let Some(topic) = local.metadata().state().topic_by_id(id.topic).map(|t| t.name.clone()) else {
-        return;
-    };
-    let labels = [("topic", topic), ("partition", id.partition.to_string())];
-    let progress = *handle.group.progress().borrow();
+pub(crate) fn partition(
+    topic: &str,
+    partition: PartitionId,
+    group: &RaftGroup,
+    queued_bytes: usize,
+) {
+    let labels = [("topic", topic.to_owned()), ("partition", partition.to_string())];
+    let progress = *group.progress().borrow();
     metrics::gauge!(HIGH_WATERMARK, &labels).set(progress.high_watermark.get() as f64);
     metrics::gauge!(LOG_START_OFFSET, &labels).set(progress.log_start_offset.get() as f64);
-    metrics::gauge!(LOG_BYTES, &labels).set(handle.group.log_bytes() as f64);
-    metrics::gauge!(QUEUE_BYTES, &labels).set(handle.queued_bytes() as f64);
+    metrics::gauge!(LOG_BYTES, &labels).set(group.log_bytes() as f64);
+    metrics::gauge!(QUEUE_BYTES, &labels).set(queued_bytes as f64);
 }
 
 /// Number of uncommitted records, by group, topic and partition.

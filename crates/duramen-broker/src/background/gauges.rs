@@ -15,7 +15,9 @@ pub(super) async fn run(local: &LocalNode) {
         let state = local.metadata().state().clone();
         let mut replacements = 0;
         for (id, handle) in local.replicas.all() {
-            metrics::partition(local, id, &handle);
+            if let Some(topic) = state.topic_by_id(id.topic) {
+                metrics::partition(&topic.name, id.partition, &handle.group, handle.queued_bytes());
+            }
             let is_changing = state.partition(id).is_some_and(|found| found.replacement.is_some());
             let is_led = || handle.group.serving_term().is_some();
             replacements += usize::from(is_changing && is_led());

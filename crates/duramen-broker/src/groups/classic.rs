@@ -1,7 +1,7 @@
 //! Coordinates the groups of the classic protocol: keeps their rebalances in memory, replicates the
 //! results and answers the waiting members. The rules are in `duramen_group::classic`.
 
-mod calls;
+pub(super) mod calls;
 mod moved;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -19,7 +19,6 @@ use super::shard::Shard;
 use crate::error::BrokerError;
 use crate::limits;
 
-pub use self::calls::ClassicDescription;
 use self::moved::Known;
 
 /// The classic groups of a shard that this node coordinates.
