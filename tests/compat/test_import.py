@@ -9,10 +9,14 @@ from confluent_kafka import admin as ck_admin
 from conftest import Cluster
 
 
-def import_topic(source, target, topic):
+def import_command(source, target, topic):
     program = os.environ.get("DURAMEN", "duramen")
     command = [program, "import", "kafka", "--from", source.kafka, "--topics", topic]
-    command += ["--servers", target.grpc, "--json"]
+    return command + ["--servers", target.grpc, "--json"]
+
+
+def import_topic(source, target, topic):
+    command = import_command(source, target, topic)
     done = subprocess.run(command, stdout=subprocess.PIPE, check=True, timeout=60)
     return json.loads(done.stdout)
 
@@ -71,5 +75,27 @@ def test_topic_and_its_groups_are_imported(cluster, name):
         assert (done["written"], done["total"]) == (20, 370)
         assert records(other, name, {0: 0, 1: 0}) == records(cluster, name, {0: 50, 1: 0})
         assert committed(other, name, name) == [30, 90]
+    finally:
+        other.stop()
+
+
+def test_import_resumes_if_it_is_killed_before_the_first_acknowledgement(cluster, name, tmp_path):
+    plan = tmp_path / "plan.toml"
+    plan.write_text('[[fault]]\nkind = "late_ack"\ndelay = "20s"\n')
+    other = Cluster(1, "--faults", str(plan))
+    try:
+        for servers in (cluster.kafka, other.kafka):
+            admin = ck_admin.AdminClient({"bootstrap.servers": servers})
+            admin.create_topics([ck_admin.NewTopic(name, 1)])[name].result(timeout=20)
+        produce(cluster, name, [2])
+        consumer = ck.Consumer({"bootstrap.servers": other.kafka, "group.id": "reader"})
+        consumer.assign([ck.TopicPartition(name, 0, 0)])
+        with subprocess.Popen(import_command(cluster, other, name)) as first:
+            copied = consumer.poll(30)
+            first.kill()
+        consumer.close()
+        assert (copied.value(), first.returncode) == (b"value 2", -9)
+        done = import_topic(cluster, other, name)
+        assert (done["written"], done["total"]) == (0, 1)
     finally:
         other.stop()

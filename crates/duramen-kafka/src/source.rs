@@ -24,6 +24,11 @@ const TOPIC: i8 = 2;
 /// The source of settings that were set for the topic.
 const SET_FOR_TOPIC: i8 = 1;
 
+/// Settings that decide which records a topic keeps. They are imported even if the topic inherits
+/// them, because the defaults of the new cluster could delete or reject records.
+const ALWAYS_IMPORTED: [&str; 4] =
+    ["cleanup.policy", "max.message.bytes", "retention.bytes", "retention.ms"];
+
 /// The isolation level that excludes open and aborted transactions.
 const READ_COMMITTED: i8 = 1;
 
@@ -347,7 +352,7 @@ impl KafkaSource {
         Ok(read)
     }
 
-    /// Returns the settings of a topic that differ from the defaults of the cluster.
+    /// Returns the settings that were set for a topic, and those that decide which records it keeps.
     ///
     /// # Errors
     /// [`SourceError`].
@@ -369,7 +374,7 @@ impl KafkaSource {
             )
             .await?;
         let settings = answer.results.into_iter().flat_map(|result| result.configs);
-        let own = settings.filter(|setting| setting.config_source == SET_FOR_TOPIC);
+        let own = settings.filter(|setting| is_imported(&setting.name, setting.config_source));
         Ok(own.filter_map(|setting| Some((setting.name, setting.value?))).collect())
     }
 
@@ -427,6 +432,11 @@ impl KafkaSource {
         }
         Ok(offsets)
     }
+}
+
+/// Whether an import copies a setting from this source.
+fn is_imported(name: &str, source: i8) -> bool {
+    source == SET_FOR_TOPIC || ALWAYS_IMPORTED.contains(&name)
 }
 
 const fn check(api: Api, code: i16) -> Result<(), SourceError> {
@@ -535,5 +545,15 @@ mod tests {
         *bytes.last_mut().unwrap() ^= 1;
         assert!(committed(bytes.into(), &[], Offset::ZERO).is_err());
         assert!(committed(Bytes::from_static(&[0; 20]), &[], Offset::ZERO).is_err());
+    }
+
+    #[test]
+    fn retention_is_imported_even_if_the_topic_inherits_it() {
+        const SET_FOR_BROKER: i8 = 4;
+        for name in ["retention.ms", "retention.bytes", "cleanup.policy", "max.message.bytes"] {
+            assert!(is_imported(name, SET_FOR_BROKER), "{name}");
+        }
+        assert!(is_imported("segment.bytes", SET_FOR_TOPIC));
+        assert!(!is_imported("segment.bytes", SET_FOR_BROKER));
     }
 }

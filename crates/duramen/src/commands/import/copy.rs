@@ -163,6 +163,10 @@ impl PartitionCopy<'_> {
             _ => return Err(self.foreign()),
         };
         progress.source = progress.source.max(first);
+        // Without this, the next run would not recognize the first records of this one.
+        if self.progress != Some(progress) {
+            self.save(progress).await?;
+        }
         self.bar.inc_length(end.get().saturating_sub(progress.source.get()));
         let (mut next, mut saved_at) = (progress.source, Instant::now());
         let mut waiting = VecDeque::new();
