@@ -35,6 +35,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) nodes: Vec<NodePlan>,
     /// Number of partitions of topics that Kafka clients create without specifying it.
     pub(crate) default_partitions: u32,
+    /// Whether missing topics are created when Kafka clients request them.
+    pub(crate) auto_create_topics: bool,
 }
 
 /// The destination of a node's log.
@@ -71,7 +73,7 @@ impl ClusterPlan {
                 "there are not enough ports for {count} nodes after {port}; use a lower --port"
             ))
         })?;
-        Ok(Self { nodes, default_partitions: 1 })
+        Ok(Self { nodes, default_partitions: 1, auto_create_topics: true })
     }
 
     /// Like [`new`](Self::new), with ports that are currently free.
@@ -158,7 +160,8 @@ impl ClusterPlan {
             .args(["--http-listen", &node.http, "--seed", &self.servers().join(",")])
             .args(["--kafka-listen", &node.kafka])
             // In a local cluster, new groups need not wait for more members.
-            .args(["--group-initial-delay-ms", "0", "--auto-create-topics"])
+            .args(["--group-initial-delay-ms", "0"])
+            .args(self.auto_create_topics.then_some("--auto-create-topics"))
             .args(["--default-partitions", &self.default_partitions.to_string()])
             .arg("--exit-with-stdin")
             .stdin(Stdio::piped())

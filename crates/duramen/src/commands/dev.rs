@@ -61,6 +61,9 @@ pub(crate) struct DevArgs {
     /// Number of partitions of topics that Kafka clients create without specifying it
     #[arg(long, value_name = "N", default_value_t = 1)]
     default_partitions: u32,
+    /// Do not create missing topics when Kafka clients request them
+    #[arg(long)]
+    no_auto_create_topics: bool,
     /// Inject faults according to this plan (TOML) to test clients; see --faults-example
     #[arg(long, value_name = "FILE")]
     faults: Option<PathBuf>,
@@ -86,6 +89,7 @@ pub(crate) async fn run(args: DevArgs, context: Context) -> Result<(), CliError>
         port => ClusterPlan::new(args.nodes, port, home.path())?,
     };
     plan.default_partitions = args.default_partitions;
+    plan.auto_create_topics = !args.no_auto_create_topics;
     if args.port == limits::DEV_PORT {
         plan.use_kafka_ports(&context.env).await;
     }
