@@ -6,6 +6,7 @@
 mod batches;
 mod bystander;
 mod crowd;
+mod idle;
 mod kafka;
 mod memory;
 mod paused;
@@ -67,13 +68,21 @@ pub struct HostileOptions {
     pub only: String,
     /// Whether the Kafka listeners are attacked instead of the gRPC API.
     pub kafka: bool,
+    /// Number of idle connections to the first Kafka listener.
+    pub idle: u64,
+    /// Number of connections to the first Kafka listener that send their requests byte by byte.
+    pub slow: usize,
 }
 
 impl HostileOptions {
     fn command(&self) -> String {
         let minutes = self.time.as_secs_f64() / 60.0;
-        let Self { seed, clients, nodes, only, .. } = self;
-        let kafka = if self.kafka { " --kafka" } else { "" };
+        let Self { seed, clients, nodes, only, idle, slow, .. } = self;
+        let kafka = if self.kafka {
+            format!(" --kafka --idle {idle} --slow {slow}")
+        } else {
+            String::new()
+        };
         format!(
             "cargo xtask hostile --minutes {minutes} --seed {seed} --clients {clients} \
              --nodes {nodes} --only '{only}'{kafka}"
@@ -112,9 +121,13 @@ pub async fn hostile(program: &Path, options: HostileOptions) -> Outcome<(Figure
     let (mut cluster, attacked) = options.start(program).await?;
     let client = cluster.client().await?;
     let bystander = Bystander::start(&client).await?;
+    let (_idle, idle_bytes) = idle::open(&cluster.nodes[0], &attacked[0], options.idle).await?;
     let end = Instant::now() + options.time;
     let schema = Arc::new(Schema::read(&options.only)?);
     let mut clients = JoinSet::new();
+    for number in 0..options.slow {
+        clients.spawn(idle::send_slowly_until(end, attacked[0].clone(), number));
+    }
     for (number, address) in (0..options.clients).zip(attacked.into_iter().cycle()) {
         let random = SeededRandom::new(options.seed.wrapping_mul(1_000) + number);
         if options.kafka {
@@ -153,6 +166,9 @@ pub async fn hostile(program: &Path, options: HostileOptions) -> Outcome<(Figure
     figures.set("seconds", options.time.as_secs()).set("calls", calls);
     figures.set("outcomes", Value::Object(statuses));
     memory.report(&mut figures);
+    if options.idle > 0 {
+        figures.set("bytes_per_idle_connection", idle_bytes);
+    }
     figures
         .set("bystander_records", noticed.records)
         .set("bystander_worst_ms", u64::try_from(noticed.slowest.as_millis())?)

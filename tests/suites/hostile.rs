@@ -34,7 +34,9 @@ async fn node_and_other_clients_do_not_notice_hostile_clients_of_kafka() {
 async fn attack(kafka: bool) {
     let time = Duration::from_secs(size("DURAMEN_HOSTILE_SECONDS", 5));
     let seed = size("DURAMEN_SEED", 1);
-    let options = HostileOptions { time, seed, clients: 4, nodes: 1, only: String::new(), kafka };
+    let (idle, slow) = if kafka { (100, 6) } else { (0, 0) };
+    let options =
+        HostileOptions { time, seed, clients: 4, nodes: 1, only: String::new(), kafka, idle, slow };
     let (figures, findings) = hostile(&program(), options).await.unwrap();
     say(figures.to_line());
     let found: Vec<_> = findings.iter().map(|finding| &finding.what).collect();

@@ -13,6 +13,7 @@ use duramen_tests::hostile::{CrowdOptions, HostileOptions, crowd, hostile};
 #[derive(Debug, Parser)]
 #[command(after_help = "Examples:
   cargo xtask hostile --minutes 60
+  cargo xtask hostile --kafka --minutes 10 --idle 5000 --slow 200
   cargo xtask hostile --crowd 1000 --memory-mb 1024,768,512,384,256,192,128")]
 struct Arguments {
     /// Duration of the run; with --memory-mb, duration for each limit
@@ -33,6 +34,12 @@ struct Arguments {
     /// Attack the Kafka listeners instead of the gRPC API
     #[arg(long, conflicts_with_all = ["only", "crowd"])]
     kafka: bool,
+    /// Number of additional idle connections
+    #[arg(long, default_value_t = 0, requires = "kafka")]
+    idle: u64,
+    /// Number of additional connections that send their requests byte by byte
+    #[arg(long, default_value_t = 0, requires = "kafka")]
+    slow: usize,
     /// Run this many ordinary clients instead. Each produces and reads a record per second
     #[arg(long, value_name = "CLIENTS")]
     crowd: Option<u64>,
@@ -67,8 +74,9 @@ async fn main() -> ExitCode {
         let (paused, memory_mb) = (arguments.paused, arguments.memory_mb);
         crowd(&program, CrowdOptions { clients, paused, time, memory_mb }).await
     } else {
-        let Arguments { seed, clients, nodes, only, kafka, .. } = arguments;
-        hostile(&program, HostileOptions { time, seed, clients, nodes, only, kafka }).await
+        let Arguments { seed, clients, nodes, only, kafka, idle, slow, .. } = arguments;
+        hostile(&program, HostileOptions { time, seed, clients, nodes, only, kafka, idle, slow })
+            .await
     };
     match done {
         Ok((figures, findings)) => finish(&figures, &findings, arguments.json),
