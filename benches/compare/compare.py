@@ -10,6 +10,7 @@ from pathlib import Path
 import install
 import measure
 import present
+import startup
 import systems
 from rows import ROWS
 
@@ -24,6 +25,7 @@ examples:
   compare.py run --rows produce-1k-r3,e2e-r3 --systems duramen,kafka,nats --out results.json
   compare.py run --wait-quiet 60 --again 2 --out results.json
   compare.py run --rows produce-1k-r1 --systems nats --seconds 2 --repeat 1 --out calibrate.json
+  compare.py startup
   compare.py table results.json
   compare.py chart results.json --out charts
 """
@@ -101,6 +103,13 @@ def arguments():
                      help="written after every measurement (default: %(default)s)")
     sub.add_argument("--append", action="store_true", help="keep the existing results in FILE")
 
+    sub = command("startup", "Measure the time from starting Duramen or Kafka to the first "
+                             "consumed record (needs the Python package confluent-kafka)")
+    sub.add_argument("--repeat", type=count, default=3, metavar="N",
+                     help="number of repetitions; the table shows medians (default: %(default)s)")
+    sub.add_argument("--duramen", type=Path, default=ROOT / "target" / "release" / "duramen",
+                     metavar="PATH", help="the Duramen program (default: %(default)s)")
+
     sub = command("table", "Print results as Markdown")
     sub.add_argument("results", type=Path)
     sub.add_argument("--full", action="store_true",
@@ -118,6 +127,8 @@ def main():
         install.install(args.cache, HERE, args.peers)
     elif args.command == "run":
         return measure.run(args)
+    elif args.command == "startup":
+        startup.run(args)
     elif args.command == "table":
         results = json.loads(args.results.read_text())
         print(present.full_table(results) if args.full else present.table(results))

@@ -29,6 +29,17 @@ def free_ports(count):
             one.close()
 
 
+def wait_for_port(address, seconds):
+    """Waits until a server accepts connections."""
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        try:
+            return socket.create_connection(address.split(":"), timeout=seconds).close()
+        except ConnectionRefusedError:
+            time.sleep(0.01)
+    raise RuntimeError(f"no server accepts connections on {address}")
+
+
 class Server:
     """A server process that writes its output to a file."""
 

@@ -129,14 +129,14 @@ class Duramen(Cluster):
                 self.args.duramen, "server", "--id", node, "--dir", self.data / str(node),
                 "--listen", self.addresses[node - 1], "--http-listen", https[node - 1],
                 "--peer-listen", addresses[2 * self.nodes + node - 1],
-                "--kafka-listen", self.kafka_addresses[node - 1],
+                "--kafka-listen", self.kafka_addresses[node - 1], "--group-initial-delay-ms", 0,
                 "--seed", ",".join(self.addresses), "--exit-with-stdin"], env)
         deadline = time.monotonic() + READY_SECONDS
         while not all(is_ready(f"http://{http}/health/ready") for http in https):
             self.check()
             if time.monotonic() > deadline:
                 raise RuntimeError("Duramen did not become ready")
-            time.sleep(0.1)
+            time.sleep(0.01)
 
     def command(self, row, args):
         return [args.duramen, "bench", row.bench, "--json"]
@@ -187,9 +187,10 @@ class Kafka(Cluster):
                 "num.io.threads=2",
                 "log.retention.ms=-1",
                 "auto.create.topics.enable=false",
-                # Create the unused topic for consumer groups with one partition instead of 50.
+                # Create the topic for consumer groups with one partition instead of 50.
                 "offsets.topic.num.partitions=1",
                 "offsets.topic.replication.factor=1",
+                "group.initial.rebalance.delay.ms=0",
                 ""]))
             with open(self.data / f"format-{node}", "wb") as output:
                 formatting.append(subprocess.Popen(
