@@ -3,6 +3,11 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+#[path = "kafka/groups.rs"]
+mod groups;
+#[path = "kafka/records.rs"]
+mod records;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -33,20 +38,30 @@ fn program() -> PathBuf {
 
 /// Starts a node with a Kafka listener, and creates a topic with one partition.
 async fn node() -> (Cluster, Wire) {
-    let addresses = free_addresses(2).unwrap();
-    let dir = tempfile::tempdir().unwrap();
-    let mut node = Node::new(&program(), dir.path(), 1, &addresses[..1]);
-    let kafka = addresses[1].client.clone();
-    node.set_option("--kafka-listen", &kafka);
-    let cluster = Cluster::of(&program(), dir, vec![node]).await.unwrap();
-    let mut wire = Wire::connect(&kafka).await.unwrap();
-    let topic = CreatableTopic::default()
-        .with_name(TopicName(StrBytes::from_static_str(TOPIC)))
-        .with_num_partitions(1)
-        .with_replication_factor(-1);
-    let created = wire.call(CreateTopicsRequest::default().with_topics(vec![topic]), 7).await;
-    assert_eq!(created.unwrap().topics[0].error_code, 0);
+    let (cluster, mut wire) = nodes(1).await;
+    wire.create(TOPIC, 1).await;
     (cluster, wire)
+}
+
+/// Starts nodes with Kafka listeners, and connects to the first one.
+async fn nodes(count: u16) -> (Cluster, Wire) {
+    let mut addresses = free_addresses(2 * count).unwrap();
+    let kafka = addresses.split_off(count.into());
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = (1..).zip(&kafka).map(|(id, kafka)| {
+        let mut node = Node::new(&program(), dir.path(), id, &addresses);
+        node.set_option("--kafka-listen", &kafka.client);
+        node.set_option("--group-initial-delay-ms", "0");
+        node
+    });
+    let nodes = nodes.collect();
+    let cluster = Cluster::of(&program(), dir, nodes).await.unwrap();
+    (cluster, Wire::connect(&kafka[0].client).await.unwrap())
+}
+
+/// Converts a text to one of the string types of messages.
+fn text<T: From<StrBytes>>(text: &'static str) -> T {
+    StrBytes::from_static_str(text).into()
 }
 
 /// A connection.
@@ -70,16 +85,17 @@ impl Wire {
         Ok(self.link.call(&request, version).await?)
     }
 
+    async fn create(&mut self, topic: &'static str, partitions: i32) {
+        let topic = CreatableTopic::default()
+            .with_name(text(topic))
+            .with_num_partitions(partitions)
+            .with_replication_factor(-1);
+        let created = self.call(CreateTopicsRequest::default().with_topics(vec![topic]), 7).await;
+        assert_eq!(created.unwrap().topics[0].error_code, 0);
+    }
+
     async fn fetch(&mut self, offset: i64, wait_ms: i32) -> PartitionData {
-        let partition =
-            FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
-        let topic = FetchTopic::default()
-            .with_topic(TopicName(StrBytes::from_static_str(TOPIC)))
-            .with_partitions(vec![partition]);
-        let request = FetchRequest::default()
-            .with_max_wait_ms(wait_ms)
-            .with_min_bytes(1)
-            .with_topics(vec![topic]);
+        let request = fetch([0], offset).with_max_wait_ms(wait_ms);
         let mut fetched = self.call(request, 12).await.unwrap();
         fetched.responses.remove(0).partitions.remove(0)
     }
@@ -109,11 +125,18 @@ fn batch(records: usize, producer: Option<(u64, u32)>) -> Bytes {
 
 fn produce(records: Bytes, acks: i16) -> ProduceRequest {
     let partition = PartitionProduceData::default().with_records(Some(records));
-    let topic = TopicProduceData::default()
-        .with_name(TopicName(StrBytes::from_static_str(TOPIC)))
-        .with_partition_data(vec![partition]);
+    let topic =
+        TopicProduceData::default().with_name(text(TOPIC)).with_partition_data(vec![partition]);
     let request = ProduceRequest::default().with_acks(acks).with_timeout_ms(10_000);
     request.with_topic_data(vec![topic])
+}
+
+fn fetch(partitions: impl IntoIterator<Item = i32>, offset: i64) -> FetchRequest {
+    let from =
+        FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
+    let partitions = partitions.into_iter().map(|it| from.clone().with_partition(it)).collect();
+    let topic = FetchTopic::default().with_topic(text(TOPIC)).with_partitions(partitions);
+    FetchRequest::default().with_min_bytes(1).with_topics(vec![topic])
 }
 
 fn stored(mut answer: ProduceResponse) -> PartitionProduceResponse {
@@ -203,9 +226,8 @@ async fn deleted_records_cannot_be_read_any_more() {
     wire.call(produce(batch(10, None), -1), 9).await.unwrap();
     let mut delete = async |offset| {
         let partition = DeleteRecordsPartition::default().with_offset(offset);
-        let topic = DeleteRecordsTopic::default()
-            .with_name(TopicName(StrBytes::from_static_str(TOPIC)))
-            .with_partitions(vec![partition]);
+        let topic =
+            DeleteRecordsTopic::default().with_name(text(TOPIC)).with_partitions(vec![partition]);
         let request = DeleteRecordsRequest::default().with_topics(vec![topic]);
         let mut answer = wire.call(request, 2).await.unwrap();
         let answer = answer.topics.remove(0).partitions.remove(0);

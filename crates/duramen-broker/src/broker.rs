@@ -175,12 +175,13 @@ impl Broker {
         files::connections_max(self.options.files_max, replicas)
     }
 
-    /// Reserves a connection for the Kafka listener, which may use half of all connections. Returns
-    /// `None` if there is none left. Dropping the result ends the reservation.
+    /// Reserves a connection for the Kafka listener, which may use nine tenths of all connections.
+    /// Returns `None` if there is none left. Dropping the result ends the reservation.
     #[must_use]
     pub fn take_place(&self) -> Option<Arc<()>> {
         let taken = Arc::strong_count(&self.places) - 1;
-        (taken < self.all_connections_max().div_ceil(2)).then(|| Arc::clone(&self.places))
+        let all = self.all_connections_max();
+        (taken < all - all / 10).then(|| Arc::clone(&self.places))
     }
 
     /// Returns how long the first rebalance of an empty group of Kafka clients waits for more

@@ -294,6 +294,7 @@ impl Reader {
                 now = self.visible(*progress.borrow_and_update());
                 (fetched, next_offset) = (read.0.batches, read.0.next_offset);
                 bytes = read.1.bytes();
+                metrics::read(bytes);
                 charge = Some(Arc::new(read.1));
             }
             let enough = bytes as u64 >= bytes_min;
@@ -392,7 +393,7 @@ fn first_record_since(
 ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
     for batch in split_batches(batches) {
         let batch = batch?;
-        if batch.header().max_timestamp < time {
+        if batch.header().stated_max_timestamp().is_some_and(|latest| latest < time) {
             continue;
         }
         let payload = batch.payload(limits::DECOMPRESSED_BYTES_MAX)?;

@@ -5,7 +5,7 @@ use duramen_net::{Account, Charge};
 use duramen_raft::FetchedBatches;
 use duramen_types::{Offset, Term};
 use futures::FutureExt as _;
-use futures::future::{join_all, select_all};
+use futures::future::select_all;
 use tokio::time::Instant;
 
 use crate::authorize::Caller;
@@ -40,49 +40,42 @@ impl Broker {
         let bytes_max = wanted.most_bytes();
         let bytes_min = wanted.bytes_min.clamp(1, bytes_max);
         let deadline = Instant::now() + wanted.wait_max.min(limits::FETCH_WAIT_MAX);
-        let opened = join_all(targets.iter().map(|target| self.open_target(caller, target))).await;
+        let mut opened = Vec::with_capacity(targets.len());
+        for target in targets {
+            opened.push(self.open_target(caller, target).await);
+        }
         let is_all = opened.iter().all(Result::is_ok);
-        loop {
-            let (mut bytes, mut parts) = (0, Vec::with_capacity(opened.len()));
-            for (target, reader) in targets.iter().zip(&opened) {
-                let Ok(reader) = reader else {
-                    parts.push(None);
-                    continue;
-                };
-                let left = target.bytes_max.min(bytes_max.saturating_sub(bytes));
-                let part = reader.read_part(target.offset, left, account, bytes == 0).await;
-                if let Ok(part) = &part {
-                    bytes += part.batches.iter().map(Bytes::len).sum::<usize>() as u64;
-                }
-                parts.push(Some(part));
-            }
+        let mut cursors = Cursor::at_start(targets, &opened);
+        // While the fetch waits, it only counts the new bytes, so that their memory is free for
+        // other clients.
+        let mut counted = 0;
+        let (mut parts, mut bytes) = loop {
+            let (parts, bytes) = read_parts(&mut cursors, bytes_max - counted, account).await;
             // If a partition has more records than the response may contain, waiting does not help.
             let is_final = |part: &Result<Fetched, BrokerError>| match part {
                 Ok(part) => part.next_offset < part.high_watermark,
                 Err(_) => true,
             };
-            let is_enough = bytes >= bytes_min || !is_all || parts.iter().flatten().any(is_final);
+            let is_enough = counted + bytes >= bytes_min || !is_all || parts.iter().any(is_final);
             if is_enough || Instant::now() >= deadline {
-                metrics::fetched(usize::try_from(bytes).unwrap_or(usize::MAX));
-                let one = |(reader, part): (Result<Reader, _>, Option<_>)| match (reader, part) {
-                    (Err(error), _) => Err(error),
-                    (Ok(_), Some(part)) => part,
-                    (Ok(_), None) => Err(BrokerError::NoLeader),
-                };
-                return opened.into_iter().zip(parts).map(one).collect();
+                break (parts, bytes);
             }
-            let read_to = parts.iter().flatten().flatten().map(|part| part.next_offset);
-            let changes = opened.iter().flatten().zip(read_to);
-            let changes: Vec<_> =
-                changes.map(|(reader, offset)| reader.wait_past(offset).boxed()).collect();
-            // The memory is free for others while this waits.
+            counted += bytes;
             drop(parts);
-            if changes.is_empty() {
-                tokio::time::sleep_until(deadline).await;
-            } else {
-                drop(tokio::time::timeout_at(deadline, select_all(changes)).await);
-            }
+            let changes = cursors.iter().map(|it| it.reader.wait_past(it.offset).boxed());
+            let mut changes: Vec<_> = changes.collect();
+            changes.push(tokio::time::sleep_until(deadline).boxed());
+            drop(select_all(changes).await);
+        };
+        if counted > 0 {
+            drop(parts);
+            cursors = Cursor::at_start(targets, &opened);
+            (parts, bytes) = read_parts(&mut cursors, bytes_max, account).await;
         }
+        metrics::fetched(usize::try_from(bytes).unwrap_or(usize::MAX));
+        let mut parts = parts.into_iter();
+        let mut next_part = || parts.next().expect("every reader has a cursor");
+        opened.into_iter().map(|reader| reader.and_then(|_| next_part())).collect()
     }
 
     async fn open_target(
@@ -94,6 +87,45 @@ impl Broker {
         reader.check_epoch(target.leader_epoch)?;
         Ok(reader)
     }
+}
+
+/// The progress of a fetch in one partition.
+struct Cursor<'a> {
+    reader: &'a Reader,
+    offset: Offset,
+    bytes_left: u64,
+}
+
+impl<'a> Cursor<'a> {
+    /// Returns a cursor for each partition that could be opened.
+    fn at_start(targets: &[FetchTarget], opened: &'a [Result<Reader, BrokerError>]) -> Vec<Self> {
+        let cursors = targets.iter().zip(opened).filter_map(|(target, reader)| {
+            let reader = reader.as_ref().ok()?;
+            Some(Self { reader, offset: target.offset, bytes_left: target.bytes_max })
+        });
+        cursors.collect()
+    }
+}
+
+/// Reads at each cursor and advances it. Also returns the total size in bytes.
+async fn read_parts(
+    cursors: &mut [Cursor<'_>],
+    bytes_max: u64,
+    account: &Account,
+) -> (Vec<Result<Fetched, BrokerError>>, u64) {
+    let (mut parts, mut total) = (Vec::with_capacity(cursors.len()), 0);
+    for cursor in cursors {
+        let left = cursor.bytes_left.min(bytes_max.saturating_sub(total));
+        let part = cursor.reader.read_part(cursor.offset, left, account, total == 0).await;
+        if let Ok(part) = &part {
+            let bytes = part.batches.iter().map(Bytes::len).sum::<usize>() as u64;
+            cursor.offset = part.next_offset;
+            cursor.bytes_left = cursor.bytes_left.saturating_sub(bytes);
+            total += bytes;
+        }
+        parts.push(part);
+    }
+    (parts, total)
 }
 
 impl Reader {
@@ -141,6 +173,7 @@ impl Reader {
         // The wait for memory may have taken long.
         self.lease()?;
         let Some((read, charge)) = read else { return Ok(fetched) };
+        metrics::read(charge.bytes());
         (fetched.next_offset, fetched.batches) = (read.next_offset, read.batches);
         fetched.charge = Some(charge.into());
         fetched.cut(bytes_max).map(|(part, _)| part)

@@ -66,6 +66,9 @@ pub struct GroupList {
     pub shards: Vec<PartitionId>,
     /// The total number of shards; 0 before the first group exists.
     pub shard_count: usize,
+    /// Whether a shard with a replica on this node has no coordinator, so that no node lists its
+    /// groups.
+    pub is_electing: bool,
 }
 
 /// The coordinator and the shard of a group.
@@ -136,9 +139,15 @@ impl Broker {
             list.shard_count = topic.partitions.len();
         }
         for (_, handle) in local.replicas.all() {
-            let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else {
+            let Some(shard) = handle.shard() else { continue };
+            if shard.term().is_none() {
+                list.is_electing |= !matches!(
+                    find(local, shard.id),
+                    Err(BrokerError::NotLeader { leader: Some(node), .. })
+                        if local.host.is_node_up(node.id)
+                );
                 continue;
-            };
+            }
             list.shards.push(shard.id);
             let state = shard.state();
             list.groups.extend(state.groups().map(|(name, group)| ListedGroup {

@@ -14,6 +14,8 @@ pub const PRODUCE_BYTES: &str = "duramen_produce_bytes_total";
 pub const PRODUCE_RECORDS: &str = "duramen_produce_records_total";
 /// Bytes of fetched batches.
 pub const FETCH_BYTES: &str = "duramen_fetch_bytes_total";
+/// Bytes read from logs for fetches, including those read again after a wait for more.
+pub const READ_BYTES: &str = "duramen_read_bytes_total";
 /// High watermark by topic and partition.
 pub const HIGH_WATERMARK: &str = "duramen_high_watermark";
 /// Log start offset by topic and partition.
@@ -57,6 +59,10 @@ pub(crate) fn produced(bytes: usize, records: u32, took: Duration) {
     metrics::counter!(PRODUCE_BYTES).increment(bytes as u64);
     metrics::counter!(PRODUCE_RECORDS).increment(u64::from(records));
     metrics::histogram!(PRODUCE_SECONDS).record(took);
+}
+
+pub(crate) fn read(bytes: usize) {
+    metrics::counter!(READ_BYTES).increment(bytes as u64);
 }
 
 pub(crate) fn fetched(bytes: usize) {

@@ -1,5 +1,7 @@
 //! Delays producers whose protocol has no error for an overloaded partition.
 
+use std::time::Duration;
+
 use duramen_types::{PartitionId, TopicId};
 use tokio::time::Instant;
 
@@ -9,24 +11,28 @@ use crate::limits;
 impl Broker {
     /// Waits until the queue of a partition has room for a request, or until the deadline. Returns
     /// immediately if this node has no replica of the partition.
+    ///
+    /// The result is the duration of the wait. The request needs it as its `refused_for` to use
+    /// the room.
     pub async fn wait_for_room(
         &self,
         (name, id, partition): (&str, TopicId, PartitionId),
         bytes: usize,
         deadline: Instant,
-    ) {
+    ) -> Duration {
         let started = Instant::now();
         while Instant::now() < deadline {
             let found = self.local().and_then(|local| {
                 let found = local.find_for_clients(name, id, partition)?;
                 Ok(local.replicas.get(found.id))
             });
-            let Ok(Some(handle)) = found else { return };
+            let Ok(Some(handle)) = found else { break };
             // The usable reserve grows with the duration of the wait.
             if handle.has_room(bytes, started.elapsed()) {
-                return;
+                break;
             }
             tokio::time::sleep(limits::OVERLOADED_RETRY).await;
         }
+        started.elapsed()
     }
 }

@@ -20,6 +20,7 @@ mod leave;
 mod member;
 mod rebalance;
 mod requests;
+mod stores;
 #[cfg(test)]
 mod tests;
 

@@ -31,6 +31,9 @@ impl Command {
             Change::Group {
                 action:
                     Action::SetGeneration(_)
+                    | Action::MoveMembers(_)
+                    | Action::SetAssignor(_)
+                    | Action::ClearOffsets { .. }
                     | Action::Commit {
                         committer: Committer::Classic { .. } | Committer::Consumer { .. },
                         ..
@@ -118,6 +121,18 @@ pub enum Action {
     },
     /// Replaces the members of a classic group by those of its next generation.
     SetGeneration(Arc<Generation>),
+    /// Ends the classic protocol. The members of this generation stay in the group, and hold their
+    /// partitions until the coordinator revokes them.
+    MoveMembers(Arc<Generation>),
+    /// Selects an assignor by its name, until the group has no members.
+    SetAssignor(Box<str>),
+    /// Removes committed offsets for a Kafka client that may commit them.
+    ClearOffsets {
+        /// The client.
+        committer: Committer,
+        /// The partitions.
+        partitions: Vec<TopicPartition>,
+    },
     /// Commits offsets. A commit never lowers an offset, except in classic groups.
     Commit {
         /// The committer.

@@ -46,6 +46,8 @@ pub struct Group {
     /// The current generation, if the group uses the classic protocol. Members, target and holdings
     /// are derived from it.
     pub(crate) classic: Option<Classic>,
+    /// The assignor that a member has selected. Classic and empty groups have none.
+    pub(crate) assignor: Option<Box<str>>,
     /// Size of the members' strings in bytes.
     pub(crate) member_text_bytes: usize,
 }
@@ -108,6 +110,11 @@ impl Group {
             Action::Resolve(resolution) => self.resolve(resolution)?,
             Action::Assign { epoch, target } => self.assign(*epoch, target, context)?,
             Action::SetGeneration(generation) => self.set_generation(generation, context)?,
+            Action::MoveMembers(generation) => self.move_members(generation, context)?,
+            Action::SetAssignor(name) => self.set_assignor(name)?,
+            Action::ClearOffsets { committer, partitions } => {
+                self.clear_offsets(committer, partitions)?
+            }
             Action::Commit { committer, offsets } => self.commit(committer, offsets, context)?,
             Action::Reset { fence, offsets } => self.reset(*fence, offsets, context)?,
             Action::DeleteOffsets { partitions } => self.delete_offsets(partitions),
@@ -137,6 +144,7 @@ impl Group {
         match action {
             Action::Join(_) | Action::Reset { .. } => Err(Refusal::HasMembers),
             Action::Subscribe { .. }
+            | Action::SetAssignor(_)
             | Action::Leave { .. }
             | Action::Expire { .. }
             | Action::Acknowledge { .. }
@@ -148,6 +156,8 @@ impl Group {
                 Err(Refusal::StaleTarget { current: self.epoch })
             }
             Action::SetGeneration(_)
+            | Action::MoveMembers(_)
+            | Action::ClearOffsets { .. }
             | Action::Commit { .. }
             | Action::DeleteOffsets { .. }
             | Action::Delete

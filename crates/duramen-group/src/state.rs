@@ -161,7 +161,7 @@ impl State {
                 let targets: usize = target.values().map(Vec::len).sum();
                 (2 * targets).saturating_sub(known)
             }
-            Action::SetGeneration(next) => {
+            Action::SetGeneration(next) | Action::MoveMembers(next) => {
                 let known = group.map_or(0, |group| group.target.len() + group.holdings.len());
                 let held: usize = next.members.values().map(|it| it.partitions.len()).sum();
                 (2 * held).saturating_sub(known)
@@ -199,6 +199,7 @@ impl State {
     }
 
     /// Computes the target assignment of a group. Returns `None` if the current one is up to date.
+    /// The given assignor is used unless a member has selected another one.
     #[must_use]
     pub fn plan_assign(
         &self,
@@ -207,6 +208,7 @@ impl State {
         racks: &Racks,
     ) -> Option<Action> {
         let group = self.groups.get(name).filter(|group| group.target_epoch != group.epoch)?;
+        let assignor = group.assignor().and_then(crate::assign::assignor).unwrap_or(assignor);
         let target = assignor.assign(&group.assign_input(), racks);
         Some(Action::Assign { epoch: group.epoch, target })
     }

@@ -23,28 +23,14 @@ use futures::future::BoxFuture;
 
 use crate::api::Api;
 use crate::context::Context;
-use crate::format::{DecodeError, Reader, RequestHeader, Wire, response};
+use crate::error::Rejected;
+use crate::format::{Reader, RequestHeader, Wire, response};
 
 pub(crate) use api_versions::unsupported_version;
 pub(crate) use produce::start as start_produce;
 
 /// The response to a request; `None` if the client expects none.
 pub(crate) type Answer = Result<Option<Rope>, Rejected>;
-
-/// Why a request gets no response and its connection is closed.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Rejected {
-    /// The request is not a valid message.
-    #[error("the request is invalid")]
-    Decode(#[from] DecodeError),
-    /// Records with `acks=0` were not stored. The client expects no response, but looks for the
-    /// leader when the connection is closed.
-    #[error("records without an acknowledgement were not stored")]
-    Unacknowledged,
-    /// A fault was injected.
-    #[error("an injected fault drops the response")]
-    Lost,
-}
 
 /// Answers a request. `Produce` requests are answered by [`start_produce`] instead.
 pub(crate) fn answer<'a>(

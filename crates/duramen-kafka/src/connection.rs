@@ -22,8 +22,9 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::api::Api;
-use crate::calls::{self, Answer, Rejected};
+use crate::calls::{self, Answer};
 use crate::context::Context;
+use crate::error::Rejected;
 use crate::format::RequestHeader;
 use crate::frames::{Frame, FrameError, Frames};
 use crate::limits;
@@ -149,11 +150,12 @@ impl Server {
             answer = calls::answer(&self.context, api, &header, message) => answer?,
             () = self.frames.closed() => return Ok(()),
         };
-        drop(charge);
-        match api {
-            Api::Fetch => self.write(answer).await,
-            _ => self.write_counted(answer).await,
+        if api == Api::Fetch {
+            // The charge of the request covers the part of the response that is not records.
+            return self.write(answer).await;
         }
+        drop(charge);
+        self.write_counted(answer).await
     }
 
     /// Sends a response whose memory is not counted yet.
@@ -239,8 +241,11 @@ mod tests {
     use bytes::BufMut as _;
     use duramen_net::limits::CLIENT_BYTES_MAX;
     use futures::FutureExt as _;
+    use tokio::io::AsyncReadExt as _;
 
     use super::*;
+    use crate::format::request;
+    use crate::messages::{FetchPartition, FetchRequest, FetchTopic};
 
     #[tokio::test]
     async fn responses_to_produce_requests_need_free_memory() {
@@ -275,5 +280,31 @@ mod tests {
         assert_eq!(pieces.chunks_vectored(&mut slices), 1);
         assert_eq!(&pieces.copy_to_bytes(3)[..], b"def");
         assert!(!pieces.has_remaining());
+    }
+
+    #[tokio::test]
+    async fn fetch_is_charged_until_its_response_is_sent() {
+        let context = Context::starting();
+        let others = Account::open(context.broker.client_memory());
+        let (mut client, connection) = tokio::io::duplex(1 << 10);
+        let mut server = Server::new(Box::new(connection), context);
+        let partitions =
+            (0..5_000).map(|partition| FetchPartition { partition, ..Default::default() });
+        let topic = FetchTopic { partitions: partitions.collect(), ..Default::default() };
+        let fetch = FetchRequest { topics: vec![topic], ..Default::default() };
+        let header =
+            RequestHeader { api: Api::Fetch.key(), version: 4, correlation_id: 1, client_id: None };
+        let mut frame = request(&header, Api::Fetch, &fetch);
+        let read_length_only = async {
+            while let Some(piece) = frame.pop() {
+                client.write_all(&piece).await.unwrap();
+            }
+            let unread = usize::try_from(client.read_u32().await.unwrap()).unwrap();
+            assert!(others.charge(CLIENT_BYTES_MAX - unread).is_none());
+        };
+        tokio::select! {
+            served = server.serve() => panic!("{served:?}"),
+            () = read_length_only => {}
+        }
     }
 }

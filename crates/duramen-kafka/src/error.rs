@@ -10,6 +10,23 @@ use duramen_metadata::{PlanError, Refusal, ReplaceError};
 use duramen_record::BatchError;
 use duramen_types::{ErrorKind, TopicId};
 
+use crate::format::DecodeError;
+
+/// Why a request gets no response and its connection is closed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Rejected {
+    /// The request is not a valid message.
+    #[error("the request is invalid")]
+    Decode(#[from] DecodeError),
+    /// Records with `acks=0` were not stored. The client expects no response, but looks for the
+    /// leader when the connection is closed.
+    #[error("records without an acknowledgement were not stored")]
+    Unacknowledged,
+    /// A fault was injected.
+    #[error("an injected fault drops the response")]
+    Lost,
+}
+
 /// The error codes of the protocol that the listener uses.
 pub(crate) mod code {
     pub(crate) const NONE: i16 = 0;
@@ -64,6 +81,7 @@ pub(crate) mod code {
     pub(crate) const INVALID_RECORD: i16 = 87;
     pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
     pub(crate) const FENCED_MEMBER_EPOCH: i16 = 110;
+    pub(crate) const UNRELEASED_INSTANCE_ID: i16 = 111;
     pub(crate) const UNSUPPORTED_ASSIGNOR: i16 = 112;
     pub(crate) const INVALID_REGULAR_EXPRESSION: i16 = 128;
 }

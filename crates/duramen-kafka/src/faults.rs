@@ -5,8 +5,8 @@ use std::time::Duration;
 use duramen_broker::{BrokerError, Call, Cut, FetchLimits, FetchTarget, Fetched, Position};
 use duramen_types::{PartitionId, TopicId};
 
-use crate::calls::Rejected;
 use crate::context::Context;
+use crate::error::Rejected;
 
 /// The faults of a response. They do not change the effect of the call.
 #[derive(Clone, Copy, Debug, Default)]

@@ -27,6 +27,10 @@ pub(crate) const PROTOCOL_NAME_BYTES_MAX: usize = 249;
 /// Maximum number of assignors that a member may support.
 pub(crate) const PROTOCOLS_MAX: usize = 100;
 
+/// Maximum number of partitions in a fetch: more than a node can lead. Each needs about 1 KiB while
+/// the request is handled.
+pub(crate) const FETCH_PARTITIONS_MAX: usize = 50_000;
+
 /// Pending produce requests per connection. By default, clients send at most five without a
 /// response.
 pub(crate) const PRODUCES_IN_FLIGHT: usize = 16;

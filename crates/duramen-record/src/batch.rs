@@ -107,7 +107,7 @@ impl<'a> BatchView<'a> {
     /// same number, with offset deltas 0, 1, 2 …, with the same largest timestamp, in at most
     /// `limit` decompressed bytes. The payload is decompressed piece by piece and not kept.
     ///
-    /// Returns the number of bytes that the decoder wrote, or 0 for an uncompressed batch.
+    /// The header may omit the largest timestamp; see [`BatchHeader::stated_max_timestamp`].
     ///
     /// # Errors
     /// The first error found. [`BatchError::Forbidden`] for transactional batches, control
@@ -116,7 +116,7 @@ impl<'a> BatchView<'a> {
         &self,
         decoders: &mut Decoders,
         limit: usize,
-    ) -> Result<usize, BatchError> {
+    ) -> Result<Opened, BatchError> {
         let (header, attributes) = (&self.header, self.header.attributes);
         let bad = |field, value| Err(BatchError::BadField { field, value });
         let forbidden = |what| Err(BatchError::Forbidden { what });
@@ -136,7 +136,7 @@ impl<'a> BatchView<'a> {
         if header.last_offset_delta != header.record_count - 1 {
             return bad("last offset delta", i64::from(header.last_offset_delta));
         }
-        let Opened { bytes, max_timestamp } = if compression == Compression::None {
+        let opened = if compression == Compression::None {
             // Increasing offset deltas up to this last one have no gaps.
             let mut max_timestamp = Timestamp::MIN;
             for record in self.records(self.raw_payload()) {
@@ -146,10 +146,10 @@ impl<'a> BatchView<'a> {
         } else {
             contents::check(header, self.raw_payload(), decoders, limit)?
         };
-        if max_timestamp != header.max_timestamp {
+        if header.stated_max_timestamp().is_some_and(|stated| stated != opened.max_timestamp) {
             return bad("max timestamp", header.max_timestamp.as_millis());
         }
-        Ok(bytes)
+        Ok(opened)
     }
 
     /// Returns the payload, decompressed into at most `limit` bytes. It is borrowed if it is not

@@ -13,12 +13,12 @@ const VARINT_BYTES_MAX: usize = 10;
 
 /// A summary of a validated payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Opened {
+pub struct Opened {
     /// Bytes that the decoder wrote: the decompressed payload, or more for LZ4 frames with large
-    /// blocks.
-    pub(crate) bytes: usize,
+    /// blocks; 0 for an uncompressed batch.
+    pub bytes: usize,
     /// Largest timestamp of the records.
-    pub(crate) max_timestamp: Timestamp,
+    pub max_timestamp: Timestamp,
 }
 
 /// Checks that a compressed payload holds the records that the header announces: the same number,

@@ -178,6 +178,13 @@ impl BatchHeader {
         })
     }
 
+    /// Returns the largest timestamp of the records, or `None` if the producer left the field at -1,
+    /// as the Go client sarama does.
+    #[must_use]
+    pub fn stated_max_timestamp(&self) -> Option<Timestamp> {
+        Some(self.max_timestamp).filter(|time| time.as_millis() != -1)
+    }
+
     /// Writes the header, including the checksum, to the beginning of a complete batch.
     pub(crate) fn write(&self, batch: &mut [u8]) -> Result<(), BuildError> {
         let bytes = batch.len();

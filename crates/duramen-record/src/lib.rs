@@ -29,6 +29,7 @@ mod varint;
 pub use batch::{Batch, BatchView, SplitBatches, split_batches};
 pub use builder::{BatchBuilder, RecordRef, record_bytes};
 pub use compression::{Compression, Decoders, UnknownCompression};
+pub use contents::Opened;
 pub use error::{BatchError, BuildError};
 pub use format::{Attributes, BatchHeader, ProducerStamp, restamp_producer, stamp};
 pub use limits::{BATCH_BYTES_MAX, HEADER_BYTES, RECORDS_MAX};

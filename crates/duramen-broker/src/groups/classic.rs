@@ -33,7 +33,7 @@ pub(super) struct ClassicGroups {
     last_call: u64,
     calls: BTreeMap<u64, oneshot::Sender<Answer>>,
     /// Generations to replicate, in order.
-    stores: VecDeque<(GroupName, u64, Generation)>,
+    stores: VecDeque<(GroupName, u64, Action)>,
     /// The members whose partitions the coordinator assigns; see [`moved`].
     moved: BTreeMap<(GroupName, MemberId), Known>,
 }
@@ -134,7 +134,12 @@ impl ClassicGroups {
                     drop(self.calls.remove(&call).map(|waiting| waiting.send(answer)));
                 }
                 Effect::Store(store, generation) => {
-                    self.stores.push_back((name.clone(), store, generation));
+                    let action = Action::SetGeneration(Arc::new(generation));
+                    self.stores.push_back((name.clone(), store, action));
+                }
+                Effect::Move(store, generation) => {
+                    let action = Action::MoveMembers(Arc::new(generation));
+                    self.stores.push_back((name.clone(), store, action));
                 }
             }
         }
@@ -236,8 +241,7 @@ pub(super) async fn run(shard: &Shard, term: Term) {
     loop {
         while pending.len() < limits::GROUP_PROPOSALS_MAX {
             let next = shard.with_lead(term, |_, lead| lead.classic.stores.pop_front());
-            let Some((group, store, generation)) = next.flatten() else { break };
-            let action = Action::SetGeneration(Arc::new(generation));
+            let Some((group, store, action)) = next.flatten() else { break };
             let change = Change::Group { group: group.clone(), action };
             let submitted = shard.submit(term, change).await;
             pending.push(async move {

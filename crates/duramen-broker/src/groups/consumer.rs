@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use duramen_group::classic::ClassicError;
 use duramen_group::{
-    Action, GroupEpoch, GroupName, Join, Member as GroupMember, MemberEpoch, MemberId, Phase,
-    Refusal, Subscription,
+    Action, GroupEpoch, GroupName, Join, Member as GroupMember, MemberAssignment, MemberEpoch,
+    MemberId, Phase, Refusal, Subscription,
 };
 use duramen_types::{Term, TopicPartition};
 
@@ -18,6 +18,8 @@ use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
+
+const UNKNOWN: BrokerError = BrokerError::Group(Refusal::UnknownMember);
 
 /// A heartbeat.
 #[derive(Clone, Debug)]
@@ -36,7 +38,12 @@ pub struct ConsumerHeartbeat {
 #[derive(Clone, Debug)]
 pub enum ConsumerState {
     /// The member joins.
-    Joining(Join),
+    Joining {
+        /// The member's properties.
+        join: Join,
+        /// The name of the assignor that the member selects for the group.
+        assignor: Option<&'static str>,
+    },
     /// The member has joined before.
     Present {
         /// The last epoch that the member has received.
@@ -69,6 +76,8 @@ pub struct ConsumerDescription {
     pub phase: Phase,
     /// Incremented when members, subscriptions or topics change.
     pub epoch: GroupEpoch,
+    /// The name of the assignor.
+    pub assignor: String,
     /// The members, each with its current partitions and its target assignment.
     pub members: Vec<(MemberId, GroupMember, [BTreeSet<TopicPartition>; 2])>,
 }
@@ -87,25 +96,11 @@ impl Broker {
         let ConsumerHeartbeat { group, member, state, owned } = beat;
         let Led { shard, term, .. } = self.group_led(caller, Operation::Join, &group).await?;
         match state {
-            ConsumerState::Joining(join) => {
-                if let Some(pattern) = &join.subscription.pattern {
-                    check_pattern(pattern)?;
-                }
-                match shard.propose(term, &group, Action::Join(join)).await {
-                    // Members of the classic protocol need some time to move.
-                    Err(BrokerError::Group(Refusal::HasMembers))
-                        if shard.move_classic(term, &group)? =>
-                    {
-                        return Err(BrokerError::Classic(ClassicError::Rebalancing));
-                    }
-                    joined => drop(joined?),
-                }
-                shard.wait_assigned(&group).await;
+            ConsumerState::Joining { join, assignor } => {
+                shard.join_consumer(term, &group, join, assignor).await?;
             }
             ConsumerState::Leaving { returns } => {
-                let Some(epoch) = shard.epoch_of(&group, &member) else {
-                    return Err(BrokerError::Group(Refusal::UnknownMember));
-                };
+                let epoch = shard.epoch_of(&group, &member).ok_or(UNKNOWN)?;
                 let leave = Action::Leave { member, epoch, returns };
                 shard.propose(term, &group, leave).await?;
                 return Ok(ConsumerAnswer { epoch, assigned: BTreeSet::new() });
@@ -115,11 +110,7 @@ impl Broker {
                 shard.subscribe(term, (&group, &member), epoch, (names, pattern)).await?;
             }
         }
-        shard.release(term, (&group, &member), owned).await?;
-        let state = shard.state();
-        let found = state.group(&group).and_then(|found| found.assignment(&member));
-        let found = found.ok_or(BrokerError::Group(Refusal::UnknownMember))?;
-        Ok(ConsumerAnswer { epoch: found.epoch, assigned: found.granted.into_keys().collect() })
+        shard.reconcile(term, (group, member), owned).await
     }
 
     /// Describes a group whose members do not use the classic protocol.
@@ -131,7 +122,7 @@ impl Broker {
         caller: &Caller,
         group: &GroupName,
     ) -> Result<ConsumerDescription, BrokerError> {
-        let Led { shard, .. } = self.group_led(caller, Operation::Describe, group).await?;
+        let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
         let state = shard.state();
         let found = state.group(group).filter(|found| found.generation().is_none());
         let found = found.ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
@@ -146,11 +137,91 @@ impl Broker {
             (id.clone(), member.clone(), [granted.unwrap_or_default(), target])
         });
         let members = members.collect();
-        Ok(ConsumerDescription { phase: found.phase(), epoch: found.epoch(), members })
+        let assignor = found.assignor().unwrap_or(local.options.group_assignor.name()).to_owned();
+        Ok(ConsumerDescription { phase: found.phase(), epoch: found.epoch(), assignor, members })
     }
 }
 
 impl Shard {
+    async fn join_consumer(
+        &self,
+        term: Term,
+        group: &GroupName,
+        join: Join,
+        assignor: Option<&str>,
+    ) -> Result<(), BrokerError> {
+        let Subscription { names, pattern } = join.subscription.clone();
+        if let Some(pattern) = &pattern {
+            check_pattern(pattern)?;
+        }
+        if self.is_instance_in_use(term, group, &join) {
+            return Err(BrokerError::Classic(ClassicError::Fenced));
+        }
+        let member = join.member.clone();
+        match self.propose(term, group, Action::Join(join)).await {
+            // Members of the classic protocol need some time to move.
+            Err(BrokerError::Group(Refusal::HasMembers)) if self.move_classic(term, group)? => {
+                return Err(BrokerError::Classic(ClassicError::Rebalancing));
+            }
+            joined => drop(joined?),
+        }
+        // A consumer keeps its id when it joins again, and `Join` does not change a known member.
+        let epoch = self.epoch_of(group, &member).ok_or(UNKNOWN)?;
+        let epoch = self.heard(term, (group, &member), epoch)?;
+        let subscription = (Some(names), Some(pattern.unwrap_or_default()));
+        self.subscribe(term, (group, &member), epoch, subscription).await?;
+        if let Some(name) = assignor {
+            self.propose(term, group, Action::SetAssignor(name.into())).await?;
+        }
+        self.wait_assigned(group).await;
+        Ok(())
+    }
+
+    /// Whether another member of this protocol has the instance id and has not left. If it were
+    /// replaced, it would join again and replace the new member. Classic static members never
+    /// leave, so they may be replaced.
+    fn is_instance_in_use(&self, term: Term, group: &GroupName, join: &Join) -> bool {
+        let is_in_use = self.with_lead(term, |state, lead| {
+            let found = state.group(group)?;
+            let holder = found.member_of_instance(join.instance.as_ref()?)?;
+            let is_consumer = lead.may_own.contains_key(&(group.clone(), holder.clone()));
+            Some(is_consumer && *holder != join.member && !found.member(holder)?.away)
+        });
+        is_in_use.flatten().unwrap_or(false)
+    }
+
+    /// Releases the revoked partitions that a consumer does not own, and returns its assignment.
+    ///
+    /// A consumer reports its partitions only when they change. It therefore never reports the
+    /// release of a partition that was granted and revoked between two of its heartbeats.
+    async fn reconcile(
+        &self,
+        term: Term,
+        key: (GroupName, MemberId),
+        reported: Option<BTreeSet<TopicPartition>>,
+    ) -> Result<ConsumerAnswer, BrokerError> {
+        let (group, member) = &key;
+        let owned =
+            reported.or_else(|| self.with_lead(term, |_, lead| lead.may_own.get(&key).cloned())?);
+        if let Some(owned) = &owned {
+            self.release(term, (group, member), owned).await?;
+        }
+        let answer = self.with_lead(term, |state, lead| {
+            let MemberAssignment { epoch, granted, mut revoked } =
+                state.group(group)?.assignment(member)?;
+            revoked.retain(|partition| owned.as_ref().is_none_or(|it| it.contains(partition)));
+            let assigned: BTreeSet<_> = granted.into_keys().collect();
+            lead.may_own.insert(key.clone(), &assigned | &revoked);
+            Some(ConsumerAnswer { epoch, assigned })
+        });
+        answer.ok_or(BrokerError::NoLeader)?.ok_or(UNKNOWN)
+    }
+
+    /// Returns the assignment of a member.
+    pub(super) fn assignment(&self, at: (&GroupName, &MemberId)) -> Option<MemberAssignment> {
+        self.state().group(at.0)?.assignment(at.1)
+    }
+
     /// Returns the epoch of a member.
     pub(super) fn epoch_of(&self, group: &GroupName, member: &MemberId) -> Option<MemberEpoch> {
         Some(self.state().group(group)?.member(member)?.epoch)
@@ -160,7 +231,9 @@ impl Shard {
     pub(super) async fn wait_assigned(&self, group: &GroupName) {
         let is_assigned = || {
             let state = self.state();
-            state.group(group).is_none_or(|found| found.phase() != Phase::Assigning)
+            state
+                .group(group)
+                .is_none_or(|found| found.is_resolved() && found.phase() != Phase::Assigning)
         };
         let mut progress = self.group.progress();
         let assigned = progress.wait_for(|_| is_assigned());
@@ -201,12 +274,10 @@ impl Shard {
         &self,
         term: Term,
         (group, member): (&GroupName, &MemberId),
-        owned: Option<BTreeSet<TopicPartition>>,
+        owned: &BTreeSet<TopicPartition>,
     ) -> Result<(), BrokerError> {
-        let Some(owned) = owned else { return Ok(()) };
-        let found = self.state().group(group).and_then(|found| found.assignment(member));
-        let Some(found) = found else { return Ok(()) };
-        if found.revoked.is_empty() || !found.revoked.is_disjoint(&owned) {
+        let Some(found) = self.assignment((group, member)) else { return Ok(()) };
+        if found.revoked.is_empty() || !found.revoked.is_disjoint(owned) {
             return Ok(());
         }
         let acknowledge = Action::Acknowledge { member: member.clone(), epoch: found.epoch };

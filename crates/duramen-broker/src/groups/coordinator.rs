@@ -197,8 +197,11 @@ impl<'a> Coordinator<'a> {
             for effect in &list {
                 match effect {
                     Effect::AssignmentChanged { group, member }
-                    | Effect::MemberJoined { group, member }
-                    | Effect::MemberRemoved { group, member, .. } => lead.tell(group, member),
+                    | Effect::MemberJoined { group, member } => lead.tell(group, member),
+                    Effect::MemberRemoved { group, member, .. } => {
+                        lead.may_own.remove(&(group.clone(), member.clone()));
+                        lead.tell(group, member);
+                    }
                     Effect::ResolutionDue { .. }
                     | Effect::TargetDue { .. }
                     | Effect::GroupRemoved { .. } => {}

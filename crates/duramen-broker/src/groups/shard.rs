@@ -1,6 +1,6 @@
 //! A shard of consumer groups on this node: its state and its coordination.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use duramen_group::{
 use duramen_raft::{
     FailStop, Proposal, Proposed, RaftGroup, RestoreError, StateImage, StateMachine,
 };
-use duramen_types::{FeatureLevel, MetadataIndex, PartitionId, Term, Timestamp};
+use duramen_types::{FeatureLevel, MetadataIndex, PartitionId, Term, Timestamp, TopicPartition};
 use tokio::sync::{Notify, watch};
 
 use super::classic::ClassicGroups;
@@ -136,6 +136,8 @@ pub(super) struct Lead {
     pub(super) sessions: Sessions,
     /// The current stream of each member, and a channel to notify it of a new assignment.
     streams: BTreeMap<(GroupName, MemberId), (u64, watch::Sender<u64>)>,
+    /// The partitions that each member of Kafka's consumer protocol has received and not released.
+    pub(super) may_own: BTreeMap<(GroupName, MemberId), BTreeSet<TopicPartition>>,
     /// The groups of the classic protocol.
     pub(super) classic: ClassicGroups,
 }
@@ -232,7 +234,8 @@ impl Shard {
             Some(before) if before.term == term => before.classic,
             _ => ClassicGroups::adopt(&state, self.timing, self.now()),
         };
-        *lead = Some(Lead { term, sessions, streams: BTreeMap::new(), classic });
+        let (streams, may_own) = (BTreeMap::new(), BTreeMap::new());
+        *lead = Some(Lead { term, sessions, streams, may_own, classic });
     }
 
     /// Stops coordinating the shard. All member streams end.

@@ -10,7 +10,9 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use duramen_env::Tasks;
 use duramen_raft::{BatchId, BatchSummary};
-use duramen_record::{Batch, BatchError, BatchHeader, Compression, Decoders, split_batches};
+use duramen_record::{
+    Batch, BatchError, BatchHeader, Compression, Decoders, Opened, split_batches,
+};
 use duramen_types::Timestamp;
 
 use crate::compute::ComputeSlots;
@@ -100,8 +102,8 @@ fn check(
         let Some(opened) = check_batch(&batch, allowed.bytes_max, opened_left, decoders)? else {
             return Ok(None);
         };
-        opened_left = opened_left.saturating_sub(opened);
-        checked = Some(Checked::with(checked, batch.header())?);
+        opened_left = opened_left.saturating_sub(opened.bytes);
+        checked = Some(Checked::with(checked, batch.header(), opened.max_timestamp)?);
     }
     Ok(checked)
 }
@@ -113,7 +115,7 @@ fn check_batch(
     bytes_max: usize,
     opened_max: usize,
     decoders: &mut Decoders,
-) -> Result<Option<usize>, BrokerError> {
+) -> Result<Option<Opened>, BrokerError> {
     let header = batch.header();
     let (bytes, records) = (header.size_bytes, header.record_count);
     if bytes > bytes_max {
@@ -131,7 +133,7 @@ fn check_batch(
     }
     let limit = opened_max.min(limits::DECOMPRESSED_BYTES_MAX);
     match batch.view().validate_produced(decoders, limit) {
-        Ok(written) => Ok(Some(written.max(read))),
+        Ok(opened) => Ok(Some(Opened { bytes: opened.bytes.max(read), ..opened })),
         Err(BatchError::TooLargeDecompressed { .. }) if limit == opened_max => Ok(None),
         Err(error) => Err(error.into()),
     }
@@ -139,8 +141,12 @@ fn check_batch(
 
 impl Checked {
     /// Adds the next batch of a request.
-    fn with(before: Option<Self>, batch: &BatchHeader) -> Result<Self, BrokerError> {
-        let (records, max_timestamp) = (batch.record_count, batch.max_timestamp);
+    fn with(
+        before: Option<Self>,
+        batch: &BatchHeader,
+        max_timestamp: Timestamp,
+    ) -> Result<Self, BrokerError> {
+        let records = batch.record_count;
         let summary = BatchSummary::from(batch);
         let producer = summary.id();
         let Some(mut all) = before else {

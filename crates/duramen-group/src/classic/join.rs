@@ -104,6 +104,7 @@ impl Rebalance {
         (member.session, member.rebalance) = (join.session, join.rebalance);
         (member.client, member.host) = (join.client, join.host);
         member.protocols = join.protocols;
+        member.keeps = join.keeps.into_iter().collect();
         if let Some(before) = member.joining.replace(join.call) {
             self.answer(before, Answer::Join(Err(ClassicError::Rebalancing)));
         }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::answer::{Answer, ClassicError};
+use super::generation::GenerationMember;
 use super::member::ClassicMember;
 use super::rebalance::{ClassicPhase, Effect, GENERATION_MAX, Rebalance};
 use crate::name::{InstanceId, MemberId};
@@ -82,21 +83,41 @@ impl Rebalance {
         Some(gone)
     }
 
-    /// Empties the group. Its members are notified after this is stored, because they cannot join
-    /// the group in another way before.
+    /// Ends the classic protocol. Members that still read partitions are transferred with them, so
+    /// that no other member receives these partitions. All members are notified after this is
+    /// stored, because they cannot join the group in another way before.
     pub(super) fn finish_move(&mut self) {
         let members = std::mem::take(&mut self.members);
         self.instances.clear();
         (self.leader, self.protocol) = (None, Arc::default());
         self.generation = self.generation % GENERATION_MAX + 1;
         self.phase = ClassicPhase::Empty;
-        let (store, moved) = (self.store(), ClassicError::Moved { was_member: true });
-        for call in members.into_values().filter_map(|member| member.joining) {
-            self.held_answers.push((store, call, Answer::Join(Err(moved.clone()))));
+        let (store, mut last) = self.next_store();
+        for (id, member) in members {
+            let Some(call) = member.joining else { continue };
+            let moved = ClassicError::Moved { was_member: true };
+            self.held_answers.push((store, call, Answer::Join(Err(moved))));
+            if let Some(protocol) = member.protocols.first()
+                && !member.keeps.is_empty()
+            {
+                let stored = member.store(&protocol.name);
+                last.members.insert(id, GenerationMember { partitions: member.keeps, ..stored });
+            }
         }
+        let effect = if last.members.is_empty() { Effect::Store } else { Effect::Move };
+        self.effects.push(effect(store, last));
     }
 
-    pub(super) fn fail_syncs(&mut self, error: &ClassicError) {
+    /// Rejects the pending requests for assignments. Their senders could not send heartbeats while
+    /// they waited, so their sessions restart.
+    pub(super) fn cancel_syncs(&mut self, now: Duration, error: &ClassicError) {
+        for member in self.members.values_mut().filter(|member| member.syncing.is_some()) {
+            member.touch(now);
+        }
+        self.fail_syncs(error);
+    }
+
+    fn fail_syncs(&mut self, error: &ClassicError) {
         for member in self.members.values_mut() {
             if let Some(call) = member.syncing.take() {
                 let answer = Answer::Sync(Err(error.clone()));

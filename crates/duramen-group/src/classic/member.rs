@@ -56,6 +56,8 @@ pub struct ClassicMember {
     pub assignment: Blob,
     /// The partitions in the assignment.
     pub partitions: Vec<TopicPartition>,
+    /// The partitions that the member still read when it last joined.
+    pub(super) keeps: Vec<TopicPartition>,
     /// The pending call that joins the next generation.
     pub(super) joining: Option<u64>,
     /// The pending call that requests the assignment.
@@ -78,6 +80,7 @@ impl ClassicMember {
             protocols: join.protocols,
             assignment: Blob::default(),
             partitions: Vec::new(),
+            keeps: Vec::new(),
             joining: Some(join.call),
             syncing: None,
             has_synced: false,
@@ -101,6 +104,7 @@ impl ClassicMember {
             }],
             assignment: Arc::clone(&found.assignment),
             partitions: found.partitions.clone(),
+            keeps: Vec::new(),
             joining: None,
             syncing: None,
             has_synced: true,
@@ -134,7 +138,8 @@ impl ClassicMember {
     /// Approximate memory in bytes.
     pub(super) fn bytes(&self) -> usize {
         let protocols: usize = self.protocols.iter().map(Protocol::bytes).sum();
-        MEMBER_BYTES + protocols + assignment_bytes(&self.assignment, &self.partitions)
+        let assignment = assignment_bytes(&self.assignment, &self.partitions);
+        MEMBER_BYTES + protocols + assignment + size_of_val(self.keeps.as_slice())
     }
 
     /// Resets the session timeout.

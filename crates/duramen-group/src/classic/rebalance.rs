@@ -8,6 +8,7 @@ use super::answer::{Answer, ClassicError, Joined, JoinedMember, Synced};
 use super::generation::{Blob, Generation, GenerationMember};
 use super::member::{ClassicMember, MEMBER_BYTES};
 use super::requests::SyncCall;
+use super::stores::Stores;
 use crate::name::{InstanceId, MemberId};
 
 /// Generations have 31 bits, and the next one after the last is 1.
@@ -40,6 +41,8 @@ pub enum Effect {
     Answer(u64, Answer),
     /// Replicate a generation, and then call [`Rebalance::stored`] with the number.
     Store(u64, Generation),
+    /// Like `Store`, but the members of the generation leave the classic protocol.
+    Move(u64, Generation),
 }
 
 /// The time in which members can join the next generation.
@@ -74,10 +77,7 @@ pub struct Rebalance {
     pub(super) is_moving: bool,
     /// Members that have not requested their assignment by this time are removed.
     sync_until: Duration,
-    /// The number of the last store request.
-    last_store: u64,
-    /// The last store request whose outcome is known.
-    done_store: u64,
+    stores: Stores,
     /// The store request with the assignments for which members are waiting.
     awaited_store: Option<u64>,
     /// Store requests with the calls to answer when they are done.
@@ -110,8 +110,7 @@ impl Rebalance {
             window: Window::default(),
             is_moving: false,
             sync_until: Duration::MAX,
-            last_store: 0,
-            done_store: 0,
+            stores: Stores::after(stored.number),
             awaited_store: None,
             held_answers: Vec::new(),
             effects: Vec::new(),
@@ -158,8 +157,7 @@ impl Rebalance {
     /// Whether the group has no state except for the stored generation.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        let is_stored = self.last_store == self.done_store;
-        self.phase == ClassicPhase::Empty && self.invited.is_empty() && is_stored
+        self.phase == ClassicPhase::Empty && self.invited.is_empty() && self.stores.are_done()
     }
 
     /// Returns the next time at which [`Self::settle`] must be called.
@@ -216,7 +214,7 @@ impl Rebalance {
     /// Handles the end of an attempt to replicate a generation.
     #[must_use]
     pub fn stored(&mut self, now: Duration, store: u64, is_stored: bool) -> Vec<Effect> {
-        self.done_store = self.done_store.max(store);
+        self.stores.finish(store, is_stored);
         let held = std::mem::take(&mut self.held_answers);
         for (awaited, call, answer) in held {
             match awaited == store {
@@ -231,7 +229,7 @@ impl Rebalance {
                 self.phase = ClassicPhase::Stable;
                 self.answer_syncs(now);
             } else {
-                self.fail_syncs(&ClassicError::NotStored);
+                self.cancel_syncs(now, &ClassicError::NotStored);
                 self.prepare(now);
             }
         }
@@ -257,8 +255,8 @@ impl Rebalance {
         }
     }
 
-    /// Checks whether a client may commit offsets. Returns the generation to which the commit
-    /// belongs, or `None` if the group has no members.
+    /// Checks whether a client may commit offsets. Returns the stored generation that the commit
+    /// must name, or `None` if the group has no members.
     ///
     /// # Errors
     /// [`ClassicError`]: the client is no member, or has to join again.
@@ -276,7 +274,11 @@ impl Rebalance {
         self.touch(now, member);
         match self.phase {
             ClassicPhase::Syncing => Err(ClassicError::Rebalancing),
-            _ => Ok(Some(self.generation)),
+            // The current generation may have ended before it was stored.
+            ClassicPhase::Joining => {
+                self.stores.generation().map(Some).ok_or(ClassicError::Rebalancing)
+            }
+            ClassicPhase::Empty | ClassicPhase::Stable => Ok(Some(self.generation)),
         }
     }
 
@@ -342,7 +344,7 @@ impl Rebalance {
     /// Starts a rebalance.
     pub(super) fn prepare(&mut self, now: Duration) {
         if self.phase == ClassicPhase::Syncing {
-            self.fail_syncs(&ClassicError::Rebalancing);
+            self.cancel_syncs(now, &ClassicError::Rebalancing);
         }
         let is_first = self.phase == ClassicPhase::Empty;
         let latest = now.saturating_add(self.patience());
@@ -458,18 +460,21 @@ impl Rebalance {
 
     /// Asks the caller to replicate the current generation. Returns the number of the request.
     pub(super) fn store(&mut self) -> u64 {
-        self.last_store += 1;
-        let member =
-            |(id, member): (&MemberId, &ClassicMember)| (id.clone(), member.store(&self.protocol));
+        let (store, generation) = self.next_store();
+        self.effects.push(Effect::Store(store, generation));
+        store
+    }
+
+    /// Returns the number and the contents of a new store request.
+    pub(super) fn next_store(&mut self) -> (u64, Generation) {
         let generation = Generation {
             number: self.generation,
             protocol_type: Arc::clone(&self.protocol_type),
             protocol: Arc::clone(&self.protocol),
             leader: self.leader.clone(),
-            members: self.members.iter().map(member).collect(),
+            members: self.describe_members(),
         };
-        self.effects.push(Effect::Store(self.last_store, generation));
-        self.last_store
+        (self.stores.begin(self.generation), generation)
     }
 
     fn answer_syncs(&mut self, now: Duration) {

@@ -43,7 +43,9 @@ impl World {
                 Effect::Answer(call, answer) => {
                     assert!(self.answers.insert(call, answer).is_none(), "two answers to {call}");
                 }
-                Effect::Store(store, generation) => self.stores.push((store, generation)),
+                Effect::Store(store, generation) | Effect::Move(store, generation) => {
+                    self.stores.push((store, generation))
+                }
             }
         }
     }
@@ -422,4 +424,27 @@ fn abandoned_group_answers_all_calls() {
     let group = world.group.clone();
     world.take(group.abandon());
     assert_eq!(*world.join_error(call), ClassicError::Moved { was_member: true });
+}
+
+#[test]
+fn commit_during_overlapping_rebalances_names_the_stored_generation() {
+    let mut world = World::stable();
+    world.join(Some("new-1"));
+    world.join(Some("new-2"));
+    // Generation 2 ends before its assignment is stored.
+    world.join(None);
+    assert_eq!(world.group.check_commit(ms(world.now), (Some(&id("new-2")), None), 2), Ok(Some(1)));
+}
+
+#[test]
+fn follower_outlives_a_leader_that_dies_before_it_assigns() {
+    let mut world = World::stable();
+    world.join(Some("new-1"));
+    world.join(Some("new-2"));
+    let call = world.sync("new-2", 2, &[]);
+    world.pass(SESSION);
+    assert_eq!(world.synced(call), Err(&ClassicError::Rebalancing));
+    world.pass(1);
+    let call = world.join(Some("new-2"));
+    assert_eq!(world.joined(call).generation, 3);
 }

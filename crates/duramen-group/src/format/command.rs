@@ -29,6 +29,9 @@ const DELETE_OFFSETS: u8 = 10;
 const DELETE: u8 = 11;
 const RETIRE: u8 = 12;
 const SET_GENERATION: u8 = 13;
+const MOVE_MEMBERS: u8 = 15;
+const SET_ASSIGNOR: u8 = 16;
+const CLEAR_OFFSETS: u8 = 17;
 const CORRECT_CLOCK: u8 = 14;
 
 impl Command {
@@ -76,6 +79,7 @@ impl Command {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one short arm for each action")]
 fn write_action(to: &mut Writer, group: &GroupName, action: &Action) {
     let mut head = |kind| {
         to.byte(kind);
@@ -121,6 +125,19 @@ fn write_action(to: &mut Writer, group: &GroupName, action: &Action) {
         Action::SetGeneration(generation) => {
             head(SET_GENERATION);
             write_generation(to, generation);
+        }
+        Action::MoveMembers(generation) => {
+            head(MOVE_MEMBERS);
+            write_generation(to, generation);
+        }
+        Action::SetAssignor(name) => {
+            head(SET_ASSIGNOR);
+            to.text(name);
+        }
+        Action::ClearOffsets { committer, partitions } => {
+            head(CLEAR_OFFSETS);
+            write_committer(to, committer);
+            write_partitions(to, partitions);
         }
         Action::Commit { committer, offsets } => {
             head(COMMIT);
@@ -188,6 +205,12 @@ fn read_action(from: &mut Reader<'_>, kind: u8) -> Result<Action, DecodeError> {
         DELETE => Action::Delete,
         RETIRE => Action::Retire { idle_ms: from.number()? },
         SET_GENERATION => Action::SetGeneration(read_generation(from)?.into()),
+        MOVE_MEMBERS => Action::MoveMembers(read_generation(from)?.into()),
+        SET_ASSIGNOR => Action::SetAssignor(from.text()?.into()),
+        CLEAR_OFFSETS => {
+            let committer = read_committer(from)?;
+            Action::ClearOffsets { committer, partitions: read_partitions(from)? }
+        }
         found => return Err(DecodeError::Unknown { what: "command", found }),
     })
 }

@@ -2,7 +2,8 @@
 //!
 //! A group consists of its name, group epoch, target epoch, fence, idle time, members, resolution,
 //! target assignment, holdings and offsets. The target assignment and the holdings refer to a
-//! member by its position in the list of members.
+//! member by its position in the list of members. In version 2, each group ends with 0, with 1 and
+//! its generation, or with 2 and the name of its assignor.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,7 +37,8 @@ impl State {
     /// # Errors
     /// The errors of `out`.
     pub fn encode_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
-        let is_classic = self.groups.values().any(|group| group.classic.is_some());
+        let is_classic =
+            self.groups.values().any(|it| it.classic.is_some() || it.assignor.is_some());
         let version = if is_classic { VERSION_CLASSIC } else { VERSION };
         let mut to = begin_version(version);
         to.time(self.clock);
@@ -47,10 +49,7 @@ impl State {
             to.text(name.as_str());
             write_group(&mut to, group, out)?;
             if version == VERSION_CLASSIC {
-                to.option(group.classic.as_ref(), |to, classic| {
-                    to.epoch(classic.since);
-                    write_generation(to, &classic.generation);
-                });
+                write_protocol(&mut to, group);
             }
         }
         out.write_all(&to.finish())
@@ -80,11 +79,8 @@ impl State {
         for _ in 0..from.count(10)? {
             let name = from.group()?;
             let mut group = read_group(&mut from)?;
-            if is_classic && let Some(classic) = from.option(read_classic)? {
-                if !group.members.is_empty() || classic.since > group.fence {
-                    return Err(DecodeError::Field { field: "generation" });
-                }
-                group.install_generation(classic);
+            if is_classic {
+                read_protocol(&mut from, &mut group)?;
             }
             state.size = state.size.plus(group.size()).plus(Size::of_name(&name));
             if state.groups.insert(name, Arc::new(group)).is_some() {
@@ -96,8 +92,36 @@ impl State {
     }
 }
 
-fn read_classic(from: &mut Reader<'_>) -> Result<Classic, DecodeError> {
-    Ok(Classic { since: from.epoch()?, generation: read_generation(from)?.into() })
+fn write_protocol(to: &mut Writer, group: &Group) {
+    match (&group.classic, &group.assignor) {
+        (None, None) => to.byte(0),
+        (Some(classic), _) => {
+            to.byte(1);
+            to.epoch(classic.since);
+            write_generation(to, &classic.generation);
+        }
+        (None, Some(assignor)) => {
+            to.byte(2);
+            to.text(assignor);
+        }
+    }
+}
+
+fn read_protocol(from: &mut Reader<'_>, group: &mut Group) -> Result<(), DecodeError> {
+    match from.byte()? {
+        0 => {}
+        1 => {
+            let classic =
+                Classic { since: from.epoch()?, generation: read_generation(from)?.into() };
+            if !group.members.is_empty() || classic.since > group.fence {
+                return Err(DecodeError::Field { field: "generation" });
+            }
+            group.install_generation(classic);
+        }
+        2 if !group.members.is_empty() => group.assignor = Some(from.text()?.into()),
+        _ => return Err(DecodeError::Field { field: "protocol" }),
+    }
+    Ok(())
 }
 
 fn write_group(to: &mut Writer, group: &Group, out: &mut dyn io::Write) -> io::Result<()> {

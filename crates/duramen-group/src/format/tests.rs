@@ -202,6 +202,32 @@ fn commands_of_the_classic_protocol_have_a_version_of_their_own() {
     }
 }
 
+#[test]
+fn group_that_left_the_classic_protocol_is_restored_with_its_assignor() {
+    let (mut state, [first, commit]) = (state(0), classic_commands());
+    state.apply(&first);
+    state.apply(&commit);
+    let Change::Group { group, action: Action::SetGeneration(generation) } = first.change else {
+        panic!("{first:?}")
+    };
+    let committer = Committer::Classic { generation: Some(7) };
+    for (action, begin) in [
+        (Action::ClearOffsets { committer, partitions: vec![at(0xaa, 0)] }, "020a11016702010701aa"),
+        (Action::MoveMembers(generation), "020a0f01670708"),
+        (Action::SetAssignor("range".into()), "020a1001670572616e6765"),
+    ] {
+        let command =
+            Command { at: first.at, change: Change::Group { group: group.clone(), action } };
+        assert!(hex(&command.encode()).starts_with(begin), "{command:?}");
+        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+        state.apply(&command);
+        assert_eq!(State::decode(&state.encode()).as_ref(), Ok(&state));
+    }
+    let group = state.group(&group).unwrap();
+    assert_eq!((group.assignor(), group.offsets().count()), (Some("range"), 0));
+    assert_eq!(group.holding(at(0xaa, 0)).unwrap().member, member());
+}
+
 fn outcomes() -> Vec<Outcome> {
     let epoch = MemberEpoch::new(300);
     let group_epoch = GroupEpoch::new(u64::MAX);

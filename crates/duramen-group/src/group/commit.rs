@@ -49,6 +49,24 @@ impl Group {
         Ok(Outcome::Committed { refused })
     }
 
+    /// Removes offsets, even of partitions that are in use.
+    pub(super) fn clear_offsets(
+        &mut self,
+        committer: &Committer,
+        partitions: &[TopicPartition],
+    ) -> Result<Outcome, Refusal> {
+        match committer {
+            Committer::Consumer { member, epoch } => self.check_member(member, *epoch).map(|_| ()),
+            Committer::Classic { generation } => self.check_generation(*generation),
+            // These committers may not lower offsets.
+            Committer::Member { .. } | Committer::Standalone { .. } => Err(Refusal::NotHeld),
+        }?;
+        for partition in partitions {
+            self.offsets.remove(*partition);
+        }
+        Ok(Outcome::OffsetsDeleted { refused: Vec::new() })
+    }
+
     fn check_generation(&self, named: Option<u32>) -> Result<(), Refusal> {
         let current = self.classic.as_ref();
         match named {

@@ -8,7 +8,7 @@ use crate::group::{Context, Group};
 use crate::holdings::{Holding, Holdings};
 use crate::limits::{GROUP_MEMBERS_MAX, GROUP_PARTITIONS_MAX};
 use crate::member::Member;
-use crate::outcome::{Bound, Outcome, Refusal};
+use crate::outcome::{Bound, Effect, Outcome, Refusal};
 use crate::subscription::Subscription;
 
 /// The current generation of a classic group.
@@ -51,6 +51,29 @@ impl Group {
         self.epoch = self.epoch.next();
         self.install_generation(Classic { generation: Arc::clone(generation), since });
         Ok(Outcome::Assigned { moving: 0 })
+    }
+
+    /// Turns the members of a generation into members whose partitions the coordinator assigns.
+    pub(super) fn move_members(
+        &mut self,
+        generation: &Arc<Generation>,
+        context: &mut Context<'_>,
+    ) -> Result<Outcome, Refusal> {
+        let outcome = self.set_generation(generation, context)?;
+        self.classic = None;
+        for (id, member) in &mut self.members {
+            // The classic protocol has no limits for subscriptions.
+            if !member.subscription.is_valid() {
+                member.subscription = Subscription::default();
+            }
+            let (group, member) = (context.group.clone(), id.clone());
+            context.effects.push(Effect::MemberJoined { group, member });
+        }
+        self.member_text_bytes = self.members.iter().map(|(id, it)| it.text_bytes(id)).sum();
+        if !self.members.is_empty() {
+            self.epoch = self.epoch.next();
+        }
+        Ok(outcome)
     }
 
     /// Derives members, target and holdings from a generation, so that descriptions are the same

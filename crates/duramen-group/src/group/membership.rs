@@ -196,6 +196,7 @@ impl Group {
         context.effects.push(Effect::MemberRemoved { group, member, reason });
         if self.members.is_empty() {
             self.idle_since = context.at;
+            self.assignor = None;
             self.target_epoch = self.epoch;
         }
         self.settle(context);

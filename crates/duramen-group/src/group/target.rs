@@ -59,6 +59,23 @@ impl Group {
         Ok(Outcome::Assigned { moving: u32::try_from(moving).unwrap_or(u32::MAX) })
     }
 
+    pub(super) fn set_assignor(&mut self, name: &str) -> Result<Outcome, Refusal> {
+        if self.members.is_empty() {
+            return Err(Refusal::UnknownMember);
+        }
+        if self.assignor() != Some(name) {
+            self.assignor = Some(name.into());
+            self.epoch = self.epoch.next();
+        }
+        Ok(Outcome::Resolved { epoch: self.epoch })
+    }
+
+    /// Returns the name of the assignor that a member has selected.
+    #[must_use]
+    pub fn assignor(&self) -> Option<&str> {
+        self.assignor.as_deref()
+    }
+
     fn check_target(
         &self,
         target: &BTreeMap<MemberId, Vec<TopicPartition>>,

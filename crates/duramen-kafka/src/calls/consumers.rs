@@ -70,6 +70,7 @@ pub(super) async fn heartbeat(
 fn failure(error: &BrokerError) -> Failure {
     let code = match error {
         BrokerError::Group(Refusal::WrongEpoch { .. }) => code::FENCED_MEMBER_EPOCH,
+        BrokerError::Classic(ClassicError::Fenced) => code::UNRELEASED_INSTANCE_ID,
         // Members of the classic protocol are still moving. Clients retry.
         BrokerError::Classic(ClassicError::Rebalancing) => code::COORDINATOR_LOADING,
         // The group has members that are not consumers.
@@ -88,10 +89,7 @@ fn read(
     let invalid = |reason: &str| (code::INVALID_REQUEST, reason.to_owned());
     let group = GroupName::new(&request.group_id);
     let group = group.ok_or((code::INVALID_GROUP_ID, "the group's name is invalid".to_owned()))?;
-    if let Some(assignor) = request.server_assignor.filter(|name| !is_assignor(name)) {
-        let reason = format!("unknown assignor {assignor:?}: use uniform or range");
-        return Err((code::UNSUPPORTED_ASSIGNOR, reason));
-    }
+    let assignor = request.server_assignor.as_deref().map(known_assignor).transpose()?;
     let client = client_name(header);
     // Before version 1 of the message, the coordinator chooses the id.
     let member = match request.member_id.as_str() {
@@ -110,7 +108,7 @@ fn read(
             if names.is_none() && pattern.is_none() {
                 return Err(invalid("a member that joins must subscribe to topics"));
             }
-            ConsumerState::Joining(Join {
+            let join = Join {
                 member: member.clone(),
                 instance: instance_id(request.instance_id.as_deref()),
                 client: client.into(),
@@ -118,7 +116,8 @@ fn read(
                 subscription: Subscription { names: names.unwrap_or_default(), pattern },
                 session_ms: SESSION_MS,
                 revocation_ms: rebalance.clamp(SESSION_MS_MIN, REVOCATION_MS_MAX),
-            })
+            };
+            ConsumerState::Joining { join, assignor }
         }
         LEAVES | RETURNS => ConsumerState::Leaving { returns: request.member_epoch == RETURNS },
         epoch => {
@@ -136,8 +135,10 @@ fn read(
     Ok(ConsumerHeartbeat { group, member, state, owned })
 }
 
-fn is_assignor(name: &str) -> bool {
-    duramen_group::assignor(name).is_some()
+fn known_assignor(name: &str) -> Result<&'static str, Failure> {
+    duramen_group::assignor(name).map(|found| found.name()).ok_or_else(|| {
+        (code::UNSUPPORTED_ASSIGNOR, format!("unknown assignor {name:?}: use uniform or range"))
+    })
 }
 
 /// Groups partitions by topic.
@@ -230,7 +231,7 @@ fn described(
         group_state: phase_name(found.phase).to_owned(),
         group_epoch: number(found.epoch.get()),
         assignment_epoch: number(found.epoch.get()),
-        assignor_name: "uniform".to_owned(),
+        assignor_name: found.assignor,
         members: members.collect(),
         ..answer
     }

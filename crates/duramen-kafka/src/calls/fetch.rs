@@ -1,6 +1,7 @@
 //! `Fetch`. The listener does not support fetch sessions, which are optional. They would need
 //! memory for the partitions of every client, and a request with many partitions is cheap.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use duramen_broker::{BrokerError, FetchLimits, FetchTarget, Fetched, PartitionName};
@@ -13,17 +14,18 @@ use crate::context::Context;
 use crate::error::{code, topic_code};
 use crate::faults::{self, ResponseFault};
 use crate::format::Records;
+use crate::limits;
 use crate::messages::*;
 
 pub(super) async fn fetch(
     context: &Context,
-    request: FetchRequest,
+    mut request: FetchRequest,
 ) -> (FetchResponse, ResponseFault) {
-    if request.session_id != 0 {
-        let error_code = code::FETCH_SESSION_ID_NOT_FOUND;
+    if let Err(error_code) = check(&request) {
         let answer = FetchResponse { error_code, ..Default::default() };
         return (answer, ResponseFault::default());
     }
+    remove_repetitions(&mut request.topics);
     let targets: Vec<FetchTarget> = request
         .topics
         .iter()
@@ -48,6 +50,25 @@ pub(super) async fn fetch(
     });
     let responses = topics.collect();
     (FetchResponse { responses, node_endpoints, ..Default::default() }, fault)
+}
+
+/// Returns an error code if the whole request is rejected.
+fn check(request: &FetchRequest) -> Result<(), i16> {
+    // With the epochs -1 and 0, a request lists all its partitions, whatever its id is (KIP-227).
+    if request.session_id != 0 && request.session_epoch > 0 {
+        return Err(code::FETCH_SESSION_ID_NOT_FOUND);
+    }
+    let partitions: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    if partitions > limits::FETCH_PARTITIONS_MAX { Err(code::INVALID_REQUEST) } else { Ok(()) }
+}
+
+/// Keeps the first occurrence of each partition. Clients may list a topic several times.
+fn remove_repetitions(topics: &mut [FetchTopic]) {
+    let mut seen = BTreeSet::new();
+    for FetchTopic { topic, topic_id, partitions } in topics {
+        let topic = (*topic_id, topic.as_str());
+        partitions.retain(|asked| seen.insert((asked.partition, topic)));
+    }
 }
 
 fn target(topic: &FetchTopic, asked: &FetchPartition) -> FetchTarget {

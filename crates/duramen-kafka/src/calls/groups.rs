@@ -29,7 +29,7 @@ pub(super) async fn offset_commit(
     _: &RequestHeader,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
-    let mut offsets = Vec::new();
+    let (mut offsets, mut cleared) = (Vec::new(), Vec::new());
     let mut codes: BTreeMap<(usize, i32), i16> = BTreeMap::new();
     let mut places: BTreeMap<TopicPartition, (usize, i32)> = BTreeMap::new();
     for (index, topic) in request.topics.iter().enumerate() {
@@ -38,7 +38,11 @@ pub(super) async fn offset_commit(
             let found = find(context, &topic.name, asked.partition_index);
             match (found, u64::try_from(asked.committed_offset)) {
                 (None, _) => drop(codes.insert(place, code::UNKNOWN_TOPIC_OR_PARTITION)),
-                (Some(_), Err(_)) => drop(codes.insert(place, code::OFFSET_OUT_OF_RANGE)),
+                // Kafka stores a negative offset, and consumers treat it like a missing one.
+                (Some(partition), Err(_)) => {
+                    places.insert(partition, place);
+                    cleared.push(partition);
+                }
                 (Some(partition), Ok(offset)) => {
                     places.insert(partition, place);
                     offsets.push(OffsetCommit {
@@ -51,7 +55,7 @@ pub(super) async fn offset_commit(
             }
         }
     }
-    let committed = commit(context, &request, offsets).await;
+    let committed = commit(context, &request, &offsets, &cleared).await;
     for (partition, place) in places {
         let refused = match &committed {
             Ok(refused) => refused.get(&partition).map_or(code::NONE, |it| refusal_code(*it)),
@@ -74,16 +78,20 @@ pub(super) async fn offset_commit(
 async fn commit(
     context: &Context,
     request: &OffsetCommitRequest,
-    offsets: Vec<OffsetCommit>,
+    offsets: &[OffsetCommit],
+    cleared: &[TopicPartition],
 ) -> Result<BTreeMap<TopicPartition, Refusal>, i16> {
     let group = GroupName::new(&request.group_id).ok_or(code::INVALID_GROUP_ID)?;
     let member = MemberId::new(&request.member_id);
     let instance = request.group_instance_id.as_deref().and_then(InstanceId::new);
     let generation = request.generation_id_or_member_epoch;
+    let (caller, who) = (context.caller(), (member.as_ref(), instance.as_ref(), generation));
+    for part in cleared.chunks(duramen_broker::limits::COMMIT_OFFSETS_MAX) {
+        let done = context.broker.clear_offsets(&caller, &group, who, part.to_vec()).await;
+        done.map_err(|error| group_code(&error))?;
+    }
     let mut refused = BTreeMap::new();
     for part in offsets.chunks(duramen_broker::limits::COMMIT_OFFSETS_MAX) {
-        let who = (member.as_ref(), instance.as_ref(), generation);
-        let caller = context.caller();
         let committed = context.broker.commit_classic(&caller, &group, who, part.to_vec()).await;
         refused.extend(committed.map_err(|error| group_code(&error))?);
     }
@@ -222,11 +230,12 @@ pub(super) async fn list_groups(
     _: &RequestHeader,
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
+    let refused = |error_code| ListGroupsResponse { error_code, ..Default::default() };
     let list = match context.broker.list_groups(&context.caller()) {
+        // Clients combine the lists of all nodes, and cannot notice that groups are missing.
+        Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
-        Err(error) => {
-            return ListGroupsResponse { error_code: group_code(&error), ..Default::default() };
-        }
+        Err(error) => return refused(group_code(&error)),
     };
     let matches = |filter: &[String], value: &str| {
         filter.is_empty() || filter.iter().any(|it| it.eq_ignore_ascii_case(value))

@@ -18,11 +18,11 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
-use super::{Answer, Rejected, epoch, node_id, signed};
+use super::{Answer, epoch, node_id, signed};
 use crate::address::split_address;
 use crate::api::Api;
 use crate::context::Context;
-use crate::error::{code, describe, topic_code};
+use crate::error::{Rejected, code, describe, topic_code};
 use crate::faults::{self, ResponseFault};
 use crate::format::{Reader, RequestHeader, Wire as _, response};
 use crate::limits;
@@ -103,14 +103,14 @@ async fn queue(
     let refused = faults::refuse_produce(context, (topic, topic_id), partition);
     refused.map_err(Failure::Broker)?;
     let place = (topic, topic_id, partition);
-    context.broker.wait_for_room(place, batches.len(), room_until).await;
+    let refused_for = context.broker.wait_for_room(place, batches.len(), room_until).await;
     let request = Request {
         topic: topic.to_owned(),
         topic_id,
         partition,
         payload: ProducePayload::Batches(batches),
         timeout,
-        refused_for: Duration::ZERO,
+        refused_for,
         metadata_index: MetadataIndex::ZERO,
     };
     let queued = context.broker.queue_produce(&context.caller(), request).await;

@@ -123,7 +123,7 @@ fn changed(place: usize, with: &[u8]) -> Vec<u8> {
 
 /// Validates a batch like a node before it stores the batch.
 fn produced(view: &BatchView<'_>) -> Result<usize, BatchError> {
-    view.validate_produced(&mut Decoders::default(), LIMIT)
+    view.validate_produced(&mut Decoders::default(), LIMIT).map(|opened| opened.bytes)
 }
 
 fn refusal(batch: &[u8]) -> BatchError {
@@ -394,7 +394,11 @@ fn compressed_batch_may_have_as_many_bytes_as_the_limit() {
         let bytes = view.payload(LIMIT).unwrap().len();
         // A rejected payload does not affect the next one.
         for _ in 0..2 {
-            assert_eq!(view.validate_produced(&mut decoders, bytes), Ok(bytes), "{codec}");
+            assert_eq!(
+                view.validate_produced(&mut decoders, bytes).unwrap().bytes,
+                bytes,
+                "{codec}"
+            );
             let refused = view.validate_produced(&mut decoders, bytes - 1);
             let limit = bytes - 1;
             assert_eq!(refused, Err(BatchError::TooLargeDecompressed { limit }), "{codec}");

@@ -9,11 +9,12 @@ use duramen_group::{
     Action, CommittedOffset, Committer, GroupName, InstanceId, MemberEpoch, MemberId, OffsetCommit,
     Outcome, Phase, Refusal,
 };
-use duramen_types::TopicPartition;
+use duramen_types::{Term, TopicPartition};
 
 use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::groups::shard::Shard;
 use crate::groups::{Led, unexpected};
 
 /// A group in the terms of the classic protocol.
@@ -145,34 +146,33 @@ impl Broker {
         &self,
         caller: &Caller,
         group: &GroupName,
-        (member, instance, generation): (Option<&MemberId>, Option<&InstanceId>, i32),
+        sender: (Option<&MemberId>, Option<&InstanceId>, i32),
         offsets: Vec<OffsetCommit>,
     ) -> Result<Vec<(TopicPartition, Refusal)>, BrokerError> {
         let Led { shard, term, .. } = self.group_led(caller, Operation::Commit, group).await?;
-        let is_classic = |found: &duramen_group::Group| found.generation().is_some();
-        let epoch = member.and_then(|member| shard.epoch_of(group, member));
-        let is_consumer = epoch.is_some() && !shard.state().group(group).is_some_and(is_classic);
-        let committer = match (member, u64::try_from(generation)) {
-            (Some(member), Ok(epoch)) if is_consumer => {
-                Committer::Consumer { member: member.clone(), epoch: MemberEpoch::new(epoch) }
-            }
-            _ => {
-                let checked = shard.extend_classic_session(term, group, |rebalance, now| {
-                    rebalance.check_commit(now, (member, instance), generation)
-                });
-                let generation = match checked {
-                    // The group has members of another protocol, and the client is not a member.
-                    Err(BrokerError::Classic(ClassicError::Moved { .. })) => {
-                        Err(ClassicError::UnknownMember)
-                    }
-                    checked => checked?,
-                };
-                Committer::Classic { generation: generation.map_err(BrokerError::Classic)? }
-            }
-        };
+        let committer = shard.committer(term, group, sender)?;
         match shard.propose(term, group, Action::Commit { committer, offsets }).await? {
             Outcome::Committed { refused } => Ok(refused),
             other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Removes committed offsets for a client that may commit them.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn clear_offsets(
+        &self,
+        caller: &Caller,
+        group: &GroupName,
+        sender: (Option<&MemberId>, Option<&InstanceId>, i32),
+        partitions: Vec<TopicPartition>,
+    ) -> Result<(), BrokerError> {
+        let Led { shard, term, .. } = self.group_led(caller, Operation::Commit, group).await?;
+        let committer = shard.committer(term, group, sender)?;
+        match shard.propose(term, group, Action::ClearOffsets { committer, partitions }).await {
+            Ok(_) | Err(BrokerError::Group(Refusal::UnknownGroup)) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 
@@ -217,6 +217,39 @@ impl Broker {
     }
 }
 
+impl Shard {
+    /// Identifies the Kafka client that commits offsets.
+    fn committer(
+        &self,
+        term: Term,
+        group: &GroupName,
+        (member, instance, generation): (Option<&MemberId>, Option<&InstanceId>, i32),
+    ) -> Result<Committer, BrokerError> {
+        let is_classic = |found: &duramen_group::Group| found.generation().is_some();
+        let epoch = member.and_then(|member| self.epoch_of(group, member));
+        let is_consumer = epoch.is_some() && !self.state().group(group).is_some_and(is_classic);
+        let committer = match (member, u64::try_from(generation)) {
+            (Some(member), Ok(epoch)) if is_consumer => {
+                Committer::Consumer { member: member.clone(), epoch: MemberEpoch::new(epoch) }
+            }
+            _ => {
+                let checked = self.extend_classic_session(term, group, |rebalance, now| {
+                    rebalance.check_commit(now, (member, instance), generation)
+                });
+                let generation = match checked {
+                    // The group has members of another protocol, and the client is not a member.
+                    Err(BrokerError::Classic(ClassicError::Moved { .. })) => {
+                        Err(ClassicError::UnknownMember)
+                    }
+                    checked => checked?,
+                };
+                Committer::Classic { generation: generation.map_err(BrokerError::Classic)? }
+            }
+        };
+        Ok(committer)
+    }
+}
+
 /// Describes a group that has no members of the classic protocol.
 fn describe(group: &duramen_group::Group) -> ClassicDescription {
     let assignments = group.assignments();
@@ -242,7 +275,11 @@ fn describe(group: &duramen_group::Group) -> ClassicDescription {
             Phase::Stable => ClassicPhase::Stable,
         },
         protocol_type: if is_native { "consumer".into() } else { stored.unwrap_or_default() },
-        protocol: if is_native { "uniform".into() } else { String::new() },
+        protocol: if is_native {
+            group.assignor().unwrap_or("uniform").into()
+        } else {
+            String::new()
+        },
         members,
     }
 }

@@ -14,7 +14,8 @@ use std::time::Duration;
 
 use duramen_group::classic::{Blob, ClassicError, JoinCall, Joined, SyncCall, Synced};
 use duramen_group::{
-    Action, GroupName, InstanceId, Join, MemberEpoch, MemberId, Refusal, Subscription,
+    Action, GroupName, InstanceId, Join, MemberAssignment, MemberEpoch, MemberId, Refusal,
+    Subscription,
 };
 use duramen_types::{Term, TopicPartition};
 use tokio::time::Instant;
@@ -91,7 +92,7 @@ impl Shard {
             Some(epoch) => {
                 let epoch = self.heard(term, at, epoch)?;
                 self.subscribe(term, at, epoch, (Some(protocol.topics), None)).await?;
-                self.release(term, at, Some(join.keeps)).await?;
+                self.release(term, at, &join.keeps).await?;
             }
             None if !is_new => return Err(UNKNOWN),
             None => {
@@ -134,15 +135,6 @@ impl Shard {
         noted.map(drop).ok_or(BrokerError::NoLeader)
     }
 
-    fn granted(
-        &self,
-        (group, member): (&GroupName, &MemberId),
-    ) -> Option<BTreeSet<TopicPartition>> {
-        let state = self.state();
-        let found = state.group(group)?.assignment(member)?;
-        Some(found.granted.into_keys().collect())
-    }
-
     pub(super) fn sync_moved(
         &self,
         term: Term,
@@ -151,7 +143,8 @@ impl Shard {
     ) -> Result<Synced, BrokerError> {
         let at = (group, &sync.member);
         self.heard(term, at, epoch(sync.generation))?;
-        let partitions = self.granted(at).ok_or(UNKNOWN)?;
+        let partitions: BTreeSet<_> =
+            self.assignment(at).ok_or(UNKNOWN)?.granted.into_keys().collect();
         self.note(term, at, Known::Synced(partitions.clone()))?;
         Ok(Synced {
             protocol_type: Arc::from(CONSUMER),
@@ -168,12 +161,15 @@ impl Shard {
         generation: i32,
     ) -> Result<(), BrokerError> {
         self.heard(term, at, epoch(generation))?;
-        let granted = self.granted(at).ok_or(UNKNOWN)?;
+        let MemberAssignment { granted, revoked, .. } = self.assignment(at).ok_or(UNKNOWN)?;
         let key = (at.0.clone(), at.1.clone());
         let known = self.with_lead(term, |_, lead| lead.classic.moved.get(&key).cloned());
         match known.ok_or(BrokerError::NoLeader)? {
             Some(Known::Joined) => Ok(()),
-            Some(Known::Synced(known)) if known == granted => Ok(()),
+            // Only a join releases revoked partitions, even those that the member never received.
+            Some(Known::Synced(known)) if revoked.is_empty() && known.iter().eq(granted.keys()) => {
+                Ok(())
+            }
             // The member may have received another assignment from an earlier coordinator.
             _ => Err(BrokerError::Classic(ClassicError::Rebalancing)),
         }

@@ -1,0 +1,77 @@
+//! Unusual produce and fetch requests.
+
+use duramen_record::fuzz::seal_batches;
+use duramen_record::{BatchBuilder, Compression, RecordRef};
+use duramen_types::Timestamp;
+use kafka_protocol::messages::ListOffsetsRequest;
+use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+
+use crate::{TOPIC, batch, fetch, node, produce, stored, text};
+
+/// The Go client sarama sends such batches.
+#[tokio::test]
+async fn batch_without_a_max_timestamp_is_stored_and_found_by_time() {
+    let (cluster, mut wire) = node().await;
+    for (first, codec) in (0..).step_by(2).zip(Compression::ALL) {
+        let mut builder = BatchBuilder::new(codec);
+        for offset in [first, first + 1] {
+            let timestamp = Timestamp::from_millis(100 + offset);
+            builder
+                .append(RecordRef { timestamp, ..RecordRef::default() }, [].into_iter())
+                .unwrap();
+        }
+        let mut bytes = builder.finish(None).unwrap().to_vec();
+        bytes[35..43].fill(0xff);
+        seal_batches(&mut bytes);
+        assert_eq!(stored(wire.call(produce(bytes.into(), -1), 9).await.unwrap()).error_code, 0);
+        let second = ListOffsetsPartition::default().with_timestamp(101 + first);
+        let topic =
+            ListOffsetsTopic::default().with_name(text(TOPIC)).with_partitions(vec![second]);
+        let found = wire.call(ListOffsetsRequest::default().with_topics(vec![topic]), 7).await;
+        assert_eq!(found.unwrap().topics[0].partitions[0].offset, first + 1, "{codec}");
+    }
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn only_an_incremental_fetch_needs_a_session() {
+    let (cluster, mut wire) = node().await;
+    for (id, epoch, code) in [(-1, -1, 0), (0, 0, 0), (7, 0, 0), (7, 1, 70)] {
+        let request = fetch([0], 0).with_session_id(id).with_session_epoch(epoch);
+        let answer = wire.call(request, 12).await.unwrap();
+        assert_eq!((answer.error_code, answer.session_id), (code, 0), "{id}, epoch {epoch}");
+    }
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn fetch_reads_each_partition_once_and_a_limited_number_of_them() {
+    let (cluster, mut wire) = node().await;
+    let mut repeated = fetch([0; 100], 0);
+    repeated.topics.push(repeated.topics[0].clone());
+    let answer = wire.call(repeated, 12).await.unwrap();
+    assert_eq!(answer.responses.iter().flat_map(|topic| &topic.partitions).count(), 1);
+    assert_eq!(wire.call(fetch(0..50_000, 0), 12).await.unwrap().error_code, 0);
+    let refused = wire.call(fetch(0..50_001, 0), 12).await.unwrap();
+    assert_eq!(refused.error_code, 42, "INVALID_REQUEST");
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn fetch_that_waits_for_more_bytes_reads_each_batch_at_most_twice() {
+    const BATCHES: usize = 30;
+    let (cluster, mut wire) = node().await;
+    let mut producer = wire.again().await;
+    let bytes = i32::try_from(BATCHES * batch(10, None).len()).unwrap();
+    let request = fetch([0], 0).with_min_bytes(bytes).with_max_wait_ms(60_000);
+    let (fetched, ()) = tokio::join!(wire.call(request, 12), async {
+        for _ in 0..BATCHES {
+            producer.call(produce(batch(10, None), -1), 9).await.unwrap();
+        }
+    });
+    let records = fetched.unwrap().responses[0].partitions[0].records.clone().unwrap();
+    assert_eq!(i32::try_from(records.len()), Ok(bytes));
+    let read = cluster.nodes[0].metric("duramen_read_bytes_total").await.unwrap().unwrap();
+    assert!(read <= f64::from(2 * bytes), "read {read} bytes to return {bytes}");
+    cluster.passed();
+}
