@@ -20,6 +20,7 @@ class Cluster:
         command = [program, "dev", "--nodes", str(nodes), "--port", "0", "--json", *options]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         self.nodes = {}
+        self.faults = []
         for line in self.process.stdout:
             event = json.loads(line)
             if event["event"] == "node":
@@ -31,11 +32,13 @@ class Cluster:
         threading.Thread(target=self._follow, daemon=True).start()
 
     def _follow(self):
-        """Keeps the process ids up to date, and the pipe empty."""
+        """Keeps the process ids and injected faults up to date, and the pipe empty."""
         for line in self.process.stdout:
             event = json.loads(line)
             if event["event"] == "node":
                 self.nodes[event["node"]] = event
+            elif event["event"] == "fault":
+                self.faults.append(event)
 
     @property
     def kafka(self):

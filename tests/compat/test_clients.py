@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import subprocess
+import threading
 import time
 
 import aiokafka
@@ -259,6 +260,82 @@ def test_group_is_upgraded_while_it_runs(cluster, name, assignor):
     group.settle(2, 2, 2)
     while group.members:
         group.members.pop().close()
+
+
+class KcatMember:
+    def __init__(self, cluster, name, seen):
+        command = ["kcat", "-u", "-b", cluster.kafka, "-X", "heartbeat.interval.ms=200"]
+        command += ["-X", "auto.offset.reset=earliest", "-G", name, name]
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        self.share = 0
+        threading.Thread(target=self.read, args=[seen], daemon=True).start()
+
+    def read(self, seen):
+        for line in self.process.stdout:
+            if not line.startswith(b"%"):
+                seen.add(line.removesuffix(b"\n"))
+            elif b"rebalanced" in line:
+                self.share = line.partition(b"assigned:")[2].count(b"[")
+
+    def close(self):
+        self.process.terminate()
+        self.process.wait(timeout=30)
+
+
+class KafkaPythonMember:
+    def __init__(self, cluster, name, seen):
+        self.share, self.closes = 0, False
+        self.thread = threading.Thread(target=self.read, args=[cluster, name, seen], daemon=True)
+        self.thread.start()
+
+    def read(self, cluster, name, seen):
+        settings = {"group_id": name, "auto_offset_reset": "earliest", "heartbeat_interval_ms": 200}
+        consumer = kafka.KafkaConsumer(name, bootstrap_servers=cluster.kafka.split(","), **settings)
+        while not self.closes:
+            seen.update(it.value for part in consumer.poll(1_000).values() for it in part)
+            self.share = len(consumer.assignment())
+        consumer.close()
+
+    def close(self):
+        self.closes = True
+        self.thread.join(timeout=30)
+
+
+@pytest.mark.parametrize("member", [KcatMember, KafkaPythonMember])
+def test_group_of_other_clients_grows_and_shrinks(cluster, name, member):
+    create(cluster, name, partitions=6)
+    group, members, seen = Group(cluster, name), [], set()
+    try:
+        for shares in ([6], [3, 3], [6]):
+            if len(shares) > len(members):
+                members.append(member(cluster, name, seen))
+            else:
+                members.pop(0).close()
+            group.produce(60)
+            values = {b"%d" % number for number in range(group.produced)}
+            deadline = time.monotonic() + 60
+            while (found := ([it.share for it in members], seen)) != (shares, values):
+                assert time.monotonic() < deadline, found
+                time.sleep(0.05)
+    finally:
+        for it in members:
+            it.close()
+
+
+def test_kafka_python_administrates_and_kcat_lists(cluster, name):
+    def partitions():
+        listed = json.loads(subprocess.check_output(["kcat", "-LJ", "-b", cluster.kafka], timeout=60))
+        assert len(listed["brokers"]) == len(cluster.nodes)
+        return [len(it["partitions"]) for it in listed["topics"] if it["topic"] == name]
+
+    admin = kafka.KafkaAdminClient(bootstrap_servers=cluster.kafka.split(","))
+    admin.create_topics({name: {"num_partitions": 2}})
+    assert partitions() == [2]
+    admin.create_partitions({name: 3})
+    assert partitions() == [3]
+    admin.delete_topics([name])
+    assert partitions() == []
+    admin.close()
 
 
 def test_member_of_the_sdk_joins_a_group_of_kafka_clients(cluster, name):

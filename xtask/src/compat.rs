@@ -1,102 +1,98 @@
 //! `cargo xtask compat`: tests Duramen with Kafka clients in several languages.
 //!
-//! The clients are installed below `target` from the registries of their languages. Languages whose
-//! tools are not installed are skipped.
+//! The clients are installed from the registries of their languages when a suite first runs.
 
-use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
 
 use crate::say;
 use crate::steps::cargo_command;
 
-/// A step with its name and its command.
-type Step = (&'static str, Command);
+const USAGE: &str = "\
+usage: cargo xtask compat [SUITE[,SUITE...] [ARGUMENT...]]
 
-/// Builds the server, installs the clients and runs the tests. Further arguments are pytest's.
+Runs all suites by default. Arguments are passed to the suite's test runner. The environment
+variable DURAMEN names the program to test; without it, an optimized one is built.
+
+  python      kcat and three clients for Python, faults and imports; needs kcat
+  java        Kafka's own client; needs Maven
+  go          franz-go, sarama and kafka-go
+  node        kafkajs
+  tools       Kafka's command-line tools and old Java clients; needs Maven
+  rdkafka     the tests of the crate rdkafka; needs a C++ compiler
+  librdkafka  the tests of librdkafka; needs a C++ compiler";
+
+const ALL: &str = "python,java,go,node,tools,rdkafka,librdkafka";
+
+/// Runs the chosen suites, even if one of them fails.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
+    let names = arguments.first().map_or(ALL, String::as_str).split(',');
+    let suites: Option<Vec<_>> = names.map(|name| Some((name, suite(root, name)?))).collect();
+    let Some(suites) = suites else {
+        say(USAGE);
+        return ExitCode::FAILURE;
+    };
+    let Some(program) = program(root) else { return ExitCode::FAILURE };
+    let mut code = ExitCode::SUCCESS;
+    for (name, (mut install, mut test)) in suites {
+        say(&format!("==> {name}"));
+        test.args(arguments.iter().skip(1)).env("DURAMEN", &program);
+        if install.iter_mut().all(succeeds) && succeeds(&mut test) {
+            say(&format!("    {name} passed"));
+        } else {
+            say(&format!("    {name} FAILED"));
+            code = ExitCode::FAILURE;
+        }
+    }
+    code
+}
+
+/// Returns the program to test, and builds it if necessary.
+fn program(root: &Path) -> Option<PathBuf> {
+    if let Some(given) = std::env::var_os("DURAMEN") {
+        // The suites run in other directories.
+        return Some(std::path::absolute(&given).unwrap_or_else(|_| given.into()));
+    }
     let mut build = cargo_command(root);
     build.args(["build", "--locked", "--quiet", "--profile", "campaign", "--package", "duramen"]);
-    let mut steps = vec![("build the server", build)];
-    steps.extend(python(root, arguments));
-    for tool in ["javac", "go", "npm"] {
-        let version = if tool == "go" { "version" } else { "--version" };
-        let found = Command::new(tool).arg(version).stdout(Stdio::null()).status();
-        if found.is_ok_and(|status| status.success()) {
-            steps.extend(match tool {
-                "javac" => java(root),
-                "go" => go(root),
-                _ => node(root),
-            });
-        } else {
-            say(&format!("{tool} is not installed: its clients are skipped"));
+    succeeds(&mut build).then(|| root.join("target/campaign/duramen"))
+}
+
+/// Returns the commands that install a suite, and the command that runs it.
+fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
+    let command = |dir: &str, program: &Path, arguments: &str| {
+        let mut command = Command::new(program);
+        command.args(arguments.split(' ')).current_dir(root.join("tests/compat").join(dir));
+        command
+    };
+    let tool = |program: &str, arguments: &str| command(name, Path::new(program), arguments);
+    let python = |arguments: &str| {
+        let python = root.join("target/compat/python/bin/python");
+        let mut install = Vec::new();
+        if !python.exists() {
+            install.push(command("", Path::new("python3"), "-m venv ../../target/compat/python"));
+        }
+        let pip = "-m pip install --quiet --disable-pip-version-check -r requirements.txt";
+        install.push(command("", &python, pip));
+        (install, command("", &python, arguments))
+    };
+    Some(match name {
+        "python" => python("-m pytest -q --ignore=tools"),
+        "tools" => python("-m pytest -q --confcutdir=. tools"),
+        "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
+        "java" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),
+        "go" => (Vec::new(), tool("go", "test -count=1 -vet=off ./...")),
+        "node" => (vec![tool("npm", "ci --silent --no-audit --no-fund")], tool("node", "--test")),
+        _ => return None,
+    })
+}
+
+fn succeeds(command: &mut Command) -> bool {
+    match command.status() {
+        Ok(status) => status.success(),
+        Err(error) => {
+            say(&format!("could not run {}: {error}", command.get_program().display()));
+            false
         }
     }
-    for (name, mut step) in steps {
-        step.env("DURAMEN", root.join("target/campaign/duramen"));
-        match step.status() {
-            Ok(status) if status.success() => {}
-            Ok(_) => {
-                say(&format!("could not {name}"));
-                return ExitCode::FAILURE;
-            }
-            Err(error) => {
-                say(&format!("could not {name}: {error}"));
-                return ExitCode::FAILURE;
-            }
-        }
-    }
-    ExitCode::SUCCESS
-}
-
-/// Tests with Python packages and with kcat, which must be installed.
-fn python(root: &Path, arguments: &[String]) -> Vec<Step> {
-    let (home, tests) = (root.join("target/compat"), root.join("tests/compat"));
-    let python = home.join("bin/python");
-    let mut steps = Vec::new();
-    if !python.exists() {
-        let mut make = Command::new("python3");
-        make.args(["-m", "venv"]).arg(&home);
-        steps.push(("make a Python environment", make));
-    }
-    let mut install = Command::new(&python);
-    install.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r"]);
-    install.arg(tests.join("requirements.txt"));
-    steps.push(("install the clients for Python", install));
-    let mut test = Command::new(&python);
-    test.args(["-m", "pytest", "-q"]).arg(&tests).args(arguments);
-    steps.push(("run the tests in Python", test));
-    steps
-}
-
-fn java(root: &Path) -> Vec<Step> {
-    let (tests, target) = (root.join("tests/compat/java"), root.join("target/compat/java"));
-    let mut install = Command::new("mvn");
-    install.args(["--quiet", "dependency:copy-dependencies"]).current_dir(&tests);
-    install.arg(format!("-DoutputDirectory={}", target.join("jars").display()));
-    let path = format!("{0}/jars/*:{0}/classes", target.display());
-    let mut compile = Command::new("javac");
-    compile.arg("-d").arg(target.join("classes")).args(["-cp", &path]);
-    compile.args(["Clients.java", "DuramenCluster.java"].map(|name| tests.join(name)));
-    let mut test = Command::new("java");
-    test.args(["-cp", &path, "Clients"]);
-    vec![
-        ("install the client for Java", install),
-        ("compile the test in Java", compile),
-        ("run the test in Java", test),
-    ]
-}
-
-fn go(root: &Path) -> Vec<Step> {
-    let mut test = Command::new("go");
-    test.args(["test", "-count=1", "./..."]).current_dir(root.join("tests/compat/go"));
-    vec![("run the tests in Go", test)]
-}
-
-fn node(root: &Path) -> Vec<Step> {
-    let tests = root.join("tests/compat/node");
-    let mut install = Command::new("npm");
-    install.args(["ci", "--silent", "--no-audit", "--no-fund"]).current_dir(&tests);
-    let mut test = Command::new("node");
-    test.arg("--test").current_dir(&tests);
-    vec![("install the clients for Node.js", install), ("run the tests in Node.js", test)]
 }

@@ -1,7 +1,7 @@
 //! Commands for developers and CI: `cargo xtask check`, `fix`, `tidy`, and the long test programs.
 //!
-//! `check` writes only build output, `fix` changes source files. CI runs `check`, so developers can
-//! run everything that CI does.
+//! `check` writes only build output, `fix` changes source files. CI runs `check` and a part of
+//! `compat`, so developers can run everything that CI does.
 
 mod campaigns;
 mod compat;
@@ -31,7 +31,7 @@ Long test programs. All support --help and --json, and print their results at th
   life         a cluster grows, loses machines, gets new addresses, shrinks and restarts
   mutants      bugs planted on purpose, each of which must be found
   fuzz         every decoder of bytes from disk or network
-  compat       clients of Kafka in Python, Java, Go and JavaScript";
+  compat       Kafka's clients and tools, and the test suite of librdkafka";
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);

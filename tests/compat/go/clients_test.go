@@ -27,7 +27,7 @@ func check(t *testing.T, seen map[string]int) {
 }
 
 func TestClients(t *testing.T) {
-	servers := StartCluster(t, 1)
+	servers := StartCluster(t, 3)
 	t.Run("franz-go", func(t *testing.T) { testFranz(t, servers) })
 	t.Run("sarama", func(t *testing.T) { testSarama(t, servers) })
 	t.Run("kafka-go", func(t *testing.T) { testKafkaGo(t, servers) })

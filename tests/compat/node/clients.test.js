@@ -7,7 +7,7 @@ import { startCluster } from "./cluster.js";
 const RECORDS = 500;
 
 test("kafkajs gets back what it produced", async (context) => {
-  const cluster = await startCluster(1);
+  const cluster = await startCluster(3);
   context.after(() => cluster.stop());
   const kafka = new kafkajs.Kafka({ brokers: cluster.kafka, logLevel: kafkajs.logLevel.ERROR });
   const admin = kafka.admin();
@@ -42,5 +42,8 @@ test("kafkajs gets back what it produced", async (context) => {
   await consumer.disconnect();
   const groups = await admin.listGroups();
   assert.ok(groups.groups.some((group) => group.groupId === "elms"));
+  await admin.resetOffsets({ groupId: "elms", topic: "elms" });
+  const [{ partitions }] = await admin.fetchOffsets({ groupId: "elms", topics: ["elms"] });
+  assert.deepEqual(partitions.map((it) => it.offset), ["-1", "-1", "-1"]);
   await admin.disconnect();
 });

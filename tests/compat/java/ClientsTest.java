@@ -23,22 +23,31 @@ import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
+import org.junit.jupiter.api.AfterAll;
+import org.junit.jupiter.api.BeforeAll;
+import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 
-/** Checks that the Java client works: java Clients.java. */
-public final class Clients {
+/** Checks that the Java client works: mvn test. */
+final class ClientsTest {
+    private static DuramenCluster cluster;
     private static String servers;
 
-    public static void main(String[] arguments) throws Exception {
-        String topic = "elms";
-        int nodes = Integer.parseInt(System.getenv().getOrDefault("DURAMEN_NODES", "3"));
-        try (var cluster = new DuramenCluster(nodes)) {
-            servers = cluster.bootstrapServers();
-            run(topic);
-        }
-        System.out.println("the Java client works");
+    @BeforeAll
+    static void start() throws Exception {
+        cluster = new DuramenCluster(3);
+        servers = cluster.bootstrapServers();
     }
 
-    private static void run(String topic) throws Exception {
+    @AfterAll
+    static void stop() {
+        cluster.close();
+    }
+
+    @Test
+    @Timeout(300)
+    void producesConsumesAndAdministrates() throws Exception {
+        String topic = "elms";
         try (Admin admin = Admin.create(Map.of("bootstrap.servers", servers))) {
             admin.createTopics(List.of(new NewTopic(topic, 4, (short) -1))).all().get();
             produce(topic);

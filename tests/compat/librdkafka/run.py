@@ -1,0 +1,137 @@
+"""Runs the tests of librdkafka or of the crate rdkafka, each against a new cluster of three nodes.
+
+The tests that docs/kafka-tests.md lists as exceptions do not run.
+"""
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+import build
+
+HERE = Path(__file__).resolve().parent
+sys.path.append(str(HERE.parent))
+from conftest import Cluster  # noqa: E402
+
+LOGS = build.HOME / "logs"
+TIMEOUT_SECONDS = 900
+
+# The first failure ends a test. These tests have exceptions, or take many minutes, so each of their
+# subtests runs in a process of its own.
+SPLIT = ["0011", "0081", "0113"]
+
+
+@dataclass
+class Case:
+    name: str
+    command: list
+    variables: dict
+    # Options of `duramen dev`.
+    options: list
+
+
+def exceptions():
+    """Returns the names in the first column of the tables of exceptions."""
+    page = (HERE.parents[2] / "docs/kafka-tests.md").read_text().split("## Exceptions")[1]
+    cells = re.findall(r"^\|(.*?)\|", page, re.MULTILINE)
+    return {name for cell in cells for name in re.findall("`(.*?)`", cell)}
+
+
+def subtests(number):
+    """Returns the functions of a test that are subtests."""
+    [source] = (build.C / "tests").glob(f"{number}-*.c*")
+    functions = [it for it in source.read_text().split("\n}\n") if "SUB_TEST" in it]
+    return [re.findall(r"^(?:\w[\w ]* )?(\w+)\(", it, re.MULTILINE)[-1] for it in functions]
+
+
+def librdkafka_cases(protocol):
+    """Returns the tests that need a broker. The runner selects tests by number and scenario."""
+    table = (build.C / "tests/test.c").read_text().split("struct test tests[] =")[1]
+    entries = table.split("{NULL}")[0].split("_TEST(")[1:]
+    entries = [it for it in entries if not re.search("TEST_F_(LOCAL|MANUAL)", it)]
+    for number, creates in sorted({(it[:4], "noautocreate" not in it) for it in entries}):
+        options = ["--default-partitions=4"] + ([] if creates else ["--no-auto-create-topics"])
+        command = ["./test-runner", "-p1", "-L"]
+        variables = {
+            "TESTS": number,
+            "TEST_SCENARIO": "default" if creates else "noautocreate",
+            "TEST_CONSUMER_GROUP_PROTOCOL": protocol,
+        }
+        if number not in SPLIT:
+            yield Case(number if creates else f"{number}-noautocreate", command, variables, options)
+            continue
+        for name in subtests(number):
+            yield Case(f"{number}-{name}", command, {**variables, "SUBTESTS": f"{name}:"}, options)
+
+
+def rdkafka_cases():
+    for program in build.rdkafka():
+        listed = build.output_of(build.RUST, program, "--list", LD_LIBRARY_PATH=build.LIBRARIES)
+        file = Path(program).name.split("-")[0].removeprefix("test_")
+        for name in re.findall(r"^(\w+): test$", listed, re.MULTILINE):
+            yield Case(f"{file}-{name}", [program, "--exact", name], {}, ["--default-partitions=3"])
+
+
+def run(case, logs):
+    """Runs a test, and prints and returns its result."""
+    started, cluster = time.monotonic(), Cluster(3, *case.options)
+    log, settings = logs / f"{case.name}.log", logs / f"{case.name}.conf"
+    settings.write_text(f"bootstrap.servers={cluster.kafka}\ntest.timeout.multiplier=3\n")
+    env = {
+        **os.environ,
+        **case.variables,
+        "BROKERS": cluster.kafka,
+        # Turns the suite's limits for durations into warnings.
+        "CI": "true",
+        "KAFKA_HOST": cluster.kafka,
+        "KAFKA_PATH": HERE,
+        "KAFKA_VERSION": "4.0.0",
+        "LD_LIBRARY_PATH": build.LIBRARIES,
+        "PYTHON": sys.executable,
+        "RDKAFKA_TEST_CONF": settings,
+    }
+    try:
+        with open(log, "w") as output:
+            options = {"cwd": build.C / "tests", "env": env, "stdout": output, "stderr": output}
+            subprocess.run(case.command, check=True, timeout=TIMEOUT_SECONDS, **options)
+        has_run = re.search(r"\| \d{4}_\w+ *\| +PASSED|ok\. 1 passed", log.read_text("latin-1"))
+        result = "passed" if has_run else "skipped by the suite"
+    except subprocess.SubprocessError:
+        result = "FAILED"
+    finally:
+        cluster.stop()
+    print(f"{case.name}: {result}, {time.monotonic() - started:.0f} s", flush=True)
+    return result
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("suite", choices=["librdkafka", "rdkafka"])
+    parser.add_argument("--only", default="", help="a regular expression for the names of tests")
+    parser.add_argument("--jobs", type=int, default=4, help="number of parallel tests")
+    parser.add_argument("--protocol", choices=["classic", "consumer"], default="classic")
+    parser.add_argument("--exceptions", action="store_true", help="run the exceptions too")
+    args = parser.parse_args()
+    build.librdkafka()
+    cases = librdkafka_cases(args.protocol) if args.suite == "librdkafka" else rdkafka_cases()
+    cases = [case for case in cases if re.search(args.only, case.name)]
+    excepted = set() if args.exceptions else exceptions()
+    chosen = [it for it in cases if excepted.isdisjoint([it.name, f"{it.name}/{args.protocol}"])]
+    logs = LOGS / args.protocol
+    logs.mkdir(parents=True, exist_ok=True)
+    with ThreadPoolExecutor(args.jobs) as pool:
+        results = Counter(pool.map(lambda case: run(case, logs), chosen))
+    counts = ", ".join(f"{count} {result}" for result, count in results.most_common())
+    print(f"{args.suite}: {counts}, {len(cases) - len(chosen)} exceptions; logs in {logs}")
+    return 1 if results["FAILED"] or not chosen else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,108 @@
+"""Checks Kafka's command-line tools, and through them old versions of the Java client."""
+
+import functools
+import json
+import re
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+HERE = Path(__file__).resolve().parent
+CURRENT = "4.2.0"
+PACKAGE = "org.apache.kafka.tools"
+
+
+@functools.cache
+def jars(version):
+    """Installs a version of the tools and returns its class path."""
+    target = HERE.parents[2] / "target/compat/tools" / version
+    command = ["mvn", "--quiet", "--batch-mode", "dependency:copy-dependencies"]
+    command += [f"-Dkafka.version={version}", f"-DoutputDirectory={target}"]
+    subprocess.run(command + ["-Pserver"] * (version == CURRENT), cwd=HERE, check=True)
+    return f"{target}/*"
+
+
+def java(version, main, arguments, text=""):
+    command = ["java", "-XX:TieredStopAtLevel=1", "-cp", jars(version), main, *arguments.split()]
+    done = subprocess.run(command, input=text, text=True, capture_output=True, timeout=120)
+    # Some tools print an exception and still exit with 0.
+    assert done.returncode == 0 and "Exception" not in done.stdout, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.fixture
+def tool(cluster, name):
+    """Creates a topic with two partitions. Returns a function that runs a tool."""
+
+    def run(main, arguments="", text="", package=PACKAGE):
+        arguments = f"{arguments} --bootstrap-server {cluster.kafka}"
+        return java(CURRENT, f"{package}.{main}", arguments, text)
+
+    run("TopicCommand", f"--create --topic {name} --partitions 2")
+    return run
+
+
+def test_topics_and_settings(tool, name):
+    configs = functools.partial(tool, "ConfigCommand", package="kafka.admin")
+    tool("TopicCommand", f"--alter --topic {name} --partitions 3")
+    configs(f"--alter --topic {name} --add-config retention.ms=5000")
+    described = tool("TopicCommand", f"--describe --topic {name}")
+    assert "PartitionCount: 3" in described and "retention.ms=5000" in described
+    assert "retention.ms=5000" in configs("--describe --entity-type topics")
+    assert "num.partitions=1" in configs("--describe --broker 2 --all")
+    assert f"{name}-2" in tool("LogDirsCommand", "--describe")
+    tool("TopicCommand", f"--delete --topic {name}")
+    assert name not in tool("TopicCommand", "--list")
+
+
+def test_cluster(tool):
+    assert "Cluster ID" in tool("ClusterTool", "cluster-id")
+    assert tool("BrokerApiVersionsCommand").count("Produce(0)") == 3
+    tool("LeaderElectionCommand", "--election-type preferred --all-topic-partitions")
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+def test_records_and_groups(tool, name, protocol):
+    groups = functools.partial(tool, "consumer.group.ConsumerGroupCommand")
+    tool("ConsoleProducer", f"--topic {name}", text="a\nb\nc\n")
+    options = f"--from-beginning --max-messages 3 --command-property group.protocol={protocol}"
+    read = tool("consumer.ConsoleConsumer", f"--topic {name} --group {name} {options}")
+    assert sorted(read.split()) == ["a", "b", "c"]
+    ends = tool("GetOffsetShell", f"--topic {name}").split()
+    assert sum(int(line.split(":")[2]) for line in ends) == 3
+    assert re.search(rf"(?i){name} +{protocol} +empty", groups("--list --type --state"))
+    groups(f"--group {name} --reset-offsets --all-topics --to-earliest --execute")
+    rows = [line.split() for line in groups(f"--group {name} --describe").splitlines()]
+    assert sum(int(row[5]) for row in rows if row[:1] == [name]) == 3, "the lag"
+    assert "successful" in groups(f"--group {name} --delete")
+
+
+def test_reassignment(tool, name, tmp_path):
+    topic, plan = f"{name}-moved", tmp_path / "plan.json"
+    tool("TopicCommand", f"--create --topic {topic} --replica-assignment 1")
+    # The last plan only changes the preferred leader.
+    for replicas in [[3, 2, 1], [2, 1, 3]]:
+        moves = [{"topic": topic, "partition": 0, "replicas": replicas}]
+        plan.write_text(json.dumps({"version": 1, "partitions": moves}))
+        main, file = "reassign.ReassignPartitionsCommand", f"--reassignment-json-file {plan}"
+        tool(main, f"{file} --execute")
+        deadline = time.monotonic() + 60
+        while "in progress" in (state := tool(main, f"{file} --verify")):
+            assert time.monotonic() < deadline, state
+        assert "is completed" in state
+
+
+@pytest.mark.parametrize("version", ["0.11.0.3", "2.1.1", "3.3.2"])
+def test_old_java_client_produces_and_consumes(cluster, name, version):
+    def events(main, options):
+        options += f" --broker-list {cluster.kafka} --topic {name} --max-messages 200"
+        lines = java(version, f"{PACKAGE}.{main}", options).splitlines()
+        return [json.loads(line) for line in lines if line.startswith("{")]
+
+    assert events("VerifiableProducer", "--acks -1")[-1]["acked"] == 200
+    consumed = events("VerifiableConsumer", f"--group-id {name} --verbose")
+    values = [it["value"] for it in consumed if it["name"] == "record_data"]
+    assert values == [str(number) for number in range(200)]
+    assert {it["success"] for it in consumed if it["name"] == "offsets_committed"} == {True}
