@@ -13,10 +13,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use duramen_client::{Client, ProducerOptions};
-use duramen_env::{Disk as _, SimDisk};
+use duramen_env::{Disk as _, Env, SimDisk};
 
 use crate::simulation::SimError;
-use crate::small_cluster::{Records, TOPIC, build, name, produce, read_all, set_up};
+use crate::small_cluster::{
+    NODES, Records, TOPIC, build, describe_on, name, produce, read_all, set_up,
+};
 
 /// Longest simulated duration of a run.
 const DURATION_MAX: Duration = Duration::from_secs(120);
@@ -133,8 +135,8 @@ async fn reached(shared: &Shared, phase: Phase) {
 }
 
 async fn client(case: Case, shared: &Shared) -> Result<(), SimError> {
-    let (_, client) = set_up(case.seed).await?;
-    *shared.replicas.borrow_mut() = replicas(&client).await?;
+    let (env, client) = set_up(case.seed).await?;
+    *shared.replicas.borrow_mut() = replicas(&env).await;
     shared.phase.set(Phase::Created);
     reached(shared, Phase::Filling).await;
 
@@ -170,15 +172,16 @@ async fn client(case: Case, shared: &Shared) -> Result<(), SimError> {
     Ok(())
 }
 
-/// Returns the nodes of the replicas, the leader's first.
-async fn replicas(client: &Client) -> Result<Vec<u64>, SimError> {
+/// Returns the nodes of the replicas, the leader's first. Only a replica's node knows the leader.
+async fn replicas(env: &Env) -> Vec<u64> {
     loop {
-        let topic = client.admin().describe_topic(TOPIC).await?;
-        let partition = topic.partitions.first().ok_or("the topic has no partitions")?;
-        if let Some(leader) = partition.leader {
-            let mut nodes: Vec<u64> = partition.replicas.iter().map(|node| node.get()).collect();
-            nodes.sort_by_key(|node| *node != leader.get());
-            return Ok(nodes);
+        for node in 1..=NODES {
+            if let Some((_, _, mut partition)) = describe_on(env, node).await
+                && partition.leader == node
+            {
+                partition.replicas.sort_by_key(|replica| *replica != node);
+                return partition.replicas;
+            }
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

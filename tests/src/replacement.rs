@@ -14,14 +14,13 @@ use std::time::Duration;
 
 use duramen_client::{Client, ProducerOptions, ReplicaMove};
 use duramen_env::{Corruption, CrashMode, Disk as _, DiskCall, Env, Fault, SimDisk};
-use duramen_net::Channel;
 use duramen_proto::v1;
-use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_types::NodeId;
 
 use crate::simulation::SimError;
 use crate::small_cluster::{
-    DATA, Machines, NODES, PARTITION, Records, TOPIC, build, name, produce, read_all, set_up,
+    DATA, Machines, NODES, PARTITION, Records, TOPIC, build, describe_on, name, produce, read_all,
+    set_up,
 };
 
 /// Maximum simulated time of a run.
@@ -29,9 +28,6 @@ const DURATION_MAX: Duration = Duration::from_secs(60);
 
 /// How long a node stays without power.
 const DOWN: Duration = Duration::from_millis(700);
-
-/// Timeout of a request to a node.
-const ANSWER_MAX: Duration = Duration::from_millis(100);
 
 /// Number of records acknowledged while a disk lies.
 const LIES: usize = 5;
@@ -324,28 +320,17 @@ async fn watch(env: &Env, client: &Client, shared: &Handle) -> Result<(), SimErr
         if let Ok(cluster) = client.admin().describe_cluster().await {
             shared.borrow_mut().controller = cluster.controller.map_or(0, |node| node.get());
         }
-        let asked = futures::future::join_all((1..=NODES).map(|node| ask(env, node))).await;
+        let asked = futures::future::join_all((1..=NODES).map(|node| describe_on(env, node))).await;
         note(&mut shared.borrow_mut(), asked.into_iter().flatten());
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// Returns a node's description of the partition, with its metadata index.
-async fn ask(env: &Env, node: u64) -> Option<(u64, u64, v1::Partition)> {
-    let address = format!("{}:7650", name(node));
-    let mut client = AdminServiceClient::new(Channel::new(env, &address));
-    let request = v1::DescribeTopicRequest { name: TOPIC.to_owned(), metadata_index: 0 };
-    let answer = tokio::time::timeout(ANSWER_MAX, client.describe_topic(request)).await;
-    let reply = answer.ok()?.ok()?.into_inner();
-    let partition = reply.topic?.partitions.into_iter().next()?;
-    Some((node, reply.metadata_index, partition))
-}
-
 /// Applies the newest metadata and the report of the newest leader.
-fn note(shared: &mut Shared, told: impl Iterator<Item = (u64, u64, v1::Partition)>) {
+fn note(shared: &mut Shared, reports: impl Iterator<Item = (u64, u64, v1::Partition)>) {
     let mut newest = 0;
     let mut epoch = 0;
-    for (node, index, partition) in told {
+    for (node, index, partition) in reports {
         if partition.leader == node && partition.leader_epoch >= epoch {
             epoch = partition.leader_epoch;
             shared.leader = node;

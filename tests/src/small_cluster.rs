@@ -13,6 +13,9 @@ use duramen_client::{
 };
 use duramen_env::{Env, SimDisk, TokioClock};
 use duramen_group::UniformSticky;
+use duramen_net::Channel;
+use duramen_proto::v1;
+use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_types::{FeatureLevel, NodeId, PartitionId, Timestamp};
 use futures::StreamExt as _;
 use turmoil::Sim;
@@ -23,6 +26,9 @@ pub(crate) const NODES: u64 = 4;
 pub(crate) const DATA: &str = "/data";
 pub(crate) const TOPIC: &str = "rings";
 pub(crate) const PARTITION: PartitionId = PartitionId::new(0);
+
+/// Timeout of a request to a node.
+const DESCRIBE_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The values of the partition's records, by offset.
 pub(crate) type Records = BTreeMap<u64, String>;
@@ -208,3 +214,17 @@ async fn serve(env: Env, options: StartOptions) -> Result<(), SimError> {
     }
     Ok(())
 }
+
+/// Returns a node's description of the partition, with its metadata index.
+pub(crate) async fn describe_on(env: &Env, node: u64) -> Option<(u64, u64, v1::Partition)> {
+    let address = format!("{}:7650", name(node));
+    let mut client = AdminServiceClient::new(Channel::new(env, &address));
+    let request = v1::DescribeTopicRequest { name: TOPIC.to_owned(), metadata_index: 0 };
+    let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, client.describe_topic(request)).await;
+    let reply = answer.ok()?.ok()?.into_inner();
+    let partition = reply.topic?.partitions.into_iter().next()?;
+    Some((node, reply.metadata_index, partition))
+}
+
+#[cfg(test)]
+mod tests;

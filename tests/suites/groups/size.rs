@@ -240,7 +240,7 @@ async fn commit_all(
             Ok(answer) => return Ok(Ok(answer.into_inner())),
             Err(status) => refused(&status).unwrap_or_default(),
         };
-        if error.code() == v1::ErrorCode::NotLeader {
+        if matches!(error.code(), v1::ErrorCode::NotLeader | v1::ErrorCode::Unavailable) {
             Err(error.message.into())
         } else {
             Ok(Err(error))

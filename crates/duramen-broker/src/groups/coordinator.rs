@@ -275,6 +275,10 @@ impl<'a> Coordinator<'a> {
         };
         let answered = async move {
             let result = submitted.outcome().await.map(drop);
+            if !matches!(result, Ok(()) | Err(BrokerError::Group(_))) {
+                // Delays the next attempt.
+                tokio::time::sleep(limits::NO_LEADER_RETRY).await;
+            }
             Answer { group, looked_up, result }
         };
         self.pending.push(answered.boxed());
@@ -291,8 +295,12 @@ impl<'a> Coordinator<'a> {
         let refused = match result {
             Ok(()) => None,
             Err(BrokerError::Group(refusal)) => Some(refusal),
-            // The coordination ends with this error.
-            Err(_) => return,
+            // Raft rejects proposals while the leader's lease has lapsed, but the term may continue.
+            Err(_) => {
+                self.due.resolve.insert(group.clone());
+                self.due.assign.insert(group);
+                return;
+            }
         };
         if let Some(LookedUp { at, is_whole }) = looked_up {
             if refused.is_none() && !is_whole {
