@@ -1,7 +1,7 @@
 //! `Fetch`. The listener does not support fetch sessions, which are optional. They would need
 //! memory for the partitions of every client, and a request with many partitions is cheap.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_broker::{BrokerError, FetchLimits, FetchTarget, Fetched, PartitionName};
@@ -64,10 +64,10 @@ fn check(request: &FetchRequest) -> Result<(), i16> {
 
 /// Keeps the first occurrence of each partition. Clients may list a topic several times.
 fn remove_repetitions(topics: &mut [FetchTopic]) {
-    let mut seen = BTreeSet::new();
+    let mut seen = BTreeMap::<_, BTreeSet<_>>::new();
     for FetchTopic { topic, topic_id, partitions } in topics {
-        let topic = (*topic_id, topic.as_str());
-        partitions.retain(|asked| seen.insert((asked.partition, topic)));
+        let seen = seen.entry((*topic_id, topic.as_str())).or_default();
+        partitions.retain(|asked| seen.insert(asked.partition));
     }
 }
 
@@ -117,5 +117,21 @@ fn partition(
             current_leader: current_leader(&error),
             ..Default::default()
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_topic_name_is_not_compared_for_each_partition() {
+        let partitions = vec![FetchPartition::default(); 50_000];
+        let topic = FetchTopic { topic: "x".repeat(4 << 20), partitions, ..Default::default() };
+        let mut topics = [topic.clone(), topic];
+        let started = tokio::time::Instant::now();
+        remove_repetitions(&mut topics);
+        assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
+        assert_eq!(topics.map(|topic| topic.partitions.len()), [1, 0]);
     }
 }
