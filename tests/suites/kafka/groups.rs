@@ -107,7 +107,7 @@ impl Classic {
         metadata.put_i16(1);
         subscription.encode(&mut metadata, 1).unwrap();
         let protocol = JoinGroupRequestProtocol::default()
-            .with_name(text("cooperative-sticky"))
+            .with_name(text("custom-cooperative"))
             .with_metadata(metadata.freeze());
         let request = JoinGroupRequest::default()
             .with_group_id(text(GROUP))

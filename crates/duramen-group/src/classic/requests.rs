@@ -74,7 +74,8 @@ impl JoinCall {
     /// Approximate memory of a member with this request, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        MEMBER_BYTES + self.protocols.iter().map(Protocol::bytes).sum::<usize>()
+        let claimed = self.keeps.len() * size_of::<TopicPartition>();
+        MEMBER_BYTES + claimed + self.protocols.iter().map(Protocol::bytes).sum::<usize>()
     }
 }
 

@@ -448,3 +448,11 @@ fn follower_outlives_a_leader_that_dies_before_it_assigns() {
     let call = world.join(Some("new-2"));
     assert_eq!(world.joined(call).generation, 3);
 }
+
+#[test]
+fn partitions_that_a_member_claims_count_towards_its_memory() {
+    let plain = World::new(0).call(None);
+    let bytes = plain.bytes();
+    let keeps = (0..1_000).map(|partition| crate::state::tests::at(1, partition)).collect();
+    assert!(JoinCall { keeps, ..plain }.bytes() >= bytes + 20_000);
+}

@@ -160,9 +160,8 @@ async fn join(
     let of_instance = request.group_instance_id.as_deref().unwrap_or(&client);
     let id_start = &of_instance[..of_instance.floor_char_boundary(CLIENT_BYTES_MAX)];
     let is_consumer = request.protocol_type == consumer::CONSUMER;
-    // With all other assignors, a member releases its partitions before it joins.
-    let keeps = match &request.protocols[..] {
-        [protocol] if is_consumer && protocol.name == "cooperative-sticky" => {
+    let keeps = match request.protocols.first() {
+        Some(protocol) if is_consumer && !request.protocols.iter().any(is_eager) => {
             consumer::owned_partitions(&context.broker, &protocol.metadata)
         }
         _ => Default::default(),
@@ -201,6 +200,12 @@ async fn join(
     };
     let joined = context.broker.join_classic(&context.caller(), &group, join).await;
     joined.map_err(|error| failed(&error))
+}
+
+/// Whether an assignor makes a member release its partitions before it joins. Custom assignors may
+/// be cooperative.
+fn is_eager(protocol: &JoinGroupRequestProtocol) -> bool {
+    matches!(protocol.name.as_str(), "range" | "roundrobin" | "sticky")
 }
 
 /// Checks the number and the names of the protocols that a member supports.
