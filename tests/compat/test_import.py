@@ -99,3 +99,18 @@ def test_import_resumes_if_it_is_killed_before_the_first_acknowledgement(cluster
         assert (done["written"], done["total"]) == (0, 1)
     finally:
         other.stop()
+
+
+def test_batches_fit_the_imported_limit(cluster, name):
+    admin = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka})
+    new = ck_admin.NewTopic(name, 1, config={"max.message.bytes": "4096"})
+    admin.create_topics([new])[name].result(timeout=20)
+    producer = ck.Producer({"bootstrap.servers": cluster.kafka, "batch.size": 3000})
+    for _ in range(200):
+        producer.produce(name, os.urandom(1000))
+    assert producer.flush(30) == 0
+    other = Cluster(1)
+    try:
+        assert import_topic(cluster, other, name)["written"] == 200
+    finally:
+        other.stop()

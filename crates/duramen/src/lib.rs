@@ -4,6 +4,7 @@ mod cli;
 mod commands;
 mod connect;
 mod context;
+mod copy_options;
 mod direct;
 mod error;
 mod faults;

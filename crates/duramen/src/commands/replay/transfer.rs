@@ -20,6 +20,7 @@ use super::source::Source;
 use super::state::{self, Selection, State};
 use super::tail;
 use crate::context::Context;
+use crate::copy_options::copy_options;
 use crate::error::CliError;
 use crate::signals::Signals;
 use crate::{limits, numbers, output};
@@ -117,7 +118,8 @@ impl Transfer {
         state.is_exact = false;
         self.save(state)?;
         let source = Source::open(&self.client, &self.source.name, &state.plan, self.merge).await?;
-        let options = self.producer_options(state);
+        let options =
+            ProducerOptions { position: Some(state.position()), ..copy_options(&self.target) };
         let producer = self.client.producer(&self.target.name, options).await?;
         let stored = state.targets.iter().map(|(partition, target)| (*partition, target.stored));
         let mut feed = Feed {
@@ -138,21 +140,6 @@ impl Transfer {
         self.save(state)?;
         ended?;
         kept.and(fed)
-    }
-
-    /// Uses batches that are small enough for the target, so that only a single record can be too
-    /// large.
-    fn producer_options(&self, state: &State) -> ProducerOptions {
-        let defaults = ProducerOptions::default();
-        let limit = self.target.config.iter().find(|entry| entry.name == "max.message.bytes");
-        let limit = limit.and_then(|entry| entry.value.parse().ok());
-        ProducerOptions {
-            batch_bytes: limit
-                .map_or(defaults.batch_bytes, |limit| defaults.batch_bytes.min(limit)),
-            record_bytes_max: limits::RECORD_BYTES_MAX,
-            position: Some(state.position()),
-            ..defaults
-        }
     }
 
     fn save(&self, state: &State) -> Result<(), CliError> {
