@@ -1,0 +1,37 @@
+"""Checks `duramen replay` into a topic to which a Kafka client adds partitions."""
+
+import os
+import subprocess
+
+import confluent_kafka as ck
+from confluent_kafka import admin as ck_admin
+
+
+def test_resumed_replay_keeps_the_partitions_of_its_keys(cluster, name, tmp_path):
+    def duramen(*arguments):
+        command = [os.environ.get("DURAMEN", "duramen"), *arguments, "--servers", cluster.grpc]
+        return subprocess.run(command, timeout=60).returncode
+
+    target = f"{name}-target"
+    admin = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka})
+    topics = [ck_admin.NewTopic(name, 1), ck_admin.NewTopic(target, 2, config={"max.message.bytes": "4096"})]
+    for created in admin.create_topics(topics).values():
+        created.result(timeout=20)
+    producer = ck.Producer({"bootstrap.servers": cluster.kafka})
+    for number in range(200):
+        producer.produce(name, key=b"%d" % number, value=os.urandom(6000 if number == 100 else 10))
+    assert producer.flush(30) == 0
+
+    replay = ["replay", name, "--to", target, "--by-key", "--state", str(tmp_path / "state.json")]
+    assert duramen(*replay) == 1, "one record is too large"
+    admin.create_partitions([ck_admin.NewPartitions(target, 3)])[target].result(timeout=20)
+    assert duramen("topic", "alter", target, "--reset", "max.message.bytes") == 0
+    assert duramen(*replay) == 0
+
+    consumer = ck.Consumer({"bootstrap.servers": cluster.kafka, "group.id": name})
+    ends = [consumer.get_watermark_offsets(ck.TopicPartition(target, it), timeout=20)[1] for it in range(3)]
+    consumer.assign([ck.TopicPartition(target, it, 0) for it in range(2)])
+    keys = sorted(int(record.key()) for record in consumer.consume(200, timeout=20))
+    consumer.close()
+    assert (sum(ends), ends[2]) == (200, 0)
+    assert keys == list(range(200))
