@@ -6,7 +6,7 @@ mod ready;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use duramen_env::Env;
+use duramen_env::{Env, Listener};
 use tokio::process::{Child, Command};
 
 use crate::error::CliError;
@@ -37,7 +37,13 @@ pub(crate) struct ClusterPlan {
     pub(crate) default_partitions: u32,
     /// Whether missing topics are created when Kafka clients request them.
     pub(crate) auto_create_topics: bool,
+    /// How long a new group of Kafka clients waits for more members.
+    pub(crate) group_initial_delay_ms: u64,
 }
+
+/// Listeners on the last port of each node's range. They stop other clusters from choosing the
+/// range while its node starts or restarts.
+pub(crate) type Reservation = Vec<Box<dyn Listener>>;
 
 /// The destination of a node's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,21 +79,42 @@ impl ClusterPlan {
                 "there are not enough ports for {count} nodes after {port}; use a lower --port"
             ))
         })?;
-        Ok(Self { nodes, default_partitions: 1, auto_create_topics: true })
+        Ok(Self {
+            nodes,
+            default_partitions: 1,
+            auto_create_topics: true,
+            group_initial_delay_ms: 0,
+        })
     }
 
     /// Like [`new`](Self::new), with ports that are currently free.
-    pub(crate) async fn on_free_ports(env: &Env, count: u64, dir: &Path) -> Result<Self, CliError> {
+    pub(crate) async fn on_free_ports(
+        env: &Env,
+        count: u64,
+        dir: &Path,
+    ) -> Result<(Self, Reservation), CliError> {
         let step = u64::from(limits::DEV_PORT_STEP);
         let slots = u64::try_from(limits::FREE_PORTS.len()).unwrap_or(0) / step;
         for _ in 0..slots {
             let offset = u16::try_from(env.random.below(slots) * step).unwrap_or(0);
-            let plan = Self::new(count, limits::FREE_PORTS.start + offset, dir)?;
-            if plan.is_free(env).await {
-                return Ok(plan);
+            let port = limits::FREE_PORTS.start + offset;
+            let plan = Self::new(count, port, dir)?;
+            if let Some(reservation) = plan.reserve(env, port).await
+                && plan.is_free(env).await
+            {
+                return Ok((plan, reservation));
             }
         }
         Err(CliError::Failed(format!("there are no free ports in {:?}", limits::FREE_PORTS)))
+    }
+
+    async fn reserve(&self, env: &Env, first_port: u16) -> Option<Reservation> {
+        let step = limits::DEV_PORT_STEP;
+        let mut reservation = Reservation::new();
+        for port in (first_port + step - 1..).step_by(step.into()).take(self.nodes.len()) {
+            reservation.push(env.net.listen(&format!("{HOST}:{port}")).await.ok()?);
+        }
+        Some(reservation)
     }
 
     async fn is_free(&self, env: &Env) -> bool {
@@ -160,7 +187,7 @@ impl ClusterPlan {
             .args(["--http-listen", &node.http, "--seed", &self.servers().join(",")])
             .args(["--kafka-listen", &node.kafka])
             // In a local cluster, new groups need not wait for more members.
-            .args(["--group-initial-delay-ms", "0"])
+            .args(["--group-initial-delay-ms", &self.group_initial_delay_ms.to_string()])
             .args(self.auto_create_topics.then_some("--auto-create-topics"))
             .args(["--default-partitions", &self.default_partitions.to_string()])
             .arg("--exit-with-stdin")
@@ -205,10 +232,21 @@ mod tests {
     #[tokio::test]
     async fn free_ports_are_usable() {
         let env = Env::real();
-        let plan = ClusterPlan::on_free_ports(&env, 3, Path::new("data")).await.unwrap();
+        let (plan, _reservation) =
+            ClusterPlan::on_free_ports(&env, 3, Path::new("data")).await.unwrap();
         let taken = env.net.listen(&plan.nodes[1].http).await.unwrap();
         assert!(!plan.is_free(&env).await);
         drop(taken);
         assert!(plan.is_free(&env).await);
+    }
+
+    #[tokio::test]
+    async fn clusters_that_have_not_started_yet_get_different_ports() {
+        let (env, mut planned) = (Env::real(), Vec::new());
+        for _ in 0..80 {
+            planned.push(ClusterPlan::on_free_ports(&env, 3, Path::new("data")).await.unwrap());
+        }
+        let servers = planned.iter().flat_map(|(plan, _)| plan.servers());
+        assert_eq!(servers.collect::<std::collections::BTreeSet<_>>().len(), 240);
     }
 }

@@ -64,6 +64,9 @@ pub(crate) struct DevArgs {
     /// Do not create missing topics when Kafka clients request them
     #[arg(long)]
     no_auto_create_topics: bool,
+    /// How long a new group of Kafka clients waits for more members
+    #[arg(long, value_name = "MS", default_value_t = 0)]
+    group_initial_delay_ms: u64,
     /// Inject faults according to this plan (TOML) to test clients; see --faults-example
     #[arg(long, value_name = "FILE")]
     faults: Option<PathBuf>,
@@ -84,11 +87,12 @@ pub(crate) async fn run(args: DevArgs, context: Context) -> Result<(), CliError>
     let faults = read_faults(&args, &context.env)?;
     let mut signals = Signals::new()?;
     let home = Home::open(&args)?;
-    let mut plan = match args.port {
+    let (mut plan, _reservation) = match args.port {
         0 => ClusterPlan::on_free_ports(&context.env, args.nodes, home.path()).await?,
-        port => ClusterPlan::new(args.nodes, port, home.path())?,
+        port => (ClusterPlan::new(args.nodes, port, home.path())?, Vec::new()),
     };
     plan.default_partitions = args.default_partitions;
+    plan.group_initial_delay_ms = args.group_initial_delay_ms;
     plan.auto_create_topics = !args.no_auto_create_topics;
     if args.port == limits::DEV_PORT {
         plan.use_kafka_ports(&context.env).await;

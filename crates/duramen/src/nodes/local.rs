@@ -34,7 +34,8 @@ impl LocalCluster {
             None => builder.tempdir(),
         };
         let dir = dir.map_err(|source| CliError::System { action: "make a directory", source })?;
-        let plan = ClusterPlan::on_free_ports(&context.env, nodes, dir.path()).await?;
+        let (plan, _reservation) =
+            ClusterPlan::on_free_ports(&context.env, nodes, dir.path()).await?;
         let started = plan.nodes.iter().map(|node| plan.spawn(node, LogTo::File, None));
         let children = started.collect::<Result<Vec<_>, _>>()?;
         let cluster = Self { plan, children, dir };
