@@ -49,7 +49,7 @@ pub struct ListedGroup {
     pub phase: Phase,
     /// The kind of group, such as `consumer`; empty if it never had members.
     pub protocol_type: String,
-    /// Whether the group uses the classic protocol, or has no members.
+    /// Whether the group uses the classic protocol, or never had members.
     pub is_classic: bool,
     /// Number of members.
     pub members: usize,
@@ -100,16 +100,22 @@ impl Broker {
         let local = self.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
         make_topic(local).await?;
         let shard = shard_of(local, group)?;
-        match find(local, shard) {
-            Ok(_) => {
-                let own = local.metadata().state().node(local.host.identity().node).cloned();
-                own.map(|node| Coordinator { node, shard }).ok_or(BrokerError::NoLeader)
-            }
-            Err(BrokerError::NotLeader { leader: Some(node), .. }) => {
-                Ok(Coordinator { node: *node, shard })
-            }
-            Err(error) => Err(error),
+        let found = local.find(GROUPS_TOPIC, TopicId::NIL, shard)?;
+        // Another call may have created the shards a moment ago.
+        if found.topic.partition(shard).is_some_and(|partition| !partition.formed) {
+            self.wait_for_topic(found.id.topic).await;
         }
+        let leader = match find(local, shard) {
+            Ok(_) => Some(local.host.identity().node),
+            // Without a replica, the redirect is only a guess. Kafka clients cannot follow another.
+            Err(BrokerError::NotLeader { .. }) if local.replicas.get(found.id).is_none() => {
+                bounds::find_leaders(local, [found.id]).await.remove(&found.id)
+            }
+            Err(BrokerError::NotLeader { leader: Some(node), .. }) => Some(node.id),
+            Err(error) => return Err(error),
+        };
+        let node = leader.and_then(|id| local.metadata().state().node(id).cloned());
+        node.map(|node| Coordinator { node, shard }).ok_or(BrokerError::NoLeader)
     }
 
     /// Opens a member's stream.
@@ -140,25 +146,26 @@ impl Broker {
         }
         for (_, handle) in local.replicas.all() {
             let Some(shard) = handle.shard() else { continue };
-            if shard.term().is_none() {
+            let Some(term) = shard.term() else {
                 list.is_electing |= !matches!(
                     find(local, shard.id),
                     Err(BrokerError::NotLeader { leader: Some(node), .. })
                         if local.host.is_node_up(node.id)
                 );
                 continue;
-            }
+            };
             list.shards.push(shard.id);
+            let phases = shard.with_lead(term, |_, lead| lead.classic.phases()).unwrap_or_default();
             let state = shard.state();
             list.groups.extend(state.groups().map(|(name, group)| ListedGroup {
                 group: name.clone(),
-                phase: group.phase(),
+                phase: phases.get(name).copied().unwrap_or_else(|| group.phase()),
                 protocol_type: match group.generation() {
                     Some(generation) => generation.protocol_type.to_string(),
-                    None if group.phase() == Phase::Empty => String::new(),
+                    None if group.has_only_offsets() => String::new(),
                     None => "consumer".to_owned(),
                 },
-                is_classic: group.generation().is_some() || group.phase() == Phase::Empty,
+                is_classic: group.generation().is_some() || group.has_only_offsets(),
                 members: group.members().count(),
                 offsets: group.offsets().count(),
             }));

@@ -139,7 +139,11 @@ fn routes(
     let partitions = topic.partitions().map(|(id, partition)| {
         let place = TopicPartition { topic: topic.id, partition: id };
         let found = ResolvedPartition { topic: Arc::clone(topic), id: place };
-        let here = local.leader_of(&found).map(|(node, term)| (node, Some(term)));
+        // A new leader rejects requests until it serves. If it rejected only the first request of a
+        // producer, the retry would be stored out of order.
+        let serves = || local.replicas.get(place).is_some_and(|it| it.group.has_serving_leader());
+        let here = local.leader_of(&found).filter(|_| partition.formed || serves());
+        let here = here.map(|(node, term)| (node, Some(term)));
         let leader = here.or_else(|| elsewhere.get(&place).map(|node| (*node, None)));
         let replicas: Vec<NodeId> = partition.replicas.iter().map(|replica| replica.node).collect();
         let is_up = |node: &&NodeId| **node == this_node || local.host.is_node_up(**node);

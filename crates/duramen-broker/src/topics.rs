@@ -81,6 +81,32 @@ impl Broker {
     pub async fn create_topic(
         &self,
         caller: &Caller,
+        request: TopicRequest,
+        validate_only: bool,
+    ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
+        let (topic, index) = self.register_topic(caller, request, validate_only).await?;
+        if validate_only {
+            return Ok((topic, index));
+        }
+        let local = self.local()?;
+        let index = wait_formed(local, topic.id, index).await;
+        Ok((describe(local, &local.find_topic(&topic.name, topic.id)?), index))
+    }
+
+    /// Waits for a limited time until the partitions of a topic are formed, if the topic exists.
+    pub async fn wait_for_topic(&self, topic: TopicId) {
+        if let Ok(local) = self.local() {
+            wait_formed(local, topic, MetadataIndex::ZERO).await;
+        }
+    }
+
+    /// Creates a topic without waiting for its partitions.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn register_topic(
+        &self,
+        caller: &Caller,
         mut request: TopicRequest,
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
@@ -99,7 +125,7 @@ impl Broker {
         }
         let (index, outcome) = local.writer.propose(&command).await?;
         let Outcome::TopicCreated { topic } = outcome else { return Err(refused(outcome)) };
-        let index = wait_formed(local, topic, index).await;
+        local.metadata().wait_for(index).await?;
         let topic = local.find_topic(&name, topic)?;
         Ok((describe(local, &topic), index))
     }

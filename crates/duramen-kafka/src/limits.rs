@@ -31,6 +31,12 @@ pub(crate) const PROTOCOLS_MAX: usize = 100;
 /// the request is handled.
 pub(crate) const FETCH_PARTITIONS_MAX: usize = 50_000;
 
+/// Session timeout with `group.protocol=consumer`, as in Kafka. Clients cannot choose it.
+pub(crate) const CONSUMER_SESSION_MS: u32 = 45_000;
+
+/// Heartbeat interval of these consumers. They receive a new assignment with the next heartbeat.
+pub(crate) const CONSUMER_HEARTBEAT_MS: i32 = 1_000;
+
 /// Pending produce requests per connection. By default, clients send at most five without a
 /// response.
 pub(crate) const PRODUCES_IN_FLIGHT: usize = 16;

@@ -3,6 +3,8 @@
 use duramen_broker::TopicDescription;
 use duramen_metadata::{ConfigKey, INERT_KEYS, InertValues};
 
+use crate::limits;
+
 /// The type of a value in `DescribeConfigs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -115,7 +117,20 @@ pub(crate) fn of_node(facts: &NodeFacts) -> Vec<Setting> {
         ("offsets.topic.replication.factor", replicas, Kind::Int),
         ("unclean.leader.election.enable", flag(false), Kind::Boolean),
     ];
-    let setting = |(name, value, kind): (&'static str, String, Kind)| Setting {
+    settings.into_iter().map(fixed).collect()
+}
+
+/// Returns the settings of every group, sorted by name. Clients cannot change them.
+pub(crate) fn of_group() -> Vec<Setting> {
+    let settings = [
+        ("consumer.heartbeat.interval.ms", limits::CONSUMER_HEARTBEAT_MS.to_string(), Kind::Int),
+        ("consumer.session.timeout.ms", limits::CONSUMER_SESSION_MS.to_string(), Kind::Int),
+    ];
+    settings.into_iter().map(fixed).collect()
+}
+
+fn fixed((name, value, kind): (&'static str, String, Kind)) -> Setting {
+    Setting {
         name,
         default_value: value.clone(),
         value,
@@ -123,6 +138,5 @@ pub(crate) fn of_node(facts: &NodeFacts) -> Vec<Setting> {
         is_fixed: true,
         kind,
         documentation: "",
-    };
-    settings.into_iter().map(setting).collect()
+    }
 }

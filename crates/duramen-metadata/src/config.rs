@@ -80,8 +80,7 @@ impl ConfigKey {
     pub const fn documentation(self) -> &'static str {
         match self {
             Self::CompressionType => {
-                "Only `producer` is supported: batches are stored as the producer compressed \
-                 them."
+                "Has no effect: batches are stored as the producer compressed them."
             }
             Self::MaxMessageBytes => {
                 "The maximum size of a record batch in bytes, after compression."
@@ -119,7 +118,7 @@ impl ConfigKey {
     #[must_use]
     pub const fn expected(self) -> &'static str {
         match self {
-            Self::CompressionType => "producer",
+            Self::CompressionType => "producer, uncompressed, gzip, snappy, lz4 or zstd",
             Self::MaxMessageBytes => "bytes from 1KiB to 64MiB",
             Self::RetentionBytes => "bytes from 1, such as 10GiB, or unlimited (-1)",
             Self::RetentionMs => "milliseconds or a duration such as 7d, or unlimited (-1)",
@@ -151,7 +150,12 @@ impl ConfigKey {
         let value = value.trim();
         let number = match self {
             Self::CompressionType => {
-                return if value == "producer" { Ok(value.into()) } else { Err(self.bad(value)) };
+                let known = ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
+                return if known.contains(&value) {
+                    Ok(value.into())
+                } else {
+                    Err(self.bad(value))
+                };
             }
             Self::RetentionBytes | Self::RetentionMs
                 if value == UNLIMITED || value.eq_ignore_ascii_case("unlimited") =>
@@ -285,7 +289,8 @@ mod tests {
         assert_eq!(canonical(ConfigKey::MaxMessageBytes, "1GiB"), None);
         assert_eq!(canonical(ConfigKey::RetentionMs, "0"), None);
         assert_eq!(canonical(ConfigKey::RetentionBytes, "-2"), None);
-        assert_eq!(canonical(ConfigKey::CompressionType, "zstd"), None);
+        assert_eq!(canonical(ConfigKey::CompressionType, "zstd").as_deref(), Some("zstd"));
+        assert_eq!(canonical(ConfigKey::CompressionType, "zip"), None);
     }
 
     #[test]

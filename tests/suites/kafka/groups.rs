@@ -285,3 +285,48 @@ async fn list_of_groups_fails_while_a_shard_has_no_coordinator() {
     until("the list fails", async || code().await == COORDINATOR_LOADING).await;
     cluster.passed();
 }
+
+#[tokio::test]
+async fn group_keeps_its_type_when_its_last_member_leaves() {
+    let (cluster, mut wire) = coordinator().await;
+    let mut a = Consumer::join(&mut wire, join("a", &[TOPIC])).await;
+    until("a reads", async || a.beat(&mut wire).await == 2).await;
+    wire.call(heartbeat("a", -1), 1).await.unwrap();
+    let group = wire.call(ListGroupsRequest::default(), 5).await.unwrap().groups.remove(0);
+    assert_eq!([group.group_state.as_str(), group.group_type.as_str()], ["Empty", "consumer"]);
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn list_of_groups_shows_a_rebalance_in_progress() {
+    let (cluster, mut wire) = coordinator().await;
+    let mut member = Classic::default();
+    member.join(&mut wire, &[]).await;
+    member.sync(&mut wire).await;
+    member.join(&mut wire, &[]).await;
+    let group = wire.call(ListGroupsRequest::default(), 5).await.unwrap().groups.remove(0);
+    assert_eq!(group.group_state.as_str(), "CompletingRebalance");
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn node_without_a_replica_of_the_shard_names_the_real_coordinator() {
+    let (mut cluster, mut wire) = nodes(4).await;
+    wait_for_coordinator(&mut wire).await;
+    // After this, some shards are not led by their first replica.
+    cluster.node(2).terminate().await.unwrap();
+    cluster.node(2).start().unwrap();
+    cluster.wait_ready().await.unwrap();
+    let groups = (0..64).map(|number| StrBytes::from_string(format!("group-{number}")));
+    let request = FindCoordinatorRequest::default().with_coordinator_keys(groups.collect());
+    until("all nodes name the same coordinators", async || {
+        let mut answers = Vec::new();
+        for node in wire.call(MetadataRequest::default(), 12).await.unwrap().brokers {
+            let mut other = Wire::connect(&format!("{}:{}", node.host, node.port)).await.unwrap();
+            answers.push(other.call(request.clone(), 4).await.unwrap().coordinators);
+        }
+        answers == vec![answers[0].clone(); 4] && answers[0].iter().all(|it| it.error_code == 0)
+    })
+    .await;
+    cluster.passed();
+}

@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_group::classic::{Answer, ClassicError, Effect, Generation, Rebalance, Timing};
-use duramen_group::{Action, Change, GroupName, MemberId, State};
+use duramen_group::classic::{
+    Answer, ClassicError, ClassicPhase, Effect, Generation, Rebalance, Timing,
+};
+use duramen_group::{Action, Change, GroupName, MemberId, Phase, State};
 use duramen_types::{FeatureLevel, Term};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -148,6 +150,18 @@ impl ClassicGroups {
     /// Returns a group with members or unfinished work.
     fn find(&self, name: &GroupName) -> Option<&Rebalance> {
         self.groups.get(name).map(|group| &group.rebalance)
+    }
+
+    /// Returns the phases of the active groups. The replicated state has only the results of their
+    /// rebalances.
+    pub(super) fn phases(&self) -> BTreeMap<GroupName, Phase> {
+        let phase = |group: &Coordinated| match group.rebalance.phase() {
+            ClassicPhase::Empty => Phase::Empty,
+            ClassicPhase::Joining => Phase::Assigning,
+            ClassicPhase::Syncing => Phase::Reconciling,
+            ClassicPhase::Stable => Phase::Stable,
+        };
+        self.groups.iter().map(|(name, group)| (name.clone(), phase(group))).collect()
     }
 
     /// Registers a call that waits for an answer. Fails if the groups have no room for what it

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use duramen_types::{Timestamp, TopicId, TopicPartition};
+use duramen_types::{MetadataIndex, Timestamp, TopicId, TopicPartition};
 
 use super::Group;
 use crate::assign::{AssignInput, MemberInput};
@@ -66,6 +66,12 @@ impl Group {
         } else {
             Phase::Stable
         }
+    }
+
+    /// Whether the group has no members, and the coordinator has never resolved a subscription.
+    #[must_use]
+    pub fn has_only_offsets(&self) -> bool {
+        self.members.is_empty() && self.resolution.index == MetadataIndex::ZERO
     }
 
     /// The members, ordered by id.

@@ -16,6 +16,7 @@ use crate::settings::{self, Kind, NodeFacts, Setting};
 /// Kinds of resources that have settings.
 const TOPIC: i8 = 2;
 const NODE: i8 = 4;
+const GROUP: i8 = 32;
 
 /// Operations of an incremental change.
 const SET: i8 = 0;
@@ -120,6 +121,7 @@ async fn find_settings(
                 initial_delay_ms: context.broker.group_initial_delay().as_millis(),
             }))
         }
+        GROUP => Ok(settings::of_group()),
         kind => Err((code::INVALID_REQUEST, format!("resources of type {kind} have no settings"))),
     }
 }

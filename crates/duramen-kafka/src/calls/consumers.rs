@@ -19,13 +19,8 @@ use super::{GROUP_OPERATIONS, distinct, operations};
 use crate::context::Context;
 use crate::error::{code, describe as explain, group_code};
 use crate::format::RequestHeader;
+use crate::limits;
 use crate::messages::*;
-
-/// Session timeout of these consumers, same as Kafka's default. Clients cannot choose it.
-const SESSION_MS: u32 = 45_000;
-
-/// Heartbeat interval of these consumers. They receive a new assignment with the next heartbeat.
-const HEARTBEAT_MS: i32 = 1_000;
 
 /// Special values of the epoch in a request.
 const JOINS: i32 = 0;
@@ -61,7 +56,7 @@ pub(super) async fn heartbeat(
     ConsumerGroupHeartbeatResponse {
         member_id: Some(member),
         member_epoch: if epoch < JOINS { epoch } else { current },
-        heartbeat_interval_ms: HEARTBEAT_MS,
+        heartbeat_interval_ms: limits::CONSUMER_HEARTBEAT_MS,
         assignment: is_news.then(|| owned_topics(&assigned)),
         ..Default::default()
     }
@@ -114,7 +109,7 @@ fn read(
                 client: client.into(),
                 rack: request.rack_id.unwrap_or_default().into(),
                 subscription: Subscription { names: names.unwrap_or_default(), pattern },
-                session_ms: SESSION_MS,
+                session_ms: limits::CONSUMER_SESSION_MS,
                 revocation_ms: rebalance.clamp(SESSION_MS_MIN, REVOCATION_MS_MAX),
             };
             ConsumerState::Joining { join, assignor }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use duramen_broker::{BrokerError, TopicDescription};
 use duramen_metadata::{PartitionsRequest, TopicRequest as NewTopic};
 use duramen_types::{NodeId, TopicId};
+use futures::future::join_all;
 
 use super::configs::described_settings;
 use crate::context::Context;
@@ -47,6 +48,9 @@ pub(super) async fn create_topics(
             }
         });
     }
+    // The partitions of all topics are formed at the same time.
+    let created = topics.iter().filter(|it| it.error_code == code::NONE && !request.validate_only);
+    join_all(created.map(|topic| context.broker.wait_for_topic(topic.topic_id))).await;
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
@@ -82,7 +86,7 @@ async fn create(
         settings: settings.collect(),
         ..NewTopic::default()
     };
-    let created = context.broker.create_topic(&context.caller(), request, validate_only).await;
+    let created = context.broker.register_topic(&context.caller(), request, validate_only).await;
     created.map(|(topic, _)| topic).map_err(|error| failure(&error))
 }
 
