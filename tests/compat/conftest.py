@@ -15,9 +15,9 @@ import pytest
 class Cluster:
     """A local cluster whose data is removed at the end."""
 
-    def __init__(self, nodes, *options):
+    def __init__(self, nodes, *options, port=0):
         program = os.environ.get("DURAMEN", "duramen")
-        command = [program, "dev", "--nodes", str(nodes), "--port", "0", "--json", *options]
+        command = [program, "dev", "--nodes", str(nodes), "--port", str(port), "--json", *options]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         self.nodes = {}
         self.faults = []

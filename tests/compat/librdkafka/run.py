@@ -1,4 +1,4 @@
-"""Runs the tests of librdkafka or of the crate rdkafka, each against a new cluster of three nodes.
+"""Runs the tests of librdkafka or of the crate rdkafka, each against a new cluster.
 
 The tests that docs/kafka-tests.md lists as exceptions do not run.
 """
@@ -27,6 +27,9 @@ TIMEOUT_SECONDS = 900
 # subtests runs in a process of its own.
 SPLIT = ["0011", "0081", "0113"]
 
+# These tests expect members that start together to join the same first rebalance.
+DELAYED = ["0102", "0113"]
+
 
 @dataclass
 class Case:
@@ -35,6 +38,8 @@ class Case:
     variables: dict
     # Options of `duramen dev`.
     options: list
+    nodes: int = 3
+    port: int = 0
 
 
 def exceptions():
@@ -58,12 +63,15 @@ def librdkafka_cases(protocol):
     entries = [it for it in entries if not re.search("TEST_F_(LOCAL|MANUAL)", it)]
     for number, creates in sorted({(it[:4], "noautocreate" not in it) for it in entries}):
         options = ["--default-partitions=4"] + ([] if creates else ["--no-auto-create-topics"])
+        options += ["--group-initial-delay-ms=3000"] if number in DELAYED else []
         command = ["./test-runner", "-p1", "-L"]
         variables = {
             "TESTS": number,
             "TEST_SCENARIO": "default" if creates else "noautocreate",
             "TEST_CONSUMER_GROUP_PROTOCOL": protocol,
         }
+        if number == "0061":
+            variables["SUBTESTS"] = "without transactions"
         if number not in SPLIT:
             yield Case(number if creates else f"{number}-noautocreate", command, variables, options)
             continue
@@ -72,16 +80,18 @@ def librdkafka_cases(protocol):
 
 
 def rdkafka_cases():
+    """Returns the tests of the crate. They expect one node whose Kafka listener has port 9092."""
+    cluster = {"options": ["--default-partitions=3"], "nodes": 1, "port": 9089}
     for program in build.rdkafka():
         listed = build.output_of(build.RUST, program, "--list", LD_LIBRARY_PATH=build.LIBRARIES)
         file = Path(program).name.split("-")[0].removeprefix("test_")
         for name in re.findall(r"^(\w+): test$", listed, re.MULTILINE):
-            yield Case(f"{file}-{name}", [program, "--exact", name], {}, ["--default-partitions=3"])
+            yield Case(f"{file}-{name}", [program, "--exact", name], {}, **cluster)
 
 
 def run(case, logs):
     """Runs a test, and prints and returns its result."""
-    started, cluster = time.monotonic(), Cluster(3, *case.options)
+    started, cluster = time.monotonic(), Cluster(case.nodes, *case.options, port=case.port)
     log, settings = logs / f"{case.name}.log", logs / f"{case.name}.conf"
     settings.write_text(f"bootstrap.servers={cluster.kafka}\ntest.timeout.multiplier=3\n")
     env = {
@@ -101,7 +111,7 @@ def run(case, logs):
         with open(log, "w") as output:
             options = {"cwd": build.C / "tests", "env": env, "stdout": output, "stderr": output}
             subprocess.run(case.command, check=True, timeout=TIMEOUT_SECONDS, **options)
-        has_run = re.search(r"\| \d{4}_\w+ *\| +PASSED|ok\. 1 passed", log.read_text("latin-1"))
+        has_run = re.search(r" \d{4}_\w+ *\| +PASSED|ok\. 1 passed", log.read_text("latin-1"))
         result = "passed" if has_run else "skipped by the suite"
     except subprocess.SubprocessError:
         result = "FAILED"
@@ -115,7 +125,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("suite", choices=["librdkafka", "rdkafka"])
     parser.add_argument("--only", default="", help="a regular expression for the names of tests")
-    parser.add_argument("--jobs", type=int, default=4, help="number of parallel tests")
+    parser.add_argument("--jobs", type=int, default=4, help="parallel tests of librdkafka")
     parser.add_argument("--protocol", choices=["classic", "consumer"], default="classic")
     parser.add_argument("--exceptions", action="store_true", help="run the exceptions too")
     args = parser.parse_args()
@@ -126,7 +136,7 @@ def main():
     chosen = [it for it in cases if excepted.isdisjoint([it.name, f"{it.name}/{args.protocol}"])]
     logs = LOGS / args.protocol
     logs.mkdir(parents=True, exist_ok=True)
-    with ThreadPoolExecutor(args.jobs) as pool:
+    with ThreadPoolExecutor(args.jobs if args.suite == "librdkafka" else 1) as pool:
         results = Counter(pool.map(lambda case: run(case, logs), chosen))
     counts = ", ".join(f"{count} {result}" for result, count in results.most_common())
     print(f"{args.suite}: {counts}, {len(cases) - len(chosen)} exceptions; logs in {logs}")

@@ -82,16 +82,20 @@ def test_records_and_groups(tool, name, protocol):
 def test_reassignment(tool, name, tmp_path):
     topic, plan = f"{name}-moved", tmp_path / "plan.json"
     tool("TopicCommand", f"--create --topic {topic} --replica-assignment 1")
-    # The last plan only changes the preferred leader.
-    for replicas in [[3, 2, 1], [2, 1, 3]]:
+
+    def reassign(replicas, action):
         moves = [{"topic": topic, "partition": 0, "replicas": replicas}]
         plan.write_text(json.dumps({"version": 1, "partitions": moves}))
-        main, file = "reassign.ReassignPartitionsCommand", f"--reassignment-json-file {plan}"
-        tool(main, f"{file} --execute")
-        deadline = time.monotonic() + 60
-        while "in progress" in (state := tool(main, f"{file} --verify")):
-            assert time.monotonic() < deadline, state
-        assert "is completed" in state
+        return tool("reassign.ReassignPartitionsCommand", f"--reassignment-json-file {plan} {action}")
+
+    reassign([3], "--execute")
+    deadline = time.monotonic() + 60
+    while "in progress" in (state := reassign([3], "--verify")):
+        assert time.monotonic() < deadline, state
+    assert "is completed" in state
+    # Unlike in Kafka, the number of replicas is a property of the topic.
+    with pytest.raises(AssertionError, match="Error reassigning"):
+        reassign([3, 2, 1], "--execute")
 
 
 @pytest.mark.parametrize("version", ["0.11.0.3", "2.1.1", "3.3.2"])
