@@ -14,11 +14,13 @@ use duramen_client::{
     Client, ClusterDescription, GroupOffset, NamedPartition, NewTopic, NodeDescription,
     ProducerOptions, ProducerRecord, ReplicaMove, TopicDescription,
 };
+use duramen_env::Env;
 use duramen_types::{FeatureLevel, NodeId, Offset};
 
 use crate::simulation::{RunFigures, SimError, step};
 use crate::small_cluster::{
-    Machine, Machines, NODES, PARTITION, Records, TOPIC, build, name, produce, read_all, set_up,
+    Machine, Machines, NODES, PARTITION, Records, TOPIC, build, name, produce, read_all, replicas,
+    set_up,
 };
 
 /// Maximum simulated time of a run.
@@ -157,7 +159,7 @@ async fn until_all_alive(client: &Client) -> Result<ClusterDescription, SimError
 }
 
 async fn client(seed: u64, old: u64, shared: &Shared) -> Result<u64, SimError> {
-    let (_, client) = set_up(seed).await?;
+    let (env, client) = set_up(seed).await?;
     let cluster = until_all_alive(&client).await?;
     ensure(cluster.level == 0, || format!("the old node does not support {}", cluster.level))?;
     let mut acknowledged = BTreeMap::new();
@@ -173,7 +175,7 @@ async fn client(seed: u64, old: u64, shared: &Shared) -> Result<u64, SimError> {
     *shared.step.borrow_mut() = format!("upgrade of node {old}");
     upgrade(&client, old, shared).await?;
     *shared.step.borrow_mut() = "wrong clock".to_owned();
-    wrong_clock(&client, shared, &mut acknowledged).await?;
+    wrong_clock(&env, &client, shared, &mut acknowledged).await?;
     shrink(&client, old, shared).await?;
     read_back(&client, &acknowledged).await?;
     Ok(acknowledged.len() as u64)
@@ -320,6 +322,7 @@ async fn upgrade(client: &Client, old: u64, shared: &Shared) -> Result<(), SimEr
 /// Lets the clock of the partition's leader jump ahead. Another node must lead, and no record and no
 /// consumer group may be deleted.
 async fn wrong_clock(
+    env: &Env,
     client: &Client,
     shared: &Shared,
     acknowledged: &mut Records,
@@ -335,14 +338,17 @@ async fn wrong_clock(
             .all(|node| node.clock_ahead_ms.is_some_and(|ahead| ahead.abs() < 5_000))
     })
     .await?;
-    let topic = until_topic(client, "led", |topic| topic.partitions[0].leader.is_some()).await?;
-    let leader = topic.partitions[0].leader.ok_or("no leader")?;
+    let leader = NodeId::new(replicas(env).await[0]);
     let before = shared.machine(leader.get()).set_ahead_ms(JUMP_MS);
     let until = tokio::time::Instant::now() + WRONG_FOR;
-    until_topic(client, "led by a node whose clock is right", |topic| {
-        topic.partitions[0].leader.is_some_and(|now| now != leader)
-    })
-    .await?;
+    let handed_over = async {
+        while replicas(env).await[0] == leader.get() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, handed_over)
+        .await
+        .map_err(|_| "no other node has taken over")?;
     until_cluster(client, "the wrong clock is reported", |cluster| {
         clock_of(cluster, leader).is_some_and(|ahead| ahead > JUMP_MS - 10_000)
     })

@@ -13,12 +13,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use duramen_client::{Client, ProducerOptions};
-use duramen_env::{Disk as _, Env, SimDisk};
+use duramen_env::{Disk as _, SimDisk};
 
 use crate::simulation::SimError;
-use crate::small_cluster::{
-    NODES, Records, TOPIC, build, describe_on, name, produce, read_all, set_up,
-};
+use crate::small_cluster::{Records, TOPIC, build, name, produce, read_all, replicas, set_up};
 
 /// Longest simulated duration of a run.
 const DURATION_MAX: Duration = Duration::from_secs(120);
@@ -170,21 +168,6 @@ async fn client(case: Case, shared: &Shared) -> Result<(), SimError> {
     shared.figures.set(Figures { before, after: acknowledged.len() - before });
     shared.phase.set(Phase::Done);
     Ok(())
-}
-
-/// Returns the nodes of the replicas, the leader's first. Only a replica's node knows the leader.
-async fn replicas(env: &Env) -> Vec<u64> {
-    loop {
-        for node in 1..=NODES {
-            if let Some((_, _, mut partition)) = describe_on(env, node).await
-                && partition.leader == node
-            {
-                partition.replicas.sort_by_key(|replica| *replica != node);
-                return partition.replicas;
-            }
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
 }
 
 /// Reads all stored records and compares them with the acknowledged ones.

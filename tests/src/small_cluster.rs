@@ -226,5 +226,20 @@ pub(crate) async fn describe_on(env: &Env, node: u64) -> Option<(u64, u64, v1::P
     Some((node, reply.metadata_index, partition))
 }
 
+/// Returns the nodes of the replicas, the leader's first. Only a replica's node knows the leader.
+pub(crate) async fn replicas(env: &Env) -> Vec<u64> {
+    loop {
+        for node in 1..=NODES {
+            if let Some((_, _, mut partition)) = describe_on(env, node).await
+                && partition.leader == node
+            {
+                partition.replicas.sort_by_key(|replica| *replica != node);
+                return partition.replicas;
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
 #[cfg(test)]
 mod tests;

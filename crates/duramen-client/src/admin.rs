@@ -83,7 +83,8 @@ pub struct TopicDescription {
 pub struct PartitionDescription {
     /// The partition.
     pub id: PartitionId,
-    /// Its leader, if known.
+    /// Its leader, if the responding node knows it. A node without a replica of the partition does
+    /// not.
     pub leader: Option<NodeId>,
     /// The leader's epoch.
     pub leader_epoch: Term,
