@@ -27,6 +27,10 @@ const DRAWS_MAX: usize = 50;
 /// Lengths of lists: usually small, sometimes large.
 const ELEMENTS: [u64; 10] = [0, 1, 1, 1, 2, 2, 3, 5, 17, 2_000];
 
+/// A list ends when its message exceeds this size, which is the limit of most requests. Nested lists
+/// would otherwise reach gigabytes, and drawing them would leave little time to send requests.
+const LIST_BYTES_MAX: usize = 1 << 20;
+
 /// Numbers at the limits of lengths, counts, offsets and ids.
 const EDGES: [u64; 13] = [
     0,
@@ -136,6 +140,9 @@ impl Schema {
             };
             for _ in 0..count {
                 self.field(name, field, random, depth, into);
+                if into.len() > LIST_BYTES_MAX {
+                    break;
+                }
             }
         }
     }
