@@ -108,7 +108,7 @@ fn encode_partition(partition: &Partition) -> proto::MetadataPartition {
     }
 }
 
-/// The first replica that leaves has its own field: the lowest feature level knows only that one.
+/// The first leaving replica has its own field, because feature level 0 supports only one.
 fn encode_old(old: &[ReplicaId]) -> (u64, Vec<u64>) {
     let mut ids = old.iter().map(|id| id.get());
     (ids.next().unwrap_or(0), ids.collect())

@@ -19,7 +19,7 @@ impl Syncable for LogSync {
     fn sync(&self) -> io::Result<Synced> {
         let started = self.clock.monotonic();
         let synced = match self.log.sync_frames() {
-            // `close` has synced everything.
+            // A closed log needs no sync, because `close` has synced it.
             Ok(_) | Err(LogError::Closed) => Ok(Synced::Done),
             Err(LogError::Full) => Ok(Synced::NoRoom),
             Err(error) => Err(io::Error::other(error)),
