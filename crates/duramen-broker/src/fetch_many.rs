@@ -19,7 +19,7 @@ use crate::{limits, metrics};
 pub struct FetchTarget {
     /// The partition.
     pub partition: PartitionName,
-    /// The term in which the client knows the leader, if it does.
+    /// The leader epoch that the client expects; `None` skips the check.
     pub leader_epoch: Option<Term>,
     /// The offset to read from.
     pub offset: Offset,
@@ -129,7 +129,7 @@ async fn read_parts(
 }
 
 impl Reader {
-    /// Compares the term in which a client knows the leader with the current one.
+    /// Compares the leader epoch that a client expects with the current one.
     ///
     /// # Errors
     /// [`BrokerError::LeaderEpoch`] if they differ.
@@ -141,8 +141,8 @@ impl Reader {
         }
     }
 
-    /// Reads the records after an offset without waiting for new ones. Only the first part of a
-    /// response may wait for memory. A later one could wait for the first.
+    /// Reads records, starting at an offset, without waiting for new ones. Only the first part of a
+    /// response may wait for memory. A later part could deadlock on the memory of the first.
     async fn read_part(
         &self,
         offset: Offset,
@@ -170,7 +170,7 @@ impl Reader {
             true => Some(self.read(offset, bytes_max, account).await?),
             false => self.read_now(offset, bytes_max, account).await?,
         };
-        // The wait for memory may have taken long.
+        // The lease may have expired during the wait for memory.
         self.lease()?;
         let Some((read, charge)) = read else { return Ok(fetched) };
         metrics::read(charge.bytes());
@@ -195,7 +195,7 @@ impl Reader {
         Ok(charge.resize(bytes).then_some((read, charge)))
     }
 
-    /// Waits until there are records after an offset, or until this node is no longer the leader.
+    /// Waits until the record at an offset is committed, or this node is no longer the leader.
     async fn wait_past(&self, offset: Offset) {
         let mut progress = self.group().progress();
         while let Ok(left) = self.lease() {

@@ -91,8 +91,8 @@ impl Api {
     }
 
     /// The lowest version that clients see. For `Produce`, this is 0, although the listener
-    /// supports only 3 and higher. Like Kafka 4, this avoids that librdkafka before 2.8 disables
-    /// compression and idempotence (KAFKA-18659).
+    /// supports only 3 and higher. Kafka 4 does the same, because librdkafka before 2.8 would
+    /// otherwise disable compression and idempotence (KAFKA-18659).
     pub(crate) const fn advertised_min(self) -> i16 {
         match self {
             Self::Produce => 0,

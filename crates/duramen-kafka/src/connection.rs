@@ -138,7 +138,7 @@ impl Server {
         self.finish_produces().await?;
         // The decoded request replaces the frame.
         let charge = match message.memory() {
-            // These can wait for a long time, and the coordinator counts their memory.
+            // These requests can wait for a long time, and the coordinator counts their memory.
             _ if matches!(api, Api::JoinGroup | Api::SyncGroup) => None,
             bytes if bytes <= UNCOUNTED_BYTES => None,
             bytes => {

@@ -1,5 +1,6 @@
-//! Decodes and encodes the messages between members of a consumer group. The broker only needs them
-//! to describe groups, so messages that cannot be decoded count as empty.
+//! Decodes and encodes the messages between members of a consumer group. The broker uses them to
+//! describe groups and to move members to server-side assignment. Messages that cannot be decoded
+//! count as empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -97,7 +98,7 @@ mod tests {
     fn subscription_is_read_in_every_version() {
         let topics: BTreeSet<Arc<str>> = ["a".into(), "b".into()].into();
         assert_eq!(subscribed_topics(&subscription(&topics)), topics);
-        // Version 3 as a Java client sends it, and a later one with a field more.
+        // Version 3 as a Java client sends it, and a later one with an extra field.
         for (version, more) in [(3, 0), (9, 4)] {
             let mut to = Writer::new(3, false);
             let names = topics.iter().map(|topic| topic.to_string()).collect();

@@ -1,4 +1,4 @@
-//! Maps the broker's errors to Kafka's error codes. This is the only place that does so.
+//! Maps the broker's errors to Kafka's error codes. Some calls override individual codes.
 //!
 //! The code alone determines whether a client looks for another leader, retries or fails.
 //! Therefore, the code of an error depends on the kind of call.

@@ -48,13 +48,13 @@ fn name(context: &Context, (name, id): (&str, TopicId)) -> String {
     }
 }
 
-/// Rejects a call without a partition.
+/// Returns the injected error, if any, for a call without a partition.
 pub(crate) fn refuse(context: &Context, call: Call) -> Result<(), BrokerError> {
     let faults = context.options.faults.as_ref();
     faults.and_then(|faults| faults.refusal(call, None)).map_or(Ok(()), Err)
 }
 
-/// Rejects the records for a partition.
+/// Returns the injected error, if any, for a partition of a produce request.
 pub(crate) fn refuse_produce(
     context: &Context,
     topic: (&str, TopicId),

@@ -40,7 +40,7 @@ pub async fn serve<S>(
             }
         };
         let Some(place) = broker.take_place() else {
-            // Its client then tries another node.
+            // The client then tries another node.
             tracing::debug!(%peer, "rejected a connection: the node has too many of them");
             continue;
         };

@@ -24,7 +24,7 @@ pub(crate) struct Setting {
     pub(crate) default_value: String,
     /// Whether the value was set for this topic.
     pub(crate) is_explicit: bool,
-    /// Whether clients can change it.
+    /// Whether the setting is read-only.
     pub(crate) is_fixed: bool,
     pub(crate) kind: Kind,
     pub(crate) documentation: &'static str,

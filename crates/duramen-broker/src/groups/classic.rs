@@ -45,7 +45,7 @@ struct Coordinated {
     rebalance: Rebalance,
     /// The time of its entry in the queue.
     queued: Option<Duration>,
-    /// Its part of the memory.
+    /// Approximate memory of the group in bytes.
     bytes: usize,
 }
 
@@ -164,8 +164,7 @@ impl ClassicGroups {
         self.groups.iter().map(|(name, group)| (name.clone(), phase(group))).collect()
     }
 
-    /// Registers a call that waits for an answer. Fails if the groups have no room for what it
-    /// adds.
+    /// Registers a call that waits for an answer. Fails if `bytes` would exceed the memory limit.
     fn register(&mut self, bytes: usize) -> Result<(u64, oneshot::Receiver<Answer>), BrokerError> {
         if self.bytes.saturating_add(bytes) > limits::CLASSIC_BYTES_MAX {
             return Err(BrokerError::Overloaded);

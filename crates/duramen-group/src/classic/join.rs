@@ -1,4 +1,4 @@
-//! Members join a classic group.
+//! Handles requests to join a classic group.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,8 @@ impl Rebalance {
         Ok(())
     }
 
-    /// Checks that the member fits the group.
+    /// Checks that the member has the group's protocol type and an assignor that all members
+    /// support.
     fn check_protocols(&self, join: &JoinCall) -> Result<(), ClassicError> {
         let is_first = self.members.is_empty();
         let is_common = |protocol: &Protocol| {

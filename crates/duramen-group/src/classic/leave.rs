@@ -1,4 +1,4 @@
-//! Members leave a classic group, or move to another protocol.
+//! Removes members from a classic group, or moves them to another protocol.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl Rebalance {
 
     /// Ends the classic protocol. Members that still read partitions are transferred with them, so
     /// that no other member receives these partitions. All members are notified after this is
-    /// stored, because they cannot join the group in another way before.
+    /// stored, because they cannot rejoin until then.
     pub(super) fn finish_move(&mut self) {
         let members = std::mem::take(&mut self.members);
         self.instances.clear();

@@ -70,7 +70,7 @@ pub struct Rebalance {
     pub(super) leader: Option<MemberId>,
     pub(super) members: BTreeMap<MemberId, ClassicMember>,
     pub(super) instances: BTreeMap<InstanceId, MemberId>,
-    /// Ids of clients that have to join again with them, and when the ids expire.
+    /// Member ids that were issued but not yet used to join (KIP-394), with their expiry times.
     pub(super) invited: BTreeMap<MemberId, Duration>,
     window: Window,
     /// Whether the members leave the classic protocol when all have joined.
@@ -259,7 +259,7 @@ impl Rebalance {
     /// must name, or `None` if the group has no members.
     ///
     /// # Errors
-    /// [`ClassicError`]: the client is no member, or has to join again.
+    /// [`ClassicError`]: the client is not a member, or has to join again.
     pub fn check_commit(
         &mut self,
         now: Duration,

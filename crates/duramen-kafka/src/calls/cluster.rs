@@ -139,7 +139,7 @@ pub(super) async fn alter_partition_reassignments(
     for ReassignableTopic { name, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
         for ReassignablePartition { partition_index, replicas } in asked {
-            // Like negative numbers, such high ones do not exist.
+            // A negative number maps to a partition or node that does not exist.
             let partition = PartitionId::new(u32::try_from(partition_index).unwrap_or(u32::MAX));
             let node = |id: i32| NodeId::new(u64::try_from(id).unwrap_or(u64::MAX));
             let nodes: Option<Vec<_>> = replicas.map(|ids| ids.into_iter().map(node).collect());

@@ -100,7 +100,7 @@ async fn find_settings(
             let found = context.broker.describe_topic(&caller, name, MetadataIndex::ZERO).await;
             found.map(|(topic, _)| settings::of_topic(&topic)).map_err(|error| failure(&error))
         }
-        // An empty name stands for the settings of all nodes that can be changed. There are none.
+        // An empty name stands for the cluster-wide dynamic settings. There are none.
         NODE if name.is_empty() => Ok(Vec::new()),
         NODE => {
             let cluster =

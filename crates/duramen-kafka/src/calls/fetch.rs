@@ -72,7 +72,7 @@ fn remove_repetitions(topics: &mut [FetchTopic]) {
 }
 
 fn target(topic: &FetchTopic, asked: &FetchPartition) -> FetchTarget {
-    // Like negative numbers, such high ones do not exist.
+    // A negative number maps to a partition that does not exist.
     let partition = PartitionId::new(u32::try_from(asked.partition).unwrap_or(u32::MAX));
     FetchTarget {
         partition: PartitionName {
@@ -83,7 +83,7 @@ fn target(topic: &FetchTopic, asked: &FetchPartition) -> FetchTarget {
             metadata_index: MetadataIndex::ZERO,
         },
         leader_epoch: term(asked.current_leader_epoch),
-        // Like negative offsets, such high ones are out of range.
+        // A negative offset maps to `u64::MAX`, which is also out of range.
         offset: Offset::new(u64::try_from(asked.fetch_offset).unwrap_or(u64::MAX)),
         bytes_max: u64::try_from(asked.partition_max_bytes).unwrap_or(0).max(1),
     }

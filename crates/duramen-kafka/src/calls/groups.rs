@@ -106,7 +106,7 @@ pub(super) async fn offset_fetch(
     if header.version < 8 {
         let OffsetFetchResponseGroup { topics, error_code, .. } =
             fetch_offsets(context, request.group_id, request.topics).await;
-        // The oldest version only has errors of partitions.
+        // Version 1 has no top-level error code, so each partition repeats it.
         return OffsetFetchResponse { topics, error_code, ..Default::default() };
     }
     let asked = distinct(request.groups, |it| it.group_id.clone());

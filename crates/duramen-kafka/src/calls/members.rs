@@ -153,7 +153,7 @@ async fn join(
     if !(SESSION_MS_MIN..=SESSION_MS_MAX).contains(&session) {
         return Err((code::INVALID_SESSION_TIMEOUT, None));
     }
-    // The oldest version has one timeout for both.
+    // Version 0 uses the session timeout as the rebalance timeout.
     let rebalance =
         if header.version == 0 { session } else { millis(request.rebalance_timeout_ms) };
     let client = client_name(header);

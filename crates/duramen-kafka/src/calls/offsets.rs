@@ -75,7 +75,7 @@ fn partition_name(topic: &str, partition: i32) -> PartitionName {
     PartitionName {
         topic: topic.to_owned(),
         topic_id: TopicId::NIL,
-        // Like negative numbers, such high ones do not exist.
+        // A negative number maps to a partition that does not exist.
         partition: PartitionId::new(u32::try_from(partition).unwrap_or(u32::MAX)),
         metadata_index: MetadataIndex::ZERO,
     }

@@ -13,7 +13,7 @@ use crate::error::{admin_code, code, describe};
 use crate::format::RequestHeader;
 use crate::messages::*;
 
-/// Converts the node ids in a request. Like negative ids, such high ones do not exist.
+/// Converts the node ids in a request. A negative id maps to a node that does not exist.
 fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().map(|id| NodeId::new(u64::try_from(*id).unwrap_or(u64::MAX))).collect()
 }

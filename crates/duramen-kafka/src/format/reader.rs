@@ -150,11 +150,11 @@ impl Reader {
         let tag = self.varint()?;
         let bytes = usize::try_from(self.varint()?).map_err(|_| DecodeError::Length)?;
         let rest = self.take(bytes)?;
-        // Lists in tagged fields count like others.
+        // Lists in tagged fields count towards the same memory limit; see `end_tag`.
         Ok((tag, Self { rest, ..self.clone() }))
     }
 
-    /// Continues after a tagged field.
+    /// Deducts the memory that the lists in a tagged field have used.
     pub(crate) fn end_tag(&mut self, content: &Self) {
         self.room = content.room;
     }

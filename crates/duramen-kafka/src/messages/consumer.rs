@@ -1,5 +1,5 @@
 //! The messages between the members of a consumer group. The broker forwards them, and decodes them
-//! only to describe the group.
+//! to describe the group and to move its members to server-side assignment.
 
 use bytes::Bytes;
 

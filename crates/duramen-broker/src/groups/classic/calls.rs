@@ -250,7 +250,7 @@ impl Shard {
     }
 }
 
-/// Describes a group that has no members of the classic protocol.
+/// Describes a group that is empty, or whose partitions the coordinator assigns.
 fn describe(group: &duramen_group::Group) -> ClassicDescription {
     let assignments = group.assignments();
     let members = group.members().map(|(id, member)| {

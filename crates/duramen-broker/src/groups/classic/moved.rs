@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `JoinGroup` | joins the group, or acknowledges that revoked partitions were released |
 //! | `SyncGroup` | requests the current assignment |
-//! | `Heartbeat` | resets the session timeout; the answer requests a new join if the assignment has changed |
+//! | `Heartbeat` | resets the session timeout; requests a rejoin if the assignment has changed |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -62,8 +62,8 @@ pub(super) async fn copy(
     Ok(counts)
 }
 
-/// Returns the number of copied records after each of these offsets of the source. If the partition
-/// has gaps, this reads the records again.
+/// Returns the number of copied records at or after each of these offsets of the source. If the
+/// partition has gaps, this reads the records again.
 async fn count_after(
     source: &mut KafkaSource,
     (topic, partition): (&str, u32),
@@ -87,13 +87,13 @@ async fn count_after(
         for batch in &read.batches {
             count(batch, next, copied.source, &mut after)?;
         }
-        // Without progress, the end is reached.
+        // A fetch that returns nothing ends the scan.
         next = if read.next_offset > next { read.next_offset } else { copied.source };
     }
     Ok(after)
 }
 
-/// Adds the records of a batch to the counts of all offsets that are not after them.
+/// For each offset in `after`, counts the batch's records at or after it, within `from..below`.
 fn count(
     batch: &Batch,
     from: Offset,
