@@ -25,7 +25,7 @@ TIMEOUT_SECONDS = 900
 
 # The first failure ends a test. These tests have exceptions, or take many minutes, so each of their
 # subtests runs in a process of its own.
-SPLIT = ["0011", "0081", "0113"]
+SPLIT = ["0011", "0081", "0113", "0137"]
 
 # These tests expect members that start together to join the same first rebalance.
 DELAYED = ["0102", "0113"]
