@@ -79,7 +79,7 @@ fn collect(root: &Path, dir: &Path, files: &mut Vec<File>) -> std::io::Result<()
     for entry in entries {
         let path = entry.path();
         let kind = entry.file_type()?;
-        if entry.file_name() == "target" || entry.file_name() == ".git" {
+        if ["target", ".git", "node_modules"].iter().any(|name| entry.file_name() == *name) {
             continue;
         }
         if kind.is_dir() {
