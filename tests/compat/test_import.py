@@ -114,3 +114,18 @@ def test_batches_fit_the_imported_limit(cluster, name):
         assert import_topic(cluster, other, name)["written"] == 200
     finally:
         other.stop()
+
+
+def test_import_stops_if_the_target_has_other_records_than_the_source(cluster, name):
+    admin = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka})
+    admin.create_topics([ck_admin.NewTopic(name, 1)])[name].result(timeout=20)
+    produce(cluster, name, [2])
+    other = Cluster(1)
+    try:
+        import_topic(cluster, other, name)
+        produce(cluster, name, [4, 6])
+        produce(other, name, [8])
+        done = subprocess.run(import_command(cluster, other, name), capture_output=True, timeout=60)
+        assert done.returncode == 1 and b"other records" in done.stderr
+    finally:
+        other.stop()

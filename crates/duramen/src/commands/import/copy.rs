@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use duramen_client::{
-    Client, Delivery, ErrorCode, GroupOffset, NamedPartition, Offset, PartitionId, Producer,
-    ProducerRecord, RecordHeader,
+    Client, ConsumerOptions, Delivery, ErrorCode, GroupOffset, NamedPartition, Offset, PartitionId,
+    Producer, ProducerRecord, RecordHeader, Start,
 };
 use duramen_kafka::KafkaSource;
 use duramen_record::{Batch, RecordView};
@@ -192,6 +192,9 @@ impl PartitionCopy<'_> {
                 saved_at = Instant::now();
             }
         }
+        if found > 0 {
+            return Err(self.foreign());
+        }
         while !waiting.is_empty() {
             self.settle(waiting.pop_front(), &mut progress).await?;
         }
@@ -214,6 +217,9 @@ impl PartitionCopy<'_> {
             if record.offset < from {
                 continue;
             }
+            if *found == 1 {
+                self.check_is_last_stored(&record).await?;
+            }
             if *found > 0 {
                 *found -= 1;
                 sent.found += 1;
@@ -223,6 +229,22 @@ impl PartitionCopy<'_> {
             sent.deliveries.push(self.producer.send(record).await?);
         }
         Ok(())
+    }
+
+    /// Checks that the last skipped record is the last one in the new topic. Otherwise the source
+    /// was compacted or another producer has written, and records would be missing from the copy.
+    async fn check_is_last_stored(&self, record: &RecordView<'_>) -> Result<(), CliError> {
+        let options = ConsumerOptions {
+            partitions: Some(vec![self.partition]),
+            ..ConsumerOptions::default()
+        };
+        let options = options.start(Start::Last(1)).until_high_watermark();
+        let stored = self.client.consumer(self.topic, options).await?.try_next().await?;
+        let is_same = stored.is_some_and(|stored| {
+            (stored.timestamp, stored.key.as_deref(), stored.value.as_deref())
+                == (record.timestamp, record.key, record.value)
+        });
+        if is_same { Ok(()) } else { Err(self.foreign()) }
     }
 
     fn produced(
