@@ -79,42 +79,47 @@ impl Command {
     }
 }
 
-#[expect(clippy::too_many_lines, reason = "one short arm for each action")]
-fn write_action(to: &mut Writer, group: &GroupName, action: &Action) {
-    let mut head = |kind| {
-        to.byte(kind);
-        to.text(group.as_str());
-    };
+const fn kind_of(action: &Action) -> u8 {
     match action {
-        Action::Join(join) => {
-            head(JOIN);
-            write_join(to, join);
-        }
+        Action::Join(_) => JOIN,
+        Action::Subscribe { .. } => SUBSCRIBE,
+        Action::Leave { .. } => LEAVE,
+        Action::Expire { .. } => EXPIRE,
+        Action::Acknowledge { .. } => ACKNOWLEDGE,
+        Action::Resolve(_) => RESOLVE,
+        Action::Assign { .. } => ASSIGN,
+        Action::SetGeneration(_) => SET_GENERATION,
+        Action::MoveMembers(_) => MOVE_MEMBERS,
+        Action::SetAssignor(_) => SET_ASSIGNOR,
+        Action::ClearOffsets { .. } => CLEAR_OFFSETS,
+        Action::Commit { .. } => COMMIT,
+        Action::Reset { .. } => RESET,
+        Action::DeleteOffsets { .. } => DELETE_OFFSETS,
+        Action::Delete => DELETE,
+        Action::Retire { .. } => RETIRE,
+    }
+}
+
+fn write_action(to: &mut Writer, group: &GroupName, action: &Action) {
+    to.byte(kind_of(action));
+    to.text(group.as_str());
+    match action {
+        Action::Join(join) => write_join(to, join),
         Action::Subscribe { member, epoch, subscription } => {
-            head(SUBSCRIBE);
             write_speaker(to, member, *epoch);
             write_subscription(to, subscription);
         }
         Action::Leave { member, epoch, returns } => {
-            head(LEAVE);
             write_speaker(to, member, *epoch);
             to.flag(*returns);
         }
         Action::Expire { member, epoch, cause } => {
-            head(EXPIRE);
             write_speaker(to, member, *epoch);
             to.flag(*cause == ExpiryCause::Revocation);
         }
-        Action::Acknowledge { member, epoch } => {
-            head(ACKNOWLEDGE);
-            write_speaker(to, member, *epoch);
-        }
-        Action::Resolve(resolution) => {
-            head(RESOLVE);
-            write_resolution(to, resolution);
-        }
+        Action::Acknowledge { member, epoch } => write_speaker(to, member, *epoch),
+        Action::Resolve(resolution) => write_resolution(to, resolution),
         Action::Assign { epoch, target } => {
-            head(ASSIGN);
             to.number(epoch.get());
             to.len(target.len());
             for (member, partitions) in target {
@@ -122,42 +127,24 @@ fn write_action(to: &mut Writer, group: &GroupName, action: &Action) {
                 write_partitions(to, partitions);
             }
         }
-        Action::SetGeneration(generation) => {
-            head(SET_GENERATION);
-            write_generation(to, generation);
-        }
-        Action::MoveMembers(generation) => {
-            head(MOVE_MEMBERS);
-            write_generation(to, generation);
-        }
-        Action::SetAssignor(name) => {
-            head(SET_ASSIGNOR);
-            to.text(name);
-        }
+        Action::SetGeneration(generation) => write_generation(to, generation),
+        Action::MoveMembers(generation) => write_generation(to, generation),
+        Action::SetAssignor(name) => to.text(name),
         Action::ClearOffsets { committer, partitions } => {
-            head(CLEAR_OFFSETS);
             write_committer(to, committer);
             write_partitions(to, partitions);
         }
         Action::Commit { committer, offsets } => {
-            head(COMMIT);
             write_committer(to, committer);
             write_offsets(to, offsets);
         }
         Action::Reset { fence, offsets } => {
-            head(RESET);
             to.option(*fence, Writer::epoch);
             write_offsets(to, offsets);
         }
-        Action::DeleteOffsets { partitions } => {
-            head(DELETE_OFFSETS);
-            write_partitions(to, partitions);
-        }
-        Action::Delete => head(DELETE),
-        Action::Retire { idle_ms } => {
-            head(RETIRE);
-            to.number(*idle_ms);
-        }
+        Action::DeleteOffsets { partitions } => write_partitions(to, partitions),
+        Action::Delete => {}
+        Action::Retire { idle_ms } => to.number(*idle_ms),
     }
 }
 
