@@ -13,7 +13,6 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
-use tokio::task::JoinHandle;
 
 use crate::processes::Outcome;
 
@@ -32,12 +31,14 @@ pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
 pub(crate) struct RawClient {
     address: String,
     sender: SendRequest<BoxBody<Bytes, Infallible>>,
-    driver: JoinHandle<()>,
+    /// A second handle of the socket. hyper keeps its own one open while a request is unfinished.
+    socket: std::net::TcpStream,
 }
 
 impl Drop for RawClient {
     fn drop(&mut self) {
-        self.driver.abort();
+        // The node may have closed it already.
+        drop(self.socket.shutdown(std::net::Shutdown::Both));
     }
 }
 
@@ -45,14 +46,16 @@ impl RawClient {
     /// Connects. `window` is the maximum of unread data, for each response and for all of them.
     pub(crate) async fn connect(address: &str, window: u32) -> Outcome<Self> {
         let stream = tokio::time::timeout(PATIENCE, TcpStream::connect(address)).await??;
+        let socket = stream.into_std()?;
+        let stream = TcpStream::from_std(socket.try_clone()?)?;
         let handshake = Builder::new(TokioExecutor::new())
             .initial_stream_window_size(window)
             .initial_connection_window_size(window)
             .handshake(TokioIo::new(stream));
         let (sender, connection) = handshake.await?;
         #[expect(clippy::disallowed_methods, reason = "the task ends with this client")]
-        let driver = tokio::spawn(async move { drop(connection.await) });
-        Ok(Self { address: address.to_owned(), sender, driver })
+        let _driver = tokio::spawn(async move { drop(connection.await) });
+        Ok(Self { address: address.to_owned(), sender, socket })
     }
 
     /// Returns whether the node has closed the connection.
