@@ -24,8 +24,12 @@ def jars(version):
     return f"{target}/*"
 
 
+def java_command(version, main, arguments):
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", jars(version), main, *arguments.split()]
+
+
 def java(version, main, arguments, text=""):
-    command = ["java", "-XX:TieredStopAtLevel=1", "-cp", jars(version), main, *arguments.split()]
+    command = java_command(version, main, arguments)
     done = subprocess.run(command, input=text, text=True, capture_output=True, timeout=120)
     # Some tools print an exception and still exit with 0.
     assert done.returncode == 0 and "Exception" not in done.stdout, done.stdout + done.stderr
@@ -102,8 +106,16 @@ def test_reassignment(tool, name, tmp_path):
 def test_old_java_client_produces_and_consumes(cluster, name, version):
     def events(main, options):
         options += f" --broker-list {cluster.kafka} --topic {name} --max-messages 200"
-        lines = java(version, f"{PACKAGE}.{main}", options).splitlines()
-        return [json.loads(line) for line in lines if line.startswith("{")]
+        command = ["timeout", "120", *java_command(version, f"{PACKAGE}.{main}", options)]
+        found = []
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+            for event in (json.loads(line) for line in process.stdout if line.startswith("{")):
+                found.append(event)
+                # The consumer of version 0.11 never exits by itself.
+                if any(it["offset"] == 200 for it in event.get("offsets", [])):
+                    process.terminate()
+                    break
+        return found
 
     assert events("VerifiableProducer", "--acks -1")[-1]["acked"] == 200
     consumed = events("VerifiableConsumer", f"--group-id {name} --verbose")
