@@ -51,6 +51,8 @@ mod requests;
 mod retention;
 #[path = "cluster/seeds.rs"]
 mod seeds;
+#[path = "cluster/stalled.rs"]
+mod stalled;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -198,9 +198,7 @@ impl RaftHost {
     /// Sets how much room the disk has for records, and notifies the other nodes.
     pub fn set_disk_room(&self, room: DiskRoom) {
         let has_changed = |known: &mut DiskRoom| std::mem::replace(known, room) != room;
-        if self.room.send_if_modified(has_changed) {
-            tracing::warn!(?room, "the disk's room for records changed");
-        }
+        self.room.send_if_modified(has_changed);
     }
 
     /// Whether the disk has room for records.

@@ -124,3 +124,7 @@ pub(crate) const THREADS_MAX: usize = 1_024;
 
 /// How many windows of batches a benchmark's producer may have in flight.
 pub(crate) const WINDOWS_AHEAD: usize = 4;
+
+/// `produce` reports a delivery that takes this long. After a signal, it waits this long for the
+/// records in flight. A change of leader takes less.
+pub(crate) const DELIVERY_SLOW: Duration = Duration::from_secs(5);

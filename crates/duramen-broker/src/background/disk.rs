@@ -27,10 +27,26 @@ async fn watch(local: &LocalNode) {
         match local.env.tasks.blocking("disk-space", looking).await {
             Ok(free) => {
                 crate::metrics::disk_free(free);
-                local.host.set_disk_room(DiskRoom::of(free, reserve));
+                let (before, room) = (local.host.disk_room(), DiskRoom::of(free, reserve));
+                local.host.set_disk_room(room);
+                if room != before {
+                    log_change(room, free, reserve);
+                }
             }
             Err(error) => tracing::warn!(%error, "could not determine the free disk space"),
         }
+    }
+}
+
+fn log_change(room: DiskRoom, free_bytes: u64, reserve_bytes: u64) {
+    if room == DiskRoom::Enough {
+        tracing::info!(free_bytes, "the disk has space again: this node accepts records");
+    } else {
+        tracing::warn!(
+            free_bytes,
+            reserve_bytes,
+            "the disk is nearly full: this node rejects records. Free space or lower the retention"
+        );
     }
 }
 

@@ -102,8 +102,8 @@ pub(crate) async fn run(args: ConsumeArgs, context: Context) -> Result<(), CliEr
         left: args.count.unwrap_or(u64::MAX),
         buffer: Vec::with_capacity(limits::OUTPUT_BYTES),
     };
-    let mut signals = Signals::new()?;
     let client = args.client.connect(&context).await?;
+    let mut signals = Signals::new()?;
     let options = args.options(&client.admin(), topic, sink.since).await?;
     let mut consumer = client.consumer(topic, options).await?;
     let outcome = pump(&mut consumer, &mut sink, &mut signals).await;

@@ -119,7 +119,6 @@ struct Summary {
 /// Runs the command.
 pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliError> {
     let parser = args.parser()?;
-    let mut signals = Signals::new()?;
     let (input, bar) = args.open().await?;
     let client = args.client.connect(&context).await?;
     let options = ProducerOptions {
@@ -132,10 +131,18 @@ pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliEr
     let start = context.env.clock.monotonic();
     let mut pump = Pump { producer, parser, bar, read: 0, bytes: 0 };
     let (deliveries, waiting) = mpsc::channel(limits::DELIVERIES);
-    let (fed, (acknowledged, refused)) = tokio::join!(
-        Box::pin(pump.feed(Lines::new(input, limits::RECORD_BYTES_MAX), deliveries, &mut signals)),
-        tally(waiting),
-    );
+    let (mut signals, mut stop) = (Signals::new()?, Signals::new()?);
+    let mut acknowledged = 0;
+    let lines = Lines::new(input, limits::RECORD_BYTES_MAX);
+    let feeding = Box::pin(pump.feed(lines, deliveries, &mut signals));
+    let stopped = async {
+        stop.next().await;
+        tokio::time::sleep(limits::DELIVERY_SLOW).await;
+    };
+    let (fed, refused) = tokio::select! {
+        ended = futures::future::join(feeding, tally(waiting, &mut acknowledged)) => ended,
+        () = stopped => (Err(CliError::Interrupted), None),
+    };
     pump.bar.finish_and_clear();
     let took = context.env.clock.monotonic().saturating_sub(start);
     let error = fed.err().or(refused.map(CliError::from));
@@ -277,12 +284,27 @@ impl Pump {
 }
 
 /// Counts deliveries until all are complete or one has failed.
-async fn tally(mut waiting: mpsc::Receiver<Delivery>) -> (u64, Option<ClientError>) {
-    let mut acknowledged = 0;
+async fn tally(
+    mut waiting: mpsc::Receiver<Delivery>,
+    acknowledged: &mut u64,
+) -> Option<ClientError> {
+    let mut has_warned = false;
     let mut refused = None;
-    while let Some(delivery) = waiting.recv().await {
-        match delivery.await {
-            Ok(_) => acknowledged += 1,
+    while let Some(mut delivery) = waiting.recv().await {
+        let outcome = match tokio::time::timeout(limits::DELIVERY_SLOW, &mut delivery).await {
+            Ok(outcome) => outcome,
+            Err(_) => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    output::note(
+                        "no acknowledgement yet: a disk may be full, or nodes may be down. \
+                         Retrying until --delivery-timeout; press Ctrl-C to stop",
+                    );
+                }
+                delivery.await
+            }
+        };
+        match outcome {
+            Ok(_) => *acknowledged += 1,
             Err(error) => {
                 // Stop sending, but count the records in flight.
                 waiting.close();
@@ -290,7 +312,7 @@ async fn tally(mut waiting: mpsc::Receiver<Delivery>) -> (u64, Option<ClientErro
             }
         }
     }
-    (acknowledged, refused)
+    refused
 }
 
 impl Summary {

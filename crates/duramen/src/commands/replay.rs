@@ -96,8 +96,8 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
         return Err(CliError::Usage("--to must be a different topic than the one to read".into()));
     }
     let (since, until) = args.times(&context)?;
-    let mut signals = Signals::new()?;
     let client = args.client.connect(&context).await?;
+    let mut signals = Signals::new()?;
     let topic = client.admin().describe_topic(&args.topic).await?;
     let Some(to) = args.to.clone() else {
         let plan = Plan::new(&client, &topic, &args.selection(), since, until).await?;

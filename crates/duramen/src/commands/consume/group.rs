@@ -67,8 +67,8 @@ pub(super) async fn run(
         Some(pattern) => GroupSubscription::pattern(pattern),
         None => GroupSubscription::topics(&args.topics),
     };
-    let mut signals = Signals::new()?;
     let client = args.client.connect(context).await?;
+    let mut signals = Signals::new()?;
     let mut reader = Reader {
         group,
         admin: client.admin(),

@@ -49,8 +49,8 @@ pub(crate) struct ReplayArgs {
 /// Runs the command.
 pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliError> {
     let renderer = args.render.renderer(context.json)?;
-    let mut signals = Signals::new()?;
     let client = args.client.connect(context).await?;
+    let mut signals = Signals::new()?;
     let options = args.options(context);
     let mut job = client.replay(&args.group, &args.id, &args.topic, options).await?;
     let shadow = job.group().to_owned();
