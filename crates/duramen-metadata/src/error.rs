@@ -99,9 +99,9 @@ pub enum PlanError {
     },
     /// A node would have more replicas than its process may open files for.
     #[error(
-        "node {node} would hold {replicas} replicas and can open files for {replicas_max}: raise its \
-         limit of open files (ulimit -n, or LimitNOFILE of its service) and restart it, add nodes, or \
-         ask for fewer partitions"
+        "node {node} would hold {replicas} replicas, including those for consumer groups, and can \
+         open files for {replicas_max}: raise its limit of open files (ulimit -n, or LimitNOFILE \
+         of its service) and restart it, add nodes, or ask for fewer partitions"
     )]
     NodeFull {
         /// The node.

@@ -112,7 +112,16 @@ fn plan_topic(
     id[..8].copy_from_slice(&random().to_be_bytes());
     id[8..].copy_from_slice(&random().to_be_bytes());
     let partitions = match request.nodes.is_empty() {
-        true => place_partitions(state, &request.avoid, (partitions, replication_factor), random)?,
+        true => {
+            let reserved = if request.name == GROUPS_TOPIC { 0 } else { reserved_replicas(state) };
+            place_partitions(
+                state,
+                &request.avoid,
+                (partitions, replication_factor),
+                reserved,
+                random,
+            )?
+        }
         false => use_nodes(state, &request.nodes, (0, replication_factor), random)?,
     };
     Ok(Command::CreateTopic(NewTopic {
@@ -125,14 +134,25 @@ fn plan_topic(
     }))
 }
 
-/// Places a number of partitions with a number of replicas each.
+/// Returns how many replicas each node must keep free for the group shards, which are created when
+/// the first consumer group is used.
+fn reserved_replicas(state: &State) -> u64 {
+    if state.topic(GROUPS_TOPIC).is_some() { 0 } else { GROUP_SHARDS.into() }
+}
+
+/// Places a number of partitions with a number of replicas each. Leaves room for `reserved` more
+/// replicas on every node.
 fn place_partitions(
     state: &State,
     avoid: &BTreeSet<NodeId>,
     (partitions, replication_factor): (u32, u32),
+    reserved: u64,
     random: &mut dyn FnMut() -> u64,
 ) -> Result<Vec<Partition>, PlanError> {
     let mut candidates = state.candidates(avoid);
+    for candidate in &mut candidates {
+        candidate.replicas += reserved;
+    }
     let before = candidates.clone();
     let placed = place(&mut candidates, partitions, replication_factor, random());
     let chosen = candidates.iter().zip(&before).filter(|(now, then)| now.replicas > then.replicas);
@@ -190,7 +210,9 @@ pub fn plan_add_partitions(
     let added = added.ok_or(PlanError::PartitionsExist { asked: total, present })?;
     let replicas = topic.replication_factor;
     let partitions = match u32::try_from(nodes.len()) {
-        Ok(0) => place_partitions(state, avoid, (added, replicas), random)?,
+        Ok(0) => {
+            place_partitions(state, avoid, (added, replicas), reserved_replicas(state), random)?
+        }
         Ok(given) if given == added => use_nodes(state, nodes, (present, replicas), random)?,
         _ => {
             let (partition, reason) =
@@ -447,7 +469,7 @@ mod tests {
     #[test]
     fn topic_with_too_many_replicas_for_a_node_is_rejected() {
         let mut state = cluster(3);
-        for (id, replicas_max) in [(1, 10), (2, 10), (3, 0)] {
+        for (id, replicas_max) in [(1, 26), (2, 26), (3, 0)] {
             let node = Node { replicas_max, ..node(id) };
             state.apply(MetadataIndex::new(9 + id), &Command::RegisterNode(node));
         }
@@ -456,8 +478,9 @@ mod tests {
             create(&state, &request)
         };
         assert_eq!(wide(10, 3).unwrap().partitions.len(), 10);
+        // 16 replicas are reserved for consumer groups.
         let error = wide(11, 3).unwrap_err();
-        assert!(matches!(error, PlanError::NodeFull { replicas: 11, replicas_max: 10, .. }));
+        assert!(matches!(error, PlanError::NodeFull { replicas: 27, replicas_max: 26, .. }));
         assert!(error.to_string().contains("ulimit -n"), "{error}");
         // Replicas for which two of the nodes have no room go to the third.
         assert_eq!(wide(50, 1).unwrap().partitions.len(), 50);
