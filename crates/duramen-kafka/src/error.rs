@@ -60,6 +60,7 @@ pub(crate) mod code {
     pub(crate) const UNSUPPORTED_FOR_MESSAGE_FORMAT: i16 = 43;
     pub(crate) const OUT_OF_ORDER_SEQUENCE_NUMBER: i16 = 45;
     pub(crate) const INVALID_PRODUCER_EPOCH: i16 = 47;
+    pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
     pub(crate) const SECURITY_DISABLED: i16 = 54;
     pub(crate) const KAFKA_STORAGE_ERROR: i16 = 56;
     pub(crate) const UNKNOWN_PRODUCER_ID: i16 = 59;

@@ -27,6 +27,8 @@ const CLIENT_BYTES_MAX: usize = 200;
 
 /// The type of group coordinators in requests.
 const OF_GROUP: i8 = 0;
+/// The kind of key that is a transactional id.
+const OF_TRANSACTION: i8 = 1;
 
 pub(super) async fn find_coordinator(
     context: &Context,
@@ -56,6 +58,11 @@ async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
         error_code,
         error_message: Some(reason),
     };
+    if kind == OF_TRANSACTION {
+        // librdkafka retries after other codes until its call times out.
+        let reason = "Duramen does not support transactions: remove transactional.id";
+        return refused(key, code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason.into());
+    }
     if kind != OF_GROUP {
         return refused(key, code::INVALID_REQUEST, "only groups have coordinators".into());
     }
