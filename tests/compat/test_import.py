@@ -129,3 +129,8 @@ def test_import_stops_if_the_target_has_other_records_than_the_source(cluster, n
         assert done.returncode == 1 and b"other records" in done.stderr
     finally:
         other.stop()
+
+
+def test_cluster_is_not_imported_into_itself(cluster, name):
+    done = subprocess.run(import_command(cluster, cluster, name), capture_output=True, timeout=60)
+    assert done.returncode == 2 and b"the same cluster" in done.stderr

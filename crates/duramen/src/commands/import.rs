@@ -85,6 +85,9 @@ pub(crate) async fn run(command: ImportCommand, context: Context) -> Result<(), 
 async fn import(args: &KafkaArgs, context: &Context) -> Result<(), CliError> {
     let client = args.client.connect(context).await?;
     let mut source = KafkaSource::connect(context.env.clone(), args.from.clone()).await?;
+    if source.cluster() == client.cluster_id().to_string() {
+        return Err(CliError::Usage("--from and --servers name the same cluster".into()));
+    }
     let found: BTreeMap<String, usize> =
         source.topics().map(|(name, partitions)| (name.to_owned(), partitions)).collect();
     if let Some(unknown) = args.topics.iter().find(|topic| !found.contains_key(*topic)) {
