@@ -22,6 +22,7 @@ use config::{Layer, ServerConfig};
 const EXAMPLES: &str = "\
 Examples:
   duramen server --config /etc/duramen/duramen.toml
+  duramen server --id 1 --dir data --seed 127.0.0.1:7650    # a single node
   duramen server --id 1 --dir data/1 --listen 127.0.0.1:7650 \\
       --seed 127.0.0.1:7650,127.0.0.1:7660,127.0.0.1:7670
 

@@ -207,7 +207,7 @@ impl Transfer {
 
 impl Summary {
     fn text(&self) -> String {
-        let found = match self.found {
+        let found = match self.total.saturating_sub(self.written) {
             0 => String::new(),
             found => format!(", {} had been written before", numbers::grouped(found)),
         };
