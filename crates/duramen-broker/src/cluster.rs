@@ -85,7 +85,7 @@ impl Broker {
         let voters = local
             .host
             .group(GroupId::Metadata)
-            .map(|group| group.membership().voters)
+            .map(|group| group.established_voters())
             .unwrap_or_default();
         let mut leaders: BTreeMap<NodeId, usize> = BTreeMap::new();
         let mut leaderless = 0;

@@ -133,6 +133,15 @@ impl RaftGroup {
         }
     }
 
+    /// Returns the voters. While they change, returns the old ones, because the group still depends
+    /// on their majority.
+    #[must_use]
+    pub fn established_voters(&self) -> BTreeSet<ReplicaId> {
+        let metrics = self.server().borrow_watched();
+        let old = metrics.membership_config.membership().get_joint_config().first();
+        old.into_iter().flatten().copied().map(ReplicaId::new).collect()
+    }
+
     /// Whether the voters on the nodes that `counts` selects are a majority. While the voters
     /// change, this must be true for both the old and the new voters.
     pub(crate) fn has_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
