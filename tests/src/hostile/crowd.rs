@@ -46,7 +46,7 @@ struct Limit(PathBuf);
 
 impl Limit {
     fn new(bytes: u64) -> Outcome<Self> {
-        let name = format!("duramen-crowd-{}", std::process::id());
+        let name = format!("duramen-crowd-{}-{bytes}", std::process::id());
         let first = Path::new("/sys/fs/cgroup/memory");
         let (dir, file) = if first.exists() {
             (first.join(name), "memory.limit_in_bytes")
