@@ -220,9 +220,17 @@ class Group:
         self.poll_until(lambda: self.shares() == list(shares) and len(self.seen) == self.produced)
 
 
-def test_group_of_two_shares_its_partitions(cluster, name):
+@pytest.fixture
+def group(cluster, name):
+    """Closes its members even after a failure, because the destructor of an open consumer can hang."""
     create(cluster, name, partitions=6)
-    group = Group(cluster, name)
+    created = Group(cluster, name)
+    yield created
+    for member in created.members:
+        member.close()
+
+
+def test_group_of_two_shares_its_partitions(group):
     group.produce(600)
     for _ in range(2):
         group.join(**{"session.timeout.ms": 6_000})
@@ -239,9 +247,7 @@ def test_group_of_two_shares_its_partitions(cluster, name):
 
 
 @pytest.mark.parametrize("assignor", ["range", "cooperative-sticky"])
-def test_group_is_upgraded_while_it_runs(cluster, name, assignor):
-    create(cluster, name, partitions=6)
-    group = Group(cluster, name)
+def test_group_is_upgraded_while_it_runs(group, assignor):
     group.produce(600)
     old = {"partition.assignment.strategy": assignor, "heartbeat.interval.ms": 500}
     for _ in range(2):
