@@ -188,12 +188,15 @@ class Group:
         self.producer = ck.Producer({"bootstrap.servers": cluster.kafka})
         self.produced = 0
         self.members = []
+        self.cooperative = []
         self.seen = set()
 
     def join(self, **settings):
         member = ck.Consumer({**self.settings, **settings})
         member.subscribe([self.topic])
         self.members.append(member)
+        if settings.get("partition.assignment.strategy") == "cooperative-sticky":
+            self.cooperative.append(member)
 
     def produce(self, count):
         for number in range(self.produced, self.produced + count):
@@ -210,7 +213,16 @@ class Group:
                 if message is not None:
                     assert message.error() is None, message.error()
                     self.seen.add(message.value())
-                    member.commit(message, asynchronous=False)
+                    self.commit(member, message)
+
+    def commit(self, member, message):
+        """A cooperative member reads during a rebalance, so its commit can have a stale generation."""
+        try:
+            member.commit(message, asynchronous=False)
+        except ck.KafkaException as error:
+            stale = (ck.KafkaError.ILLEGAL_GENERATION, ck.KafkaError.REBALANCE_IN_PROGRESS)
+            if member not in self.cooperative or error.args[0].code() not in stale:
+                raise
 
     def shares(self):
         return [len(member.assignment()) for member in self.members]
