@@ -46,13 +46,18 @@ impl Shard {
         term: Term,
         group: &GroupName,
     ) -> Result<bool, BrokerError> {
-        self.change_classic(term, group, |rebalance, now| {
+        let started = self.change_classic(term, group, |rebalance, now| {
             if rebalance.protocol_type() == CONSUMER {
                 (true, rebalance.move_members(now))
             } else {
                 (false, Vec::new())
             }
-        })
+        });
+        match started {
+            // The move has finished since the caller looked at the group.
+            Err(BrokerError::Classic(ClassicError::Moved { .. })) => Ok(true),
+            started => started,
+        }
     }
 
     /// Adds a member of another protocol. If the group is classic, first waits until its members
