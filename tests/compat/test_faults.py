@@ -1,6 +1,6 @@
 """Checks that an idempotent producer and a group lose, repeat and reorder nothing while leaders are killed.
 
-KILLS is the number of kills; each takes about three seconds.
+KILLS is the number of kills; each takes about two seconds.
 """
 
 import os
@@ -15,20 +15,17 @@ from conftest import Cluster
 KILLS = int(os.environ.get("KILLS", "5"))
 PARTITIONS = 3
 
-# The faults end, so that the consumers can catch up and leave. Some kills find no leader.
-PLAN = f"""
+PLAN = """
 [[fault]]
 kind = "kill"
 target = "leader of elms/0"
 start = "1s"
-every = "3s"
-times = {2 * KILLS}
+every = "2s"
 
 [[fault]]
 kind = "lost_ack"
 every = "5s"
 for = "1s"
-times = {KILLS}
 probability = 0.2
 """
 
