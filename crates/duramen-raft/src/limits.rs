@@ -15,6 +15,14 @@ pub const LEADER_LEASE: Duration = Duration::from_millis(500);
 pub const READ_LEASE: Duration = Duration::from_millis(490);
 const _: () = assert!(READ_LEASE.as_millis() * 102 <= LEADER_LEASE.as_millis() * 100);
 
+/// The part of [`LEADER_LEASE`] in which records are proposed without waiting. The rest is time for
+/// the proposal to reach openraft, which checks the lease again.
+pub const WRITE_LEASE: Duration = Duration::from_millis(450);
+
+/// Records wait for a lapsed lease until a majority has been silent for this long. By then, the
+/// other voters have usually elected a new leader, and clients should look for it.
+pub const MAJORITY_SILENCE_MAX: Duration = Duration::from_millis(1_500);
+
 /// Shortest silence after which a follower starts an election. It is longer than the lease because
 /// other voters may have heard from the leader a little later. An election within their lease fails
 /// and costs another timeout.

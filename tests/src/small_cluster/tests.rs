@@ -1,6 +1,9 @@
 //! Short scenarios on the simulated cluster.
 
 use duramen_client::{GroupOptions, GroupSubscription, ProducerOptions};
+use duramen_proto::v1::log_service_client::LogServiceClient;
+use duramen_raft::limits::MAJORITY_SILENCE_MAX;
+use tokio::time::Instant;
 
 use super::*;
 
@@ -47,5 +50,75 @@ fn member_gets_its_partitions_after_the_coordinators_lease_has_lapsed() {
         sim.step().unwrap();
     }
     set_peer_latency(&sim, Duration::from_millis(1));
+    sim.run().unwrap();
+}
+
+/// Simulated time after which a leader without responses has lost its lease.
+const LAPSE: Duration = Duration::from_millis(600);
+
+/// Sends a record without idempotence and without retries. Returns its offset if it was stored.
+async fn produce_once(env: &Env, node: u64) -> Option<u64> {
+    let mut client = LogServiceClient::new(Channel::new(env, &format!("{}:7650", name(node))));
+    let records = v1::RecordList::new(vec![v1::Record::default()]);
+    let request = v1::ProduceRequest {
+        topic: TOPIC.to_owned(),
+        payload: Some(v1::produce_request::Payload::Records(records)),
+        ..v1::ProduceRequest::default()
+    };
+    match client.produce(request).await.ok()?.into_inner().result? {
+        v1::produce_response::Result::Ack(ack) => Some(ack.base_offset),
+        v1::produce_response::Result::Error(_) => None,
+    }
+}
+
+/// Creates the topic with one record. Returns the client's environment and the leader's node.
+async fn serving_leader() -> (Env, u64) {
+    let (env, client) = set_up(1).await.unwrap();
+    let producer = client.producer(TOPIC, ProducerOptions::default()).await.unwrap();
+    produce(&producer, &mut Records::new()).await.unwrap();
+    let leader = replicas(&env).await[0];
+    (env, leader)
+}
+
+/// Slow links let the leader's lease expire without an election.
+#[test]
+fn record_waits_while_the_leaders_lease_has_lapsed() {
+    let (mut sim, _machines) = build(1, Duration::from_millis(1), Duration::from_secs(20), 0);
+    let is_serving = Rc::new(Cell::new(false));
+    let serving = Rc::clone(&is_serving);
+    sim.client("client", async move {
+        let (env, leader) = Box::pin(serving_leader()).await;
+        serving.set(true);
+        tokio::time::sleep(LAPSE).await;
+        assert_eq!(produce_once(&env, leader).await, Some(1));
+        Ok(())
+    });
+    while !is_serving.get() {
+        sim.step().unwrap();
+    }
+    set_peer_latency(&sim, Duration::from_millis(300));
+    for _ in 0..LAPSE.as_millis() + 100 {
+        sim.step().unwrap();
+    }
+    set_peer_latency(&sim, Duration::from_millis(1));
+    sim.run().unwrap();
+}
+
+#[test]
+fn disconnected_leader_rejects_records_soon_after_its_lease_has_lapsed() {
+    let (mut sim, _machines) = build(1, Duration::from_millis(1), Duration::from_secs(20), 0);
+    sim.client("client", async {
+        let (env, leader) = Box::pin(serving_leader()).await;
+        for peer in (1..=NODES).filter(|peer| *peer != leader) {
+            turmoil::hold(name(leader), name(peer));
+        }
+        let disconnected = Instant::now();
+        tokio::time::sleep(LAPSE).await;
+        for _ in 0..3 {
+            assert_eq!(produce_once(&env, leader).await, None);
+        }
+        assert!(disconnected.elapsed() < MAJORITY_SILENCE_MAX + Duration::from_millis(200));
+        Ok(())
+    });
     sim.run().unwrap();
 }

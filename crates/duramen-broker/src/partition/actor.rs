@@ -17,6 +17,7 @@ use duramen_types::{Offset, Term, Timestamp};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::gathering::{self, Gathering};
 use super::overlay::{Overlay, Verdict};
@@ -41,6 +42,8 @@ pub(super) struct Actor {
     bytes: Arc<QueuedBytes>,
     overlay: Overlay,
     term: Term,
+    /// Until this time, entries are proposed without a check of the leader's lease.
+    lease_until: Instant,
     next_number: u64,
     in_flight: FuturesUnordered<InFlightEntry>,
     /// Retries of batches that are appended but not committed yet.
@@ -61,6 +64,7 @@ impl Actor {
             bytes,
             overlay: Overlay::default(),
             term: Term::ZERO,
+            lease_until: Instant::now(),
             next_number: 0,
             in_flight: FuturesUnordered::new(),
             duplicates: FuturesUnordered::new(),
@@ -186,6 +190,11 @@ impl Actor {
 
     /// Proposes the gathered requests as one entry.
     async fn propose_gathered(&mut self) {
+        // Without a lease, Raft would reject this entry but might accept the next one. The retry of
+        // a producer without idempotence would then be stored out of order.
+        if Instant::now() >= self.lease_until {
+            self.lease_until = self.group.wait_for_write_lease().await;
+        }
         let (mut items, records) = self.gathered.take();
         let max_timestamp =
             items.iter().map(|item| item.max_timestamp).max().unwrap_or(Timestamp::MIN);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use duramen_types::{NodeId, Term, Timestamp};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::Instant;
 
 use super::RaftGroup;
 use crate::limits;
@@ -60,6 +61,29 @@ impl RaftGroup {
         let term = self.serving_term().filter(|term| !self.is_handed_over(term.get()))?;
         let left = limits::READ_LEASE.checked_sub(self.led_ago()?)?;
         (!left.is_zero()).then_some((term, left))
+    }
+
+    /// Wakes the group and waits until this leader has the lease that openraft requires for
+    /// proposals. Returns the time until which proposals need no further wait.
+    ///
+    /// Returns a time in the past if this replica does not lead, or if a majority has been silent
+    /// for [`limits::MAJORITY_SILENCE_MAX`].
+    pub async fn wait_for_write_lease(&self) -> Instant {
+        self.awaken().await;
+        let mut metrics = self.raft.metrics();
+        let silent_for = self.led_ago().unwrap_or(Duration::MAX);
+        let until = Instant::now() + limits::MAJORITY_SILENCE_MAX.saturating_sub(silent_for);
+        loop {
+            let now = Instant::now();
+            let Some(answered_ago) = self.answered_ago() else { return now };
+            let left = limits::WRITE_LEASE.saturating_sub(answered_ago);
+            if !left.is_zero() || now >= until {
+                return now + left;
+            }
+            let Ok(Ok(())) = tokio::time::timeout_at(until, metrics.changed()).await else {
+                return now;
+            };
+        }
     }
 
     /// Records that the leader of a term wants to transfer its leadership. From then on, the voters
