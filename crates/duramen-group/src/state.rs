@@ -162,6 +162,11 @@ impl State {
                 (2 * targets).saturating_sub(known)
             }
             Action::SetGeneration(next) | Action::MoveMembers(next) => {
+                // The coordinator does not resolve the subscriptions of a classic group.
+                let names: usize = next.members.values().map(|it| it.topics.len()).sum();
+                if matches!(action, Action::MoveMembers(_)) && names > GROUP_NAMES_MAX {
+                    return Err(Refusal::TooMany { what: Bound::Names });
+                }
                 let known = group.map_or(0, |group| group.target.len() + group.holdings.len());
                 let held: usize = next.members.values().map(|it| it.partitions.len()).sum();
                 (2 * held).saturating_sub(known)

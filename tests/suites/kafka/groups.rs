@@ -8,6 +8,7 @@ use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable as _, Encodable as _, StrBytes};
 
@@ -118,6 +119,27 @@ impl Classic {
         let answer = wire.call(request, 3).await.unwrap();
         assert_eq!(answer.error_code, 0);
         (self.id, self.generation) = (answer.member_id, answer.generation_id);
+    }
+
+    /// Assigns partitions to a member. Only the group's leader can do this.
+    async fn assign(&self, wire: &mut Wire, member: &Self, partitions: &[i32]) {
+        let topic = consumer_protocol_assignment::TopicPartition::default()
+            .with_topic(text(TOPIC))
+            .with_partitions(partitions.into());
+        let assignment =
+            ConsumerProtocolAssignment::default().with_assigned_partitions(vec![topic]);
+        let mut message = BytesMut::new();
+        message.put_i16(0);
+        assignment.encode(&mut message, 0).unwrap();
+        let assigned = SyncGroupRequestAssignment::default()
+            .with_member_id(member.id.clone())
+            .with_assignment(message.freeze());
+        let request = SyncGroupRequest::default()
+            .with_group_id(text(GROUP))
+            .with_member_id(self.id.clone())
+            .with_generation_id(self.generation)
+            .with_assignments(vec![assigned]);
+        assert_eq!(wire.call(request, 2).await.unwrap().error_code, 0);
     }
 
     /// Returns the assigned partitions.
@@ -237,7 +259,8 @@ async fn cooperative_members_keep_their_partitions_when_the_protocol_changes() {
         until("b joins", async || a.beat(&mut wire).await == REBALANCE_IN_PROGRESS).await;
         a.join(&mut wire, &[]).await;
     });
-    tokio::join!(a.sync(&mut wire), b.sync(&mut other));
+    a.assign(&mut wire, &b, &[0, 1]).await;
+    assert_eq!(b.sync(&mut other).await, [0, 1]);
     let refused = wire.call(join("new", &[TOPIC]), 1).await.unwrap();
     assert_eq!(refused.error_code, COORDINATOR_LOADING);
     // Only b reads partitions when the group changes its protocol.

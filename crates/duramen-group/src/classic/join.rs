@@ -1,5 +1,6 @@
 //! Handles requests to join a classic group.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,7 +106,11 @@ impl Rebalance {
         (member.session, member.rebalance) = (join.session, join.rebalance);
         (member.client, member.host) = (join.client, join.host);
         member.protocols = join.protocols;
-        member.keeps = join.keeps.into_iter().collect();
+        // A member keeps only partitions that were assigned to it. If it has missed its last
+        // assignment, it still reads the partitions that it kept before.
+        let received: BTreeSet<_> =
+            member.partitions.iter().chain(&member.keeps).copied().collect();
+        member.keeps = join.keeps.intersection(&received).copied().collect();
         if let Some(before) = member.joining.replace(join.call) {
             self.answer(before, Answer::Join(Err(ClassicError::Rebalancing)));
         }

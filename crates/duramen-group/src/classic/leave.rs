@@ -7,6 +7,7 @@ use super::answer::{Answer, ClassicError};
 use super::generation::GenerationMember;
 use super::member::ClassicMember;
 use super::rebalance::{ClassicPhase, Effect, GENERATION_MAX, Rebalance};
+use crate::limits::GROUP_NAMES_MAX;
 use crate::name::{InstanceId, MemberId};
 
 impl Rebalance {
@@ -35,6 +36,13 @@ impl Rebalance {
         }
         self.remove(now, &known);
         Ok(())
+    }
+
+    /// Whether the subscriptions fit into a group whose partitions the coordinator assigns.
+    #[must_use]
+    pub fn can_move(&self) -> bool {
+        let protocols = self.members.values().filter_map(|member| member.protocols.first());
+        protocols.map(|protocol| protocol.topics.len()).sum::<usize>() <= GROUP_NAMES_MAX
     }
 
     /// Starts a rebalance that ends the classic protocol, because a member of another protocol is

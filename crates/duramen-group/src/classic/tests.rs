@@ -1,8 +1,9 @@
 //! Tests of rebalances. Times are in milliseconds.
 
 use super::*;
-use crate::limits::GROUP_MEMBERS_MAX;
+use crate::limits::{GROUP_MEMBERS_MAX, GROUP_NAMES_MAX};
 use crate::name::{InstanceId, MemberId};
+use crate::state::tests::at;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -417,6 +418,58 @@ fn members_leave_the_protocol_when_all_have_joined() {
     assert!(world.group.is_idle());
 }
 
+/// A stable group in which `new-1` reads partition 0, and `new-2` reads partition 1.
+fn cooperative() -> World {
+    let mut world = World::stable();
+    for (partition, member) in (0..).zip(world.group.members.values_mut()) {
+        member.partitions = vec![at(1, partition)];
+    }
+    world
+}
+
+fn join_keeping(world: &mut World, claims: [&[u32]; 2]) {
+    for (member, claimed) in ["new-1", "new-2"].into_iter().zip(claims) {
+        let keeps = claimed.iter().map(|partition| at(1, *partition)).collect();
+        let call = JoinCall { keeps, ..world.call(Some(member)) };
+        world.join_with(call);
+    }
+}
+
+/// Moves both members. Returns the partitions with which they are transferred.
+fn move_keeping(world: &mut World, claims: [&[u32]; 2]) -> Vec<Vec<u32>> {
+    let effects = world.group.move_members(ms(world.now));
+    world.take(effects);
+    join_keeping(world, claims);
+    let members = world.stores.last().unwrap().1.members.values();
+    members.map(|member| member.partitions.iter().map(|it| it.partition.get()).collect()).collect()
+}
+
+#[test]
+fn moved_member_keeps_only_partitions_that_were_assigned_to_it() {
+    assert_eq!(move_keeping(&mut cooperative(), [&[0], &[0, 1, 7]]), [[0], [1]]);
+}
+
+#[test]
+fn moved_member_keeps_partitions_whose_revocation_it_has_missed() {
+    let mut world = cooperative();
+    join_keeping(&mut world, [&[0], &[1]]);
+    // The leader revokes all partitions, but new-2 does not request its assignment in time.
+    world.sync("new-1", 2, &[]);
+    world.stored(true);
+    assert_eq!(move_keeping(&mut world, [&[], &[1]]), [[1]]);
+}
+
+#[test]
+fn group_with_too_many_topic_names_cannot_move() {
+    let mut world = World::stable();
+    assert!(world.group.can_move());
+    let topics = (0..GROUP_NAMES_MAX).map(|name| name.to_string().into()).collect();
+    let protocols = vec![Protocol { topics, ..protocol("range", "m") }];
+    let call = JoinCall { protocols, ..world.call(None) };
+    world.join_with(call);
+    assert!(!world.group.can_move());
+}
+
 #[test]
 fn abandoned_group_answers_all_calls() {
     let mut world = World::new(100);
@@ -453,6 +506,6 @@ fn follower_outlives_a_leader_that_dies_before_it_assigns() {
 fn partitions_that_a_member_claims_count_towards_its_memory() {
     let plain = World::new(0).call(None);
     let bytes = plain.bytes();
-    let keeps = (0..1_000).map(|partition| crate::state::tests::at(1, partition)).collect();
+    let keeps = (0..1_000).map(|partition| at(1, partition)).collect();
     assert!(JoinCall { keeps, ..plain }.bytes() >= bytes + 20_000);
 }

@@ -68,7 +68,7 @@ fn failure(error: &BrokerError) -> Failure {
         BrokerError::Classic(ClassicError::Fenced) => code::UNRELEASED_INSTANCE_ID,
         // Members of the classic protocol are still moving. Clients retry.
         BrokerError::Classic(ClassicError::Rebalancing) => code::COORDINATOR_LOADING,
-        // The group has members that are not consumers.
+        // The group has classic members that cannot move.
         BrokerError::Group(Refusal::HasMembers) => code::GROUP_ID_NOT_FOUND,
         BrokerError::InvalidRequest { field: "pattern", .. } => code::INVALID_REGULAR_EXPRESSION,
         _ => group_code(error),

@@ -40,14 +40,14 @@ const UNKNOWN: BrokerError = BrokerError::Classic(ClassicError::UnknownMember);
 
 impl Shard {
     /// Starts to move the members of a classic group to server-side assignment. Returns `false` if
-    /// that is impossible, because they are not consumers.
+    /// that is impossible, because they are not consumers or subscribe to too many topics.
     pub(in crate::groups) fn move_classic(
         &self,
         term: Term,
         group: &GroupName,
     ) -> Result<bool, BrokerError> {
         let started = self.change_classic(term, group, |rebalance, now| {
-            if rebalance.protocol_type() == CONSUMER {
+            if rebalance.protocol_type() == CONSUMER && rebalance.can_move() {
                 (true, rebalance.move_members(now))
             } else {
                 (false, Vec::new())

@@ -1,6 +1,7 @@
 //! Tests of the limits of groups and shards.
 
 use super::*;
+use crate::classic::{Generation, GenerationMember};
 use crate::limits::{
     GROUP_MEMBERS_MAX, GROUP_NAMES_MAX, GROUP_OFFSETS_MAX, GROUP_PARTITIONS_MAX, NAME_BYTES_MAX,
     OFFSET_METADATA_BYTES_MAX, PATTERN_BYTES_MAX, RESOLUTION_BYTES_MAX, SUBSCRIBED_NAMES_MAX,
@@ -120,6 +121,22 @@ fn topic_names_of_a_group_are_limited() {
     let instance = InstanceId::new("0");
     assert_eq!(check(Action::Join(Join { instance, ..wide("restarted") })), Ok(()));
     assert_eq!(State::decode(&log.state.encode()), Ok(log.state));
+}
+
+#[test]
+fn topic_names_of_moved_members_are_limited() {
+    let topics = (0..SUBSCRIBED_NAMES_MAX).map(|name| name.to_string().into()).collect();
+    let wide = GenerationMember { topics, ..GenerationMember::default() };
+    let generation = |count: usize| {
+        let members = (0..count).map(|member| (id(&member.to_string()), wide.clone())).collect();
+        Arc::new(Generation { members, ..Generation::default() })
+    };
+    let check = |action| State::default().check_room(&Change::Group { group: name(), action });
+    let most = GROUP_NAMES_MAX / SUBSCRIBED_NAMES_MAX;
+    let full = Err(Refusal::TooMany { what: Bound::Names });
+    assert_eq!(check(Action::MoveMembers(generation(most))), Ok(()));
+    assert_eq!(check(Action::MoveMembers(generation(most + 1))), full);
+    assert_eq!(check(Action::SetGeneration(generation(most + 1))), Ok(()));
 }
 
 /// Resolves all subscriptions of the group. None of the topics exists.
