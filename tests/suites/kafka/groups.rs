@@ -234,6 +234,22 @@ async fn instance_id_is_in_use_until_its_member_leaves() {
 }
 
 #[tokio::test]
+async fn instance_id_stays_in_use_when_the_coordinator_changes() {
+    let (mut cluster, mut wire) = coordinator().await;
+    let join = |member| join(member, &[TOPIC]).with_instance_id(Some(text("host")));
+    let mut a = Consumer::join(&mut wire, join("a")).await;
+    cluster.kill_all().await.unwrap();
+    cluster.start_all().unwrap();
+    cluster.wait_ready().await.unwrap();
+    let mut wire = wire.again().await;
+    until("the group has a coordinator", async || describe(&mut wire).await.error_code == 0).await;
+    assert_eq!(wire.call(join("b"), 1).await.unwrap().error_code, COORDINATOR_LOADING);
+    a.beat(&mut wire).await;
+    assert_eq!(wire.call(join("b"), 1).await.unwrap().error_code, 111, "UNRELEASED_INSTANCE_ID");
+    cluster.passed();
+}
+
+#[tokio::test]
 async fn classic_member_joins_again_after_a_revocation_between_join_and_sync() {
     let (cluster, mut wire) = coordinator().await;
     Consumer::join(&mut wire, join("idle", &["oaks"])).await;

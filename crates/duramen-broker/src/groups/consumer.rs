@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_group::classic::ClassicError;
 use duramen_group::{
@@ -154,9 +155,7 @@ impl Shard {
         if let Some(pattern) = &pattern {
             check_pattern(pattern)?;
         }
-        if self.is_instance_in_use(term, group, &join) {
-            return Err(BrokerError::Classic(ClassicError::Fenced));
-        }
+        self.check_instance(term, group, &join)?;
         let member = join.member.clone();
         match self.propose(term, group, Action::Join(join)).await {
             // Members of the classic protocol need some time to move.
@@ -177,17 +176,36 @@ impl Shard {
         Ok(())
     }
 
-    /// Whether another member of this protocol has the instance id and has not left. If it were
-    /// replaced, it would join again and replace the new member. Classic static members never
-    /// leave, so they may be replaced.
-    fn is_instance_in_use(&self, term: Term, group: &GroupName, join: &Join) -> bool {
-        let is_in_use = self.with_lead(term, |state, lead| {
+    /// Rejects a join if another member of this protocol has the instance id and has not left. If
+    /// it were replaced, it would join again and replace the new member. Classic static members
+    /// never leave, so they may be replaced.
+    ///
+    /// A member's protocol is not replicated: a new coordinator learns it from the next heartbeat.
+    /// Until then, the new member has to retry, for at most one session of this protocol.
+    fn check_instance(
+        &self,
+        term: Term,
+        group: &GroupName,
+        join: &Join,
+    ) -> Result<(), BrokerError> {
+        let (now, session) = (self.now(), Duration::from_millis(join.session_ms.into()));
+        let conflict = self.with_lead(term, |state, lead| {
             let found = state.group(group)?;
             let holder = found.member_of_instance(join.instance.as_ref()?)?;
-            let is_consumer = lead.may_own.contains_key(&(group.clone(), holder.clone()));
-            Some(is_consumer && *holder != join.member && !found.member(holder)?.away)
+            if *holder == join.member || found.member(holder)?.away {
+                return None;
+            }
+            if lead.may_own.contains_key(&(group.clone(), holder.clone())) {
+                return Some(ClassicError::Fenced);
+            }
+            let (heard, _) = lead.sessions.session(group, holder)?;
+            let may_be_consumer = heard <= lead.since && now < lead.since + session;
+            may_be_consumer.then_some(ClassicError::Rebalancing)
         });
-        is_in_use.flatten().unwrap_or(false)
+        match conflict.ok_or(BrokerError::NoLeader)? {
+            Some(error) => Err(BrokerError::Classic(error)),
+            None => Ok(()),
+        }
     }
 
     /// Releases the revoked partitions that a consumer does not own, and returns its assignment.

@@ -133,6 +133,8 @@ impl StateMachine for Machine {
 /// The state of this node as the coordinator of a shard.
 pub(super) struct Lead {
     pub(super) term: Term,
+    /// When the sessions were restarted from the replicated state.
+    pub(super) since: Duration,
     pub(super) sessions: Sessions,
     /// The current stream of each member, and a channel to notify it of a new assignment.
     streams: BTreeMap<(GroupName, MemberId), (u64, watch::Sender<u64>)>,
@@ -228,14 +230,15 @@ impl Shard {
     pub(super) fn lead(&self, term: Term) {
         self.copy.gather(true);
         let state = self.state();
-        let sessions = Sessions::adopt(&state, self.now());
+        let since = self.now();
+        let sessions = Sessions::adopt(&state, since);
         let mut lead = lock(&self.lead);
         let classic = match lead.take() {
             Some(before) if before.term == term => before.classic,
             _ => ClassicGroups::adopt(&state, self.timing, self.now()),
         };
         let (streams, may_own) = (BTreeMap::new(), BTreeMap::new());
-        *lead = Some(Lead { term, sessions, streams, may_own, classic });
+        *lead = Some(Lead { term, since, sessions, streams, may_own, classic });
     }
 
     /// Stops coordinating the shard. All member streams end.

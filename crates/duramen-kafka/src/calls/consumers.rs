@@ -66,7 +66,7 @@ fn failure(error: &BrokerError) -> Failure {
     let code = match error {
         BrokerError::Group(Refusal::WrongEpoch { .. }) => code::FENCED_MEMBER_EPOCH,
         BrokerError::Classic(ClassicError::Fenced) => code::UNRELEASED_INSTANCE_ID,
-        // Members of the classic protocol are still moving. Clients retry.
+        // Classic members are still moving, or the instance id may be in use. Clients retry.
         BrokerError::Classic(ClassicError::Rebalancing) => code::COORDINATOR_LOADING,
         // The group has classic members that cannot move.
         BrokerError::Group(Refusal::HasMembers) => code::GROUP_ID_NOT_FOUND,
