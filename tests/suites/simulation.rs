@@ -5,10 +5,15 @@ use std::process::Command;
 
 /// Runs a seed in a separate process and returns its output.
 fn simulate(seed: u64, arguments: &[&str]) -> String {
+    simulate_with(seed, arguments, &[])
+}
+
+fn simulate_with(seed: u64, arguments: &[&str], variables: &[(&str, &str)]) -> String {
     let seed = seed.to_string();
     let output = Command::new(env!("CARGO_BIN_EXE_duramen-sim"))
         .args(["run", &seed])
         .args(arguments)
+        .envs(variables.iter().copied())
         .output();
     let output = output.expect("the simulator can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -27,4 +32,16 @@ fn acknowledged_records_survive_power_failures_of_leaders() {
     let trace = simulate(7, &["--trace", "--faults", "power-leader,power-all"]);
     assert!(trace.lines().any(|line| line.contains("power-leader of")));
     assert!(trace.lines().any(|line| line.contains("power-all of")));
+}
+
+#[test]
+fn kafka_consumers_read_and_commit_during_power_failures_of_leaders() {
+    let has_committed = |seed: u64| {
+        let arguments = ["--trace", "--faults", "power-leader"];
+        let trace = simulate_with(seed, &arguments, &[("DURAMEN_SIM_KAFKA", "1")]);
+        let mut later = trace.lines().skip_while(|line| !line.contains("power-leader of"));
+        later.any(|line| line.contains("Kafka member") && line.ends_with("Accepted"))
+    };
+    // With some seeds, a node runs an earlier version, and Kafka clients cannot find the nodes.
+    assert!((7..12).any(has_committed));
 }

@@ -20,7 +20,7 @@ pub(super) struct Plan {
     pub(super) consumers: Vec<ConsumerPlan>,
     /// Members of a group that reads the first topic.
     pub(super) members: Vec<MemberPlan>,
-    /// Whether the nodes have a Kafka listener with a producer. This depends on the environment
+    /// Whether the nodes have a Kafka listener with clients. This depends on the environment
     /// variable `DURAMEN_SIM_KAFKA`.
     pub(super) has_kafka: bool,
     /// Maximum latency of a packet in a healthy network, in milliseconds.

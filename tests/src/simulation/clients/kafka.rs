@@ -1,5 +1,8 @@
-//! An idempotent producer with Kafka's protocol. Like Kafka clients, it retries a batch with the
-//! same sequence until the outcome is known.
+//! Clients with Kafka's protocol: an idempotent producer, a consumer and a classic group. Like
+//! Kafka clients, the producer retries a batch with the same sequence until the outcome is known.
+
+mod consumer;
+mod member;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +17,7 @@ use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef};
 use duramen_types::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{InitProducerIdRequest, MetadataRequest, ProduceRequest, TopicName};
+use kafka_protocol::messages::{InitProducerIdRequest, MetadataRequest, ProduceRequest};
 use kafka_protocol::protocol::{Request, StrBytes};
 use tokio::time::Instant;
 
@@ -33,23 +36,29 @@ const OUT_OF_ORDER_SEQUENCE_NUMBER: i16 = 45;
 /// Errors after which a producer needs a new id.
 const FATAL: [i16; 3] = [OUT_OF_ORDER_SEQUENCE_NUMBER, 47, 59];
 
-/// Runs the producer until the load ends.
+/// Runs all Kafka clients until the load ends. Together, they count as one producer of the run.
 pub(super) async fn run(world: Rc<World>) {
-    let rng = Rng::new(world.plan.seed, 400);
-    let mut links = Links { env: env(&world, 400), open: BTreeMap::new() };
     world.reached(Phase::Faults).await;
+    let members = futures::future::join_all((0..3).map(|number| member::run(&world, number)));
+    let (producer, consumer) = (Box::pin(run_producer(&world)), Box::pin(consumer::run(&world)));
+    futures::future::join3(producer, consumer, members).await;
+    world.producing.set(world.producing.get() - 1);
+}
+
+async fn run_producer(world: &World) {
+    let rng = Rng::new(world.plan.seed, 400);
+    let mut links = Links::new(world, 400);
     while !world.is_load_over() {
         let node = format!("{}:9092", Plan::node_name(rng.of(1..=world.plan.nodes)));
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         match links.call(&node, &request, 4).await {
             Ok(issued) if issued.error_code == 0 => {
                 let id = u64::try_from(issued.producer_id.0).unwrap_or(0);
-                produce(&world, &rng, &mut links, ProducerId::new(id)).await;
+                produce(world, &rng, &mut links, ProducerId::new(id)).await;
             }
             _ => tokio::time::sleep(RETRY).await,
         }
     }
-    world.producing.set(world.producing.get() - 1);
 }
 
 /// Sends batches until the outcome of one is unknown, or the load ends.
@@ -123,13 +132,29 @@ async fn deliver(
     None
 }
 
+fn text<T: From<StrBytes>>(text: &str) -> T {
+    StrBytes::from_string(text.to_owned()).into()
+}
+
 /// Connections to the nodes.
 struct Links {
     env: Env,
     open: BTreeMap<String, KafkaWire<Connection>>,
+    /// The node that was last asked for a leader or a coordinator.
+    asked: u64,
 }
 
 impl Links {
+    fn new(world: &World, client: u64) -> Self {
+        Self { env: env(world, client), open: BTreeMap::new(), asked: 0 }
+    }
+
+    /// Returns the addresses of the nodes in turn, because a disconnected node names stale leaders.
+    fn next_node(&mut self, plan: &Plan) -> String {
+        self.asked = self.asked % plan.nodes + 1;
+        format!("{}:9092", Plan::node_name(self.asked))
+    }
+
     /// Calls a node. A connection on which a call has failed is not used again.
     async fn call<R: Request>(
         &mut self,
@@ -152,11 +177,10 @@ impl Links {
 
     /// Finds the leader of a partition.
     async fn leader(&mut self, plan: &Plan, (topic, partition): (&str, u32)) -> Option<String> {
-        let name = TopicName(StrBytes::from_string(topic.to_owned()));
-        let asked = MetadataRequestTopic::default().with_name(Some(name));
+        let asked = MetadataRequestTopic::default().with_name(Some(text(topic)));
         let request = MetadataRequest::default().with_topics(Some(vec![asked]));
-        for node in 1..=plan.nodes {
-            let address = format!("{}:9092", Plan::node_name(node));
+        for _ in 0..plan.nodes {
+            let address = self.next_node(plan);
             let Ok(found) = self.call(&address, &request, 7).await else { continue };
             let partitions = found.topics.iter().flat_map(|topic| &topic.partitions);
             let mut own =
@@ -182,7 +206,7 @@ impl Links {
             .with_index(i32::try_from(place.1).unwrap_or(0))
             .with_records(Some(batch.clone()));
         let topic = TopicProduceData::default()
-            .with_name(TopicName(StrBytes::from_string(place.0.to_owned())))
+            .with_name(text(place.0))
             .with_partition_data(vec![partition]);
         let request = ProduceRequest::default()
             .with_acks(-1)
