@@ -27,6 +27,9 @@ pub(crate) enum Rejected {
     Lost,
 }
 
+/// An error code with a message.
+pub(crate) type Failure = (i16, String);
+
 /// The error codes of the protocol that the listener uses.
 pub(crate) mod code {
     pub(crate) const NONE: i16 = 0;

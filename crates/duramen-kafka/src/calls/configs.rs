@@ -8,7 +8,7 @@ use duramen_types::MetadataIndex;
 
 use super::{distinct, node_id};
 use crate::context::Context;
-use crate::error::{admin_code, code, describe};
+use crate::error::{Failure, admin_code, code, describe};
 use crate::format::RequestHeader;
 use crate::messages::*;
 use crate::settings::{self, Kind, NodeFacts, Setting};
@@ -28,8 +28,6 @@ const SUBTRACT: i8 = 3;
 const OF_THIS_TOPIC: i8 = 1;
 const OF_THE_NODE: i8 = 4;
 const DEFAULT: i8 = 5;
-
-type Failure = (i16, String);
 
 fn failure(error: &BrokerError) -> Failure {
     (admin_code(error), describe(error))

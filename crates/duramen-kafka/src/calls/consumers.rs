@@ -17,7 +17,7 @@ use duramen_types::{PartitionId, TopicId, TopicPartition};
 use super::members::{client_name, instance_id, new_id};
 use super::{GROUP_OPERATIONS, distinct, operations};
 use crate::context::Context;
-use crate::error::{code, describe as explain, group_code};
+use crate::error::{Failure, code, describe as explain, group_code};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
@@ -26,8 +26,6 @@ use crate::messages::*;
 const JOINS: i32 = 0;
 const LEAVES: i32 = -1;
 const RETURNS: i32 = -2;
-
-type Failure = (i16, String);
 
 pub(super) async fn heartbeat(
     context: &Context,

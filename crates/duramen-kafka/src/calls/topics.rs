@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use super::configs::described_settings;
 use crate::context::Context;
-use crate::error::{admin_code, code, describe};
+use crate::error::{Failure, admin_code, code, describe};
 use crate::format::RequestHeader;
 use crate::messages::*;
 
@@ -17,9 +17,6 @@ use crate::messages::*;
 fn nodes(ids: &[i32]) -> Vec<NodeId> {
     ids.iter().map(|id| NodeId::new(u64::try_from(*id).unwrap_or(u64::MAX))).collect()
 }
-
-/// An error code with a message.
-type Failure = (i16, String);
 
 fn failure(error: &BrokerError) -> Failure {
     (admin_code(error), describe(error))
