@@ -15,6 +15,7 @@ mod metadata;
 mod mutate;
 mod network;
 mod planted;
+mod queue;
 mod records;
 mod table;
 mod worker;

@@ -10,6 +10,7 @@ mod idle;
 mod kafka;
 mod memory;
 mod paused;
+mod queues;
 mod raw;
 mod schema;
 
@@ -120,10 +121,11 @@ type Statuses = BTreeMap<String, u64>;
 pub async fn hostile(program: &Path, options: HostileOptions) -> Outcome<(Figures, Vec<Finding>)> {
     let (mut cluster, attacked) = options.start(program).await?;
     let client = cluster.client().await?;
+    let receipts = queues::create(&client, &cluster.nodes[0].addresses.client).await?;
+    let schema = Arc::new(Schema::read(&options.only, receipts)?);
     let bystander = Bystander::start(&client).await?;
     let (_idle, idle_bytes) = idle::open(&cluster.nodes[0], &attacked[0], options.idle).await?;
     let end = Instant::now() + options.time;
-    let schema = Arc::new(Schema::read(&options.only)?);
     let mut clients = JoinSet::new();
     for number in 0..options.slow {
         clients.spawn(idle::send_slowly_until(end, attacked[0].clone(), number));

@@ -16,6 +16,7 @@ pub mod life;
 pub mod mutants;
 pub mod powercut;
 pub mod processes;
+pub mod queues;
 pub mod replacement;
 pub mod simulation;
 mod small_cluster;

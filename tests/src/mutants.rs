@@ -18,6 +18,8 @@ use crate::campaign::{Figures, Finding, progress};
 pub enum Detector {
     /// Simulates a whole cluster.
     Simulation,
+    /// Simulates a whole cluster with a queue.
+    QueueSimulation,
     /// Tests power failures and failing calls at every point of a trace of all durable data.
     CrashPoints,
     /// Damages a few hundred files.
@@ -44,13 +46,24 @@ impl Detector {
             | Planted::VoteWhenDamaged
             | Planted::ForgetVote
             | Planted::AcknowledgeWithoutMajority => Self::Simulation,
+            Planted::TrimWithoutCarry
+            | Planted::CheckpointWithoutLedger
+            | Planted::SendBeforeCommit
+            | Planted::ForgetDeliveries
+            | Planted::AcceptOldReceipt
+            | Planted::ExpireAtTakeover
+            | Planted::ForgetDue
+            | Planted::UnlockKeyOnRetry
+            | Planted::NewSequenceAtTakeover
+            | Planted::ClockInApply
+            | Planted::LoseWakeup => Self::QueueSimulation,
         }
     }
 
     /// Returns its name in `cargo xtask` commands.
     const fn name(self) -> &'static str {
         match self {
-            Self::Simulation => "sim",
+            Self::Simulation | Self::QueueSimulation => "sim",
             Self::CrashPoints => "crashpoints",
             Self::Corruption => "corrupt",
         }
@@ -61,6 +74,7 @@ impl Detector {
         let seed = seed.to_string();
         let words: &[&str] = match self {
             Self::Simulation => &["run", &seed],
+            Self::QueueSimulation => &["run", &seed, "--queue"],
             Self::CrashPoints => &["--traces", "1", "--stop", "--seed", &seed],
             Self::Corruption => &["--files", FILES, "--stop", "--seed", &seed],
         };
@@ -71,6 +85,7 @@ impl Detector {
     fn repeat(self, seed: u64) -> String {
         match self {
             Self::Simulation => format!("cargo xtask sim --seeds 1 --from {seed}"),
+            Self::QueueSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --queue"),
             Self::CrashPoints | Self::Corruption => {
                 format!("cargo xtask {} {}", self.name(), self.arguments(seed).join(" "))
             }

@@ -59,8 +59,18 @@ pub type SimError = Box<dyn std::error::Error>;
 /// Runs one seed with faults of these kinds only. `keep_trace` keeps its events.
 #[must_use]
 pub fn run(seed: u64, kinds: &[FaultKind], keep_trace: bool) -> Outcome {
-    duramen_raft::seed_elections(seed);
-    let world = World::new(Plan::draw(seed, kinds), keep_trace);
+    run_plan(Plan::draw(seed, kinds), keep_trace)
+}
+
+/// Like [`run`], but the clients are the producer and the workers of a queue.
+#[must_use]
+pub fn run_queue(seed: u64, kinds: &[FaultKind], keep_trace: bool) -> Outcome {
+    run_plan(Plan::draw_queue(seed, kinds), keep_trace)
+}
+
+fn run_plan(plan: Plan, keep_trace: bool) -> Outcome {
+    duramen_raft::seed_elections(plan.seed);
+    let world = World::new(plan, keep_trace);
     let hearing = Rc::clone(&world);
     duramen_env::witness::set_witness(Some(Box::new(move |group, replica, event| {
         hearing.note(format_args!("{replica} of {group} {event:?}"));
@@ -146,7 +156,11 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
     let figures = RunFigures {
         virtual_ms: millis(world.now()),
         faults_ms: millis(faults),
-        acknowledged: counts.acknowledged,
+        acknowledged: if world.plan.has_queue {
+            world.acknowledged.get()
+        } else {
+            counts.acknowledged
+        },
         refused: counts.refused,
         unknown: counts.unknown,
         read: counts.read,

@@ -4,6 +4,7 @@
 //! decides which clients exist, how fast they are and when they stop.
 
 mod content;
+pub(crate) mod queue;
 mod reader;
 mod recorder;
 mod writer;

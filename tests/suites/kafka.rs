@@ -7,6 +7,8 @@
 mod groups;
 #[path = "kafka/records.rs"]
 mod records;
+#[path = "kafka/share.rs"]
+mod share;
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -45,3 +45,21 @@ fn kafka_consumers_read_and_commit_during_power_failures_of_leaders() {
     // With some seeds, a node runs an earlier version, and Kafka clients cannot find the nodes.
     assert!((7..12).any(has_committed));
 }
+
+/// Runs a queue, and checks that messages were carried forward and that outputs were sent.
+fn simulate_queue(seed: u64) {
+    let trace = simulate(seed, &["--queue", "--trace"]);
+    let summary =
+        trace.lines().find(|line| line.contains("queue: Summary")).expect("a run has a summary");
+    assert!(!summary.contains("carried: 0") && !summary.contains("outputs: 0"), "{summary}");
+}
+
+#[test]
+fn queue_keeps_its_rules_under_faults() {
+    simulate_queue(1);
+}
+
+#[test]
+fn queue_keeps_its_rules_under_faults_and_wrong_clocks() {
+    simulate_queue(3);
+}

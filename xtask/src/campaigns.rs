@@ -19,13 +19,14 @@ const fn campaign(name: &'static str, binary: &'static str) -> Campaign {
     Campaign { name, binary, before: &[], features: "" }
 }
 
-const ALL: [Campaign; 10] = [
+const ALL: [Campaign; 11] = [
     Campaign { before: &["sweep"], ..campaign("sim", "duramen-sim") },
     campaign("crashpoints", "duramen-crashpoints"),
     campaign("corrupt", "duramen-corrupt"),
     campaign("chaos", "duramen-chaos"),
     campaign("powercut", "duramen-powercut"),
     campaign("groups", "duramen-groups"),
+    campaign("queues", "duramen-queues"),
     campaign("hostile", "duramen-hostile"),
     campaign("life", "duramen-life"),
     Campaign { features: "planted", ..campaign("mutants", "duramen-mutants") },

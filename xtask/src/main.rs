@@ -27,6 +27,7 @@ Long test programs. All support --help and --json, and print their results at th
   chaos        clusters of real processes: kill, pause, cut, fill
   powercut     real processes on a disk that forgets what was not synced
   groups       consumer groups: churn, moves, processes that stand still
+  queues       queues: scheduling, order, redrive, retention and outputs while leaders are killed
   hostile      clients that lie, or take no responses; a thousand clients in little memory
   life         a cluster grows, loses machines, gets new addresses, shrinks and restarts
   mutants      bugs planted on purpose, each of which must be found

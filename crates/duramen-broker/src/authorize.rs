@@ -41,6 +41,8 @@ pub enum Operation {
     Join,
     /// Commit offsets of a group.
     Commit,
+    /// Receive, settle and see the messages of a queue.
+    Receive,
 }
 
 impl Operation {
@@ -58,6 +60,7 @@ impl Operation {
             Self::DescribeCluster => "describe the cluster",
             Self::AlterCluster => "change the cluster",
             Self::Lead => "transfer leadership",
+            Self::Receive => "receive messages of the queue",
             Self::Join => "join the group",
             Self::Commit => "commit offsets of the group",
         }
@@ -71,6 +74,8 @@ pub enum Resource<'a> {
     Topic(&'a str),
     /// A consumer group, by its name.
     Group(&'a str),
+    /// A queue, by its name.
+    Queue(&'a str),
     /// The cluster as a whole.
     Cluster,
 }

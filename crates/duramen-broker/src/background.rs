@@ -6,6 +6,7 @@ mod gauges;
 mod initialize;
 mod join;
 mod locate;
+mod queues;
 mod reconcile;
 mod repair;
 mod replace;
@@ -41,6 +42,7 @@ pub(crate) async fn run(
         () = replace::run(local) => Ok(()),
         () = replication::run(local) => Ok(()),
         () = retention::run(local) => Ok(()),
+        () = queues::run(local) => Ok(()),
         () = scrub::run(local) => Ok(()),
         () = disk::run(local) => Ok(()),
         () = clock::run(local) => Ok(()),

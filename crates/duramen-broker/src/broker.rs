@@ -28,7 +28,6 @@ use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::node_error::NodeError;
 use crate::options::StartOptions;
 use crate::peer_calls;
-use crate::produce::Checks;
 use crate::quarantine;
 use crate::shared_identity::SharedIdentity;
 
@@ -39,7 +38,6 @@ pub struct Broker {
     pub(crate) options: StartOptions,
     identity: Arc<SharedIdentity>,
     authorizer: Arc<dyn Authorizer>,
-    pub(crate) checks: Checks,
     fail_stop: FailStop,
     status: watch::Sender<String>,
     local: OnceLock<Arc<LocalNode>>,
@@ -68,7 +66,6 @@ impl Broker {
             options,
             identity,
             authorizer: Arc::new(AllowAll),
-            checks: Checks::new(env.tasks.clone()),
             fail_stop: FailStop::new(),
             status: watch::Sender::new("opening".to_owned()),
             local: OnceLock::new(),

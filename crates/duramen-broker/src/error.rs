@@ -5,6 +5,7 @@ use std::time::Duration;
 use duramen_group::Refusal as GroupRefusal;
 use duramen_group::classic::ClassicError;
 use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, RemoveError, ReplaceError};
+use duramen_queue::QueueError;
 use duramen_raft::ProposeError;
 use duramen_record::BatchError;
 use duramen_types::{
@@ -226,6 +227,21 @@ pub enum BrokerError {
     /// A request to a classic group was rejected.
     #[error(transparent)]
     Classic(ClassicError),
+    /// The queue does not exist.
+    #[error("queue {name:?} does not exist")]
+    UnknownQueue {
+        /// The name.
+        name: String,
+    },
+    /// The queue has rejected the call.
+    #[error(transparent)]
+    Queue(#[from] QueueError),
+    /// No worker replied to a request in time.
+    #[error("no worker replied within {}ms", .0.as_millis())]
+    NoReply(Duration),
+    /// The answer of a leader does not fit the call.
+    #[error("the partition's leader sent an unexpected answer")]
+    UnexpectedAnswer,
     /// The caller is not authorized.
     #[error("{who} may not {what}")]
     Denied {
@@ -264,6 +280,7 @@ impl BrokerError {
             | Self::MetadataUnavailable { .. }
             | Self::UnknownOutcome
             | Self::Deadline(_)
+            | Self::NoReply(_)
             | Self::TooManyProducers
             | Self::UnissuedProducer { .. }
             | Self::Overloaded
@@ -275,9 +292,10 @@ impl BrokerError {
             | Self::UnknownProducer
             | Self::OutOfOrderSequence { .. } => ErrorKind::Fenced,
             Self::CorruptReplica { .. } => ErrorKind::Corrupt,
-            Self::Storage { .. } => ErrorKind::Fatal,
+            Self::Storage { .. } | Self::UnexpectedAnswer => ErrorKind::Fatal,
             Self::InvalidRequest { .. }
             | Self::UnknownTopic { .. }
+            | Self::UnknownQueue { .. }
             | Self::UnknownPartition { .. }
             | Self::OffsetOutOfRange { .. }
             | Self::Batch(_)
@@ -293,6 +311,7 @@ impl BrokerError {
             | Self::Refused(_)
             | Self::Denied { .. } => ErrorKind::Invalid,
             Self::Group(refusal) => refusal.kind(),
+            Self::Queue(error) => error.kind(),
         }
     }
 

@@ -11,6 +11,7 @@ use duramen_record::split_batches;
 use duramen_types::{
     ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
 };
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::authorize::{Caller, Operation, Resource};
@@ -23,7 +24,7 @@ use crate::partition::PartitionHandle;
 use crate::record::{PlainRecords, plain_records};
 
 /// The position to read from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Position {
     /// The record with this offset. At the high watermark, the next record.
     Offset(Offset),
@@ -73,7 +74,7 @@ impl FetchLimits {
 }
 
 /// The result of a fetch.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Fetched {
     /// The topic's id.
     pub topic_id: TopicId,
@@ -91,6 +92,7 @@ pub struct Fetched {
     /// Concatenated batches, one item per log entry; empty if there were none in time.
     pub batches: Vec<Bytes>,
     /// The memory of the batches, which is charged to the client's connection.
+    #[serde(skip)]
     pub charge: Option<Arc<Charge>>,
 }
 
@@ -167,10 +169,24 @@ impl Broker {
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
         Reader::open(local, &found)
     }
+
+    /// Returns the records of fetched batches in plain form, as many as fit into a response.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if a batch is invalid or its first record has too many headers.
+    pub async fn plain_records(&self, fetched: &Fetched) -> Result<PlainRecords, BrokerError> {
+        let (from, below) = (fetched.start_offset, fetched.next_offset);
+        let batches = fetched.batches.clone();
+        let slot = self.local()?.opening_reads.reserve().await;
+        slot.run("open-batches", move || plain_records(&batches, from, below)).await
+    }
 }
 
 impl Reader {
-    fn open(local: &Arc<LocalNode>, found: &ResolvedPartition) -> Result<Self, BrokerError> {
+    pub(crate) fn open(
+        local: &Arc<LocalNode>,
+        found: &ResolvedPartition,
+    ) -> Result<Self, BrokerError> {
         let handle = local.led(found)?;
         let (term, _) = handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
         let local = Arc::clone(local);
@@ -253,17 +269,6 @@ impl Reader {
         let slot = self.local.timestamp_searches.reserve().await;
         let found: Result<_, LogError> = slot.run("find-timestamp", search).await;
         found.map_err(|error| self.storage(&error))?.transpose()
-    }
-
-    /// Returns the records of fetched batches in plain form, as many as fit into a response.
-    ///
-    /// # Errors
-    /// Returns a [`BrokerError`] if a batch is invalid or its first record has too many headers.
-    pub async fn plain_records(&self, fetched: &Fetched) -> Result<PlainRecords, BrokerError> {
-        let (from, below) = (fetched.start_offset, fetched.next_offset);
-        let batches = fetched.batches.clone();
-        let slot = self.local.opening_reads.reserve().await;
-        slot.run("open-batches", move || plain_records(&batches, from, below)).await
     }
 
     /// Reads batches from an offset. Waits for records if there are none yet, and for memory if the
@@ -412,8 +417,8 @@ mod tests {
     use duramen_record::stamp;
 
     use super::*;
+    use crate::PlainRecord;
     use crate::produce::build;
-    use crate::record::PlainRecord;
 
     #[test]
     fn large_entry_is_split_between_batches() {

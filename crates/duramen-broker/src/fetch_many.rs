@@ -174,6 +174,8 @@ impl Reader {
         self.lease()?;
         let Some((read, charge)) = read else { return Ok(fetched) };
         metrics::read(charge.bytes());
+        // The read includes records that were committed in the meantime.
+        fetched.high_watermark = self.progress().high_watermark;
         (fetched.next_offset, fetched.batches) = (read.next_offset, read.batches);
         fetched.charge = Some(charge.into());
         fetched.cut(bytes_max).map(|(part, _)| part)

@@ -118,6 +118,33 @@ impl Broker {
         node.map(|node| Coordinator { node, shard }).ok_or(BrokerError::NoLeader)
     }
 
+    /// Checks that this node is the coordinator for a name. The group does not have to exist.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the call is denied or this node is not the coordinator.
+    pub async fn check_coordinator(
+        &self,
+        caller: &Caller,
+        group: &GroupName,
+    ) -> Result<(), BrokerError> {
+        self.group_led(caller, Operation::Describe, group).await.map(drop)
+    }
+
+    /// Returns the queues for whose names this node is the coordinator.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the call is denied.
+    pub fn coordinated_queues(&self, caller: &Caller) -> Result<Vec<GroupName>, BrokerError> {
+        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let state = local.metadata().state();
+        let mut names: Vec<_> =
+            state.queues().iter().filter_map(|it| GroupName::new(&it.name)).collect();
+        // The look-ups lock the metadata again.
+        drop(state);
+        names.retain(|name| shard_of(local, name).and_then(|shard| find(local, shard)).is_ok());
+        Ok(names)
+    }
+
     /// Opens a member's stream.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ mod faults;
 mod fetch;
 mod fetch_many;
 mod files;
+mod forward;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod groups;
@@ -32,6 +33,7 @@ mod peer_calls;
 mod produce;
 mod producer_ids;
 mod quarantine;
+mod queues;
 mod record;
 mod replicas;
 mod room;
@@ -43,6 +45,7 @@ mod topics;
 pub use authorize::{AllowAll, Authorizer, Caller, Operation, Resource};
 pub use broker::Broker;
 pub use cluster::{ClusterDescription, Finalized, NodeDescription};
+pub use duramen_record::PlainRecord;
 pub use error::BrokerError;
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
 pub use fetch::{FetchLimits, Fetched, ListedOffset, PartitionName, Position, Reader};
@@ -58,7 +61,11 @@ pub use node_error::NodeError;
 pub use options::StartOptions;
 pub use partition::Produced;
 pub use produce::{ProducePayload, ProduceRequest, Queued};
-pub use record::{PlainRecord, PlainRecords};
+pub use queues::{
+    Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest, QueueDefinition,
+    QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob,
+};
+pub use record::PlainRecords;
 pub use routes::{ClusterRoutes, PartitionRoute, TopicRoutes};
 pub use sizes::ReplicaSize;
 pub use topics::{ConfigValue, PartitionDescription, TopicDescription};

@@ -20,9 +20,12 @@ pub const FETCH_BYTES_MIN: usize = 4 << 10;
 /// response continues after the last record.
 pub const PLAIN_ITEMS_MAX: usize = duramen_proto::limits::RECORD_ITEMS_MAX;
 
-/// Bytes of keys, values and headers in one response with plain records, decompressed. A single
-/// larger record is sent alone.
-pub const PLAIN_BYTES_MAX: usize = 16 << 20;
+/// Encoded size of the plain records in one response, so that it fits the 4 MiB that gRPC clients
+/// accept. A single larger record is sent alone.
+pub const PLAIN_BYTES_MAX: usize = (4 << 20) - 1_024;
+
+/// The most that encoding adds to a plain record or a header: tags, lengths, a time and an offset.
+pub const PLAIN_OVERHEAD_BYTES: usize = 40;
 
 /// Largest record in a response with plain records. The rest of the 32 MiB message is reserved for
 /// the length fields of the record's headers. Compressed batches can contain larger records, which
@@ -341,3 +344,58 @@ pub const CONNECTIONS_MIN: usize = 64;
 
 /// Largest number of client connections. Each one uses memory, even if its client is idle.
 pub const CONNECTIONS_MAX: usize = 10_000;
+
+/// How long a call at any node waits for its partition to have a leader: several elections.
+pub const LEADER_WAIT: Duration = Duration::from_secs(5);
+
+/// Pause before a call or a ledger entry is repeated because the partition has no leader.
+pub const FORWARD_RETRY: Duration = Duration::from_millis(25);
+
+/// How long a leader may take for a call, beyond the wait that the call asks for.
+pub const LEADER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A long wait is split into calls of this length, so that it notices new leaders and partitions.
+pub const WAIT_SLICE: Duration = Duration::from_secs(1);
+
+/// Leaders that a node remembers from redirects. It forgets all of them when there are more.
+pub const LEADERS_REMEMBERED: usize = 100_000;
+
+/// Calls that a partition's dispatcher holds. As many again may wait for their turn.
+pub const DISPATCHER_CALLS_MAX: usize = 16_384;
+
+/// Bytes of settlements that wait for the dispatchers of a node.
+pub const DISPATCHER_BYTES_MAX: usize = 64 << 20;
+
+/// Partitions that one call about a queue asks at the same time.
+pub const PARTITIONS_IN_PARALLEL: usize = 128;
+
+/// Partitions that a worker's call tries in turn before it watches all of them.
+pub const FIRST_CHOICES: usize = 4;
+
+/// Pause before a call watches a partition again whose message it did not get.
+pub const WATCH_AGAIN: Duration = Duration::from_millis(5);
+
+/// Pause before outputs are sent again after an error.
+pub const OUTPUT_RETRY: Duration = Duration::from_millis(250);
+
+/// Calls with replies of workers that one partition has in flight. Further replies are discarded.
+pub const RESPONSE_CALLS: usize = 256;
+
+/// Shortest time between two refreshes of the metadata because of unknown names.
+pub const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Size of one page of the list of queues.
+pub const QUEUE_PAGE_BYTES: usize = 1 << 20;
+
+/// Interval at which a node starts the dispatchers of partitions that it has begun to lead.
+pub const QUEUES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Pairs of a queue and a partition that have metrics on one node. Each has about ten series.
+pub const QUEUE_METRICS_MAX: usize = 2_000;
+
+/// Dispatchers of a node that run a round at the same time. Each may open a batch of 64 MiB.
+pub const ROUNDS_IN_PARALLEL: usize = 8;
+
+/// While disks are short of space, a partition copies its open messages only if it has at most this
+/// many. Their copies then free much more than they take.
+pub const FEW_OPEN_MESSAGES: usize = 100;

@@ -23,11 +23,14 @@ use tokio::time::Instant;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::files;
+use crate::forward::peers::Peers;
 use crate::limits;
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::options::StartOptions;
 use crate::partition::PartitionHandle;
+use crate::produce::checks::Checks;
 use crate::producer_ids::ProducerIds;
+use crate::queues::shared::NodeQueues;
 use crate::replicas::LocalReplicas;
 
 /// Options of the metadata group's log. Its segments are small because snapshots trim it.
@@ -85,12 +88,24 @@ pub(crate) struct LocalNode {
     pub(crate) opening_reads: ComputeSlots,
     /// Searches by timestamp have their own slots, because they may wait for the disk.
     pub(crate) timestamp_searches: ComputeSlots,
+    /// Limits how many dispatchers read and decompress at the same time.
+    pub(crate) queue_rounds: ComputeSlots,
+    pub(crate) checks: Checks,
+    pub(crate) peers: Peers,
+    pub(crate) queues: NodeQueues,
 }
 
 /// The topic and the partition that a call names.
 pub(crate) struct ResolvedPartition {
     pub(crate) topic: Arc<Topic>,
     pub(crate) id: TopicPartition,
+}
+
+impl ResolvedPartition {
+    /// The topic's `max.message.bytes`.
+    pub(crate) fn batch_bytes_max(&self) -> usize {
+        usize::try_from(self.topic.config().max_message_bytes).unwrap_or(usize::MAX)
+    }
 }
 
 impl LocalNode {
@@ -104,6 +119,10 @@ impl LocalNode {
         Arc::new(Self {
             opening_reads: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
             timestamp_searches: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
+            queue_rounds: ComputeSlots::new(env.tasks.clone(), limits::ROUNDS_IN_PARALLEL),
+            checks: Checks::new(env.tasks.clone()),
+            peers: Peers::default(),
+            queues: NodeQueues::default(),
             env,
             host,
             producer_ids: ProducerIds::new(writer.clone()),
@@ -214,6 +233,11 @@ impl LocalNode {
             return Err(BrokerError::invalid("topic", "must not be an internal topic"));
         }
         Ok(found)
+    }
+
+    /// Like [`Self::find_for_clients`], without the topic's name.
+    pub(crate) fn find_by_id(&self, id: TopicPartition) -> Result<ResolvedPartition, BrokerError> {
+        self.find_for_clients("", id.topic, id.partition)
     }
 
     /// Returns the names of topics that exist.

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use duramen_group::GroupName;
+use duramen_queue::Summary;
 use duramen_raft::{ClockState, RaftGroup};
-use duramen_types::PartitionId;
+use duramen_types::{PartitionId, Timestamp};
 
 /// Duration of produce requests in seconds, from arrival to acknowledgement.
 pub const PRODUCE_SECONDS: &str = "duramen_produce_seconds";
@@ -121,4 +122,45 @@ pub(crate) fn group_lag(
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn groups(shard: PartitionId, count: usize) {
     metrics::gauge!(CONSUMER_GROUPS, "shard" => shard.to_string()).set(count as f64);
+}
+
+/// Number of examined messages, by queue, topic, partition and state.
+pub const QUEUE_MESSAGES: &str = "duramen_queue_messages";
+/// Number of records that a queue has not examined yet.
+pub const QUEUE_BACKLOG_RECORDS: &str = "duramen_queue_backlog_records";
+/// Age of the next message to deliver, in seconds.
+pub const QUEUE_OLDEST_SECONDS: &str = "duramen_queue_oldest_seconds";
+/// Number of messages that have ended since the queue was created, by reason.
+pub const QUEUE_ENDED: &str = "duramen_queue_ended_messages";
+/// Size of the unsent outputs, by topic and partition.
+pub const QUEUE_OUTBOX_BYTES: &str = "duramen_queue_outbox_bytes";
+/// Number of messages that this node has leased to workers.
+pub const QUEUE_DELIVERIES: &str = "duramen_queue_deliveries_total";
+/// Number of replies that did not reach a waiting request.
+pub const QUEUE_LATE_REPLIES: &str = "duramen_queue_late_replies_total";
+
+/// Reports a ledger. The labels are its queue, topic and partition.
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
+pub(crate) fn queue(labels: &[(&'static str, String); 3], summary: &Summary, now: Timestamp) {
+    let with = |key, value: &str| [&labels[..], &[(key, value.to_owned())]].concat();
+    let Summary { ready, leased, waiting, dead, parked, .. } = *summary;
+    let states = ["ready", "leased", "waiting", "dead", "parked"];
+    for (state, count) in states.into_iter().zip([ready, leased, waiting, dead, parked]) {
+        metrics::gauge!(QUEUE_MESSAGES, &with("state", state)).set(count as f64);
+    }
+    for (end, count) in summary.ended.iter().filter(|(_, count)| *count > 0) {
+        metrics::gauge!(QUEUE_ENDED, &with("reason", end.name())).set(count as f64);
+    }
+    let age_ms = summary.oldest.map_or(0, |oldest| now.millis_since(oldest));
+    metrics::gauge!(QUEUE_OLDEST_SECONDS, labels).set(age_ms as f64 / 1_000.0);
+    metrics::gauge!(QUEUE_BACKLOG_RECORDS, labels).set(summary.backlog as f64);
+    metrics::gauge!(QUEUE_OUTBOX_BYTES, &labels[1..]).set(summary.outbox_bytes as f64);
+}
+
+pub(crate) fn delivered(messages: usize) {
+    metrics::counter!(QUEUE_DELIVERIES).increment(messages as u64);
+}
+
+pub(crate) fn late_reply() {
+    metrics::counter!(QUEUE_LATE_REPLIES).increment(1);
 }

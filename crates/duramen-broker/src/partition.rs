@@ -13,12 +13,14 @@ use bytes::Bytes;
 use duramen_env::{Env, TaskHandle};
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
 use duramen_types::{Offset, Term, Timestamp};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::error::BrokerError;
 use crate::groups::coordinator::ShardHandle;
 use crate::groups::shard::Shard;
 use crate::limits;
+use crate::queues::shared::ReplicaQueues;
 
 /// Validated batches of one produce request.
 #[derive(Debug)]
@@ -39,7 +41,7 @@ pub(crate) struct ProduceItem {
 }
 
 /// The result of a produce request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Produced {
     /// Offset of the first record.
     pub base_offset: Offset,
@@ -116,6 +118,7 @@ pub(crate) struct PartitionHandle {
     _actor: TaskHandle<()>,
     /// The consumer groups, if the partition is a group shard.
     shard: Option<ShardHandle>,
+    pub(crate) queues: ReplicaQueues,
 }
 
 impl PartitionHandle {
@@ -131,7 +134,14 @@ impl PartitionHandle {
         let bytes = Arc::new(QueuedBytes { partition, node });
         let owner = actor::Actor::new(Arc::clone(&group), items, Arc::clone(&bytes));
         let actor = env.tasks.critical("partition", owner.run());
-        Arc::new(Self { group, queue, bytes, _actor: actor, shard })
+        Arc::new(Self {
+            group,
+            queue,
+            bytes,
+            _actor: actor,
+            shard,
+            queues: ReplicaQueues::default(),
+        })
     }
 
     /// The consumer groups, if the partition is a group shard.

@@ -7,6 +7,7 @@ use duramen_proto::internal as pb;
 use duramen_raft::{GroupId, PeerHandler};
 use duramen_types::{FeatureLevel, NodeId, ReplicaId};
 
+use crate::forward::execute;
 use crate::groups::bounds;
 use crate::leader_transfer;
 use crate::limits;
@@ -112,6 +113,10 @@ impl PeerHandler for Handler {
 
     async fn bounds(&self, request: pb::BoundsRequest) -> pb::BoundsResponse {
         bounds::answer(&self.local, request).await
+    }
+
+    async fn forward(&self, request: pb::ForwardRequest) -> pb::ForwardResponse {
+        pb::ForwardResponse { result: execute::answer(&self.local, &request.call).await }
     }
 
     async fn lead(&self, request: pb::LeadRequest) -> pb::LeadResponse {

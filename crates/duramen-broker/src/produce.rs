@@ -1,25 +1,25 @@
 //! Handles produce requests: validates and queues them, and responds when a majority has the
 //! records on disk.
 
-mod checks;
+pub(crate) mod checks;
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_record::PlainRecord;
 use duramen_record::{BatchBuilder, Compression, HeaderRef, ProducerStamp, RecordRef};
-use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId};
+use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId, TopicPartition};
 use tokio::sync::oneshot;
 
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::metrics;
 use crate::partition::{ProduceItem, Produced};
-use crate::record::PlainRecord;
 
 use checks::Checked;
-pub(crate) use checks::Checks;
 #[cfg(feature = "fuzz")]
 pub(crate) use checks::checked_records;
 
@@ -112,39 +112,66 @@ impl Broker {
         let resource = Resource::Topic(&request.topic);
         let local = self.admit(caller, Operation::Produce, resource)?;
         // Plain records need many times the memory of a batch, so they must not wait.
-        let batches = match request.payload {
-            ProducePayload::Batches(batches) => batches,
-            ProducePayload::Records { records, producer } => {
-                build(&records, producer, local.host.time().now())?
-            }
-        };
+        let batches = request.payload.into_batches(local.host.time().now())?;
         local.metadata().wait_for(request.metadata_index).await?;
         let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
-        let handle = local.led(&found)?;
-        if !local.host.may_lead_records(&handle.group) {
-            return Err(BrokerError::DiskFull);
+        let queued =
+            queue(local, &found, batches, found.batch_bytes_max(), request.refused_for).await?;
+        Ok(Queued { timeout: effective_timeout(request.timeout), started, ..queued })
+    }
+}
+
+/// Appends batches whose size was checked before, in a partition that this node leads.
+pub(crate) async fn append(
+    local: &LocalNode,
+    id: TopicPartition,
+    batches: Bytes,
+) -> Result<Produced, BrokerError> {
+    queue(local, &local.find_by_id(id)?, batches, usize::MAX, Duration::ZERO).await?.answer().await
+}
+
+async fn queue(
+    local: &LocalNode,
+    found: &ResolvedPartition,
+    batches: Bytes,
+    batch_bytes_max: usize,
+    refused_for: Duration,
+) -> Result<Queued, BrokerError> {
+    let handle = local.led(found)?;
+    if !local.host.may_lead_records(&handle.group) {
+        return Err(BrokerError::DiskFull);
+    }
+    // Check for room first, so that rejected requests are not validated.
+    if !handle.has_room(batches.len(), refused_for) {
+        return Err(BrokerError::Overloaded);
+    }
+    let Checked { summaries, records, max_timestamp, producer } =
+        local.checks.check(&batches, batch_bytes_max).await?;
+    if let Some(run) = producer {
+        local.metadata().check_issued(run.producer).await?;
+    }
+    let (reply, answer) = oneshot::channel();
+    let bytes = batches.len();
+    let item = ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
+    handle.queue(item, refused_for)?;
+    let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
+    Ok(Queued { answer, timeout, started, bytes, records })
+}
+
+/// Applies the default and the limit to a client's timeout.
+pub(crate) fn effective_timeout(timeout: Duration) -> Duration {
+    match timeout {
+        Duration::ZERO => limits::PRODUCE_TIMEOUT_DEFAULT,
+        timeout => timeout.min(limits::PRODUCE_TIMEOUT_MAX),
+    }
+}
+
+impl ProducePayload {
+    pub(crate) fn into_batches(self, now: Timestamp) -> Result<Bytes, BrokerError> {
+        match self {
+            Self::Batches(batches) => Ok(batches),
+            Self::Records { records, producer } => build(&records, producer, now),
         }
-        let bytes_max = found.topic.config().max_message_bytes;
-        let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        // Check for room first, so that rejected requests are not validated.
-        if !handle.has_room(batches.len(), request.refused_for) {
-            return Err(BrokerError::Overloaded);
-        }
-        let Checked { summaries, records, max_timestamp, producer } =
-            self.checks.check(&batches, bytes_max).await?;
-        if let Some(run) = producer {
-            local.metadata().check_issued(run.producer).await?;
-        }
-        let (reply, answer) = oneshot::channel();
-        let bytes = batches.len();
-        let item =
-            ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
-        handle.queue(item, request.refused_for)?;
-        let timeout = match request.timeout {
-            Duration::ZERO => limits::PRODUCE_TIMEOUT_DEFAULT,
-            timeout => timeout.min(limits::PRODUCE_TIMEOUT_MAX),
-        };
-        Ok(Queued { answer, timeout, started, bytes, records })
     }
 }
 

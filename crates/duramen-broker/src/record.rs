@@ -1,36 +1,11 @@
 //! Plain records, for listeners whose clients cannot process batches.
 
 use bytes::Bytes;
-use duramen_record::{RecordView, split_batches};
-use duramen_types::{Offset, Timestamp};
+use duramen_record::{PlainRecord, RecordView, split_batches};
+use duramen_types::Offset;
 
 use crate::error::BrokerError;
 use crate::limits;
-
-/// A record. `None` means null, which differs from an empty value.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PlainRecord {
-    /// Its key.
-    pub key: Option<Bytes>,
-    /// Its value.
-    pub value: Option<Bytes>,
-    /// Its headers, in order.
-    pub headers: Vec<(String, Option<Bytes>)>,
-    /// Its time.
-    pub timestamp: Timestamp,
-    /// Its offset. Only set in records that were read.
-    pub offset: Offset,
-}
-
-impl PlainRecord {
-    /// Copies the parts, so that they do not reference the batch's payload.
-    fn copy_out(&mut self) {
-        let headers = self.headers.iter_mut().filter_map(|(_, value)| value.as_mut());
-        for bytes in self.key.iter_mut().chain(&mut self.value).chain(headers) {
-            *bytes = Bytes::copy_from_slice(bytes);
-        }
-    }
-}
 
 /// Plain records of a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,6 +33,7 @@ pub(crate) fn plain_records(
     below: Offset,
 ) -> Result<PlainRecords, BrokerError> {
     let mut plain = PlainRecords { next_offset: below, ..PlainRecords::default() };
+    let mut encoded = 0;
     for batch in batches.iter().cloned().flat_map(split_batches) {
         let batch = batch?;
         let payload = batch.payload(limits::DECOMPRESSED_BYTES_MAX)?;
@@ -69,11 +45,12 @@ pub(crate) fn plain_records(
                 continue;
             }
             let items = plain.items + 1 + record.headers.len();
-            let bytes = record_bytes(&record);
+            let bytes = record.content_bytes();
             if bytes > limits::PLAIN_RECORD_BYTES_MAX && plain.records.is_empty() {
                 return Err(BrokerError::RecordNotPlain { offset: record.offset, bytes });
             }
-            let is_large = plain.bytes + bytes > limits::PLAIN_BYTES_MAX;
+            encoded += encoded_bytes(&record);
+            let is_large = encoded > limits::PLAIN_BYTES_MAX;
             if items > limits::PLAIN_ITEMS_MAX || (is_large && !plain.records.is_empty()) {
                 if plain.records.is_empty() {
                     let (offset, headers) = (record.offset, record.headers.len());
@@ -84,7 +61,7 @@ pub(crate) fn plain_records(
                 break;
             }
             (plain.bytes, plain.items) = (plain.bytes + bytes, items);
-            plain.records.push(plain_record(record, &payload));
+            plain.records.push(PlainRecord::from_view(record, &payload));
         }
         // A few records must not keep a large payload in memory.
         if (plain.bytes - bytes_before) < payload.len() / 2 {
@@ -97,27 +74,11 @@ pub(crate) fn plain_records(
     Ok(plain)
 }
 
-/// Converts a record. Its parts are slices of the batch's payload.
-fn plain_record(record: RecordView<'_>, payload: &Bytes) -> PlainRecord {
-    let mut headers = Vec::with_capacity(record.headers.len());
-    for header in record.headers {
-        let value = header.value.map(|value| payload.slice_ref(value));
-        headers.push((String::from_utf8_lossy(header.key).into_owned(), value));
-    }
-    PlainRecord {
-        key: record.key.map(|key| payload.slice_ref(key)),
-        value: record.value.map(|value| payload.slice_ref(value)),
-        headers,
-        timestamp: record.timestamp,
-        offset: record.offset,
-    }
-}
-
-/// Returns the size of a record's key, value and headers.
-fn record_bytes(record: &RecordView<'_>) -> usize {
-    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let headers = record.headers.clone().map(|header| header.key.len() + len(header.value));
-    len(record.key) + len(record.value) + headers.sum::<usize>()
+/// Returns an upper bound of a record's size in a response.
+fn encoded_bytes(record: &RecordView<'_>) -> usize {
+    // Each invalid byte of a header's name becomes three.
+    let growth: usize = record.headers.clone().map(|header| 2 * header.key.len()).sum();
+    record.content_bytes() + growth + (1 + record.headers.len()) * limits::PLAIN_OVERHEAD_BYTES
 }
 
 #[cfg(test)]
@@ -161,8 +122,9 @@ mod tests {
 
     #[test]
     fn size_of_a_response_is_limited_and_a_larger_record_is_sent_alone() {
-        let half = vec![b'x'; limits::PLAIN_BYTES_MAX / 2];
+        let half = vec![b'x'; limits::PLAIN_BYTES_MAX / 2 - limits::PLAIN_OVERHEAD_BYTES];
         assert_eq!(answers(&batch(5, &half, 0), 5), [2, 2, 1]);
+        assert_eq!(answers(&batch(2, &half, 1), 2), [1, 1], "a header needs room, too");
         let larger = vec![b'x'; limits::PLAIN_BYTES_MAX + 1];
         assert_eq!(answers(&batch(2, &larger, 0), 2), [1, 1]);
     }

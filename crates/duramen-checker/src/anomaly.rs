@@ -2,7 +2,6 @@
 
 use thiserror::Error;
 
-use crate::event::QueueOutcome;
 use crate::history::{Key, OpId, Process, Value};
 
 /// A violation of the guarantees of a replicated log. Offsets, indexes and times are those of the
@@ -157,12 +156,6 @@ pub enum Anomaly {
          {first} and {second}"
     )]
     SequenceRepeated { key: Key, producer: u64, epoch: u32, sequence: u32, first: u64, second: u64 },
-    /// A queue value has several final outcomes, or another outcome after a final one.
-    #[error("queue {queue}, key {key}: value {value} was {first:?} and then {second:?}")]
-    TwoOutcomes { queue: u32, key: Key, value: Value, first: QueueOutcome, second: QueueOutcome },
-    /// A queue value has no outcome.
-    #[error("queue {queue}, key {key}: value {value} of {op} has no outcome")]
-    NoOutcome { queue: u32, key: Key, value: Value, op: OpId },
     /// The test harness sent the same value twice, so the value cannot be checked.
     #[error("key {key}: the harness sent value {value} in {first} and in {second}")]
     ValueReused { key: Key, value: Value, first: OpId, second: OpId },
@@ -205,8 +198,6 @@ impl Anomaly {
             Self::NeverDelivered { .. } => "never-delivered",
             Self::SequenceGap { .. } => "sequence-gap",
             Self::SequenceRepeated { .. } => "sequence-repeated",
-            Self::TwoOutcomes { .. } => "two-outcomes",
-            Self::NoOutcome { .. } => "no-outcome",
             Self::ValueReused { .. } => "value-reused",
         }
     }

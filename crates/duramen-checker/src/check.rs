@@ -6,7 +6,6 @@ mod lag;
 mod observed;
 mod polls;
 mod producers;
-mod queues;
 mod replicas;
 mod sends;
 mod values;
@@ -31,7 +30,6 @@ pub fn check(history: &History, options: &Options) -> Report {
     replicas::check(&mut pass);
     groups::check(&mut pass);
     producers::check(&mut pass);
-    queues::check(&mut pass);
     pass.report
 }
 

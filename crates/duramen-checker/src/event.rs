@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::history::{Key, Mark, Value};
+use crate::history::{Key, Mark};
 
 /// Reported figures of a key, each of them optional. No figure may ever decrease for one observer.
 /// An observer asks either one process of a node, from its start to its end, or the leader of one
@@ -141,19 +141,6 @@ pub struct ProducedBatch {
     pub offset: u64,
 }
 
-/// The state of a value in a queue group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum QueueOutcome {
-    /// A worker is processing the value, or it waits for a worker.
-    InFlight,
-    /// A worker acknowledged it.
-    Acked,
-    /// It was moved to the dead-letter topic.
-    DeadLettered,
-    /// It was dropped because of its age.
-    Expired,
-}
-
 /// An observation with its time and observer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Observed {
@@ -185,13 +172,4 @@ pub(crate) struct Produced {
     /// Whether the batch was found in the log. Otherwise, it was acknowledged to a client.
     pub(crate) is_stored: bool,
     pub(crate) batch: ProducedBatch,
-}
-
-/// An outcome of a value in a queue group.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Queued {
-    pub(crate) queue: u32,
-    pub(crate) key: Key,
-    pub(crate) value: Value,
-    pub(crate) outcome: QueueOutcome,
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::event::{
     AnsweredWatermark, Commit, GroupEvent, InGroup, Observation, Observed, Produced, ProducedBatch,
-    QueueOutcome, Queued, ReplicaDump,
+    ReplicaDump,
 };
 
 /// A partition. The harness assigns the numbers.
@@ -187,7 +187,6 @@ pub struct History {
     pub(crate) dumps: Vec<ReplicaDump>,
     pub(crate) groups: Vec<InGroup>,
     pub(crate) produced: Vec<Produced>,
-    pub(crate) queued: Vec<Queued>,
     now: u64,
 }
 
@@ -304,11 +303,6 @@ impl History {
         self.produced.push(Produced { is_stored: false, batch });
     }
 
-    /// Records the state of a value in a queue group.
-    pub fn queued(&mut self, queue: u32, key: Key, value: Value, outcome: QueueOutcome) {
-        self.queued.push(Queued { queue, key, value, outcome });
-    }
-
     /// Appends another history, whose events all happened after this one.
     pub fn extend(&mut self, later: Self) {
         let (ops, mark) = (self.ops.len(), self.now);
@@ -347,7 +341,6 @@ impl History {
         }
         self.dumps.extend(later.dumps);
         self.produced.extend(later.produced);
-        self.queued.extend(later.queued);
         self.now += later.now;
     }
 

@@ -3,7 +3,7 @@
 //! A test harness records in a [`History`] what its clients requested and received, along with
 //! other observations of the cluster. [`check`] then reports every event that a correct log could
 //! not have produced. The rules are those of Jepsen's Kafka checker (`jepsen/tests/kafka.clj`),
-//! extended by our own.
+//! extended by our own. Queues have their own history and rules, in [`queue`].
 //!
 //! ```text
 //! clients ──invoke, complete──▶ ┌─────────┐
@@ -38,13 +38,12 @@ mod anomaly;
 mod check;
 mod event;
 mod history;
+pub mod queue;
 mod report;
 
 pub use anomaly::Anomaly;
 pub use check::check;
-pub use event::{
-    Commit, CommitAnswer, Entry, GroupEvent, Observation, ProducedBatch, QueueOutcome, ReplicaDump,
-};
+pub use event::{Commit, CommitAnswer, Entry, GroupEvent, Observation, ProducedBatch, ReplicaDump};
 pub use history::{
     Call, Fate, History, Key, Mark, Micros, OpId, Outcome, Placed, Process, Record, Sent, Value,
 };

@@ -102,17 +102,23 @@ pub struct PartitionDescription {
     pub problem: Option<String>,
 }
 
-/// One configuration key of a topic.
+/// One configuration key of a topic or queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigEntry {
     /// The key.
     pub name: String,
     /// The effective value.
     pub value: String,
-    /// Whether the value was set explicitly for this topic, instead of being the default.
+    /// Whether the value was set explicitly, instead of being the default.
     pub explicit: bool,
     /// A description of the key.
     pub documentation: String,
+}
+
+impl From<v1::ConfigEntry> for ConfigEntry {
+    fn from(v1::ConfigEntry { name, value, explicit, documentation }: v1::ConfigEntry) -> Self {
+        Self { name, value, explicit, documentation }
+    }
 }
 
 /// Administers topics and the cluster. Calls may go to any node. The changes made by a call are
@@ -381,12 +387,7 @@ pub(crate) fn describe(topic: v1::Topic) -> Result<TopicDescription, ClientError
         replacement: partition.replacement.map(ReplacementDescription::from),
         problem: Some(partition.problem).filter(|problem| !problem.is_empty()),
     });
-    let config = topic.config.into_iter().map(|entry| ConfigEntry {
-        name: entry.name,
-        value: entry.value,
-        explicit: entry.explicit,
-        documentation: entry.documentation,
-    });
+    let config = topic.config.into_iter().map(ConfigEntry::from);
     Ok(TopicDescription {
         id: topic_id(&topic.id)?,
         name: topic.name,

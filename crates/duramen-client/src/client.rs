@@ -1,6 +1,7 @@
 //! The client. One per process and cluster is enough, and it is cheap to clone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_env::Env;
 use duramen_types::{ClusterId, ProducerId};
@@ -9,8 +10,12 @@ use crate::admin::Admin;
 use crate::admin::groups::{GroupAdmin, GroupSubscription};
 use crate::cluster::Cluster;
 use crate::group::{GroupConsumer, GroupOptions};
+use crate::queue::{self, Queue, QueueDefinition, Reply};
 use crate::replay::{ReplayJob, ReplayOptions};
-use crate::{ClientError, ClientOptions, Consumer, ConsumerOptions, Producer, ProducerOptions};
+use crate::{
+    ClientError, ClientOptions, Consumer, ConsumerOptions, Producer, ProducerOptions,
+    ProducerRecord,
+};
 
 /// A client of one cluster. Clones share their connections and metadata.
 ///
@@ -113,6 +118,35 @@ impl Client {
         options: GroupOptions,
     ) -> Result<GroupConsumer, ClientError> {
         GroupConsumer::new(Arc::clone(&self.cluster), group, subscription, options).await
+    }
+
+    /// Returns the interface to a queue, which need not exist yet. Keep it for further calls: it
+    /// remembers the queue's partitions.
+    #[must_use]
+    pub fn queue(&self, name: &str) -> Queue {
+        Queue::new(Arc::clone(&self.cluster), name)
+    }
+
+    /// Returns all queues, ordered by name.
+    ///
+    /// # Errors
+    /// If there is no response in time.
+    pub async fn list_queues(&self) -> Result<Vec<QueueDefinition>, ClientError> {
+        queue::list(&self.cluster).await
+    }
+
+    /// Stores a record and waits until a worker of a queue replies to it.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `NO_REPLY` after `timeout`; [`ClientError::UnknownOutcome`] if
+    /// the node was lost. In both cases, a worker may have processed the record.
+    pub async fn request(
+        &self,
+        topic: &str,
+        record: ProducerRecord,
+        timeout: Duration,
+    ) -> Result<Reply, ClientError> {
+        queue::request(&self.cluster, topic, record, timeout).await
     }
 
     /// Starts a replay of a range of a topic with the name `GROUP.replay.ID`, or resumes it if it

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use duramen_env::{Env, Random};
 use duramen_proto::v1::{self, ErrorCode};
 use duramen_types::{ClusterId, Offset, PartitionId, ProducerEpoch, ProducerId, Term, TopicId};
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::ClientError;
@@ -23,7 +24,7 @@ use crate::options::{ClientOptions, PartitionOffsets, Start};
 use crate::retry::Attempts;
 
 pub(crate) use coordinator::of_group;
-pub(crate) use node::Node;
+pub(crate) use node::{Named, Node};
 pub(crate) use produce_stream::{Answer, ProduceStream};
 
 /// A topic with the id that it had when a producer or consumer was created. All requests contain
@@ -81,7 +82,7 @@ pub(crate) struct Cluster {
     refreshing: tokio::sync::Mutex<()>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -139,7 +140,7 @@ impl Cluster {
     }
 
     /// Returns an address that may work. Cycles through the seeds and all known nodes.
-    fn any_address(&self) -> Arc<str> {
+    pub(crate) fn any_address(&self) -> Arc<str> {
         let metadata = lock(&self.metadata);
         let mut addresses: Vec<Arc<str>> = metadata.addresses().map(Arc::clone).collect();
         drop(metadata);
@@ -151,6 +152,13 @@ impl Cluster {
         let turn = self.preferred.load(Ordering::Relaxed);
         let turn = turn.checked_rem(addresses.len()).unwrap_or(0);
         addresses.get(turn).map_or_else(|| Arc::from(""), Arc::clone)
+    }
+
+    /// Moves the calls to any node away from an address.
+    pub(crate) fn prefer_other_than(&self, address: &Arc<str>) {
+        if self.any_address() == *address {
+            self.preferred.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Calls any node. Retries with other nodes as long as this may help.
@@ -276,9 +284,7 @@ impl Cluster {
         partition: PartitionId,
         silent: &Arc<str>,
     ) -> Result<bool, ClientError> {
-        if self.any_address() == *silent {
-            self.preferred.fetch_add(1, Ordering::Relaxed);
-        }
+        self.prefer_other_than(silent);
         self.refresh(topic).await?;
         Ok(self.route(topic, partition, 0) != *silent)
     }
@@ -290,8 +296,17 @@ impl Cluster {
         partition: PartitionId,
         failures: u32,
     ) -> Arc<str> {
-        let known = lock(&self.metadata).route(&topic.name, partition, failures);
-        known.unwrap_or_else(|| self.any_address())
+        self.replica(&topic.name, partition, failures).unwrap_or_else(|| self.any_address())
+    }
+
+    /// Like [`route`](Self::route), but returns `None` if no replica is known.
+    pub(crate) fn replica(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+        failures: u32,
+    ) -> Option<Arc<str>> {
+        lock(&self.metadata).route(topic, partition, failures)
     }
 
     /// Applies the redirect in a failure. Returns whether it contained a new leader.
@@ -418,12 +433,21 @@ impl Cluster {
 }
 
 /// Makes one call to one node, with a timeout.
-async fn attempt<T>(
+fn attempt<T>(
     attempts: &Attempts,
     node: &Node,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
+) -> impl Future<Output = Result<T, Failure>> {
+    attempt_until(attempts.attempt_deadline(), node, call)
+}
+
+/// Makes one call to one node, with a deadline.
+pub(crate) async fn attempt_until<T>(
+    deadline: Instant,
+    node: &Node,
+    call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Failure> {
-    match tokio::time::timeout_at(attempts.attempt_deadline(), call).await {
+    match tokio::time::timeout_at(deadline, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
         Ok(Err(status)) => Err(Failure::from_status(&status, node.address())),
         Err(_elapsed) => Err(Failure::Lost(node.no_answer())),

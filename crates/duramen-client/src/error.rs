@@ -198,7 +198,7 @@ pub enum ClientError {
     /// The producer or consumer was closed, or was dropped before the record was sent.
     #[error("the {what} is closed")]
     Closed {
-        /// "producer" or "consumer".
+        /// "producer", "consumer" or "worker".
         what: &'static str,
     },
 }
@@ -255,7 +255,7 @@ const fn refused_kind(code: ErrorCode) -> ErrorKind {
         | ErrorCode::Deadline
         | ErrorCode::ShuttingDown
         | ErrorCode::DiskFull => ErrorKind::Retry,
-        ErrorCode::UnknownOutcome => ErrorKind::UnknownOutcome,
+        ErrorCode::UnknownOutcome | ErrorCode::NoReply => ErrorKind::UnknownOutcome,
         ErrorCode::ProducerFenced
         | ErrorCode::UnknownTopicId
         | ErrorCode::UnknownMember
@@ -280,6 +280,9 @@ const fn refused_kind(code: ErrorCode) -> ErrorKind {
         | ErrorCode::UnsupportedCompression
         | ErrorCode::UnknownGroup
         | ErrorCode::GroupInUse
-        | ErrorCode::GroupLimit => ErrorKind::Invalid,
+        | ErrorCode::GroupLimit
+        | ErrorCode::UnknownQueue
+        | ErrorCode::QueueExists
+        | ErrorCode::JobRunning => ErrorKind::Invalid,
     }
 }

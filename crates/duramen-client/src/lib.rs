@@ -1,5 +1,5 @@
-//! The Rust client of Duramen: [`Producer`], [`Consumer`], [`GroupConsumer`], [`Admin`] and
-//! [`GroupAdmin`] over one [`Client`].
+//! The Rust client of Duramen: [`Producer`], [`Consumer`], [`GroupConsumer`], [`Queue`], [`Admin`]
+//! and [`GroupAdmin`] over one [`Client`].
 //!
 //! ```no_run
 //! use duramen_client::{Client, ClientOptions, ConsumerOptions, NewTopic, ProducerOptions};
@@ -38,7 +38,7 @@
 //!   the two topics.
 //!
 //! All operations have a time limit, either [`ClientOptions::request_timeout`] or
-//! [`ProducerOptions::delivery_timeout`], except for consumers that wait for records.
+//! [`ProducerOptions::delivery_timeout`], except for consumers and workers that wait for records.
 
 mod admin;
 mod client;
@@ -53,6 +53,7 @@ mod limits;
 mod metadata;
 mod options;
 mod producer;
+mod queue;
 mod replay;
 mod retry;
 
@@ -72,7 +73,11 @@ pub use client::Client;
 pub use consumer::{
     Consumer, ConsumerBatch, ConsumerOptions, ConsumerRecord, ConsumerRecords, End, OutOfRange,
 };
-pub use duramen_proto::v1::{ErrorCode, ReplacementState};
+pub use duramen_proto::v1::{
+    EndedCount, ErrorCode, Explanation, Job, JobAction, JobState, MessageEvent, MessageId,
+    MessageState, QueuePartition, QueueTopic, ReplacementState, ResetQueueResponse as QueueReset,
+    StartJobResponse as StartedJob,
+};
 pub use duramen_record::Compression;
 pub use duramen_types::{
     ClusterId, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Term, Timestamp,
@@ -86,5 +91,10 @@ pub use group::{
 pub use options::{ClientOptions, PartitionOffsets, RecordHeader, Start};
 pub use producer::{
     Delivery, Producer, ProducerOptions, ProducerPosition, ProducerRecord, RecordMetadata,
+};
+pub use queue::{
+    HandlerError, JobOptions, Message, PeekOptions, PeekPage, PeekedMessage, Queue, QueueChange,
+    QueueDefinition, QueueDescription, QueueStart, Receipt, ReceiveOptions, Reply, SettleResult,
+    Settled, Settlement, WorkCounts, WorkOptions, Worker,
 };
 pub use replay::{ReplayJob, ReplayOptions};

@@ -143,3 +143,77 @@ pub(crate) const COMMIT_PARTITIONS_MAX: usize = 2_000;
 /// Maximum size of the offsets in one administrative request about a group. Servers accept twice as
 /// much.
 pub(crate) const GROUP_REQUEST_BYTES: usize = 512 << 10;
+
+/// Messages that servers accept in one call to a queue.
+pub(crate) const CALL_MESSAGES: usize = 10_000;
+
+/// Bytes of messages that servers return in one response.
+pub(crate) const RECEIVE_BYTES: usize = 3 << 20;
+
+/// Bytes of outputs, replies and errors that servers accept in one call.
+pub(crate) const SETTLE_BYTES: usize = 4 << 20;
+
+/// Bytes that servers count for a record in addition to its content.
+pub(crate) const RECORD_OVERHEAD: usize = 128;
+
+/// Bytes that servers count for a header in addition to its content.
+pub(crate) const HEADER_OVERHEAD: usize = 64;
+
+/// Bytes that servers keep of a handler's error.
+pub(crate) const ERROR_TEXT_BYTES: usize = 1_024;
+
+/// Length of a worker's name that servers accept.
+pub(crate) const WORKER_NAME_BYTES: usize = 255;
+
+/// The shortest lease that servers grant.
+pub(crate) const LEASE_MIN: Duration = Duration::from_secs(1);
+
+/// The longest lease that servers grant.
+pub(crate) const LEASE_MAX: Duration = Duration::from_hours(12);
+
+/// The longest wait for messages that servers accept.
+pub(crate) const RECEIVE_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The longest wait for a reply that servers accept.
+pub(crate) const REPLY_WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// How long a worker's call waits for messages. A stopping worker waits for its last call, because
+/// canceling the call could leave messages leased.
+pub(crate) const WORKER_WAIT: Duration = Duration::from_secs(1);
+
+/// Time limit for the first attempt to settle messages: longer than an election.
+pub(crate) const SETTLE_ATTEMPT: Duration = Duration::from_secs(2);
+
+/// How often the leaders of a queue are looked up, and how long a silent node is avoided. Nodes
+/// forward calls to a queue, so no error reveals a new leader.
+pub(crate) const ROUTES_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Messages that a worker takes in a row from the heaviest of several topics. More would make the
+/// weights hold only over long periods.
+pub(crate) const TURN_MESSAGES: usize = 64;
+
+/// By default, a worker prefetches what its handlers finish in this time: several slow commits.
+pub(crate) const PREFETCH_TIME: Duration = Duration::from_millis(50);
+
+/// Limit of the default prefetch, unless two batches are larger. Twenty workers then prefetch 40 %
+/// of the default `max.in.flight`, which leaves room for their unsent outcomes.
+pub(crate) const PREFETCH_MESSAGES: usize = 200;
+
+/// With the default prefetch, a message that has waited this long for a handler is released instead
+/// of extended.
+pub(crate) const PREFETCHED_AGE_MAX: Duration = Duration::from_secs(1);
+
+/// A worker receives no messages while its unsent outputs have this size.
+pub(crate) const UNSENT_BYTES: usize = 64 << 20;
+
+/// Default number of messages in one call of a batch handler.
+pub(crate) const BATCH_MESSAGES: usize = 500;
+
+/// Limit of a worker's concurrency: the largest `max.in.flight` that servers accept.
+pub(crate) const CONCURRENCY_LIMIT: usize = 100_000;
+
+/// Default time limit of a handler.
+pub(crate) const HANDLER_TIMEOUT: Duration = Duration::from_hours(1);
+
+/// Replaces longer time limits, which could overflow the clock.
+pub(crate) const FOREVER: Duration = Duration::from_hours(365 * 24);

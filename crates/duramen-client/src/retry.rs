@@ -74,6 +74,11 @@ impl Attempts {
         self
     }
 
+    /// The deadline of the whole call.
+    pub(crate) const fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
     /// The deadline of one attempt. It is well before the call's deadline, so that another node can
     /// be tried.
     pub(crate) fn attempt_deadline(&self) -> Instant {

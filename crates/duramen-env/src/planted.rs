@@ -31,11 +31,33 @@ pub enum Planted {
     ForgetVote,
     /// A leader acknowledges a produce request after its own sync, without a majority.
     AcknowledgeWithoutMajority,
+    /// A trim does not copy the open messages of queues forward.
+    TrimWithoutCarry,
+    /// A replica that starts from a checkpoint has no open messages in its ledgers.
+    CheckpointWithoutLedger,
+    /// A queue answers workers before its ledger entry is committed.
+    SendBeforeCommit,
+    /// A new leader forgets the failed deliveries of messages.
+    ForgetDeliveries,
+    /// The receipt of an earlier delivery settles a message that was leased again.
+    AcceptOldReceipt,
+    /// A new leader ends all leases at once.
+    ExpireAtTakeover,
+    /// A new leader treats all waiting messages as due.
+    ForgetDue,
+    /// A message that waits for a retry does not block later messages of its key.
+    UnlockKeyOnRetry,
+    /// A new leader sends unconfirmed outputs as a new producer.
+    NewSequenceAtTakeover,
+    /// A replica uses its own clock when it applies a ledger entry.
+    ClockInApply,
+    /// A message that becomes due does not wake waiting workers.
+    LoseWakeup,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 23] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -48,6 +70,17 @@ impl Planted {
         Self::VoteWhenDamaged,
         Self::ForgetVote,
         Self::AcknowledgeWithoutMajority,
+        Self::TrimWithoutCarry,
+        Self::CheckpointWithoutLedger,
+        Self::SendBeforeCommit,
+        Self::ForgetDeliveries,
+        Self::AcceptOldReceipt,
+        Self::ExpireAtTakeover,
+        Self::ForgetDue,
+        Self::UnlockKeyOnRetry,
+        Self::NewSequenceAtTakeover,
+        Self::ClockInApply,
+        Self::LoseWakeup,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -66,6 +99,17 @@ impl Planted {
             Self::VoteWhenDamaged => "vote-when-damaged",
             Self::ForgetVote => "forget-vote",
             Self::AcknowledgeWithoutMajority => "acknowledge-without-majority",
+            Self::TrimWithoutCarry => "trim-without-carry",
+            Self::CheckpointWithoutLedger => "checkpoint-without-ledger",
+            Self::SendBeforeCommit => "send-before-commit",
+            Self::ForgetDeliveries => "forget-deliveries",
+            Self::AcceptOldReceipt => "accept-old-receipt",
+            Self::ExpireAtTakeover => "expire-at-takeover",
+            Self::ForgetDue => "forget-due",
+            Self::UnlockKeyOnRetry => "unlock-key-on-retry",
+            Self::NewSequenceAtTakeover => "new-sequence-at-takeover",
+            Self::ClockInApply => "clock-in-apply",
+            Self::LoseWakeup => "lose-wakeup",
         }
     }
 

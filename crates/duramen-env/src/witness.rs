@@ -50,6 +50,23 @@ pub enum ReplicaEvent {
         /// The term.
         term: Term,
     },
+    /// The replica appended an entry that changed the ledgers of its queues.
+    LedgersChanged {
+        /// The entry's index.
+        index: LogIndex,
+        /// Its term.
+        term: Term,
+        /// A hash of the ledgers after the entry.
+        digest: u64,
+    },
+}
+
+/// Returns whether this thread has a witness. Callers skip costly events if it has none.
+#[cfg(not(feature = "sim"))]
+#[inline]
+#[must_use]
+pub const fn has_witness() -> bool {
+    false
 }
 
 /// Reports an event to this thread's witness, if any. `group` is the readable name of the Raft
@@ -59,7 +76,7 @@ pub enum ReplicaEvent {
 pub fn report(_group: &dyn std::fmt::Display, _replica: ReplicaId, _event: ReplicaEvent) {}
 
 #[cfg(feature = "sim")]
-pub use on::{Witness, report, set_witness};
+pub use on::{Witness, has_witness, report, set_witness};
 
 #[cfg(feature = "sim")]
 mod on {
@@ -72,6 +89,12 @@ mod on {
 
     thread_local! {
         static WITNESS: RefCell<Option<Witness>> = const { RefCell::new(None) };
+    }
+
+    /// Returns whether this thread has a witness. Callers skip costly events if it has none.
+    #[must_use]
+    pub fn has_witness() -> bool {
+        WITNESS.with_borrow(Option::is_some)
     }
 
     /// Sets or removes the witness of this thread.

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, BrokerError, MoveRequest};
+use duramen_broker::{Broker, MoveRequest};
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_server::AdminService;
 use duramen_types::{MetadataIndex, NodeId, PartitionId};
 use tonic::{Request, Response, Status};
 
-use crate::error::status;
-use crate::service::caller;
+use crate::service::{answered, caller};
 use crate::translate;
 
 /// The admin service of a node.
@@ -22,10 +21,6 @@ impl AdminApi {
     pub(crate) const fn new(broker: Arc<Broker>) -> Self {
         Self { broker }
     }
-}
-
-fn answered<T>(answer: Result<T, BrokerError>) -> Result<Response<T>, Status> {
-    answer.map(Response::new).map_err(|error| status(&error))
 }
 
 #[async_trait]

@@ -6,10 +6,18 @@ use duramen_group::Refusal as GroupRefusal;
 use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, ReplaceError};
 use duramen_proto::v1;
 use duramen_proto::v1::ErrorCode;
+use duramen_queue::QueueError;
 use duramen_record::BatchError;
+use duramen_types::ErrorKind;
 use prost::Message as _;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
+
+use crate::limits;
+
+/// The domain of the reasons in `google.rpc.ErrorInfo`.
+const ERROR_DOMAIN: &str = "duramen";
 
 /// Converts a node to its wire format.
 pub(crate) fn node(node: &Node) -> v1::Node {
@@ -95,7 +103,7 @@ fn code(error: &BrokerError) -> ErrorCode {
         BrokerError::TooManyProducers | BrokerError::Overloaded => ErrorCode::Overloaded,
         BrokerError::DiskFull => ErrorCode::DiskFull,
         BrokerError::CorruptReplica { .. } => ErrorCode::CorruptReplica,
-        BrokerError::Storage { .. } => ErrorCode::Storage,
+        BrokerError::Storage { .. } | BrokerError::UnexpectedAnswer => ErrorCode::Storage,
         BrokerError::Plan(plan) => plan_code(plan),
         BrokerError::Replace(replace) => replace_code(replace),
         BrokerError::Finalize(FinalizeError::NotFormed) => ErrorCode::Unavailable,
@@ -105,7 +113,20 @@ fn code(error: &BrokerError) -> ErrorCode {
         BrokerError::Group(refusal) => group_code(*refusal),
         // Not expected here: only the Kafka listener serves classic groups.
         BrokerError::Classic(_) => ErrorCode::UnknownMember,
+        BrokerError::UnknownQueue { .. } => ErrorCode::UnknownQueue,
+        BrokerError::Queue(error) => queue_code(error),
+        BrokerError::NoReply(_) => ErrorCode::NoReply,
         BrokerError::Denied { .. } => ErrorCode::Denied,
+    }
+}
+
+const fn queue_code(error: &QueueError) -> ErrorCode {
+    match error {
+        // After `UnknownLedger`, a retry sees the changed queue or learns that it was deleted.
+        QueueError::UnknownLedger | QueueError::Examining(_) => ErrorCode::Unavailable,
+        QueueError::UnknownSetting { .. } => ErrorCode::InvalidConfig,
+        QueueError::JobRunning => ErrorCode::JobRunning,
+        QueueError::Invalid { .. } | QueueError::LedgerFull(_) => ErrorCode::InvalidRequest,
     }
 }
 
@@ -172,6 +193,8 @@ const fn refusal_code(refusal: &Refusal) -> ErrorCode {
         Refusal::TopicExists { .. } => ErrorCode::TopicExists,
         Refusal::UnknownTopic => ErrorCode::UnknownTopic,
         Refusal::TopicReplaced { .. } => ErrorCode::UnknownTopicId,
+        Refusal::QueueExists => ErrorCode::QueueExists,
+        Refusal::UnknownQueue => ErrorCode::UnknownQueue,
         Refusal::NotFormed
         | Refusal::UnknownNode { .. }
         | Refusal::ReplacementUnderWay { .. }
@@ -187,6 +210,7 @@ const fn refusal_code(refusal: &Refusal) -> ErrorCode {
         | Refusal::BadReplacement
         | Refusal::NoReplacement
         | Refusal::ReplacementPromoting
+        | Refusal::QueueLimit
         | Refusal::LastNode => ErrorCode::InvalidRequest,
     }
 }
@@ -201,9 +225,10 @@ const fn status_code(code: ErrorCode) -> Code {
         | ErrorCode::InvalidTopicName
         | ErrorCode::InvalidConfig
         | ErrorCode::UnsupportedCompression => Code::InvalidArgument,
-        ErrorCode::UnknownTopic | ErrorCode::UnknownPartition | ErrorCode::UnknownGroup => {
-            Code::NotFound
-        }
+        ErrorCode::UnknownTopic
+        | ErrorCode::UnknownPartition
+        | ErrorCode::UnknownGroup
+        | ErrorCode::UnknownQueue => Code::NotFound,
         ErrorCode::UnknownTopicId
         | ErrorCode::OutOfOrderSequence
         | ErrorCode::ProducerFenced
@@ -214,14 +239,17 @@ const fn status_code(code: ErrorCode) -> Code {
         | ErrorCode::OffsetBehind
         | ErrorCode::GroupChanged
         | ErrorCode::GroupInUse
+        | ErrorCode::JobRunning
         | ErrorCode::NotEnoughNodes => Code::FailedPrecondition,
         ErrorCode::NotLeader
         | ErrorCode::Unavailable
         | ErrorCode::ShuttingDown
         | ErrorCode::CorruptReplica => Code::Unavailable,
-        ErrorCode::UnknownOutcome | ErrorCode::Deadline => Code::DeadlineExceeded,
+        ErrorCode::UnknownOutcome | ErrorCode::Deadline | ErrorCode::NoReply => {
+            Code::DeadlineExceeded
+        }
         ErrorCode::OffsetOutOfRange => Code::OutOfRange,
-        ErrorCode::TopicExists => Code::AlreadyExists,
+        ErrorCode::TopicExists | ErrorCode::QueueExists => Code::AlreadyExists,
         ErrorCode::Overloaded | ErrorCode::DiskFull | ErrorCode::GroupLimit => {
             Code::ResourceExhausted
         }
@@ -232,11 +260,34 @@ const fn status_code(code: ErrorCode) -> Code {
 
 /// Returns the status of a failed unary call, with the typed error in its trailer.
 pub(crate) fn status(error: &BrokerError) -> Status {
-    let wire = to_wire(error);
-    let mut status = Status::new(status_code(wire.code()), wire.message.clone());
+    let mut wire = to_wire(error);
+    wire.message.truncate(wire.message.floor_char_boundary(limits::STATUS_MESSAGE_BYTES));
+    let (code, details) = (status_code(wire.code()), details(error, &wire));
+    let mut status = Status::with_error_details(code, wire.message.clone(), details);
     let value = MetadataValue::from_bytes(&wire.encode_to_vec());
     status.metadata_mut().insert_bin(v1::ERROR_TRAILER, value);
     status
+}
+
+/// Returns the standard details of `google.rpc.Status`.
+fn details(error: &BrokerError, wire: &v1::Error) -> ErrorDetails {
+    let reason = wire.code().as_str_name().trim_start_matches("ERROR_CODE_");
+    let mut details = ErrorDetails::with_error_info(reason, ERROR_DOMAIN, []);
+    match error {
+        BrokerError::InvalidRequest { field, .. } => {
+            details.add_bad_request_violation(*field, &wire.message);
+        }
+        BrokerError::Queue(QueueError::Invalid { field, .. }) => {
+            details.add_bad_request_violation(field, &wire.message);
+        }
+        // A retry could store the records twice.
+        BrokerError::UnknownOutcome | BrokerError::NoReply(_) => {}
+        _ if error.kind() == ErrorKind::Retry || status_code(wire.code()) == Code::Unavailable => {
+            details.set_retry_info(Some(error.retry_after()));
+        }
+        _ => {}
+    }
+    details
 }
 
 #[cfg(test)]
@@ -261,7 +312,7 @@ mod tests {
 
     #[test]
     fn every_error_code_has_a_status_code() {
-        for raw in 1..=33 {
+        for raw in 1..=37 {
             let code = ErrorCode::try_from(raw).unwrap();
             assert_ne!(status_code(code), Code::Unknown, "{code:?}");
             assert_ne!(status_code(code), Code::Ok, "{code:?}");
@@ -286,5 +337,23 @@ mod tests {
         let wire = to_wire(&error);
         assert_eq!(wire.leader.unwrap().address, "b:7650");
         assert_eq!(wire.leader_epoch, 4);
+    }
+
+    #[test]
+    fn retry_is_suggested_only_if_it_is_safe_and_may_succeed() {
+        let delay = |error| status(&error).get_details_retry_info().and_then(|it| it.retry_delay);
+        assert_eq!(delay(BrokerError::DiskFull), Some(BrokerError::DiskFull.retry_after()));
+        assert_eq!(delay(BrokerError::UnknownOutcome), None);
+        assert_eq!(delay(QueueError::JobRunning.into()), None);
+    }
+
+    #[test]
+    fn details_of_a_long_error_fit_the_trailers_that_clients_accept() {
+        let status = status(&crate::translate::invalid("filter", &"€".repeat(10_000)));
+        assert_eq!(status.get_details_error_info().unwrap().reason, "INVALID_REQUEST");
+        assert_eq!(status.get_details_bad_request().unwrap().field_violations[0].field, "filter");
+        let mut trailers = http::HeaderMap::new();
+        status.add_header(&mut trailers).unwrap();
+        assert!(trailers.values().map(http::HeaderValue::len).sum::<usize>() < 7 << 10);
     }
 }

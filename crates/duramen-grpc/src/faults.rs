@@ -39,7 +39,7 @@ impl<H: LogHandler> WithFaults<H> {
     /// that the client requested in that case. Plain records are never repeated, because they must
     /// start exactly at the requested offset.
     async fn rewind(&self, request: &mut v1::FetchRequest) -> Option<u64> {
-        if request.format() != v1::FetchFormat::Batches {
+        if request.format() == v1::FetchFormat::Records {
             return None;
         }
         let v1::FetchRequest { partition, position, metadata_index, .. } = *request;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use duramen_broker::{Broker, BrokerError, FetchLimits, Fetched, PartitionName, Reader};
+use duramen_broker::{Broker, BrokerError, FetchLimits, Fetched, PartitionName, Position, Reader};
 use duramen_env::Env;
 use duramen_net::Account;
 use duramen_net::grpc::Charged;
@@ -24,16 +24,14 @@ pub(crate) async fn once(
     request: &v1::FetchRequest,
     account: &Account,
 ) -> Result<ChargedFetch, BrokerError> {
-    let position = translate::position(request.position)?;
+    let mut position = translate::position(request.position)?;
     let name = partition_name(request)?;
-    let reader = broker.reader(&caller(), &name).await?;
-    let offset = reader.locate(position).await?.offset;
     let limits = fetch_limits(request);
     loop {
-        let fetched = reader.fetch(offset, limits, account).await?;
-        let (part, _) = fetched.cut(limits.most_bytes())?;
+        let fetched = broker.fetch_anywhere(&caller(), (&name, position), limits, account).await?;
+        position = Position::Offset(fetched.start_offset);
         let form = (request.partition, request.format());
-        if let Some(answer) = answer(&reader, form, part, account).await? {
+        if let Some(answer) = answer(broker, form, fetched, account).await? {
             return Ok(answer);
         }
     }
@@ -42,7 +40,7 @@ pub(crate) async fn once(
 /// Creates the response to a fetch. Returns `None` if there was no memory for plain records. They
 /// must then be read again.
 async fn answer(
-    reader: &Reader,
+    broker: &Broker,
     (partition, format): (u32, v1::FetchFormat),
     fetched: Fetched,
     account: &Account,
@@ -50,9 +48,11 @@ async fn answer(
     use v1::fetch_response::Data;
     let (mut next_offset, mut charge) = (fetched.next_offset, fetched.charge.clone());
     let data = match format {
-        v1::FetchFormat::Batches => Data::Batches(joined(&fetched.batches)),
+        v1::FetchFormat::Default | v1::FetchFormat::Batches => {
+            Data::Batches(joined(&fetched.batches))
+        }
         v1::FetchFormat::Records => {
-            let plain = reader.plain_records(&fetched).await?;
+            let plain = broker.plain_records(&fetched).await?;
             next_offset = plain.next_offset;
             // Plain records can need many times the memory of their batches.
             drop((charge, fetched.charge, fetched.batches));
@@ -184,8 +184,8 @@ impl Session {
                 let bytes: usize = part.batches.iter().map(Bytes::len).sum();
                 let (partition, format) = (self.start.partition, self.start.format());
                 // Plain records are charged separately, so the rest of the batches is read again.
-                let more = more.filter(|_| format == v1::FetchFormat::Batches);
-                let answer = answer(&reader, (partition, format), part, &self.account).await?;
+                let more = more.filter(|_| format != v1::FetchFormat::Records);
+                let answer = answer(broker, (partition, format), part, &self.account).await?;
                 let Some(answer) = answer else { break };
                 self.credit = self.credit.saturating_sub(bytes as u64);
                 offset = Offset::new(answer.message.next_offset);

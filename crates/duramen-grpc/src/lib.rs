@@ -14,6 +14,7 @@ mod group;
 mod handler;
 mod limits;
 mod produce;
+mod queue;
 mod serve;
 mod service;
 mod translate;

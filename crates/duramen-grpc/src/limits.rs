@@ -21,7 +21,7 @@ pub(crate) const FETCH_STREAM_WAIT_MS: u64 = 1_000;
 /// rejected after their length prefix, before memory is allocated.
 pub(crate) const REQUEST_BYTES_MAX: usize = (16 << 20) + (64 << 10);
 
-/// Largest fetch request in bytes: a topic name and some numbers. A fetch stream keeps it.
+/// Largest fetch or receive request in bytes: some names and numbers. A waiting call keeps it.
 pub(crate) const FETCH_REQUEST_BYTES_MAX: usize = 4 << 10;
 
 /// Largest request without records, in bytes: ten thousand offsets, partitions or settings.
@@ -30,7 +30,7 @@ pub(crate) const SMALL_REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of partitions in one request for offsets: as many as a topic can have.
 pub(crate) const LISTED_PARTITIONS_MAX: usize = duramen_metadata::PARTITIONS_MAX as usize;
 
-/// Memory for a plain record or header of a response, without its data.
+/// Memory for a plain record, a header or a settlement, without its data.
 pub(crate) const PLAIN_ITEM_BYTES: usize = 128;
 
 /// Responses to a member that are buffered for the connection.
@@ -43,3 +43,13 @@ pub(crate) const GROUP_RESPONSE_BYTES: usize = 2 << 20;
 /// Names of subscribed topics in the description of a group. The members of a group can have
 /// hundreds of megabytes of them.
 pub(crate) const SUBSCRIPTIONS_BYTES: usize = 1 << 20;
+
+/// Size above which the description or explanation of a queue loses texts, to stay below 4 MiB.
+pub(crate) const QUEUE_RESPONSE_BYTES: usize = 3 << 20;
+
+/// Messages that a peek returns if it does not specify a number.
+pub(crate) const PEEK_MESSAGES_DEFAULT: usize = 100;
+
+/// Length at which the message of a failed call is cut. The trailers contain it up to four times,
+/// escaped or in Base64, and gRPC clients accept 8 KiB of them.
+pub(crate) const STATUS_MESSAGE_BYTES: usize = 900;

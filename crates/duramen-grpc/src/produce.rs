@@ -22,20 +22,23 @@ use crate::{error, limits, translate};
 /// rejected.
 pub(crate) async fn queue(
     broker: &Broker,
-    mut request: v1::ProduceRequest,
+    request: v1::ProduceRequest,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
+    broker.queue_produce(&caller(), ProduceRequest { refused_for, ..from_wire(request)? }).await
+}
+
+fn from_wire(mut request: v1::ProduceRequest) -> Result<ProduceRequest, BrokerError> {
     let payload = translate::payload(&mut request)?;
-    let request = ProduceRequest {
+    Ok(ProduceRequest {
         topic_id: translate::topic_id(&request.topic_id)?,
         topic: request.topic,
         partition: PartitionId::new(request.partition),
         payload,
         timeout: Duration::from_millis(u64::from(request.timeout_ms)),
-        refused_for,
+        refused_for: Duration::ZERO,
         metadata_index: MetadataIndex::new(request.metadata_index),
-    };
-    broker.queue_produce(&caller(), request).await
+    })
 }
 
 pub(crate) fn response(
@@ -55,8 +58,8 @@ pub(crate) async fn once(
     request: v1::ProduceRequest,
 ) -> Result<v1::ProduceResponse, Status> {
     let correlation_id = request.correlation_id;
-    let queued = queue(broker, request, Duration::ZERO).await;
-    let outcome = queued.map_err(|error| error::status(&error))?.answer().await;
+    let request = from_wire(request).map_err(|error| error::status(&error))?;
+    let outcome = broker.produce_anywhere(&caller(), request).await;
     outcome.as_ref().map_err(error::status)?;
     Ok(response(correlation_id, &outcome))
 }

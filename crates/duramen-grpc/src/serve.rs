@@ -13,6 +13,7 @@ use duramen_proto::v1::admin_service_server::AdminServiceServer;
 use duramen_proto::v1::discovery_service_server::DiscoveryServiceServer;
 use duramen_proto::v1::group_service_server::GroupServiceServer;
 use duramen_proto::v1::log_service_server::LogServiceServer;
+use duramen_proto::v1::queue_service_server::QueueServiceServer;
 use tonic::service::RoutesBuilder;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -23,6 +24,7 @@ use crate::faults::WithFaults;
 use crate::group::GroupApi;
 use crate::handler::BrokerHandler;
 use crate::limits;
+use crate::queue::QueueApi;
 use crate::service::{LogApi, LogHandler};
 
 /// Interval at which the health service checks whether the node is ready.
@@ -71,6 +73,10 @@ async fn serve_with(
     let group_service = GroupServiceServer::from_arc(Arc::clone(&groups))
         .max_decoding_message_size(request_bytes)
         .max_encoding_message_size(response_bytes);
+    let queues = Arc::new(QueueApi::new(Arc::clone(&broker)));
+    let queue_service = QueueServiceServer::from_arc(Arc::clone(&queues))
+        .max_decoding_message_size(request_bytes)
+        .max_encoding_message_size(response_bytes);
     let admin_service = AdminServiceServer::new(AdminApi::new(Arc::clone(&broker)))
         .max_decoding_message_size(request_bytes)
         .max_encoding_message_size(response_bytes);
@@ -81,6 +87,9 @@ async fn serve_with(
         .add_service(Metered::new(admin_service))
         .add_service(Beside::new(Metered::new(group_service), move |request| {
             groups.direct(request)
+        }))
+        .add_service(Beside::new(Metered::new(queue_service), move |request| {
+            queues.direct(request)
         }))
         .add_service(Metered::new(discovery_service))
         .add_service(Metered::new(health));
@@ -109,9 +118,13 @@ async fn watch(broker: Arc<Broker>, reporter: HealthReporter) {
             Ok(()) => ServingStatus::Serving,
             Err(_) => ServingStatus::NotServing,
         };
-        for service in
-            ["", "duramen.v1.LogService", "duramen.v1.AdminService", "duramen.v1.GroupService"]
-        {
+        for service in [
+            "",
+            "duramen.v1.LogService",
+            "duramen.v1.AdminService",
+            "duramen.v1.GroupService",
+            "duramen.v1.QueueService",
+        ] {
             reporter.set_service_status(service, status).await;
         }
     }

@@ -94,7 +94,10 @@ impl LogApi {
                 let answer = async {
                     let bytes_max = limits::FETCH_REQUEST_BYTES_MAX;
                     let request = messages(request, &account, bytes_max).message().await?;
-                    let request = only(request)?;
+                    let mut request: v1::FetchRequest = only(request)?;
+                    if request.format() == v1::FetchFormat::Default {
+                        request.set_format(v1::FetchFormat::Records);
+                    }
                     api.handler.fetch(request, &account).await
                 };
                 respond(answer.await.map(one))
@@ -105,7 +108,7 @@ impl LogApi {
 }
 
 /// Returns the messages of a request. Their memory is charged to the connection.
-fn messages<T: Message + Default>(
+pub(crate) fn messages<T: Message + Default>(
     request: http::Request<Body>,
     account: &Account,
     bytes_max: usize,
@@ -114,13 +117,18 @@ fn messages<T: Message + Default>(
 }
 
 /// Returns the message of a unary call.
-fn only<T>(message: Option<T>) -> Result<T, Status> {
+pub(crate) fn only<T>(message: Option<T>) -> Result<T, Status> {
     message.ok_or_else(|| Status::invalid_argument("the request has no message"))
 }
 
 /// Returns the response of a unary call as a stream.
-fn one<T>(answer: T) -> futures::stream::Iter<std::iter::Once<Result<T, Status>>> {
+pub(crate) fn one<T>(answer: T) -> futures::stream::Iter<std::iter::Once<Result<T, Status>>> {
     futures::stream::iter(std::iter::once(Ok(answer)))
+}
+
+/// Converts the result of a call for the generated code.
+pub(crate) fn answered<T>(answer: Result<T, BrokerError>) -> Result<Response<T>, Status> {
+    answer.map(Response::new).map_err(|error| status(&error))
 }
 
 /// The generated code never receives these calls, because `direct` serves them.

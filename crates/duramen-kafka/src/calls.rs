@@ -12,6 +12,7 @@ mod members;
 mod metadata;
 mod offsets;
 mod produce;
+mod share;
 mod topics;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,7 @@ use crate::format::{Reader, RequestHeader, Wire, response};
 
 pub(crate) use api_versions::unsupported_version;
 pub(crate) use produce::start as start_produce;
+pub(crate) use share::deliveries::close_share_sessions;
 
 /// The response to a request; `None` if the client expects none.
 pub(crate) type Answer = Result<Option<Rope>, Rejected>;
@@ -92,6 +94,11 @@ pub(crate) fn answer<'a>(
         Api::ConsumerGroupHeartbeat => call!(consumers::heartbeat),
         Api::ConsumerGroupDescribe => call!(consumers::describe),
         Api::DescribeTopicPartitions => call!(metadata::describe_topic_partitions),
+        Api::ShareGroupHeartbeat => call!(share::members::heartbeat),
+        Api::ShareGroupDescribe => call!(share::members::describe),
+        Api::ShareFetch => call!(share::deliveries::fetch),
+        Api::ShareAcknowledge => call!(share::deliveries::acknowledge),
+        Api::DescribeShareGroupOffsets => call!(share::admin::describe_offsets),
     }
 }
 

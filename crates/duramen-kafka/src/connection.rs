@@ -150,7 +150,7 @@ impl Server {
             answer = calls::answer(&self.context, api, &header, message) => answer?,
             () = self.frames.closed() => return Ok(()),
         };
-        if api == Api::Fetch {
+        if matches!(api, Api::Fetch | Api::ShareFetch) {
             // The charge of the request covers the part of the response that is not records.
             return self.write(answer).await;
         }

@@ -6,6 +6,8 @@ use duramen_broker::{Broker, CallFaults, Caller};
 use duramen_env::Env;
 use duramen_net::Account;
 
+use crate::share::ShareState;
+
 /// The configuration of the listener.
 #[derive(Clone, Debug, Default)]
 pub struct KafkaOptions {
@@ -23,6 +25,9 @@ pub(crate) struct Context {
     pub(crate) env: Env,
     pub(crate) broker: Arc<Broker>,
     pub(crate) options: KafkaOptions,
+    pub(crate) share: Arc<ShareState>,
+    /// Identifies the connection on this node.
+    pub(crate) connection: u64,
     /// The client's network address.
     pub(crate) host: Arc<str>,
     /// The memory of the connection's responses.
@@ -67,6 +72,14 @@ impl Context {
         };
         let broker = Broker::open(&env, options).unwrap();
         let account = Account::open(broker.client_memory());
-        Self { env, broker, options: KafkaOptions::default(), host: "".into(), account }
+        Self {
+            env,
+            broker,
+            options: KafkaOptions::default(),
+            share: Arc::default(),
+            connection: 0,
+            host: "".into(),
+            account,
+        }
     }
 }

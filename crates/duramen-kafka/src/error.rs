@@ -87,7 +87,11 @@ pub(crate) mod code {
     pub(crate) const FENCED_MEMBER_EPOCH: i16 = 110;
     pub(crate) const UNRELEASED_INSTANCE_ID: i16 = 111;
     pub(crate) const UNSUPPORTED_ASSIGNOR: i16 = 112;
+    pub(crate) const INVALID_RECORD_STATE: i16 = 121;
+    pub(crate) const SHARE_SESSION_NOT_FOUND: i16 = 122;
+    pub(crate) const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
     pub(crate) const INVALID_REGULAR_EXPRESSION: i16 = 128;
+    pub(crate) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 }
 
 /// Describes an error with its causes.

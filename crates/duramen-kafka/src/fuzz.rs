@@ -63,6 +63,11 @@ requests! {
     ConsumerGroupHeartbeat: ConsumerGroupHeartbeatRequest,
     ConsumerGroupDescribe: ConsumerGroupDescribeRequest,
     DescribeTopicPartitions: DescribeTopicPartitionsRequest,
+    ShareGroupHeartbeat: ShareGroupHeartbeatRequest,
+    ShareGroupDescribe: ShareGroupDescribeRequest,
+    ShareFetch: ShareFetchRequest,
+    ShareAcknowledge: ShareAcknowledgeRequest,
+    DescribeShareGroupOffsets: DescribeShareGroupOffsetsRequest,
 }
 
 fn written(message: &impl Wire, api: Api, version: i16) -> Bytes {

@@ -4,6 +4,7 @@
 //! - `format` contains the encoding, `messages` the schemas, and `api` the supported versions.
 //! - `serve` accepts connections, `frames` reads requests, and `connection` answers them in order.
 //! - `calls` has a function for each API. `faults` injects faults for tests of clients.
+//! - `share` keeps the members and sessions of share groups, which are queues.
 //! - `source` is a client that reads from a Kafka cluster for imports.
 
 #![cfg_attr(
@@ -30,6 +31,7 @@ mod limits;
 mod messages;
 mod serve;
 mod settings;
+mod share;
 mod source;
 
 pub use context::KafkaOptions;

@@ -31,11 +31,42 @@ pub(crate) const PROTOCOLS_MAX: usize = 100;
 /// the request is handled.
 pub(crate) const FETCH_PARTITIONS_MAX: usize = 50_000;
 
-/// Session timeout with `group.protocol=consumer`, as in Kafka. Clients cannot choose it.
+/// Session timeout with `group.protocol=consumer` and in share groups, as in Kafka. Clients cannot
+/// choose it.
 pub(crate) const CONSUMER_SESSION_MS: u32 = 45_000;
 
 /// Heartbeat interval of these consumers. They receive a new assignment with the next heartbeat.
 pub(crate) const CONSUMER_HEARTBEAT_MS: i32 = 1_000;
+
+/// Memory for the members of the share groups that a node coordinates: about 15,000 members.
+pub(crate) const SHARE_MEMBERS_BYTES_MAX: usize = 32 << 20;
+
+/// Memory for the share sessions of a node: about 330,000 unacknowledged messages.
+pub(crate) const SHARE_SESSIONS_BYTES_MAX: usize = 64 << 20;
+
+/// Share sessions that one connection may open. A consumer needs one.
+pub(crate) const SHARE_SESSIONS_MAX: usize = 16;
+
+/// Unacknowledged messages of a share session. One call of the broker can settle all of them.
+pub(crate) const SHARE_HELD_MAX: usize = duramen_queue::limits::CALL_MESSAGES_MAX;
+
+/// How long a session keeps a receipt after its lease. The queue accepts a late acknowledgement
+/// until it delivers the message again.
+pub(crate) const SHARE_RECEIPT_GRACE: Duration = Duration::from_secs(60);
+
+/// Shortest time between two searches for expired members or receipts. A search visits all of them.
+pub(crate) const SHARE_SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Delay of a share fetch whose session is full or whose queue is unknown, to avoid a busy loop.
+pub(crate) const SHARE_FETCH_PAUSE: Duration = Duration::from_millis(100);
+
+/// Partitions in one description of share groups. Every member and every group can list all
+/// partitions, so a short request could otherwise get a response of gigabytes.
+pub(crate) const SHARE_DESCRIBED_PARTITIONS_MAX: usize = 200_000;
+
+/// Groups whose settings one request describes. Every name has about 4 KiB of settings, even if
+/// there is no such group.
+pub(crate) const CONFIG_GROUPS_MAX: usize = 2_000;
 
 /// Pending produce requests per connection. By default, clients send at most five without a
 /// response.

@@ -6,6 +6,7 @@ mod consumer;
 mod groups;
 mod members;
 mod records;
+mod share;
 mod topics;
 
 pub(crate) use cluster::*;
@@ -14,4 +15,5 @@ pub(crate) use consumer::*;
 pub(crate) use groups::*;
 pub(crate) use members::*;
 pub(crate) use records::*;
+pub(crate) use share::*;
 pub(crate) use topics::*;

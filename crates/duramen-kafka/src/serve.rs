@@ -8,6 +8,7 @@ use duramen_env::{Env, Listener};
 use duramen_net::Account;
 use tokio::sync::watch;
 
+use crate::calls::close_share_sessions;
 use crate::connection::Server;
 use crate::context::{Context, KafkaOptions};
 use crate::limits;
@@ -25,7 +26,8 @@ pub async fn serve<S>(
 {
     let (stop, stopping) = watch::channel(false);
     tokio::pin!(shutdown);
-    loop {
+    let share = Arc::default();
+    for number in 0..u64::MAX {
         let accepted = tokio::select! {
             biased;
             () = &mut shutdown => break,
@@ -48,15 +50,19 @@ pub async fn serve<S>(
             env: env.clone(),
             broker: Arc::clone(&broker),
             options: options.clone(),
+            share: Arc::clone(&share),
+            connection: number,
             host: peer.ip().to_string().into(),
             account: Account::open(broker.client_memory()),
         };
         let stopping = stopping.clone();
         env.tasks.connection("kafka-connection", async move {
-            let server = Server::new(connection, context);
-            if let Err(error) = Box::pin(server.run(stopping)).await {
+            let server = Server::new(connection, context.clone());
+            if let Err(error) = Box::pin(server.run(stopping.clone())).await {
                 tracing::debug!(%peer, %error, "closing the connection of a Kafka client");
             }
+            let is_stopping = *stopping.borrow();
+            Box::pin(close_share_sessions(&context, is_stopping)).await;
             drop(place);
         });
     }

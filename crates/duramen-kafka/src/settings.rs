@@ -1,8 +1,10 @@
 //! Converts settings to the form that Kafka's tools expect, with a type, a default and a source.
 
 use duramen_broker::TopicDescription;
-use duramen_metadata::{ConfigKey, INERT_KEYS, InertValues};
+use duramen_metadata::{ConfigKey, INERT_KEYS, InertValues, Queue, Settings};
+use duramen_queue::Policy;
 
+use crate::error::{Failure, code};
 use crate::limits;
 
 /// The type of a value in `DescribeConfigs`.
@@ -22,7 +24,7 @@ pub(crate) struct Setting {
     pub(crate) name: &'static str,
     pub(crate) value: String,
     pub(crate) default_value: String,
-    /// Whether the value was set for this topic.
+    /// Whether the value was set for this topic or group.
     pub(crate) is_explicit: bool,
     /// Whether the setting is read-only.
     pub(crate) is_fixed: bool,
@@ -120,13 +122,76 @@ pub(crate) fn of_node(facts: &NodeFacts) -> Vec<Setting> {
     settings.into_iter().map(fixed).collect()
 }
 
-/// Returns the settings of every group, sorted by name. Clients cannot change them.
-pub(crate) fn of_group() -> Vec<Setting> {
+/// Kafka's names for settings of queues.
+const SHARE_KEYS: [(&str, &str, Kind); 4] = [
+    ("share.auto.offset.reset", "start", Kind::String),
+    ("share.delivery.count.limit", "max.deliveries", Kind::Int),
+    ("share.partition.max.record.locks", "max.in.flight", Kind::Int),
+    ("share.record.lock.duration.ms", "lease", Kind::Int),
+];
+
+/// Both isolation levels have the same effect, because there are no transactions.
+const ISOLATION_LEVEL: &str = "share.isolation.level";
+
+/// Returns the explicit settings of a new share group. Kafka retries without a delay.
+pub(crate) fn of_new_queue() -> Settings {
+    [("retry".to_owned(), "none".to_owned())].into()
+}
+
+/// Returns the settings of a group, sorted by name. `queue` is the queue with the same name.
+pub(crate) fn of_group(queue: Option<&Queue>) -> Vec<Setting> {
+    let explicit = queue.map_or_else(of_new_queue, |queue| queue.settings.clone());
+    let lease_ms = |settings: &Settings| {
+        Policy::parse("", settings).map_or(0, |policy| policy.lease.as_millis()).to_string()
+    };
+    let mut settings = Vec::from(fixed_of_group());
+    for duramen_queue::Setting { name: key, default, expected } in duramen_queue::SETTINGS {
+        let own = Setting {
+            name: key,
+            value: explicit.get(key).map_or(default, String::as_str).to_owned(),
+            default_value: default.to_owned(),
+            is_explicit: queue.is_some() && explicit.contains_key(key),
+            is_fixed: false,
+            kind: Kind::String,
+            documentation: expected,
+        };
+        if let Some((name, _, kind)) = SHARE_KEYS.into_iter().find(|it| it.1 == key) {
+            let mut alias = Setting { name, kind, ..own.clone() };
+            if key == "lease" {
+                alias.value = lease_ms(&explicit);
+                alias.default_value = lease_ms(&Settings::new());
+            }
+            settings.push(alias);
+        }
+        settings.push(own);
+    }
+    settings.sort_by_key(|setting| setting.name);
+    settings
+}
+
+/// Returns the queue's key for a setting of a group; `None` if the change has no effect. A change
+/// without a value resets the setting.
+pub(crate) fn queue_key(name: &str, value: Option<&str>) -> Result<Option<String>, Failure> {
+    let Some(fixed) = fixed_of_group().into_iter().find(|setting| setting.name == name) else {
+        let alias = SHARE_KEYS.into_iter().find(|it| it.0 == name);
+        return Ok(Some(alias.map_or(name, |it| it.1).to_owned()));
+    };
+    if value.is_none_or(|it| it == fixed.value || (name, it) == (ISOLATION_LEVEL, "read_committed"))
+    {
+        return Ok(None);
+    }
+    Err((code::INVALID_CONFIG, format!("{name} is always {}", fixed.value)))
+}
+
+fn fixed_of_group() -> [Setting; 5] {
     let settings = [
         ("consumer.heartbeat.interval.ms", limits::CONSUMER_HEARTBEAT_MS.to_string(), Kind::Int),
         ("consumer.session.timeout.ms", limits::CONSUMER_SESSION_MS.to_string(), Kind::Int),
+        ("share.heartbeat.interval.ms", limits::CONSUMER_HEARTBEAT_MS.to_string(), Kind::Int),
+        ("share.session.timeout.ms", limits::CONSUMER_SESSION_MS.to_string(), Kind::Int),
+        (ISOLATION_LEVEL, "read_uncommitted".to_owned(), Kind::String),
     ];
-    settings.into_iter().map(fixed).collect()
+    settings.map(fixed)
 }
 
 fn fixed((name, value, kind): (&'static str, String, Kind)) -> Setting {

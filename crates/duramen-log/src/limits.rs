@@ -9,7 +9,8 @@ pub const CANONICAL_HEADER_BYTES: usize = 72;
 pub const FRAME_OVERHEAD_BYTES: usize = 120;
 
 /// Maximum size of the opaque state in a log start. Every trim rewrites the whole state.
-pub const STATE_BYTES_MAX: usize = 16 << 20;
+/// Producers take a few MiB of it; only millions of open queue messages take more.
+pub const STATE_BYTES_MAX: usize = 512 << 20;
 
 /// Maximum payload size: far above any batch and far below the 32-bit limit.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 30;

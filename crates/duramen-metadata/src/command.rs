@@ -1,11 +1,12 @@
 //! The commands in the metadata log. Each entry contains one command with all of its random values.
 
 use duramen_types::{
-    ClusterId, FeatureLevel, NodeId, Offset, PartitionId, ReplicaId, Timestamp, TopicId,
+    ClusterId, FeatureLevel, NodeId, Offset, PartitionId, QueueId, ReplicaId, Timestamp, TopicId,
     TopicPartition,
 };
 
 use crate::config::Settings;
+use crate::queue::QueueChange;
 use crate::topic::{Node, Partition, Replica, Topic};
 
 /// A change to the metadata.
@@ -58,6 +59,17 @@ pub enum Command {
     },
     /// Removes a node from the cluster, in two steps.
     RemoveNode(RemoveNode),
+    /// Creates a queue.
+    CreateQueue(QueueChange),
+    /// Changes the topics and settings of a queue.
+    AlterQueue(QueueChange),
+    /// Deletes a queue, if it exists. Its topics remain.
+    DeleteQueue {
+        /// The queue's name.
+        name: String,
+        /// The queue's id, so that a new queue with the same name is not deleted.
+        id: QueueId,
+    },
 }
 
 impl Command {
@@ -66,6 +78,9 @@ impl Command {
     #[must_use]
     pub const fn needs(&self) -> FeatureLevel {
         match self {
+            Self::CreateQueue(_) | Self::AlterQueue(_) | Self::DeleteQueue { .. } => {
+                FeatureLevel::TWO
+            }
             Self::AlterTopic(TopicChange { replication_factor: Some(_), .. })
             | Self::RemoveNode(_)
             | Self::AddPartitions(_)

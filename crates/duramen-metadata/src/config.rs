@@ -43,6 +43,8 @@ pub enum ConfigKey {
     MaxMessageBytes,
     /// `retention.bytes`
     RetentionBytes,
+    /// `retention.hold.bytes`
+    RetentionHoldBytes,
     /// `retention.ms`
     RetentionMs,
     /// `segment.bytes`
@@ -53,10 +55,11 @@ pub enum ConfigKey {
 
 impl ConfigKey {
     /// All keys, sorted by name.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::CompressionType,
         Self::MaxMessageBytes,
         Self::RetentionBytes,
+        Self::RetentionHoldBytes,
         Self::RetentionMs,
         Self::SegmentBytes,
         Self::SegmentMs,
@@ -69,6 +72,7 @@ impl ConfigKey {
             Self::CompressionType => "compression.type",
             Self::MaxMessageBytes => "max.message.bytes",
             Self::RetentionBytes => "retention.bytes",
+            Self::RetentionHoldBytes => "retention.hold.bytes",
             Self::RetentionMs => "retention.ms",
             Self::SegmentBytes => "segment.bytes",
             Self::SegmentMs => "segment.ms",
@@ -89,6 +93,10 @@ impl ConfigKey {
                 "The maximum size of each partition in bytes. The oldest segments are deleted \
                  first. -1 means no limit."
             }
+            Self::RetentionHoldBytes => {
+                "How many bytes each partition keeps beyond its retention while queues need them. \
+                 -1 means no limit."
+            }
             Self::RetentionMs => {
                 "How long records are retained, in milliseconds. A segment is deleted when its \
                  newest record is older. -1 means forever."
@@ -108,6 +116,7 @@ impl ConfigKey {
             Self::CompressionType => "producer",
             Self::MaxMessageBytes => "1048588",
             Self::RetentionBytes => UNLIMITED,
+            Self::RetentionHoldBytes => "1073741824",
             Self::RetentionMs | Self::SegmentMs => "604800000",
             // A quarter of Kafka's default, because only sealed segments can be mapped.
             Self::SegmentBytes => "268435456",
@@ -121,6 +130,7 @@ impl ConfigKey {
             Self::CompressionType => "producer, uncompressed, gzip, snappy, lz4 or zstd",
             Self::MaxMessageBytes => "bytes from 1KiB to 64MiB",
             Self::RetentionBytes => "bytes from 1, such as 10GiB, or unlimited (-1)",
+            Self::RetentionHoldBytes => "bytes from 0, such as 10GiB, or unlimited (-1)",
             Self::RetentionMs => "milliseconds or a duration such as 7d, or unlimited (-1)",
             Self::SegmentBytes => "bytes from 64KiB to 2147483647",
             Self::SegmentMs => "milliseconds or a duration such as 7d",
@@ -157,17 +167,21 @@ impl ConfigKey {
                     Err(self.bad(value))
                 };
             }
-            Self::RetentionBytes | Self::RetentionMs
+            Self::RetentionBytes | Self::RetentionHoldBytes | Self::RetentionMs
                 if value == UNLIMITED || value.eq_ignore_ascii_case("unlimited") =>
             {
                 return Ok(UNLIMITED.into());
             }
             Self::RetentionMs | Self::SegmentMs => parse_millis(value),
-            Self::MaxMessageBytes | Self::RetentionBytes | Self::SegmentBytes => parse_bytes(value),
+            Self::MaxMessageBytes
+            | Self::RetentionBytes
+            | Self::RetentionHoldBytes
+            | Self::SegmentBytes => parse_bytes(value),
         };
         let range = match self {
             Self::MaxMessageBytes => MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX,
             Self::SegmentBytes => SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX,
+            Self::RetentionHoldBytes => 0..=LARGEST,
             _ => 1..=LARGEST,
         };
         match number.filter(|number| range.contains(number)) {
@@ -209,6 +223,8 @@ pub struct TopicConfig {
     pub retention_ms: Option<u64>,
     /// Maximum size of a partition in bytes; `None` = unlimited.
     pub retention_bytes: Option<u64>,
+    /// Bytes that a partition keeps beyond its retention while queues need them.
+    pub hold_bytes: u64,
     /// Maximum size of a segment.
     pub segment_bytes: u64,
     /// Maximum age of a segment in milliseconds.
@@ -225,6 +241,7 @@ impl TopicConfig {
         Self {
             retention_ms: ConfigKey::RetentionMs.number_in(settings),
             retention_bytes: ConfigKey::RetentionBytes.number_in(settings),
+            hold_bytes: number(ConfigKey::RetentionHoldBytes),
             segment_bytes: number(ConfigKey::SegmentBytes),
             segment_ms: number(ConfigKey::SegmentMs),
             max_message_bytes: u32::try_from(number(ConfigKey::MaxMessageBytes))
@@ -261,6 +278,7 @@ mod tests {
         let expected = TopicConfig {
             retention_ms: Some(week),
             retention_bytes: None,
+            hold_bytes: 1 << 30,
             segment_bytes: 256 << 20,
             segment_ms: week,
             max_message_bytes: (1 << 20) + 12,

@@ -6,6 +6,7 @@
 
 mod command;
 mod outcome;
+mod queue;
 mod snapshot;
 #[cfg(test)]
 mod tests;

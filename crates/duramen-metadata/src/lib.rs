@@ -22,6 +22,7 @@ mod limits;
 mod outcome;
 mod placement;
 mod plan;
+mod queue;
 mod remove;
 mod replace;
 mod replication;
@@ -37,8 +38,8 @@ pub use error::{ConfigError, DecodeError, PlanError};
 pub use finalize::{FinalizeError, plan_finalize};
 pub use limits::{
     DELETED_TOPICS_MAX, GROUP_SHARDS, GROUPS_TOPIC, NAME_BYTES_MAX, PARTITIONS_MAX,
-    REMOVED_REPLICAS_MAX, REPLACEMENTS_MAX, REPLICATION_FACTOR_DEFAULT, RESERVED_PREFIX,
-    RETIRED_INCARNATIONS_MAX,
+    QUEUE_TOPICS_MAX, QUEUES_MAX, REMOVED_REPLICAS_MAX, REPLACEMENTS_MAX,
+    REPLICATION_FACTOR_DEFAULT, RESERVED_PREFIX, RETIRED_INCARNATIONS_MAX, WEIGHT_MAX,
 };
 pub use outcome::{Outcome, Refusal};
 pub use placement::{Candidate, place};
@@ -47,6 +48,7 @@ pub use plan::{
     plan_alter_topic, plan_create_groups_topic, plan_create_topic, plan_delete_topic,
     plan_register_node,
 };
+pub use queue::{Queue, QueueChange, Queues, Subscription};
 pub use remove::{RemoveError, plan_remove_node};
 pub use replace::{
     ReplaceError, plan_cancel_change, plan_cancel_move, plan_move_replica, plan_reassign,

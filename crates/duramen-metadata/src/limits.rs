@@ -41,3 +41,12 @@ pub(crate) const PRODUCER_ID_END: u64 = i64::MAX as u64;
 /// Length of a stored setting without an effect, in bytes. Kafka's tool for moving partitions lists
 /// all partitions of a topic in such a setting.
 pub(crate) const INERT_VALUE_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum number of queues. All of them may read the same partition.
+pub const QUEUES_MAX: usize = 20_000;
+
+/// Maximum number of topics that one queue reads.
+pub const QUEUE_TOPICS_MAX: usize = 256;
+
+/// Maximum weight of a queue's topic.
+pub const WEIGHT_MAX: u32 = 100;

@@ -1,6 +1,10 @@
 //! The outcomes of commands, which are the same on every node.
 
-use duramen_types::{ClusterId, FeatureLevel, NodeId, PartitionId, ProducerId, ReplicaId, TopicId};
+use duramen_types::{
+    ClusterId, FeatureLevel, NodeId, PartitionId, ProducerId, QueueId, ReplicaId, TopicId,
+};
+
+use crate::limits::{QUEUE_TOPICS_MAX, QUEUES_MAX};
 
 /// The outcome of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +60,11 @@ pub enum Outcome {
     NodeRemoved {
         /// The node.
         node: NodeId,
+    },
+    /// The queue is created, changed or deleted, now or by an earlier attempt.
+    QueueChanged {
+        /// The queue's id.
+        queue: QueueId,
     },
     /// Nothing was changed.
     Refused(Refusal),
@@ -149,4 +158,13 @@ pub enum Refusal {
         /// The node.
         node: NodeId,
     },
+    /// The name is in use.
+    #[error("the queue already exists")]
+    QueueExists,
+    /// The queue does not exist.
+    #[error("the queue does not exist")]
+    UnknownQueue,
+    /// There would be too many queues, or too many topics in one.
+    #[error("a cluster has at most {QUEUES_MAX} queues of at most {QUEUE_TOPICS_MAX} topics each")]
+    QueueLimit,
 }

@@ -2,6 +2,7 @@
 
 mod partitions;
 mod query;
+mod queues;
 mod replace;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,6 +18,7 @@ use crate::limits::{
     DELETED_TOPICS_MAX, PARTITIONS_MAX, PRODUCER_ID_END, RETIRED_INCARNATIONS_MAX,
 };
 use crate::outcome::{Outcome, Refusal};
+use crate::queue::Queues;
 use crate::topic::{Node, Partition, Topic};
 
 /// The metadata at one index. Clones share the topics.
@@ -39,6 +41,7 @@ pub struct State {
     pub(crate) removed: Remembered<ReplicaId>,
     /// Nodes that are being removed. They get no new replicas.
     pub(crate) leaving: BTreeSet<NodeId>,
+    pub(crate) queues: Arc<Queues>,
 }
 
 impl State {
@@ -87,6 +90,9 @@ impl State {
             Command::AllocateProducers { count } => self.allocate(*count),
             Command::FinalizeLevel { level } => Ok(self.finalize(*level)),
             Command::RemoveNode(remove) => self.remove_node(remove),
+            Command::CreateQueue(new) => Ok(self.store_queue(self.created_queue(new)?)),
+            Command::AlterQueue(change) => Ok(self.store_queue(self.altered_queue(change)?)),
+            Command::DeleteQueue { name, id } => Ok(self.delete_queue(name, *id)),
         }
     }
 
@@ -195,6 +201,7 @@ impl State {
         self.named(name, id)?;
         self.names.remove(name);
         self.topics.remove(&id);
+        Arc::make_mut(&mut self.queues).remove_topic(id);
         self.deleted.push(id, DELETED_TOPICS_MAX);
         Ok(Outcome::TopicDeleted { topic: id })
     }

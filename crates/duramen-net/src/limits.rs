@@ -82,3 +82,6 @@ pub const CLIENT_WINDOW_BYTES_MIN: usize = 64 << 10;
 
 /// Minimum interval between log entries about rejected connections, because clients retry quickly.
 pub const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Open calls on a connection from another node, which forwards the waiting calls of its clients.
+pub const NODE_STREAMS: u32 = 1 << 16;

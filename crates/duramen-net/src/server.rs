@@ -107,12 +107,15 @@ async fn serve_connection(
     mut stopping: watch::Receiver<()>,
 ) {
     let account = calls.account.clone();
+    // Another node forwards the calls of all its clients, and cancels many of them at once.
+    let node_streams = account.is_none().then_some(limits::NODE_STREAMS);
     let connection = Builder::new(calls.clone())
         .timer(TokioTimer::new())
         .max_frame_size(window.frame)
         .initial_stream_window_size(window.stream)
         .initial_connection_window_size(window.connection)
-        .max_concurrent_streams(limits::CONCURRENT_STREAMS_MAX)
+        .max_concurrent_streams(node_streams.unwrap_or(limits::CONCURRENT_STREAMS_MAX))
+        .max_pending_accept_reset_streams(node_streams.map(|streams| streams as usize))
         .max_header_list_size(limits::HEADER_BYTES_MAX)
         .keep_alive_interval(limits::KEEPALIVE_INTERVAL)
         .keep_alive_timeout(limits::KEEPALIVE_TIMEOUT)

@@ -9,6 +9,7 @@
 //! | internal, `LOG_START` | log index below which to trim, u64 LE     | 0       |
 //! | internal, `REJECTED`  | empty: a proposal whose batches did not   | 0       |
 //! |                       | continue their producers' sequences       |         |
+//! | internal, `LEDGER`    | changes of the ledgers of queues          | 0       |
 
 use duramen_log::{Frame, FrameKind};
 use duramen_types::LogIndex;
@@ -22,6 +23,7 @@ pub(crate) const MEMBERSHIP: u8 = 1;
 pub(crate) const COMMAND: u8 = 2;
 pub(crate) const LOG_START: u8 = 3;
 pub(crate) const REJECTED: u8 = 4;
+pub(crate) const LEDGER: u8 = 5;
 
 /// Encodes a frame kind for messages between nodes: 0 is data, other values are internal kinds plus
 /// one.
@@ -52,7 +54,9 @@ pub(crate) fn from_frame(frame: Frame) -> Result<Entry, WireError> {
         FrameKind::Internal(MEMBERSHIP) => {
             LogPayload::Membership(wire::decode_membership(&frame.payload)?)
         }
-        FrameKind::Data | FrameKind::Internal(COMMAND | LOG_START | REJECTED) => LogPayload::Stored,
+        FrameKind::Data | FrameKind::Internal(COMMAND | LOG_START | REJECTED | LEDGER) => {
+            LogPayload::Stored
+        }
         FrameKind::Internal(kind) => return Err(NewerVersion::of_entry(kind).into()),
     };
     let id = log_id(frame.header.term, frame.header.index);

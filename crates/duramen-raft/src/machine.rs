@@ -72,7 +72,9 @@ impl Machine {
             }
             FrameKind::Internal(entry::LOG_START) => self.move_log_start(frame),
             FrameKind::Data
-            | FrameKind::Internal(entry::BLANK | entry::COMMAND | entry::REJECTED) => {}
+            | FrameKind::Internal(
+                entry::BLANK | entry::COMMAND | entry::REJECTED | entry::LEDGER,
+            ) => {}
             FrameKind::Internal(kind) => {
                 return Err(self.replica.bad_entry(NewerVersion::of_entry(kind).into()));
             }

@@ -23,7 +23,7 @@ pub struct FetchedBatches {
 }
 
 /// A possible new log start for retention.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrimTarget {
     /// The first index to keep.
     pub index: LogIndex,

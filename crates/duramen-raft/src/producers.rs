@@ -464,9 +464,10 @@ mod tests {
         let epoch = u16::MAX.into();
         let largest = pb::Producer { id: u64::MAX, epoch, last_append: i64::MIN, runs };
         let state = pb::ReplicaState {
+            ledgers: bytes::Bytes::new(),
             producers: vec![largest; 2 * limits::PRODUCERS_MAX],
             ..pb::ReplicaState::default()
         };
-        assert!(state.encoded_len() < duramen_log::STATE_BYTES_MAX / 2);
+        assert!(state.encoded_len() < duramen_log::STATE_BYTES_MAX / 64);
     }
 }

@@ -20,12 +20,16 @@ pub enum Proposal {
     Command(Bytes),
     /// A new log start: replicas may trim everything below this log index.
     LogStart(LogIndex),
+    /// Changes of the ledgers of a partition's queues. Needs feature level 2.
+    Ledger(Bytes),
 }
 
 impl Proposal {
     pub(crate) const fn payload_bytes(&self) -> usize {
         match self {
-            Self::Batches(Batches { payload, .. }) | Self::Command(payload) => payload.len(),
+            Self::Batches(Batches { payload, .. })
+            | Self::Command(payload)
+            | Self::Ledger(payload) => payload.len(),
             Self::LogStart(_) => size_of::<u64>(),
         }
     }
@@ -36,6 +40,7 @@ impl fmt::Display for Proposal {
         match self {
             Self::Batches(batches) => write!(f, "{} records", batches.records),
             Self::Command(command) => write!(f, "command of {} bytes", command.len()),
+            Self::Ledger(changes) => write!(f, "ledger entry of {} bytes", changes.len()),
             Self::LogStart(index) => write!(f, "log start {index}"),
         }
     }

@@ -108,6 +108,17 @@ struct State {
     purged: Option<LogId>,
     /// Why the replica needs repair, if it does.
     damage: Option<String>,
+    bytes_since_checkpoint: u64,
+}
+
+impl State {
+    /// Counts a new segment. Large ledgers are not saved for every small segment.
+    const fn is_checkpoint_due(&mut self, segment_bytes: u64) -> bool {
+        let bytes = self.bytes_since_checkpoint.saturating_add(segment_bytes);
+        let is_due = bytes >= 64 * self.tracker.ledgers.open_messages() as u64;
+        self.bytes_since_checkpoint = if is_due { 0 } else { bytes };
+        is_due
+    }
 }
 
 /// Largest number of checkpoints that wait to be written. New ones replace the oldest.
@@ -234,12 +245,12 @@ impl Replica {
 
     /// Returns the tracked state before the entry at an index. Reads the disk.
     pub(crate) fn tracker_before(&self, end: LogIndex) -> io::Result<Tracker> {
-        let (mut tracker, mut next) = match self.best_checkpoint(end)? {
-            Some(checkpoint) => (checkpoint.tracker.clone(), checkpoint.index().next()),
+        let (mut next, mut tracker) = match self.best_checkpoint(end)? {
+            Some(checkpoint) => (checkpoint.index().next(), checkpoint.tracker),
             None => {
                 let start = self.log.start();
                 let tracker = Tracker::decode(&start.state).map_err(io::Error::other)?;
-                (tracker, start.first_index)
+                (start.first_index, tracker)
             }
         };
         while next < end {
@@ -265,6 +276,11 @@ impl Replica {
     /// Takes a checkpoint before the first entry of a new segment. It is written when everything in
     /// it is applied. Called while the tracked state does not include the new entry yet.
     pub(crate) fn segment_begins(&self, first: LogIndex) -> io::Result<()> {
+        let segment_bytes =
+            self.log.segments().iter().rfind(|it| it.sealed).map_or(0, |it| it.bytes);
+        if !self.lock().is_checkpoint_due(segment_bytes) {
+            return Ok(());
+        }
         let start = self.log.log_start_at(first).map_err(io::Error::other)?;
         let Some(log_id) = log_id_before(&start) else { return Ok(()) };
         let (chain, end_offset) = (start.prev_chain, start.base_offset);

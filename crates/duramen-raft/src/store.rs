@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_env::witness::ReplicaEvent;
+use duramen_env::witness::{ReplicaEvent, has_witness};
 use duramen_log::{Frame, FrameHeader, FrameKind, NewFrame};
 use duramen_types::{LogIndex, ReplicaId, Term, Timestamp};
 use futures::{Stream, StreamExt as _};
@@ -97,6 +97,7 @@ impl LogStore {
                 (entry::MEMBERSHIP, wire::encode_membership(&membership))
             }
             LogPayload::Proposed(Proposal::Command(command)) => (entry::COMMAND, command),
+            LogPayload::Proposed(Proposal::Ledger(changes)) => (entry::LEDGER, changes),
             LogPayload::Proposed(Proposal::LogStart(index)) => {
                 (entry::LOG_START, entry::encode_log_start(index))
             }
@@ -157,7 +158,19 @@ impl LogStore {
     }
 
     fn track(&self, frame: &Frame) -> io::Result<()> {
-        self.replica.lock_tracker(|tracker| tracker.appended(frame)).map_err(io::Error::other)
+        let FrameHeader { kind, index, term, append_time, .. } = frame.header;
+        let is_ledger = kind == FrameKind::Internal(entry::LEDGER);
+        let is_old = || self.replica.env.clock.now().millis_since(append_time) > 1_000;
+        if is_planted(Planted::ClockInApply) && is_ledger && is_old() {
+            return Ok(());
+        }
+        self.replica.lock_tracker(|tracker| tracker.appended(frame)).map_err(io::Error::other)?;
+        if is_ledger && has_witness() {
+            let ledgers = self.replica.lock_tracker(|tracker| tracker.ledgers.encode());
+            let digest = crc32fast::hash(&ledgers).into();
+            self.replica.report(ReplicaEvent::LedgersChanged { index, term, digest });
+        }
+        Ok(())
     }
 
     /// Reads whole entries: at least one, and otherwise at most `bytes` bytes. May read the disk.

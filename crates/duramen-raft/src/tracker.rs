@@ -1,5 +1,5 @@
-//! The state that is derived from the appended log: the voters and the sequence numbers of
-//! producers.
+//! The state that is derived from the appended log: the voters, the sequence numbers of producers
+//! and the ledgers of queues.
 //!
 //! It is updated by appends and rebuilt by truncations. Checkpoints are saved at segment boundaries
 //! and at shutdown, so that a restart reads at most about one segment.
@@ -7,8 +7,9 @@
 use bytes::Bytes;
 use duramen_log::{Frame, FrameHeader, FrameKind};
 use duramen_proto::internal as pb;
+use duramen_queue::{DecodeError, Ledgers};
 use duramen_record::BatchError;
-use duramen_types::{LogIndex, Offset};
+use duramen_types::{LedgerEntry, LogIndex, Offset};
 use prost::Message as _;
 
 use crate::entry;
@@ -22,6 +23,7 @@ use crate::wire::{self, WireError};
 pub(crate) struct Tracker {
     pub(crate) membership: StoredMembership,
     pub(crate) producers: Producers,
+    pub(crate) ledgers: Ledgers,
 }
 
 /// Why an entry could not be processed. The log has verified its checksum, so the entry was written
@@ -39,6 +41,12 @@ pub(crate) enum TrackError {
         index: LogIndex,
         #[source]
         source: WireError,
+    },
+    #[error("could not read the ledger entry of log index {index}")]
+    Ledger {
+        index: LogIndex,
+        #[source]
+        source: DecodeError,
     },
     #[error("could not read the saved state of a replica")]
     State,
@@ -63,6 +71,10 @@ impl Tracker {
                 self.membership = StoredMembership::new(Some(id), membership);
                 Ok(())
             }
+            FrameKind::Internal(entry::LEDGER) => {
+                let applied = self.ledgers.apply(LedgerEntry::new(index.get()), &frame.payload);
+                applied.map_err(|source| TrackError::Ledger { index, source })
+            }
             FrameKind::Internal(_) => Ok(()),
         }
     }
@@ -80,6 +92,7 @@ impl Tracker {
         let state = pb::ReplicaState {
             membership: Some(wire::membership_to_wire(&self.membership)),
             producers: self.producers.to_wire(),
+            ledgers: self.ledgers.encode().into(),
         };
         state.encode_to_vec().into()
     }
@@ -97,7 +110,8 @@ impl Tracker {
         let membership = state.membership.unwrap_or_default();
         let membership = wire::membership_from_wire(membership).map_err(|_| TrackError::State)?;
         let producers = Producers::from_wire(state.producers).ok_or(TrackError::State)?;
-        Ok(Self { membership, producers })
+        let ledgers = Ledgers::decode(&state.ledgers).map_err(|_| TrackError::State)?;
+        Ok(Self { membership, producers, ledgers })
     }
 }
 

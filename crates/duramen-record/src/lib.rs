@@ -23,6 +23,7 @@ mod format;
 pub mod fuzz;
 mod limits;
 mod partitioner;
+mod plain;
 mod records;
 mod varint;
 
@@ -34,4 +35,5 @@ pub use error::{BatchError, BuildError};
 pub use format::{Attributes, BatchHeader, ProducerStamp, restamp_producer, stamp};
 pub use limits::{BATCH_BYTES_MAX, HEADER_BYTES, RECORDS_MAX};
 pub use partitioner::{murmur2, partition_for_key};
+pub use plain::PlainRecord;
 pub use records::{HeaderRef, Headers, RecordView, Records, RecordsCursor};

@@ -8,10 +8,11 @@ use std::fmt;
 /// in its metadata. A node must not write commands, log entries or files of a higher level, because
 /// nodes with an earlier version could not read them.
 ///
-///  level | allows |
+/// | level | allows |
 /// |---|---|
 /// | 0 | Everything that version 0.1.0 reads. A node or a cluster without a level is at 0. |
-/// | 1 | Everything that the version after 0.1.0 added. |
+/// | 1 | Kafka's consumer groups, added partitions, deleted records, removed nodes. |
+/// | 2 | Queues, and calls that a node forwards to a leader. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.
@@ -23,8 +24,10 @@ impl FeatureLevel {
     pub const BASE: Self = Self(0);
     /// The level of the version after 0.1.0.
     pub const ONE: Self = Self(1);
+    /// The level that adds queues.
+    pub const TWO: Self = Self(2);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::ONE;
+    pub const NEWEST: Self = Self::TWO;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]

@@ -14,7 +14,7 @@ pub use error_kind::ErrorKind;
 pub use id::{ClusterId, TopicId, TopicPartition};
 pub use level::FeatureLevel;
 pub use number::{
-    LogIndex, MetadataIndex, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, ReplicaId,
-    Sequence, Term,
+    LedgerEntry, LedgerId, LogIndex, MetadataIndex, NodeId, Offset, PartitionId, ProducerEpoch,
+    ProducerId, QueueId, ReplicaId, Sequence, Term,
 };
 pub use timestamp::Timestamp;

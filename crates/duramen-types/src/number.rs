@@ -6,6 +6,7 @@ macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty)) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
         pub struct $name($inner);
 
         impl $name {
@@ -141,6 +142,22 @@ number! {
     /// The sequence number of a record for a given producer id, producer epoch and partition. 2^31
     /// - 1 is followed by 0.
     Sequence(u32)
+}
+
+number! {
+    /// Identifies a queue. A queue that is deleted and created again has a new id.
+    QueueId(u64)
+}
+
+number! {
+    /// Identifies a queue's ledger in the partitions of one topic. It is the metadata index at
+    /// which the topic was added to the queue, so later ledgers have higher ids.
+    LedgerId(u64)
+}
+
+number! {
+    /// A position in a partition's log, as queues refer to it. Later entries have higher numbers.
+    LedgerEntry(u64)
 }
 
 impl Sequence {

@@ -4,6 +4,7 @@ use std::fmt;
 
 /// Milliseconds since 1970-01-01T00:00:00Z. Records may have negative timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Timestamp(i64);
 
 impl Timestamp {

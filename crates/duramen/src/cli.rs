@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    bench, cluster, consume, dev, dump, group, import, produce, replay, topic, verify,
+    bench, cluster, consume, dev, dlq, dump, group, import, produce, queue, replay, topic, verify,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -47,6 +47,12 @@ pub(crate) enum Command {
     /// Inspect and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(group::GroupCommand),
+    /// Create, inspect and process queues
+    #[command(subcommand)]
+    Queue(queue::QueueCommand),
+    /// Inspect, redrive and drop the dead letters of a queue
+    #[command(subcommand)]
+    Dlq(dlq::DlqCommand),
     /// Copy a range of records to another topic or to stdout
     Replay(replay::ReplayArgs),
     /// Copy topics and consumer groups from another system
@@ -78,6 +84,8 @@ impl Command {
             Self::Produce(args) => Box::pin(produce::run(args, context)).await,
             Self::Consume(args) => Box::pin(consume::run(args, context)).await,
             Self::Group(command) => Box::pin(group::run(command, context)).await,
+            Self::Queue(command) => Box::pin(queue::run(command, context)).await,
+            Self::Dlq(command) => Box::pin(dlq::run(command, context)).await,
             Self::Replay(args) => Box::pin(replay::run(args, context)).await,
             Self::Import(command) => Box::pin(import::run(command, context)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, context)).await,

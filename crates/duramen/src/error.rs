@@ -165,6 +165,12 @@ fn code_hint(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::GroupInUse => {
             Some("stop its members, or remove each: duramen group remove GROUP MEMBER")
         }
+        ErrorCode::UnknownQueue => Some("duramen queue create NAME, or see: duramen queue list"),
+        ErrorCode::QueueExists => Some("use another name, or change it with duramen queue alter"),
+        ErrorCode::JobRunning => Some("duramen dlq status NAME"),
+        ErrorCode::NoReply => {
+            Some("raise --timeout, or start a worker: duramen queue work NAME --reply -- COMMAND")
+        }
         ErrorCode::DiskFull => Some("free disk space on the nodes, or lower retention.ms"),
         _ => None,
     }

@@ -128,3 +128,25 @@ pub(crate) const WINDOWS_AHEAD: usize = 4;
 /// `produce` reports a delivery that takes this long. After a signal, it waits this long for the
 /// records in flight. A change of leader takes less.
 pub(crate) const DELIVERY_SLOW: Duration = Duration::from_secs(5);
+
+/// Default number of messages in a table.
+pub(crate) const PEEK_ROWS: usize = 100;
+
+/// Number of messages that a list reads at once.
+pub(crate) const PEEK_PAGE: usize = 1_000;
+
+/// How often a command checks the progress of a redrive or drop.
+pub(crate) const JOB_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Time limit for the calls of `queue work`, whose `--timeout` applies to its command.
+pub(crate) const WORK_CALL: Duration = Duration::from_secs(30);
+
+/// Maximum size of a command's stdout as a reply or output. It fits a batch of 1 MiB.
+pub(crate) const COMMAND_OUTPUT_BYTES_MAX: usize = 1_000_000;
+
+/// Bytes kept from the end of a command's stderr. With the exit status, they fit the 1,024 bytes
+/// that a queue keeps of an error.
+pub(crate) const COMMAND_ERROR_BYTES: usize = 960;
+
+/// Maximum size of a key in a command's environment. Linux refuses variables of 128 KiB.
+pub(crate) const KEY_VARIABLE_BYTES_MAX: usize = 32 << 10;

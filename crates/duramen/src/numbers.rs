@@ -40,6 +40,12 @@ pub(crate) fn grouped(number: u64) -> String {
     text
 }
 
+/// Formats a number with its noun in singular or plural.
+pub(crate) fn count(number: u64, what: &str) -> String {
+    let number_text = grouped(number);
+    if number == 1 { format!("{number_text} {what}") } else { format!("{number_text} {what}s") }
+}
+
 /// Formats a rate as an integer with thousands separators.
 pub(crate) fn grouped_rate(rate: f64) -> String {
     let whole = format!("{:.0}", rate.max(0.0));
@@ -49,6 +55,12 @@ pub(crate) fn grouped_rate(rate: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn counts_use_singular_and_plural() {
+        assert_eq!(count(1, "member"), "1 member");
+        assert_eq!(count(1_200, "record"), "1,200 records");
+    }
 
     #[test]
     fn numbers_have_thousands_separators() {

@@ -4,6 +4,7 @@
 use std::io::{self, Write};
 
 use serde::Serialize;
+use tokio::io::AsyncWriteExt as _;
 
 use crate::error::CliError;
 
@@ -28,6 +29,13 @@ pub(crate) fn json<T: Serialize + ?Sized>(value: &T) -> Result<(), CliError> {
 /// Writes a line to stderr. Errors are ignored, because they could not be reported anywhere.
 pub(crate) fn note(text: &str) {
     drop(writeln!(io::stderr().lock(), "{text}"));
+}
+
+/// Writes bytes to stderr without blocking other tasks if its reader is slow. Errors are ignored.
+pub(crate) async fn forward(bytes: &[u8]) {
+    let mut stderr = tokio::io::stderr();
+    drop(stderr.write_all(bytes).await);
+    drop(stderr.flush().await);
 }
 
 fn failed(error: io::Error) -> CliError {

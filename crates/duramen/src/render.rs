@@ -10,7 +10,7 @@ use duramen_record::RecordView;
 
 use crate::error::CliError;
 
-pub(crate) use json::text_or_base64;
+pub(crate) use json::{ContentJson, RecordJson, text_or_base64};
 #[cfg(feature = "fuzz")]
 pub(crate) use template::Template;
 #[cfg(not(feature = "fuzz"))]

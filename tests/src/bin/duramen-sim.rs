@@ -44,6 +44,9 @@ struct Run {
     /// node in turn is missing.
     #[arg(long, conflicts_with = "faults")]
     different_nodes: bool,
+    /// Use a queue with unreliable workers as the load.
+    #[arg(long, conflicts_with = "different_nodes")]
+    queue: bool,
     /// Print every event.
     #[arg(long, conflicts_with = "different_nodes")]
     trace: bool,
@@ -71,6 +74,9 @@ struct SweepArguments {
     /// node in turn is missing.
     #[arg(long, conflicts_with = "faults")]
     different_nodes: bool,
+    /// Use a queue with unreliable workers as the load.
+    #[arg(long, conflicts_with = "different_nodes")]
+    queue: bool,
     /// Number of parallel processes [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
@@ -121,6 +127,8 @@ fn run(arguments: &Run) -> Result<ExitCode, String> {
             Ok(figures) => Outcome { seed, figures, ..Outcome::default() },
             Err(error) => Outcome { seed, findings: vec![error.to_string()], ..Outcome::default() },
         }
+    } else if arguments.queue {
+        simulation::run_queue(seed, &kinds, arguments.trace)
     } else {
         simulation::run(seed, &kinds, arguments.trace)
     };
@@ -192,6 +200,7 @@ fn sweep(arguments: &SweepArguments) -> Result<ExitCode, String> {
         from: arguments.from,
         faults,
         different_nodes: arguments.different_nodes,
+        queue: arguments.queue,
         jobs: arguments.jobs.unwrap_or_else(cores),
     };
     let (figures, findings) = simulation::sweep(&sweep).map_err(|error| error.to_string())?;

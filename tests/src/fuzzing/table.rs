@@ -2,7 +2,7 @@
 
 use duramen_env::fuzz::Decoder;
 
-use super::{group, metadata, network, planted, records};
+use super::{group, metadata, network, planted, queue, records};
 
 /// Returns all decoders of the product, in the order of their layers.
 #[must_use]
@@ -12,6 +12,7 @@ pub fn all() -> Vec<Decoder> {
         duramen_log::fuzz::DECODERS,
         metadata::DECODERS,
         group::DECODERS,
+        queue::DECODERS,
         duramen_raft::fuzz::DECODERS,
         duramen_broker::fuzz::DECODERS,
         duramen_grpc::fuzz::DECODERS,

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use duramen_env::{Random, SeededRandom};
 use duramen_proto::v1;
 use prost::Message as _;
@@ -13,6 +14,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
 use super::batches::lying_batches;
+use super::queues::{QUEUE_TOPIC, QUEUES};
 use crate::processes::Outcome;
 
 /// The topics that hostile clients create, use and delete.
@@ -63,14 +65,16 @@ pub(super) struct Call {
 pub(super) struct Schema {
     pub(super) calls: Vec<Call>,
     messages: BTreeMap<String, DescriptorProto>,
+    /// Valid receipts of leased messages.
+    receipts: Vec<Bytes>,
 }
 
 impl Schema {
     /// Reads the descriptors, which the reflection service also uses. Keeps only the methods whose path
     /// contains `only`.
-    pub(super) fn read(only: &str) -> Outcome<Self> {
+    pub(super) fn read(only: &str, receipts: Vec<Bytes>) -> Outcome<Self> {
         let files = FileDescriptorSet::decode(v1::FILE_DESCRIPTOR_SET)?;
-        let mut schema = Self { calls: Vec::new(), messages: BTreeMap::new() };
+        let mut schema = Self { calls: Vec::new(), messages: BTreeMap::new(), receipts };
         for file in files.file {
             let package = file.package().to_owned();
             for message in file.message_type {
@@ -131,7 +135,10 @@ impl Schema {
         for field in &message.field {
             let oneof = field.oneof_index.and_then(|at| usize::try_from(at).ok());
             let is_chosen = oneof.is_none_or(|at| chosen.get(at) == Some(&Some(field.number())));
-            if !is_chosen || random.below(8) == 0 {
+            // These fields make most of their requests invalid.
+            let is_rare =
+                matches!(field.name(), "outputs" | "reply" | "remove_topics" | "to_topic");
+            if !is_chosen || random.below(8) < if is_rare { 6 } else { 1 } {
                 continue;
             }
             let count = match field.label() {
@@ -163,6 +170,13 @@ impl Schema {
                 bytes
             }
             Type::String => text(message, field.name(), random).into_bytes(),
+            Type::Fixed64 => {
+                varint(tag | 1, into);
+                return into.extend(number(message, field.name(), random).to_le_bytes());
+            }
+            Type::Bytes if field.name() == "receipt" && !self.receipts.is_empty() => {
+                receipt(&pick(random, &self.receipts), random)
+            }
             Type::Bytes => bytes(field.name(), random),
             _ => {
                 varint(tag, into);
@@ -203,6 +217,8 @@ fn number(message: &str, field: &str, random: &SeededRandom) -> u64 {
     match field {
         // Calls wait for a metadata index that does not exist yet.
         "metadata_index" => 0,
+        "lease_ms" | "duration_ms" => 1_000 * random.below(3),
+        "outcome" | "state" => random.below(6),
         "credit_bytes" | "max_bytes" => 1 << random.below(24),
         _ => random.below(4),
     }
@@ -216,9 +232,31 @@ fn text(message: &str, field: &str, random: &SeededRandom) -> String {
             _ => pick(random, &odd).to_owned(),
         };
     }
+    let is_queue_config = message.contains(".ChangeQueueRequest");
     let is_config = message.ends_with("Entry") || field == "unset";
     match field {
-        "topic" | "topics" | "name" => pick(random, &TOPICS).to_owned(),
+        "queue" if message.ends_with(".DeleteQueueRequest") => QUEUES[2].to_owned(),
+        "queue" if message.ends_with(".ResetQueueRequest") => pick(random, &QUEUES[1..]).to_owned(),
+        "queue" => pick(random, &QUEUES).to_owned(),
+        "key" | "unset" if is_queue_config => {
+            pick(random, &["lease", "max.deliveries", "ttl", "dead.letters", "max.in.flight"])
+                .to_owned()
+        }
+        "value" if is_queue_config => {
+            pick(random, &["1", "1000", "1s", "drop", TOPICS[0]]).to_owned()
+        }
+        "key" if message.ends_with(".Header") => {
+            pick(random, &["delay", "deliver-at", "ttl", "reply-to"]).to_owned()
+        }
+        "filter" => {
+            pick(random, &["", "", "!exists key", "header.ttl in (1, '2')", "((!"]).to_owned()
+        }
+        "topic" if message.ends_with(".MessageId") || random.below(4) == 0 => {
+            QUEUE_TOPIC.to_owned()
+        }
+        "topic" | "topics" | "name" | "to_topic" | "remove_topics" | "preferred_topic" => {
+            pick(random, &TOPICS).to_owned()
+        }
         "pattern" => pick(random, &["", "hostile-.*"]).to_owned(),
         "group" | "member_id" | "instance_id" => format!("hostile-{}", random.below(4)),
         _ if is_config && field != "value" => {
@@ -230,9 +268,20 @@ fn text(message: &str, field: &str, random: &SeededRandom) -> String {
     }
 }
 
+/// Returns a valid receipt, or one with some wrong numbers.
+fn receipt(valid: &[u8], random: &SeededRandom) -> Vec<u8> {
+    let mut receipt = valid.to_vec();
+    for word in receipt.chunks_mut(4).filter(|_| random.below(24) == 0) {
+        word.fill(pick(random, &[0, 0x7f, 0xff]));
+    }
+    receipt
+}
+
 fn bytes(field: &str, random: &SeededRandom) -> Vec<u8> {
     match field {
         "batches" => lying_batches(random),
+        // Queues read times from the values of headers.
+        "value" if random.below(2) == 0 => pick(random, &EDGES).cast_signed().to_string().into(),
         // A topic id has 16 bytes, or none if only the name matters.
         "topic_id" | "id" => match random.below(8) {
             0 => vec![7; 16],
@@ -249,7 +298,7 @@ mod tests {
 
     #[test]
     fn every_call_of_the_api_gets_messages_that_can_be_read() {
-        let schema = Schema::read("").unwrap();
+        let schema = Schema::read("", Vec::new()).unwrap();
         let random = SeededRandom::new(1);
         let paths: Vec<_> = schema.calls.iter().map(|call| call.path.as_str()).collect();
         for path in ["/duramen.v1.LogService/Produce", "/duramen.v1.GroupService/Member"] {
@@ -260,8 +309,18 @@ mod tests {
         for _ in 0..1_000 {
             let request = v1::ProduceRequest::decode(&schema.draw(produce, true, &random)[..]);
             // Too many records are refused while they are read.
-            named += u32::from(request.is_ok_and(|one| TOPICS.contains(&one.topic.as_str())));
+            named += u32::from(request.is_ok_and(|one| one.topic.starts_with("hostile-")));
         }
         assert!(named > 500, "{named}");
+    }
+
+    #[test]
+    fn requests_with_fixed_size_numbers_can_be_read() {
+        let (schema, random) =
+            (Schema::read("StartJob", Vec::new()).unwrap(), SeededRandom::new(1));
+        let draw = |_| {
+            v1::StartJobRequest::decode(&schema.draw(&schema.calls[0], true, &random)[..]).unwrap()
+        };
+        assert!((0..100).map(draw).any(|job| job.request_id > 0 && job.queue == QUEUES[0]));
     }
 }

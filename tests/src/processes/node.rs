@@ -333,6 +333,18 @@ impl Node {
         Ok(text.trim().parse::<u64>()? * 1024)
     }
 
+    /// Returns the user and system time of the process.
+    ///
+    /// # Errors
+    /// The node is not running.
+    pub fn cpu_time(&self) -> Outcome<Duration> {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()?))?;
+        let (_, fields) = stat.rsplit_once(')').ok_or("no process name")?;
+        // Fields 14 and 15 count ticks of 10 ms.
+        let ticks = fields.split_whitespace().skip(11).take(2).map(str::parse::<u64>);
+        Ok(Duration::from_millis(10 * ticks.sum::<Result<u64, _>>()?))
+    }
+
     /// Returns the generated gRPC clients for this node.
     #[must_use]
     pub fn wire(&self) -> Wire {

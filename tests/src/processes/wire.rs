@@ -7,8 +7,9 @@ use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_proto::v1::discovery_service_client::DiscoveryServiceClient;
 use duramen_proto::v1::group_service_client::GroupServiceClient;
 use duramen_proto::v1::log_service_client::LogServiceClient;
+use duramen_proto::v1::queue_service_client::QueueServiceClient;
 use prost::Message as _;
-use tonic::Status;
+use tonic::{Response, Status, Streaming};
 
 use super::Outcome;
 
@@ -21,6 +22,8 @@ pub struct Wire {
     pub admin: AdminServiceClient<Channel>,
     /// Consumer groups.
     pub groups: GroupServiceClient<Channel>,
+    /// Queues.
+    pub queues: QueueServiceClient<Channel>,
     /// The node's identity.
     pub discovery: DiscoveryServiceClient<Channel>,
 }
@@ -34,6 +37,7 @@ impl Wire {
             log: LogServiceClient::new(channel.clone()),
             admin: AdminServiceClient::new(channel.clone()),
             groups: GroupServiceClient::new(channel.clone()),
+            queues: QueueServiceClient::new(channel.clone()),
             discovery: DiscoveryServiceClient::new(channel),
         }
     }
@@ -65,7 +69,7 @@ impl Wire {
         Ok(self.discovery.identify(v1::IdentifyRequest {}).await?.into_inner())
     }
 
-    /// Produces one plain record.
+    /// Produces one plain record, if this node is the leader.
     ///
     /// # Errors
     /// The response is neither an acknowledgement nor a typed error.
@@ -90,7 +94,7 @@ impl Wire {
         .await
     }
 
-    /// Sends a produce request unchanged.
+    /// Sends a produce request unchanged. It uses a stream, so the node does not forward it.
     ///
     /// # Errors
     /// The response is neither an acknowledgement nor a typed error.
@@ -99,9 +103,10 @@ impl Wire {
         request: v1::ProduceRequest,
     ) -> Outcome<Result<v1::ProduceAck, v1::Error>> {
         use v1::produce_response::Result as Answer;
-        match self.log.produce(request).await {
+        let responses = self.log.produce_stream(futures::stream::iter([request])).await;
+        match first(responses).await {
             Err(status) => Ok(Err(refused(&status)?)),
-            Ok(response) => match response.into_inner().result {
+            Ok(response) => match response.result {
                 Some(Answer::Ack(ack)) => Ok(Ok(ack)),
                 Some(Answer::Error(error)) => Ok(Err(error)),
                 None => Err("a response without a result".into()),
@@ -119,18 +124,30 @@ impl Wire {
         partition: u32,
         offset: u64,
     ) -> Outcome<Result<v1::FetchResponse, v1::Error>> {
-        let position = v1::fetch_position::Position::Offset(offset);
-        let request = v1::FetchRequest {
-            topic: topic.to_owned(),
-            partition,
-            position: Some(v1::FetchPosition { position: Some(position) }),
-            format: v1::FetchFormat::Records.into(),
-            ..v1::FetchRequest::default()
-        };
-        match self.log.fetch(request).await {
+        match self.log.fetch(fetch_request(topic, partition, offset)).await {
             Ok(response) => Ok(Ok(response.into_inner())),
             Err(status) => Ok(Err(refused(&status)?)),
         }
+    }
+
+    /// Like [`Self::fetch`], but uses a stream, so the node does not forward the request. Waits a
+    /// second if there are no records.
+    ///
+    /// # Errors
+    /// The response is neither data nor a typed error.
+    pub async fn fetch_here(
+        &mut self,
+        topic: &str,
+        partition: u32,
+        offset: u64,
+    ) -> Outcome<Result<v1::FetchResponse, v1::Error>> {
+        let start = Some(fetch_request(topic, partition, offset));
+        let request = v1::FetchStreamRequest { start, credit_bytes: 1 << 20 };
+        let response = first(self.log.fetch_stream(futures::stream::iter([request])).await).await?;
+        Ok(match response.data {
+            Some(v1::fetch_response::Data::Error(error)) => Err(error),
+            _ => Ok(response),
+        })
     }
 
     /// Returns the offset after the last committed record of a partition.
@@ -166,4 +183,21 @@ pub fn refused(status: &Status) -> Outcome<v1::Error> {
     let value = status.metadata().get_bin(v1::ERROR_TRAILER);
     let value = value.ok_or_else(|| format!("a status without a typed error: {status}"))?;
     Ok(v1::Error::decode(value.to_bytes()?)?)
+}
+
+fn fetch_request(topic: &str, partition: u32, offset: u64) -> v1::FetchRequest {
+    let position = v1::fetch_position::Position::Offset(offset);
+    v1::FetchRequest {
+        topic: topic.to_owned(),
+        partition,
+        position: Some(v1::FetchPosition { position: Some(position) }),
+        format: v1::FetchFormat::Records.into(),
+        ..v1::FetchRequest::default()
+    }
+}
+
+/// Returns the first response of a stream.
+async fn first<T>(call: Result<Response<Streaming<T>>, Status>) -> Result<T, Status> {
+    let mut responses = call?.into_inner();
+    responses.message().await?.ok_or_else(|| Status::unavailable("the stream has no response"))
 }

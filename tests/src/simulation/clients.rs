@@ -5,6 +5,7 @@ mod kafka;
 mod member;
 mod phases;
 mod producer;
+mod queue;
 
 use std::pin::Pin;
 use std::rc::Rc;

@@ -6,9 +6,13 @@ use duramen_client::Compression;
 
 use super::fault::FaultKind;
 use super::rng::Rng;
+use crate::workload::queue::{JOBS, RESULTS};
 
 /// Minimum simulated time with faults.
 pub const FAULTS_MIN: Duration = Duration::from_secs(62);
+
+/// Retention of a queue's topic. Many messages stay open for longer, and must be carried forward.
+pub(super) const QUEUE_RETENTION_MS: u64 = 3_000;
 
 /// The plan of one run.
 #[derive(Clone, Debug)]
@@ -23,6 +27,10 @@ pub(super) struct Plan {
     /// Whether the nodes have a Kafka listener with clients. This depends on the environment
     /// variable `DURAMEN_SIM_KAFKA`.
     pub(super) has_kafka: bool,
+    /// Whether the load is a queue on the first topic, with outputs to the second one.
+    pub(super) has_queue: bool,
+    /// Whether the clocks of the nodes differ and jump.
+    pub(super) has_wrong_clocks: bool,
     /// Maximum latency of a packet in a healthy network, in milliseconds.
     pub(super) latency_ms: u64,
     /// Number of metadata entries between two snapshots.
@@ -125,11 +133,39 @@ impl Plan {
             consumers,
             members,
             has_kafka: std::env::var_os("DURAMEN_SIM_KAFKA").is_some(),
+            has_queue: false,
+            has_wrong_clocks: true,
             latency_ms,
             snapshot_entries,
             tick_ms,
             faults_for,
             episodes,
+        }
+    }
+
+    /// Creates the plan of a seed for a queue. Only every third seed has wrong clocks, because they
+    /// hide deliveries that are a few seconds early.
+    pub(super) fn draw_queue(seed: u64, kinds: &[FaultKind]) -> Self {
+        let has_wrong_clocks = seed.is_multiple_of(3) || kinds == [FaultKind::Clock];
+        let mut kinds = kinds.to_vec();
+        kinds.retain(|kind| has_wrong_clocks || *kind != FaultKind::Clock);
+        let topic = |name: &str, partitions, settings: &[(&'static str, u64)]| {
+            let settings =
+                [("max.message.bytes", 60_000), ("segment.bytes", 65_536)].iter().chain(settings);
+            let settings = settings.map(|(key, value)| (*key, value.to_string())).collect();
+            TopicPlan { name: name.to_owned(), partitions, replication: 3, settings }
+        };
+        let retention = [("retention.ms", QUEUE_RETENTION_MS), ("retention.hold.bytes", 0)];
+        let partitions = Rng::new(seed, 6).pick(&[1, 1, 2]);
+        Self {
+            topics: vec![topic(JOBS, partitions, &retention), topic(RESULTS, 1, &[])],
+            producers: Vec::new(),
+            consumers: Vec::new(),
+            members: Vec::new(),
+            has_kafka: false,
+            has_queue: true,
+            has_wrong_clocks,
+            ..Self::draw(seed, &kinds)
         }
     }
 
@@ -139,11 +175,12 @@ impl Plan {
         let of_cluster = Rng::new(self.seed, 5);
         let has_small_disk = of_cluster.percent(30) && of_cluster.of(1..=self.nodes) == number;
         let rng = Rng::new(self.seed, 1_000 + number);
+        let ahead_ms = i64::try_from(rng.of(0..=3_000)).unwrap_or(0) - 1_500;
         NodePlan {
-            ahead_ms: i64::try_from(rng.of(0..=3_000)).unwrap_or(0) - 1_500,
+            ahead_ms: if self.has_wrong_clocks { ahead_ms } else { 0 },
             disk_bytes: has_small_disk.then(|| rng.of(4..=12) << 20),
             // A node of an earlier version cannot join a cluster that was upgraded.
-            starts_old: number <= self.nodes && rng.percent(15),
+            starts_old: number <= self.nodes && rng.percent(15) && !self.has_queue,
         }
     }
 

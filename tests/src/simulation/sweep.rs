@@ -34,6 +34,8 @@ pub struct Sweep {
     pub faults: Vec<FaultKind>,
     /// Whether to run [`different_nodes`](crate::different_nodes) instead of random faults.
     pub different_nodes: bool,
+    /// Whether the load is a queue.
+    pub queue: bool,
     /// Number of parallel processes.
     pub jobs: usize,
 }
@@ -50,7 +52,8 @@ impl Sweep {
 
     fn repeat(&self, seed: u64) -> String {
         let faults = self.faults_argument().map(|option| format!(" {option}"));
-        format!("cargo xtask sim --seeds 1 --from {seed}{}", faults.unwrap_or_default())
+        let queue = if self.queue { " --queue" } else { "" };
+        format!("cargo xtask sim --seeds 1 --from {seed}{queue}{}", faults.unwrap_or_default())
     }
 }
 
@@ -100,7 +103,7 @@ pub fn sweep(sweep: &Sweep) -> std::io::Result<(Figures, Vec<Finding>)> {
 async fn run_one(sweep: &Sweep, seed: u64) -> Result<(Outcome, u64), String> {
     let mut command = tokio::process::Command::new(&sweep.program);
     command.args(["run", &seed.to_string(), "--json"]);
-    command.args(sweep.faults_argument());
+    command.args(sweep.faults_argument()).args(sweep.queue.then_some("--queue"));
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = match tokio::time::timeout(WALL_MAX, command.output()).await {
         Ok(Ok(output)) => output,

@@ -5,6 +5,7 @@
 //!   because Raft relies on them.
 //! - A durable vote never returns to an earlier term, and there is only one vote per term.
 //! - A group has only one leader per term.
+//! - All replicas have the same ledgers of queues after the same entry (rule q8).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +36,8 @@ pub(super) struct Witness {
 struct GroupBook {
     replicas: BTreeMap<ReplicaId, ReplicaBook>,
     leaders: BTreeMap<Term, ReplicaId>,
+    /// The first digest of the ledgers that was reported for each entry.
+    ledgers: BTreeMap<(LogIndex, Term), u64>,
 }
 
 #[derive(Debug, Default)]
@@ -116,6 +119,11 @@ impl Witness {
             ReplicaEvent::Voted { term, candidate, elected } => {
                 if let Err(what) = book.vote(term, candidate, elected) {
                     return broken(what);
+                }
+            }
+            ReplicaEvent::LedgersChanged { index, term, digest } => {
+                if *group.ledgers.entry((index, term)).or_insert(digest) != digest {
+                    return broken(format!("q8: its ledgers differ after entry {index}"));
                 }
             }
             ReplicaEvent::Led { term } => {
@@ -300,6 +308,15 @@ mod tests {
         };
         assert!(hear(story(8)).is_ok());
         assert!(hear(story(7)).is_err());
+    }
+
+    #[test]
+    fn ledgers_must_be_equal_after_the_same_entry() {
+        let index = LogIndex::new(5);
+        let changed =
+            |term, digest| ReplicaEvent::LedgersChanged { index, term: Term::new(term), digest };
+        assert!(hear([(1, changed(1, 7)), (2, changed(1, 7)), (2, changed(2, 8))]).is_ok());
+        assert!(hear([(1, changed(1, 7)), (2, changed(1, 8))]).is_err());
     }
 
     #[test]

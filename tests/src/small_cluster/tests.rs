@@ -1,6 +1,6 @@
 //! Short scenarios on the simulated cluster.
 
-use duramen_client::{GroupOptions, GroupSubscription, ProducerOptions};
+use duramen_client::{GroupOptions, GroupSubscription, ProducerOptions, QueueChange};
 use duramen_proto::v1::log_service_client::LogServiceClient;
 use duramen_raft::limits::MAJORITY_SILENCE_MAX;
 use tokio::time::Instant;
@@ -65,7 +65,9 @@ async fn produce_once(env: &Env, node: u64) -> Option<u64> {
         payload: Some(v1::produce_request::Payload::Records(records)),
         ..v1::ProduceRequest::default()
     };
-    match client.produce(request).await.ok()?.into_inner().result? {
+    // The unary call would wait for another leader.
+    let responses = client.produce_stream(futures::stream::iter([request])).await.ok()?;
+    match responses.into_inner().message().await.ok()??.result? {
         v1::produce_response::Result::Ack(ack) => Some(ack.base_offset),
         v1::produce_response::Result::Error(_) => None,
     }
@@ -118,6 +120,37 @@ fn disconnected_leader_rejects_records_soon_after_its_lease_has_lapsed() {
             assert_eq!(produce_once(&env, leader).await, None);
         }
         assert!(disconnected.elapsed() < MAJORITY_SILENCE_MAX + Duration::from_millis(200));
+        Ok(())
+    });
+    sim.run().unwrap();
+}
+
+#[test]
+fn queues_are_refused_below_feature_level_two() {
+    let (mut sim, machines) = build(1, Duration::from_millis(1), Duration::from_secs(60), 0);
+    machines[&2].level.set(FeatureLevel::ONE);
+    sim.client("before", async {
+        let (_, client) = Box::pin(set_up(1)).await.unwrap();
+        let created = client.queue("jobs").create(QueueChange::default().topic(TOPIC)).await;
+        let asked =
+            client.request(TOPIC, ProducerRecord::new("ping"), Duration::from_secs(5)).await;
+        for error in [created.unwrap_err(), asked.unwrap_err()] {
+            assert!(error.to_string().contains("needs feature level 2"), "{error}");
+        }
+        Ok(())
+    });
+    sim.run().unwrap();
+    machines[&2].level.set(FeatureLevel::NEWEST);
+    sim.crash(name(2));
+    machines[&2].disk.kill();
+    sim.bounce(name(2));
+    sim.client("after", async {
+        let env = Env::sim(2, &SimDisk::new(2), Arc::new(TokioClock::new(time())));
+        let client = Client::with_env(env, ClientOptions::new(seeds())).await?;
+        while client.admin().finalize_cluster().await.is_err() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        client.queue("jobs").create(QueueChange::default().topic(TOPIC)).await?;
         Ok(())
     });
     sim.run().unwrap();

@@ -118,7 +118,7 @@ async fn replica_with_a_flipped_bit_is_excluded_and_replaced() {
     })
     .await
     .unwrap();
-    let refusal = node.wire().fetch(TOPIC, 0, 0).await.unwrap().unwrap_err();
+    let refusal = node.wire().fetch_here(TOPIC, 0, 0).await.unwrap().unwrap_err();
     let is_elsewhere = [ErrorCode::NotLeader, ErrorCode::CorruptReplica].contains(&refusal.code());
     assert!(is_elsewhere, "{refusal:?}");
     let options = LoadOptions { value_bytes: 1_000, records: 100, ..LoadOptions::default() };
@@ -184,7 +184,7 @@ fn was_acknowledged(history: &Recorder, offset: u64, value: Option<Bytes>) -> bo
 async fn fetch_until_refused(mut wire: Wire, history: &Recorder) -> Outcome<ErrorCode> {
     let mut next = 0;
     loop {
-        let answer = match wire.fetch(TOPIC, 0, next).await? {
+        let answer = match wire.fetch_here(TOPIC, 0, next).await? {
             Ok(answer) => answer,
             Err(refusal) => return Ok(refusal.code()),
         };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duramen_client::{Compression, ErrorCode, NewTopic, PartitionId};
 use duramen_proto::v1;
 use duramen_record::{BatchBuilder, RecordRef};
-use duramen_tests::processes::{Cluster, Outcome, Wire, refused};
+use duramen_tests::processes::{Cluster, Outcome, Wire, eventually, refused};
 
 use crate::{cluster_with, program};
 
@@ -150,6 +150,27 @@ async fn invalid_batches_and_partitions_are_rejected() {
         assert_eq!(refused.code(), ErrorCode::NotLeader, "node {}", node.id);
         let found = refused.leader.expect("a follower knows its leader");
         assert_eq!((found.id, &found.address), (leader, &address), "node {}", node.id);
+    }
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unary_produce_and_fetch_work_at_every_node() {
+    let (cluster, _) = cluster_with(NewTopic::new(TOPIC)).await.unwrap();
+    for (offset, node) in (0..).zip(&cluster.nodes) {
+        let mut wire = node.wire();
+        eventually("the node knows the topic", async || node.wire().describe_topic(TOPIC).await)
+            .await
+            .unwrap();
+        wire.log.produce(request(batch(b"x").unwrap())).await.unwrap();
+        let position =
+            Some(v1::FetchPosition { position: Some(v1::fetch_position::Position::Last(1)) });
+        let fetch = v1::FetchRequest { topic: TOPIC.to_owned(), position, ..Default::default() };
+        let data = wire.log.fetch(fetch).await.unwrap().into_inner().data;
+        let Some(v1::fetch_response::Data::Records(list)) = data else { panic!("{data:?}") };
+        assert_eq!(list.records[0].offset, offset);
+        let refused = wire.fetch(TOPIC, 0, 99).await.unwrap().unwrap_err();
+        assert_eq!(refused.high_watermark, Some(offset + 1), "{refused:?}");
     }
     cluster.passed();
 }

@@ -4,22 +4,29 @@
 //!
 //! Age counts from the append time, not from the records' own timestamps, so old data can be
 //! loaded. Retention by time pauses while this node's clock may be wrong.
+//!
+//! Queues hold retention back up to `retention.hold.bytes`. Beyond that, their open messages are
+//! copied forward before the trim.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_log::SegmentInfo;
-use duramen_raft::{DiskRoom, Expiry, RaftGroup, TrimTarget};
-use duramen_types::{LogIndex, Offset, Term, TopicPartition};
+use duramen_queue::{Call, Carry, Ledgers, Reply};
+use duramen_raft::{DiskRoom, Expiry, Hold, QueueTrim, RaftGroup, TrimTarget};
+use duramen_types::{LedgerId, MetadataIndex, Offset, Term, TopicPartition};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
+use crate::error::BrokerError;
 use crate::limits;
 use crate::local_node::LocalNode;
+use crate::partition::PartitionHandle;
+use crate::queues::actor;
 
 /// Never returns. A partition that cannot commit does not delay the others: each partition has at
 /// most one proposal in flight, and each proposal has a deadline.
-pub(super) async fn run(local: &LocalNode) {
+pub(super) async fn run(local: &Arc<LocalNode>) {
     let mut interval = tokio::time::interval(limits::RETENTION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut under_way = BTreeSet::new();
@@ -33,10 +40,10 @@ pub(super) async fn run(local: &LocalNode) {
             _ = interval.tick() => {
                 for (id, handle) in local.replicas.all() {
                     if !under_way.contains(&id)
-                        && let Some((target, term)) = decide(local, id, &handle.group)
+                        && let Some((trim, term)) = decide(local, id, &handle.group)
                     {
                         under_way.insert(id);
-                        proposals.push(propose(id, Arc::clone(&handle.group), target, term));
+                        proposals.push(propose(local, id, handle, trim, term));
                     }
                 }
             }
@@ -46,7 +53,7 @@ pub(super) async fn run(local: &LocalNode) {
 
 /// Seals the active segment if it is too old. Returns the new log start that this replica should
 /// propose, if it is the leader.
-fn decide(local: &LocalNode, id: TopicPartition, group: &RaftGroup) -> Option<(TrimTarget, Term)> {
+fn decide(local: &LocalNode, id: TopicPartition, group: &RaftGroup) -> Option<(QueueTrim, Term)> {
     let (config, first_offset) = {
         let state = local.metadata().state();
         let topic = state.topic_by_id(id.topic).filter(|topic| !topic.is_internal())?;
@@ -72,16 +79,41 @@ fn decide(local: &LocalNode, id: TopicPartition, group: &RaftGroup) -> Option<(T
         && group.is_ahead_of_time()
     {
         // This deletes nothing. The entry has a correct append time, so retention by time resumes.
-        return Some((TrimTarget { index: LogIndex::ZERO, bytes: 0 }, term));
+        return Some((QueueTrim::default(), term));
     }
     let deleted = deleted_target(&group.segments(), first_offset);
     let targets = group.trim_target(expiry, config.retention_bytes).into_iter().chain(deleted);
     let target = targets.max_by_key(|target| target.index)?;
     if is_exhausted {
+        trim_locally(local, id, group, target);
+    }
+    let hold = Hold { bytes: config.hold_bytes, may_copy: may_copy(local, group) };
+    Some((group.limit_trim(target, hold)?, term?))
+}
+
+/// Trims this replica alone, as far as it is certain that no queue needs the segments.
+fn trim_locally(local: &LocalNode, id: TopicPartition, group: &RaftGroup, target: TrimTarget) {
+    let applied_end = group.progress().borrow().applied_end;
+    let trim = group.limit_trim(target, Hold { bytes: u64::MAX, may_copy: false });
+    let known = group.with_ledgers(Ledgers::metadata_index);
+    // The entries that ended the last open messages of a segment could still be truncated.
+    let is_final = applied_end >= group.log_end() || known == MetadataIndex::ZERO;
+    let has_all_ledgers = ledgers_of(local, id).iter().all(|ledger| ledger.get() <= known.get());
+    if let Some(QueueTrim { target, .. }) = trim.filter(|_| is_final && has_all_ledgers) {
         tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
         group.trim_locally(target);
     }
-    Some((target, term?))
+}
+
+/// Whether the disks have room for copies of the partition's open messages.
+fn may_copy(local: &LocalNode, group: &RaftGroup) -> bool {
+    local.host.may_lead_records(group)
+        || (local.host.disk_room() != DiskRoom::Exhausted
+            && group.with_ledgers(Ledgers::open_messages) <= limits::FEW_OPEN_MESSAGES)
+}
+
+fn ledgers_of(local: &LocalNode, id: TopicPartition) -> Vec<LedgerId> {
+    local.metadata().state().queues().of_topic(id.topic).map(|(ledger, _)| ledger).collect()
 }
 
 /// Returns the new log start after the segments whose records were all deleted by clients. A record
@@ -97,12 +129,16 @@ fn deleted_target(segments: &[SegmentInfo], first_offset: Offset) -> Option<Trim
 }
 
 async fn propose(
+    local: &Arc<LocalNode>,
     id: TopicPartition,
-    group: Arc<RaftGroup>,
-    target: TrimTarget,
+    handle: Arc<PartitionHandle>,
+    QueueTrim { target, carry }: QueueTrim,
     term: Term,
 ) -> TopicPartition {
-    let proposed = group.propose_log_start(target.index, term);
+    let proposed = async {
+        prepare_queues(local, id, &handle, carry).await?;
+        handle.group.propose_log_start(target.index, term).await.map_err(BrokerError::from)
+    };
     match tokio::time::timeout(limits::RETENTION_TIMEOUT, proposed).await {
         Ok(Ok(())) if target.bytes == 0 => {
             tracing::info!(partition = %id, "corrected an append time that was in the future");
@@ -114,4 +150,31 @@ async fn propose(
         Err(_) => tracing::debug!(partition = %id, "retention was not committed in time"),
     }
     id
+}
+
+/// Returns when no queue of the partition needs anything before the new log start.
+async fn prepare_queues(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+    handle: &PartitionHandle,
+    carry: Carry,
+) -> Result<(), BrokerError> {
+    // A queue that is created from now on begins after the new start.
+    handle.queues.next_start.raise(carry.start_offset);
+    local.metadata().wait_for(handle.group.with_ledgers(Ledgers::metadata_index)).await?;
+    let had_room = may_copy(local, &handle.group);
+    for ledger in ledgers_of(local, id) {
+        let mut next = Some(carry.from);
+        while let Some(from) = next {
+            if had_room && !may_copy(local, &handle.group) {
+                return Err(BrokerError::DiskFull);
+            }
+            next =
+                match actor::call(local, id, ledger, Call::Carry(Carry { from, ..carry })).await? {
+                    Reply::Carried(next) => next,
+                    _ => return Err(BrokerError::UnexpectedAnswer),
+                };
+        }
+    }
+    Ok(())
 }

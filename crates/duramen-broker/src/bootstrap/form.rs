@@ -96,6 +96,13 @@ impl PeerService for FormServer {
         Err(not_yet())
     }
 
+    async fn forward(
+        &self,
+        _request: Request<pb::ForwardRequest>,
+    ) -> Result<Response<pb::ForwardResponse>, Status> {
+        Err(not_yet())
+    }
+
     async fn lead(
         &self,
         _request: Request<pb::LeadRequest>,

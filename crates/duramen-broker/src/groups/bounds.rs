@@ -85,7 +85,7 @@ fn from_wire(leader: NodeId, bounds: &pb::Bounds) -> Bounds {
 }
 
 /// Returns the node that probably leads a partition, or one with a replica that can redirect.
-fn likely_leader(local: &LocalNode, id: TopicPartition) -> Option<NodeId> {
+pub(crate) fn likely_leader(local: &LocalNode, id: TopicPartition) -> Option<NodeId> {
     let state = local.metadata().state();
     let partition = state.partition(id)?;
     let known = local.replicas.get(id).and_then(|handle| handle.group.status().leader);

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duramen_checker::{
-    Entry, Key, Observation, Placed, ProducedBatch, QueueOutcome, Record, ReplicaDump, Value,
-};
+use duramen_checker::{Entry, Key, Observation, Placed, ProducedBatch, Record, ReplicaDump, Value};
 use rand::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 
@@ -55,7 +53,6 @@ pub(crate) struct World {
     /// Sends with an unknown outcome that may still be stored.
     late: Vec<Send>,
     batches: Vec<ProducedBatch>,
-    acknowledged: Vec<(Key, Value)>,
     value: Value,
 }
 
@@ -74,7 +71,6 @@ pub(crate) fn clean(seed: u64, size: Size) -> Script {
         processes: (0..size.processes).map(|_| Process::default()).collect(),
         late: Vec::new(),
         batches: Vec::new(),
-        acknowledged: Vec::new(),
         value: 1000,
     };
     let mut members = Members::new(&mut world);
@@ -184,8 +180,7 @@ impl World {
                 self.store(&mut send);
             }
             let mut placed = send.stored.unwrap_or_default();
-            for (at, &(key, value)) in send.pairs.iter().enumerate() {
-                self.acknowledged.push((key, value));
+            for (at, &(key, _)) in send.pairs.iter().enumerate() {
                 if self.random.random_bool(0.5) {
                     let batch =
                         self.batches.iter().rev().find(|batch| {
@@ -342,7 +337,6 @@ impl World {
                 self.script.push(Step::Stored(batch));
             }
         }
-        self.queue();
     }
 
     fn dump(&mut self, key: Key) {
@@ -375,19 +369,6 @@ impl World {
                 committed_end,
                 entries,
             }));
-        }
-    }
-
-    fn queue(&mut self) {
-        for (key, value) in self.acknowledged.clone() {
-            self.script.push(Step::Queued { key, value, outcome: QueueOutcome::InFlight });
-            let outcome = match self.random.random_range(0..10) {
-                0 => QueueOutcome::InFlight,
-                1 => QueueOutcome::DeadLettered,
-                2 => QueueOutcome::Expired,
-                _ => QueueOutcome::Acked,
-            };
-            self.script.push(Step::Queued { key, value, outcome });
         }
     }
 }

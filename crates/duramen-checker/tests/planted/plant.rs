@@ -1,8 +1,6 @@
 //! Plants one anomaly of any kind in a correct history.
 
-use duramen_checker::{
-    CommitAnswer, GroupEvent, Key, Observation, Placed, QueueOutcome, Record, Value,
-};
+use duramen_checker::{CommitAnswer, GroupEvent, Key, Observation, Placed, Record, Value};
 use rand::Rng as _;
 use rand::seq::IndexedRandom as _;
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -10,7 +8,7 @@ use rand_xoshiro::Xoshiro256PlusPlus;
 use super::script::{Answer, Ask, Script, Step};
 
 /// All kinds, by name.
-pub(crate) const KINDS: [&str; 35] = [
+pub(crate) const KINDS: [&str; 33] = [
     "inconsistent-offsets",
     "duplicate",
     "lost-write",
@@ -43,8 +41,6 @@ pub(crate) const KINDS: [&str; 35] = [
     "never-delivered",
     "sequence-gap",
     "sequence-repeated",
-    "two-outcomes",
-    "no-outcome",
     "value-reused",
 ];
 
@@ -84,7 +80,6 @@ impl Saboteur<'_> {
             | "commit-forgotten"
             | "never-delivered" => self.commit_badly(kind),
             "sequence-gap" | "sequence-repeated" => self.edit_batches(kind),
-            "two-outcomes" | "no-outcome" => self.edit_queue(kind),
             _ => self.read_badly(kind),
         }
     }
@@ -271,9 +266,6 @@ impl Saboteur<'_> {
         let record = |(offset, value): (u64, &Value)| Record { key, offset, value: *value };
         let records = (end..).zip(stored).map(record).collect();
         self.script.op(PROCESS + 2, Ask::Poll, Answer::Polled(records));
-        for value in stored {
-            self.script.push(Step::Queued { key, value: *value, outcome: QueueOutcome::Acked });
-        }
         Some(())
     }
 
@@ -384,31 +376,6 @@ impl Saboteur<'_> {
             let is_stored = self.random.random_bool(0.5);
             let step = if is_stored { Step::Stored(again) } else { Step::Acknowledged(again) };
             self.script.push(step);
-        }
-        Some(())
-    }
-
-    fn edit_queue(&mut self, kind: &str) -> Option<()> {
-        let ended = |step: &Step| match step {
-            Step::Queued { key, value, outcome } if *outcome != QueueOutcome::InFlight => {
-                Some((*key, *value, *outcome))
-            }
-            _ => None,
-        };
-        let all: Vec<_> = self.script.steps.iter().filter_map(ended).collect();
-        let &(key, value, outcome) = all.choose(&mut self.random)?;
-        self.offset(key, value)?;
-        if kind == "two-outcomes" {
-            let other = match outcome {
-                QueueOutcome::Acked => QueueOutcome::InFlight,
-                _ => QueueOutcome::Acked,
-            };
-            self.script.push(Step::Queued { key, value, outcome: other });
-        } else {
-            // A key without other queue values is not a queue.
-            all.iter().find(|other| other.0 == key && other.1 != value)?;
-            let is_its = |step: &Step| matches!(step, Step::Queued { key: k, value: v, .. } if (*k, *v) == (key, value));
-            self.script.steps.retain(|step| !is_its(step));
         }
         Some(())
     }

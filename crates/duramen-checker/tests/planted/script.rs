@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use duramen_checker::{
     Call, Commit, CommitAnswer, GroupEvent, History, Key, Observation, Outcome, Placed,
-    ProducedBatch, QueueOutcome, Record, ReplicaDump, Value,
+    ProducedBatch, Record, ReplicaDump, Value,
 };
 
 /// A client's request.
@@ -43,7 +43,6 @@ pub(crate) enum Step {
     Group { group: u32, event: GroupEvent },
     Stored(ProducedBatch),
     Acknowledged(ProducedBatch),
-    Queued { key: Key, value: Value, outcome: QueueOutcome },
 }
 
 /// The events of a history, with the resulting logs.
@@ -165,7 +164,6 @@ impl Script {
                 Step::Group { group, event } => history.group(group, event),
                 Step::Stored(batch) => history.stored_batch(batch),
                 Step::Acknowledged(batch) => history.acknowledged_batch(batch),
-                Step::Queued { key, value, outcome } => history.queued(5, key, value, outcome),
             }
         }
         history

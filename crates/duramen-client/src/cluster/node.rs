@@ -10,6 +10,7 @@ use duramen_proto::v1;
 use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_proto::v1::group_service_client::GroupServiceClient;
 use duramen_proto::v1::log_service_client::LogServiceClient;
+use duramen_proto::v1::queue_service_client::QueueServiceClient;
 use futures::Stream;
 use http::{HeaderName, HeaderValue, Request};
 use tonic::Status;
@@ -22,15 +23,16 @@ use crate::ClientError;
 /// call.
 const CLIENT_ID: HeaderName = HeaderName::from_static("duramen-client-id");
 
-/// A node with three connections: one for calls and produce streams, one for fetch streams, so that
-/// unread data never delays acknowledgements, and one for groups, so that producing and fetching
-/// never delay heartbeats.
+/// A node with four connections: one for calls and produce streams, one for fetch streams, so that
+/// unread data never delays acknowledgements, one for groups, so that producing and fetching
+/// never delay heartbeats, and one for the messages of queues, whose leases must not wait either.
 #[derive(Debug)]
 pub(crate) struct Node {
     address: Arc<str>,
     calls: Named,
     fetches: Named,
     groups: Named,
+    messages: Named,
 }
 
 impl Node {
@@ -38,8 +40,8 @@ impl Node {
     pub(crate) fn new(env: &Env, address: &Arc<str>, client_id: &str) -> Self {
         let client_id = HeaderValue::from_str(client_id).ok();
         let named = || Named { channel: Channel::new(env, address), client_id: client_id.clone() };
-        let (calls, fetches, groups) = (named(), named(), named());
-        Self { address: Arc::clone(address), calls, fetches, groups }
+        let (calls, fetches, groups, messages) = (named(), named(), named(), named());
+        Self { address: Arc::clone(address), calls, fetches, groups, messages }
     }
 
     pub(crate) fn address(&self) -> &Arc<str> {
@@ -87,6 +89,17 @@ impl Node {
         S: Stream<Item = v1::FetchStreamRequest> + Send + Unpin + 'static,
     {
         call(&mut self.fetches.clone(), "/duramen.v1.LogService/FetchStream", requests).await
+    }
+
+    pub(crate) fn queue(&self) -> QueueServiceClient<Named> {
+        QueueServiceClient::new(self.calls.clone())
+            .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
+    }
+
+    /// Returns the client for receiving and settling messages.
+    pub(crate) fn messages(&self) -> QueueServiceClient<Named> {
+        QueueServiceClient::new(self.messages.clone())
+            .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }
 
     pub(crate) fn group(&self) -> GroupServiceClient<Named> {

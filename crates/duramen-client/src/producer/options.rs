@@ -133,6 +133,30 @@ impl ProducerRecord {
         Self { timestamp: Some(timestamp), ..self }
     }
 
+    /// Makes queues deliver the record no earlier than this long after it is stored.
+    #[must_use]
+    pub fn delay(self, delay: Duration) -> Self {
+        self.header("delay", delay.as_millis().to_string())
+    }
+
+    /// Makes queues deliver the record no earlier than at this time.
+    #[must_use]
+    pub fn deliver_at(self, time: Timestamp) -> Self {
+        self.header("deliver-at", time.as_millis().to_string())
+    }
+
+    /// Makes the record expire in queues this long after it is stored.
+    #[must_use]
+    pub fn ttl(self, ttl: Duration) -> Self {
+        self.header("ttl", ttl.as_millis().to_string())
+    }
+
+    /// Sets the id by which queues with a `dedup.window` recognize duplicates.
+    #[must_use]
+    pub fn message_id(self, id: impl Into<Bytes>) -> Self {
+        self.header("message-id", id)
+    }
+
     /// Adds a header.
     #[must_use]
     pub fn header(mut self, key: impl Into<String>, value: impl Into<Bytes>) -> Self {

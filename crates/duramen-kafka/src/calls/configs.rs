@@ -6,10 +6,11 @@ use duramen_broker::{BrokerError, TopicDescription};
 use duramen_metadata::TopicEdit;
 use duramen_types::MetadataIndex;
 
-use super::{distinct, node_id};
+use super::{distinct, node_id, share};
 use crate::context::Context;
 use crate::error::{Failure, admin_code, code, describe};
 use crate::format::RequestHeader;
+use crate::limits;
 use crate::messages::*;
 use crate::settings::{self, Kind, NodeFacts, Setting};
 
@@ -28,13 +29,15 @@ const SUBTRACT: i8 = 3;
 const OF_THIS_TOPIC: i8 = 1;
 const OF_THE_NODE: i8 = 4;
 const DEFAULT: i8 = 5;
+const OF_THIS_GROUP: i8 = 8;
 
 fn failure(error: &BrokerError) -> Failure {
     (admin_code(error), describe(error))
 }
 
-fn source(setting: &Setting) -> i8 {
+fn source(setting: &Setting, resource_type: i8) -> i8 {
     match (setting.is_explicit, setting.is_fixed) {
+        (true, _) if resource_type == GROUP => OF_THIS_GROUP,
         (true, _) => OF_THIS_TOPIC,
         (false, true) => OF_THE_NODE,
         (false, false) => DEFAULT,
@@ -45,7 +48,7 @@ fn source(setting: &Setting) -> i8 {
 pub(super) fn described_settings(topic: &TopicDescription) -> Vec<CreatableTopicConfigs> {
     let described = |setting: Setting| CreatableTopicConfigs {
         name: setting.name.to_owned(),
-        config_source: source(&setting),
+        config_source: source(&setting, TOPIC),
         value: Some(setting.value),
         read_only: setting.is_fixed,
         is_sensitive: false,
@@ -60,8 +63,14 @@ pub(super) async fn describe_configs(
 ) -> DescribeConfigsResponse {
     let resources = distinct(request.resources, |it| (it.resource_type, it.resource_name.clone()));
     let mut results = Vec::with_capacity(resources.len());
+    let mut groups = 0;
     for resource in resources {
-        let found = find_settings(context, &resource).await;
+        groups += usize::from(resource.resource_type == GROUP);
+        let found = if resource.resource_type == GROUP && groups > limits::CONFIG_GROUPS_MAX {
+            Err((code::INVALID_REQUEST, "describe fewer groups in one request".to_owned()))
+        } else {
+            find_settings(context, &resource).await
+        };
         let answer = DescribeConfigsResult {
             resource_type: resource.resource_type,
             resource_name: resource.resource_name,
@@ -74,7 +83,8 @@ pub(super) async fn describe_configs(
                 }
                 let (synonyms, documentation) =
                     (request.include_synonyms, request.include_documentation);
-                let described = |it| describe_setting(it, synonyms, documentation);
+                let described =
+                    |it| describe_setting(it, resource.resource_type, synonyms, documentation);
                 DescribeConfigsResult {
                     configs: found.into_iter().map(described).collect(),
                     ..answer
@@ -119,17 +129,22 @@ async fn find_settings(
                 initial_delay_ms: context.broker.group_initial_delay().as_millis(),
             }))
         }
-        GROUP => Ok(settings::of_group()),
+        GROUP => {
+            let queue =
+                context.broker.known_queue(&caller, name).map_err(|error| failure(&error))?;
+            Ok(settings::of_group(queue.as_deref()))
+        }
         kind => Err((code::INVALID_REQUEST, format!("resources of type {kind} have no settings"))),
     }
 }
 
 fn describe_setting(
     setting: Setting,
+    resource_type: i8,
     synonyms: bool,
     documentation: bool,
 ) -> DescribeConfigsResourceResult {
-    let config_source = source(&setting);
+    let config_source = source(&setting, resource_type);
     let mut known = Vec::new();
     if synonyms {
         let one = |value: &str, source| DescribeConfigsSynonym {
@@ -138,7 +153,7 @@ fn describe_setting(
             source,
         };
         if setting.is_explicit {
-            known.push(one(&setting.value, OF_THIS_TOPIC));
+            known.push(one(&setting.value, config_source));
         }
         known.push(one(
             &setting.default_value,
@@ -157,7 +172,7 @@ fn describe_setting(
     }
 }
 
-/// Changes of a topic's settings: new values, and the names of settings to reset.
+/// Changes of settings: new values, and the names of settings to reset.
 type Changes = (BTreeMap<String, String>, Vec<String>);
 
 /// Changes the settings of a resource.
@@ -169,8 +184,13 @@ async fn alter(
 ) -> AlterConfigsResourceResponse {
     let (caller, name) = (context.caller(), resource_name.as_str());
     let altered = async {
+        if resource_type == GROUP {
+            // No setting of a group is a list, and `AlterConfigs` must not reset the settings of a
+            // queue that Kafka's tools do not know. The plan therefore gets no current values.
+            return share::admin::configure(context, name, plan(&[])?, validate_only).await;
+        }
         if resource_type != TOPIC {
-            let reason = "only topics have settings that clients can change";
+            let reason = "only topics and groups have settings that clients can change";
             return Err((code::INVALID_REQUEST, reason.to_owned()));
         }
         let found = context.broker.describe_topic(&caller, name, MetadataIndex::ZERO).await;

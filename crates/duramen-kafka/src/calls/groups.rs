@@ -11,7 +11,7 @@ use duramen_group::{
 };
 use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 
-use super::{GROUP_OPERATIONS, consumers, distinct, epoch, operations, signed, term};
+use super::{GROUP_OPERATIONS, consumers, distinct, epoch, operations, share, signed, term};
 use crate::consumer;
 use crate::context::Context;
 use crate::error::{code, describe, group_code, refusal_code};
@@ -253,7 +253,7 @@ pub(super) async fn list_groups(
         .to_owned(),
         group_type: if group.is_classic { "classic" } else { "consumer" }.to_owned(),
     });
-    let groups = groups.filter(|group| {
+    let groups = groups.chain(share::admin::list(context)).filter(|group| {
         matches(&request.states_filter, &group.group_state)
             && matches(&request.types_filter, &group.group_type)
     });
@@ -327,16 +327,26 @@ fn described(
     }
 }
 
+/// Deletes a consumer group or, if there is none with this name, a share group.
+async fn delete_group(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
+    match context.broker.delete_group(&context.caller(), group).await {
+        Err(BrokerError::Group(Refusal::UnknownGroup)) => {
+            share::admin::delete(context, group).await
+        }
+        deleted => deleted,
+    }
+}
+
 pub(super) async fn delete_groups(
     context: &Context,
     _: &RequestHeader,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
-    for group_id in request.groups_names {
+    for group_id in distinct(request.groups_names, String::clone) {
         let error_code = match GroupName::new(&group_id) {
             None => code::INVALID_GROUP_ID,
-            Some(group) => match context.broker.delete_group(&context.caller(), &group).await {
+            Some(group) => match delete_group(context, &group).await {
                 Ok(()) => code::NONE,
                 Err(BrokerError::Group(Refusal::HasMembers)) => code::NON_EMPTY_GROUP,
                 Err(error) => group_code(&error),

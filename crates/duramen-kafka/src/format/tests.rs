@@ -28,13 +28,13 @@ fn encoded(message: &impl Wire, version: i16, is_flexible: bool) -> Bytes {
     joined(to.finish())
 }
 
-/// Checks that both implementations read and write the same bytes in every version.
+/// Checks that both implementations read and write the same bytes in every version that both have.
 fn compare<Ours, Theirs>(api: Api, what: &str)
 where
     Ours: Wire + Default + PartialEq + std::fmt::Debug,
     Theirs: Decodable + Encodable,
 {
-    for version in api.versions() {
+    for version in api.versions().filter(|it| !is_only_in_java(api, *it)) {
         let is_flexible = api.is_flexible(version);
         let sample = Ours::sample(&mut Sample::new(version));
         let bytes = encoded(&sample, version, is_flexible);
@@ -53,6 +53,35 @@ where
             assert!(Ours::read(&mut from).is_err(), "{name}: only {length} bytes");
         }
         read_damaged::<Ours>(&bytes, version, is_flexible);
+    }
+}
+
+/// Whether `kafka-protocol` lacks a version.
+const fn is_only_in_java(api: Api, version: i16) -> bool {
+    matches!(
+        (api, version),
+        (Api::ShareFetch | Api::ShareAcknowledge, 2) | (Api::DescribeShareGroupOffsets, 1)
+    )
+}
+
+/// Kafka's Java client 4.2.0 has encoded the expected bytes.
+#[test]
+fn newest_fields_of_share_groups_are_those_of_the_java_client() {
+    let fetch = ShareFetchRequest { max_records: 7, share_acquire_mode: 1, ..Default::default() };
+    let renew = ShareAcknowledgeRequest { is_renew_ack: true, ..Default::default() };
+    let renewed = ShareAcknowledgeResponse { acquisition_lock_timeout_ms: 7, ..Default::default() };
+    let offsets = ShareOffsetsPartition { lag: 7, ..Default::default() };
+    let messages = [
+        (
+            encoded(&fetch, 2, true),
+            "00000000000000000000000000007fffffff00000007000000000100010100",
+        ),
+        (encoded(&renew, 2, true), "000000000000010100"),
+        (encoded(&renewed, 2, true), "0000000000000000000007010100"),
+        (encoded(&offsets, 1, true), "00000000ffffffffffffffffffffffff000000000000000700000000"),
+    ];
+    for (bytes, expected) in messages {
+        assert_eq!(format!("{bytes:x}"), expected);
     }
 }
 
@@ -121,6 +150,11 @@ compare_all! {
     ConsumerGroupHeartbeat: ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse;
     ConsumerGroupDescribe: ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse;
     DescribeTopicPartitions: DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse;
+    ShareGroupHeartbeat: ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse;
+    ShareGroupDescribe: ShareGroupDescribeRequest, ShareGroupDescribeResponse;
+    ShareFetch: ShareFetchRequest, ShareFetchResponse;
+    ShareAcknowledge: ShareAcknowledgeRequest, ShareAcknowledgeResponse;
+    DescribeShareGroupOffsets: DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse;
 }
 
 #[test]

@@ -36,6 +36,10 @@ pub(super) fn parse_millis(text: &str) -> Option<u64> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse().ok();
     }
+    // `humantime` panics if the parts add up to exactly 2^64 seconds, which takes more digits.
+    if text.bytes().filter(u8::is_ascii_digit).count() > 19 {
+        return None;
+    }
     u64::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok()
 }
 
@@ -63,5 +67,10 @@ mod tests {
         for bad in ["", "-1", "d", "7 moons", "99999999999999999999"] {
             assert_eq!(parse_millis(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn duration_that_overflows_is_rejected() {
+        assert_eq!(parse_millis("18446744073709551615s 1000ms"), None);
     }
 }

@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use duramen_proto::internal as proto;
 use duramen_types::{
-    FeatureLevel, NodeId, Offset, PartitionId, ReplicaId, Timestamp, TopicPartition,
+    FeatureLevel, NodeId, Offset, PartitionId, QueueId, ReplicaId, Timestamp, TopicPartition,
 };
 use prost::Message;
 use proto::metadata_command::Command as Wire;
 
+use super::queue::{decode_change, encode_change};
 use super::{
     check_version, decode_cluster_id, decode_new, decode_node, decode_old, decode_partitions,
     decode_settings, decode_topic_id, encode_id, encode_new, encode_node, encode_old,
@@ -64,6 +65,11 @@ impl Command {
             }
             Self::FinalizeLevel { level } => {
                 Wire::FinalizeLevel(proto::FinalizeLevel { level: level.get() })
+            }
+            Self::CreateQueue(new) => Wire::CreateQueue(encode_change(new)),
+            Self::AlterQueue(change) => Wire::AlterQueue(encode_change(change)),
+            Self::DeleteQueue { name, id } => {
+                Wire::DeleteQueue(proto::DeleteQueue { name: name.clone(), id: id.get() })
             }
             Self::RemoveNode(remove) => Wire::RemoveNode(proto::RemoveNode {
                 node_id: remove.node.get(),
@@ -146,6 +152,11 @@ impl Command {
             }
             Wire::FinalizeLevel(finalize) => {
                 Ok(Self::FinalizeLevel { level: FeatureLevel::new(finalize.level) })
+            }
+            Wire::CreateQueue(new) => decode_change(new).map(Self::CreateQueue),
+            Wire::AlterQueue(change) => decode_change(change).map(Self::AlterQueue),
+            Wire::DeleteQueue(delete) => {
+                Ok(Self::DeleteQueue { name: delete.name, id: QueueId::new(delete.id) })
             }
             Wire::RemoveNode(remove) => Ok(Self::RemoveNode(RemoveNode {
                 node: NodeId::new(remove.node_id),

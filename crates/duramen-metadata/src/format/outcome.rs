@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use duramen_proto::internal as proto;
-use duramen_types::{FeatureLevel, NodeId, PartitionId, ProducerId, ReplicaId};
+use duramen_types::{FeatureLevel, NodeId, PartitionId, ProducerId, QueueId, ReplicaId};
 use prost::Message;
 use proto::MetadataRefusalCode as Code;
 use proto::metadata_outcome::Outcome as Wire;
@@ -31,6 +31,7 @@ impl Outcome {
             Self::ReplacementSet { replica } => Wire::ReplacementSet(replica.get()),
             Self::LevelFinalized { level } => Wire::LevelFinalized(level.get()),
             Self::NodeRemoved { node } => Wire::NodeRemoved(node.get()),
+            Self::QueueChanged { queue } => Wire::QueueChanged(queue.get()),
             Self::Refused(refusal) => Wire::Refused(encode_refusal(*refusal)),
         };
         proto::MetadataOutcome { version: VERSION, outcome: Some(outcome) }.encode_to_vec().into()
@@ -63,6 +64,7 @@ impl Outcome {
                 Ok(Self::LevelFinalized { level: FeatureLevel::new(level) })
             }
             Wire::NodeRemoved(node) => Ok(Self::NodeRemoved { node: NodeId::new(node) }),
+            Wire::QueueChanged(queue) => Ok(Self::QueueChanged { queue: QueueId::new(queue) }),
             Wire::Refused(refusal) => decode_refusal(&refusal).map(Self::Refused),
         }
     }
@@ -91,6 +93,9 @@ fn encode_refusal(refusal: Refusal) -> proto::MetadataRefusal {
         Refusal::BadReplacement => (Code::BadReplacement, None, 0),
         Refusal::NoReplacement => (Code::NoReplacement, None, 0),
         Refusal::ReplacementPromoting => (Code::ReplacementPromoting, None, 0),
+        Refusal::QueueExists => (Code::QueueExists, None, 0),
+        Refusal::UnknownQueue => (Code::UnknownQueue, None, 0),
+        Refusal::QueueLimit => (Code::QueueLimit, None, 0),
         Refusal::LastNode => (Code::LastNode, None, 0),
         Refusal::NodeInUse { node } => (Code::NodeInUse, None, node.get()),
     };
@@ -129,6 +134,9 @@ fn decode_refusal(refusal: &proto::MetadataRefusal) -> Result<Refusal, DecodeErr
         Code::BadReplacement => Ok(Refusal::BadReplacement),
         Code::NoReplacement => Ok(Refusal::NoReplacement),
         Code::ReplacementPromoting => Ok(Refusal::ReplacementPromoting),
+        Code::QueueExists => Ok(Refusal::QueueExists),
+        Code::UnknownQueue => Ok(Refusal::UnknownQueue),
+        Code::QueueLimit => Ok(Refusal::QueueLimit),
         Code::LastNode => Ok(Refusal::LastNode),
         Code::NodeInUse => Ok(Refusal::NodeInUse { node }),
     }

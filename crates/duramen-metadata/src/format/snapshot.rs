@@ -8,6 +8,7 @@ use duramen_types::{FeatureLevel, MetadataIndex, NodeId, ReplicaId};
 use prost::Message;
 
 use super::command::decode_new_topic;
+use super::queue::{decode_queue, encode_queue};
 use super::{
     check_version, decode_cluster_id, decode_node, decode_topic_id, encode_id, encode_node,
     encode_partition, encode_settings, version_for,
@@ -34,6 +35,7 @@ impl State {
             next_producer_id: self.next_producer,
             removed_replicas: self.removed.iter().map(ReplicaId::get).collect(),
             level: self.level.get(),
+            queues: self.queues.iter().map(|queue| encode_queue(queue)).collect(),
             leaving_nodes: self.leaving.iter().map(|node| node.get()).collect(),
         };
         snapshot.encode_to_vec().into()
@@ -77,6 +79,14 @@ impl State {
         }
         for topic in message.topics {
             state.decode_topic(topic)?;
+        }
+        for queue in message.queues {
+            let queue = decode_queue(queue)?;
+            let has_topics = queue.topics.keys().all(|topic| state.topics.contains_key(topic));
+            if !has_topics || state.queues.get(&queue.name).is_some() {
+                return Err(DecodeError::Field { field: "queues" });
+            }
+            Arc::make_mut(&mut state.queues).insert(queue);
         }
         Ok(state)
     }

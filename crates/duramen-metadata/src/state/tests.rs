@@ -1,5 +1,7 @@
 //! Tests of the metadata state machine with fixed and random sequences of commands.
 
+mod queues;
+
 use duramen_types::{Timestamp, TopicPartition};
 
 use super::*;

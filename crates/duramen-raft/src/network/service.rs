@@ -51,6 +51,9 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Transfers the leadership of a partition that this node leads.
     async fn lead(&self, request: pb::LeadRequest) -> pb::LeadResponse;
+
+    /// Executes a call that another node received from a client.
+    async fn forward(&self, request: pb::ForwardRequest) -> pb::ForwardResponse;
 }
 
 /// The peer service of a node that belongs to a cluster.
@@ -203,5 +206,14 @@ impl PeerService for PeerServer {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         Ok(Response::new(self.handler.lead(request).await))
+    }
+
+    async fn forward(
+        &self,
+        request: Request<pb::ForwardRequest>,
+    ) -> Result<Response<pb::ForwardResponse>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        Ok(Response::new(self.handler.forward(request).await))
     }
 }

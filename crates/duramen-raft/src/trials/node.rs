@@ -210,6 +210,10 @@ impl PeerHandler for NoCalls {
         pb::LeadResponse::default()
     }
 
+    async fn forward(&self, _: pb::ForwardRequest) -> pb::ForwardResponse {
+        pb::ForwardResponse::default()
+    }
+
     fn claimed(&self, _: &pb::Hello) {}
 
     async fn locate(&self, _: pb::LocateRequest) -> pb::LocateResponse {

@@ -4,6 +4,7 @@ mod consume;
 mod e2e;
 mod payload;
 mod produce;
+mod queue;
 mod report;
 mod tally;
 mod usage;
@@ -50,6 +51,16 @@ Example:
 This is an open loop: a record is due every 1/rate seconds, even if earlier ones are delayed. Its
 latency is the time from when it was due until a consumer receives it.";
 
+const QUEUE: &str = "\
+Examples:
+  duramen bench queue --size 100 --batch 500
+  duramen bench queue --size 100 --batch 1 --rate 10000
+  duramen bench queue --batch 1 --concurrency 8 --handler-ms 5 --prefetch 0
+
+Produces messages while workers take and settle them. The throughput counts settled messages. The
+latency is the time from the producer to a handler; without --rate, it mostly depends on --backlog.
+The hand-out time is how long a free handler waits for a message that was already sent.";
+
 /// The benchmarks.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BenchCommand {
@@ -62,6 +73,9 @@ pub(crate) enum BenchCommand {
     /// Measure the latency from producer to consumer
     #[command(after_help = E2E)]
     E2e(E2eArgs),
+    /// Measure the throughput and latency of a queue
+    #[command(after_help = QUEUE)]
+    Queue(queue::QueueArgs),
 }
 
 /// Options of all benchmarks.
@@ -155,6 +169,7 @@ impl BenchCommand {
             Self::Produce(args) => &args.common,
             Self::Consume(args) => &args.common,
             Self::E2e(args) => &args.common,
+            Self::Queue(args) => &args.common,
         }
     }
 }
@@ -246,6 +261,10 @@ impl Bench {
         // The data of a temporary cluster is removed as a whole.
         let deleted = match self.args.keep || self.data.is_some() {
             true => Ok(()),
+            false if matches!(command, BenchCommand::Queue(_)) => {
+                let deleted = client.queue(&self.topic).delete().await;
+                deleted.and(client.admin().delete_topic(&self.topic).await)
+            }
             false => client.admin().delete_topic(&self.topic).await,
         };
         // Report the failure of the benchmark before that of the cleanup.
@@ -259,6 +278,7 @@ impl Bench {
             BenchCommand::Produce(args) => Box::pin(produce::run(self, args)).await,
             BenchCommand::Consume(args) => Box::pin(consume::run(self, args)).await,
             BenchCommand::E2e(args) => Box::pin(e2e::run(self, args)).await,
+            BenchCommand::Queue(args) => Box::pin(queue::run(self, args)).await,
         }
     }
 

@@ -17,6 +17,7 @@ use serde::Serialize;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::numbers::count;
 use crate::partitions::topic_text;
 use crate::time::TimeSpec;
 
@@ -266,12 +267,6 @@ const fn phase(phase: GroupPhase) -> &'static str {
     }
 }
 
-/// Formats a number with its noun in singular or plural.
-fn count(number: u64, what: &str) -> String {
-    let number_text = crate::numbers::grouped(number);
-    if number == 1 { format!("{number_text} {what}") } else { format!("{number_text} {what}s") }
-}
-
 /// A partition as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct PartitionJson {
@@ -321,11 +316,5 @@ mod tests {
         assert!(parse("delete g --topic t").is_err());
         assert!(parse("delete g --offsets").is_err());
         assert!(parse("delete g --offsets --topic t --partition 1").is_ok());
-    }
-
-    #[test]
-    fn counts_use_singular_and_plural() {
-        assert_eq!(count(1, "member"), "1 member");
-        assert_eq!(count(1_200, "record"), "1,200 records");
     }
 }

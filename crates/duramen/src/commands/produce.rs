@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use duramen_client::{
-    ClientError, Compression, Delivery, PartitionId, Producer, ProducerOptions, RecordHeader,
+    ClientError, Compression, Delivery, PartitionId, Producer, ProducerOptions, ProducerRecord,
+    RecordHeader, Timestamp,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
@@ -21,7 +22,7 @@ use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::signals::Signals;
-use crate::{limits, numbers, output};
+use crate::{limits, numbers, output, time};
 use lines::Lines;
 #[cfg(feature = "fuzz")]
 pub(crate) use parse::fuzz as fuzz_line;
@@ -32,6 +33,7 @@ Examples:
   duramen produce quakes --file quakes.ndjson --key-field id --timestamp-field time
   seq 1000 | duramen produce numbers
   printf 'k1:v1\\nk2:v2\\n' | duramen produce pairs --key-separator :
+  echo hello | duramen produce emails --delay 10m --ttl 1h
 
 The value of a record is the whole unchanged line, even with --format json. Lines are sent as soon
 as they are read. The command exits when all records are acknowledged, that is, on a majority of
@@ -61,6 +63,15 @@ pub(crate) struct ProduceArgs {
     /// Header to add to every record
     #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
     header: Vec<(String, String)>,
+    /// Queues deliver each record this long after it is stored, such as 10m
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    delay: Option<Duration>,
+    /// Queues deliver the records at this time: RFC 3339, a date, or milliseconds since 1970
+    #[arg(long, value_name = "TIME", value_parser = parse_due, conflicts_with = "delay")]
+    deliver_at: Option<Timestamp>,
+    /// Queues do not deliver a record later than this long after it is stored
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    ttl: Option<Duration>,
     /// Partition to write to; default: by key, or any partition without a key
     #[arg(long)]
     partition: Option<u32>,
@@ -72,6 +83,10 @@ pub(crate) struct ProduceArgs {
     delivery_timeout: Duration,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+fn parse_due(text: &str) -> Result<Timestamp, &'static str> {
+    time::parse_instant(text).ok_or("must be a time such as 2030-02-01T12:00:00Z; or use --delay")
 }
 
 /// The value of `--compression`.
@@ -190,9 +205,19 @@ impl ProduceArgs {
             key_field: self.key_field.clone(),
             timestamp_field: self.timestamp_field.clone(),
             key_separator: self.key_separator.clone(),
-            headers: headers.collect(),
+            headers: headers.chain(self.queue_headers()?).collect(),
             partition: self.partition.map(PartitionId::new),
         })
+    }
+
+    /// Returns the headers for `--delay`, `--deliver-at` and `--ttl`.
+    fn queue_headers(&self) -> Result<Vec<RecordHeader>, CliError> {
+        if self.ttl.is_some_and(|ttl| ttl <= self.delay.unwrap_or_default()) {
+            return Err(CliError::Usage("--ttl must be positive and longer than --delay".into()));
+        }
+        let record = self.delay.into_iter().fold(ProducerRecord::default(), ProducerRecord::delay);
+        let record = self.deliver_at.into_iter().fold(record, ProducerRecord::deliver_at);
+        Ok(self.ttl.into_iter().fold(record, ProducerRecord::ttl).headers)
     }
 
     /// Opens the input and a progress bar, which is hidden unless the output is interactive.

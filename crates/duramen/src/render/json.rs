@@ -19,6 +19,13 @@ pub(crate) struct RecordJson<'a> {
     offset: u64,
     /// Milliseconds since the epoch.
     timestamp: i64,
+    #[serde(flatten)]
+    content: ContentJson<'a>,
+}
+
+/// The fields of a record that a reply has too.
+#[derive(Debug, serde::Serialize)]
+pub(crate) struct ContentJson<'a> {
     key: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_encoding: Option<&'static str>,
@@ -31,19 +38,25 @@ pub(crate) struct RecordJson<'a> {
 impl<'a> RecordJson<'a> {
     /// Converts a record.
     pub(crate) fn new(record: &Shown<'a>) -> Self {
-        let (key, key_encoding) = optional(record.key);
-        let (value, value_encoding) = optional(record.value);
         Self {
             topic: record.topic,
             partition: record.partition,
             offset: record.offset,
             timestamp: record.timestamp.as_millis(),
-            key,
-            key_encoding,
-            headers: Headers(record.headers.clone()),
-            value,
-            value_encoding,
+            content: ContentJson::new(record.key, record.value, record.headers.clone()),
         }
+    }
+}
+
+impl<'a> ContentJson<'a> {
+    pub(crate) fn new(
+        key: Option<&'a [u8]>,
+        value: Option<&'a [u8]>,
+        headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
+    ) -> Self {
+        let (key, key_encoding) = optional(key);
+        let (value, value_encoding) = optional(value);
+        Self { key, key_encoding, headers: Headers(headers), value, value_encoding }
     }
 }
 

@@ -18,6 +18,9 @@ const ASKED: Duration = Duration::from_millis(1_500);
 /// Timeout of a produce request to it.
 const ALONE_MS: u32 = 500;
 
+/// Timeout of a fetch from it. A node that does not serve the fetch waits for another leader.
+const FETCH_PATIENCE: Duration = Duration::from_millis(200);
+
 /// Repeatedly kills the leader and disconnects the next one as soon as it reports its leadership.
 pub(super) async fn cut_off_when_elected(fixture: &mut Fixture) -> Outcome {
     fixture.create_aside(NewTopic::new(ASIDE)).await?;
@@ -60,7 +63,7 @@ pub(super) async fn cut_off_while_serving(fixture: &mut Fixture) -> Outcome {
         while cut.elapsed() < 2 * SERVES_ALONE_MAX {
             let asked = cut.elapsed();
             let is_late = asked > SERVES_ALONE_MAX;
-            let fetched = matches!(wire.fetch(ASIDE, 0, stored).await, Ok(Ok(_)));
+            let fetched = matches!(wire.fetch_here(ASIDE, 0, stored).await, Ok(Ok(_)));
             let listed = matches!(wire.end_offset(ASIDE, 0).await, Ok(Ok(_)));
             if is_late && (fetched || listed) {
                 let alone = asked.as_millis();
@@ -99,7 +102,9 @@ async fn elected(fixture: &Fixture, old: u64, epoch: u64) -> Outcome<u64> {
 async fn ask(mut wire: Wire, stored: u64) -> Outcome {
     let end = Instant::now() + ASKED;
     while Instant::now() < end {
-        match wire.fetch(ASIDE, 0, stored).await {
+        // A stream would wait for the record instead of reporting a low high watermark.
+        let fetched = tokio::time::timeout(FETCH_PATIENCE, wire.fetch(ASIDE, 0, stored)).await;
+        match fetched.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(Ok(answer)) if answer.high_watermark <= stored => {
                 let known = answer.high_watermark;
                 return Err(format!(

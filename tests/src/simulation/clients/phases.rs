@@ -28,6 +28,13 @@ pub(super) async fn run(world: Rc<World>) {
     if let Err(reason) = create_topics(&world, &client).await {
         return world.violated(format!("the run did not start: {reason}"));
     }
+    if world.plan.has_queue {
+        if let Err(error) = Box::pin(super::queue::run(&world, &client)).await {
+            return world.violated(error.to_string());
+        }
+        wait_for_clients(&world).await;
+        return converge(&world, &client).await;
+    }
     world.enter(Phase::Faults);
     world.reached(Phase::Healing).await;
     serve_again(&world).await;
@@ -221,7 +228,7 @@ fn observe(world: &World, topic: usize, offsets: &BTreeMap<PartitionId, Partitio
             leader_epoch: Some(reported.leader_epoch.get()),
         };
         let settings = &world.plan.topics[topic].settings;
-        let is_limited = settings.iter().any(|(name, _)| *name == "retention.bytes");
+        let is_limited = settings.iter().any(|(name, _)| name.starts_with("retention."));
         if reported.log_start_offset.get() > 0 && !is_limited {
             let start = reported.log_start_offset;
             world.violated(format!("key {key} starts at {start}, but no record is old enough"));

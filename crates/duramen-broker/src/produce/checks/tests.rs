@@ -1,12 +1,12 @@
 //! Tests which batches are accepted, and where the limits are.
 
+use duramen_record::PlainRecord;
 use duramen_record::fuzz::seal_batches;
 use duramen_record::{BatchBuilder, ProducerStamp, RecordRef};
 use duramen_types::{ProducerEpoch, ProducerId, Sequence};
 
 use super::*;
 use crate::produce::build;
-use crate::record::PlainRecord;
 
 fn records(values: &[&str]) -> Vec<PlainRecord> {
     let record = |value: &&str| PlainRecord {

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::Bench;
-use super::tally::{Counted, Tally};
+use super::tally::{Counted, Latencies, Tally};
 use crate::error::CliError;
 use crate::{numbers, output};
 
@@ -26,6 +26,10 @@ pub(super) struct Report {
     p99_us: u64,
     p999_us: u64,
     max_us: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handout_p50_us: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handout_p99_us: Option<u64>,
     errors: u64,
     server_rss_mb: Option<f64>,
     server_rss_anon_mb: Option<f64>,
@@ -59,11 +63,19 @@ impl Report {
             p99_us: latencies.value_at_quantile(0.99),
             p999_us: latencies.value_at_quantile(0.999),
             max_us: latencies.max(),
+            handout_p50_us: None,
+            handout_p99_us: None,
             errors: *errors,
             server_rss_mb: used.memory.resident_mb,
             server_rss_anon_mb: used.memory.anonymous_mb,
             error: error.clone(),
         }
+    }
+
+    /// Adds the times that the handlers of a queue waited for messages.
+    pub(super) fn with_handout(self, waits: &Latencies) -> Self {
+        let at = |quantile| Some(waits.value_at_quantile(quantile));
+        Self { handout_p50_us: at(0.5), handout_p99_us: at(0.99), ..self }
     }
 
     /// Prints the results. Returns an error if any record failed.
@@ -85,7 +97,7 @@ impl Report {
         let known = |value: Option<f64>| value.map_or("?".into(), |value| format!("{value:.2}"));
         let millis = |micros: u64| format!("{:.2}", numbers::float(micros) / 1000.0);
         let cpu = |nodes, client| format!("nodes {}, client {}", known(nodes), known(client));
-        let rows = [
+        let mut rows = vec![
             (
                 "throughput",
                 format!(
@@ -119,6 +131,9 @@ impl Report {
             ),
             ("errors", self.errors.to_string()),
         ];
+        if let (Some(p50), Some(p99)) = (self.handout_p50_us, self.handout_p99_us) {
+            rows.insert(2, ("hand-out in ms", format!("p50 {}  p99 {}", millis(p50), millis(p99))));
+        }
         for (name, value) in rows {
             output::line(&format!("{name:<21}{value}"))?;
         }

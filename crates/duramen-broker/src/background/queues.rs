@@ -1,0 +1,64 @@
+//! Starts the dispatchers of the partitions that this node leads, so that leases expire and jobs
+//! and outputs continue without a call. Also reports the metrics of their queues.
+
+use std::sync::Arc;
+
+use duramen_queue::{Call, Reply};
+use duramen_types::{FeatureLevel, LedgerId, TopicPartition};
+use tokio::time::sleep;
+
+use crate::local_node::LocalNode;
+use crate::queues::actor;
+use crate::queues::sources::in_parallel;
+use crate::{limits, metrics};
+
+/// Never returns.
+pub(super) async fn run(local: &Arc<LocalNode>) {
+    let starting = async {
+        loop {
+            sleep(limits::QUEUES_INTERVAL).await;
+            led_with_queues(local).into_iter().for_each(|id| actor::start(local, id));
+        }
+    };
+    let reporting = async {
+        loop {
+            sleep(limits::LAG_INTERVAL).await;
+            in_parallel(reported(local).into_iter().map(|it| report(local, it))).await;
+        }
+    };
+    tokio::join!(starting, reporting);
+}
+
+fn led_with_queues(local: &LocalNode) -> Vec<TopicPartition> {
+    if local.metadata().level() < FeatureLevel::TWO {
+        return Vec::new();
+    }
+    let led = local.replicas.all().into_iter().filter(|(id, handle)| {
+        let is_read = local.metadata().state().queues().of_topic(id.topic).next().is_some();
+        (is_read || !handle.group.with_ledgers(duramen_queue::Ledgers::is_empty))
+            && handle.group.serving_term().is_some()
+    });
+    led.map(|(id, _)| id).collect()
+}
+
+/// A ledger and the labels of its metrics.
+type Labeled = (TopicPartition, LedgerId, [(&'static str, String); 3]);
+
+fn reported(local: &LocalNode) -> Vec<Labeled> {
+    let led = led_with_queues(local);
+    let state = local.metadata().state();
+    let topics = led.into_iter().filter_map(|id| Some((id, state.topic_by_id(id.topic)?)));
+    let ledgers = topics.flat_map(|(id, topic)| {
+        state.queues().of_topic(id.topic).map(move |(ledger, queue)| {
+            let (queue, topic) = (("queue", queue.name.clone()), ("topic", topic.name.clone()));
+            (id, ledger, [queue, topic, ("partition", id.partition.to_string())])
+        })
+    });
+    ledgers.take(limits::QUEUE_METRICS_MAX).collect()
+}
+
+async fn report(local: &Arc<LocalNode>, (id, ledger, labels): Labeled) {
+    if let Ok(Reply::Summary(summary)) = actor::call(local, id, ledger, Call::Describe).await {
+        metrics::queue(&labels, &summary, local.host.time().now());
+    }
+}

@@ -1,0 +1,7 @@
+//! Forwards calls to the leaders of partitions, so that simple clients can use any node.
+
+pub(crate) mod execute;
+pub(crate) mod format;
+pub(crate) mod peers;
+mod records;
+pub(crate) mod send;

@@ -1,0 +1,105 @@
+//! Executes calls at the leader of their partition.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_net::{Account, ClientMemory};
+use duramen_queue::{Call, History, Reply};
+use duramen_types::{LedgerId, Offset, TopicPartition};
+
+use super::format::{self, Answer, Failure, LeaderCall, PeerCall};
+use super::send::route;
+use crate::error::BrokerError;
+use crate::fetch::{FetchLimits, Reader};
+use crate::local_node::LocalNode;
+use crate::queues::actor;
+use crate::{limits, produce};
+
+/// Executes a call at the partition's leader, which may be this node. Repeats the call for up to
+/// `patience` while there is no leader.
+pub(crate) async fn at_leader(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+    call: LeaderCall,
+    patience: Duration,
+) -> Result<Answer, BrokerError> {
+    route(local, id, &call, patience, || Box::pin(execute(local, id, call.clone()))).await
+}
+
+/// Answers the encoded call of another node.
+pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
+    let result = match format::decode(call) {
+        Ok(PeerCall::Leader(id, call)) => execute(local, id, call).await.map_err(Failure::from),
+        Ok(PeerCall::Responses(responses)) => {
+            responses.into_iter().for_each(|response| local.queues.respond(response));
+            Ok(Answer::Received)
+        }
+        Err(failure) => Err(failure),
+    };
+    format::encode(&result)
+}
+
+async fn execute(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+    call: LeaderCall,
+) -> Result<Answer, BrokerError> {
+    if call.wait() > limits::WAIT_SLICE {
+        return Err(BrokerError::invalid("wait", "is too long"));
+    }
+    match call {
+        LeaderCall::Queue(ledger, index, call) => {
+            local.metadata().wait_for(index).await?;
+            actor::call(local, id, ledger, call).await.map(Answer::Queue)
+        }
+        LeaderCall::History(ledger, offset) => history(local, id, ledger, offset).await,
+        LeaderCall::Produce(batches) => {
+            produce::append(local, id, batches).await.map(Answer::Produced)
+        }
+        LeaderCall::Locate(position, wait) => {
+            let reader = reader(local, id)?;
+            let offset = reader.locate(position).await?.offset;
+            reader.check_range(offset, reader.progress())?;
+            let mut progress = reader.group().progress();
+            let arrival = progress.wait_for(|progress| progress.high_watermark > offset);
+            let has_records = tokio::time::timeout(wait, arrival).await.is_ok();
+            Ok(Answer::Located { offset, has_records })
+        }
+        LeaderCall::Fetch(offset, bytes_max) => {
+            let wanted = FetchLimits { bytes_max, ..FetchLimits::default() };
+            // The calling node has charged the memory to its client.
+            let account = Account::open(&ClientMemory::new(usize::MAX));
+            let fetched = reader(local, id)?.fetch(offset, wanted, &account).await?;
+            Ok(Answer::Fetched(fetched.cut(wanted.most_bytes())?.0))
+        }
+    }
+}
+
+fn reader(local: &Arc<LocalNode>, id: TopicPartition) -> Result<Reader, BrokerError> {
+    Reader::open(local, &local.find_by_id(id)?)
+}
+
+/// Explains a message. Its history is read outside of the dispatcher, because that can take long.
+async fn history(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+    ledger: LedgerId,
+    offset: Offset,
+) -> Result<Answer, BrokerError> {
+    let reply = actor::call(local, id, ledger, Call::Explain(Some(offset))).await?;
+    let Reply::Explanation(mut explanation) = reply else {
+        return Err(BrokerError::UnexpectedAnswer);
+    };
+    let reader = reader(local, id)?;
+    let group = Arc::clone(reader.group());
+    let reading = move || {
+        let mut history = History::new(ledger, offset);
+        // The replica has applied these entries, so they are readable.
+        let visit = |payload: &[u8], time| drop(history.read(payload, time));
+        group.read_ledger_entries(offset, visit).map(|()| history)
+    };
+    let history = local.timestamp_searches.reserve().await.run("message-history", reading).await;
+    let events = history.map_err(|error| reader.storage(&error))?.finish(&mut explanation);
+    Ok(Answer::History(explanation, events))
+}

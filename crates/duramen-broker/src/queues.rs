@@ -1,0 +1,21 @@
+//! Queues. Their definitions are in the metadata. The leader of each partition runs the dispatcher
+//! of `duramen-queue` in an [`actor`]. Any node accepts calls and asks the leaders.
+
+pub(crate) mod actor;
+mod admin;
+mod inspect;
+mod jobs;
+mod outputs;
+mod receive;
+mod request;
+mod settle;
+pub(crate) mod shared;
+pub(crate) mod sources;
+mod view;
+
+pub use self::admin::{QueueDefinition, QueueEdit};
+pub use self::inspect::{Explained, PeekPage, PeekRequest};
+pub use self::jobs::{JobRequest, StartedJob};
+pub use self::receive::{ReceiveRequest, Received};
+pub use self::settle::{OutputTopic, Receipt};
+pub use self::sources::{MessageId, Source};

@@ -1,0 +1,280 @@
+//! Runs the dispatcher of a partition during one term of its leader.
+//!
+//! One ledger entry is in flight at a time. The calls that arrive meanwhile share the next one.
+//! Nothing that a round decides leaves the node before its entry is committed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_env::panics::lock;
+use duramen_env::planted::{Planted, is_planted};
+use duramen_queue::{
+    Call, Decisions, Dispatcher, Outcome, ReadError, Reply, Settlement, Taken, Ticket,
+};
+use duramen_raft::{ProposeError, RaftGroup};
+use duramen_types::{ErrorKind, LedgerEntry, LedgerId, MetadataIndex, Term, TopicPartition};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::outputs::Outputs;
+use super::shared::{ActorHandle, PendingCall};
+use super::view::{Parsed, View};
+use crate::error::{BrokerError, with_causes};
+use crate::local_node::LocalNode;
+use crate::{limits, metrics};
+
+/// Executes a call in a partition that this node leads.
+pub(crate) async fn call(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+    ledger: LedgerId,
+    call: Call,
+) -> Result<Reply, BrokerError> {
+    call.check()?;
+    local.metadata().wait_for(MetadataIndex::new(ledger.get())).await?;
+    let bytes = match &call {
+        Call::Settle(all) => {
+            all.iter().map(|it| size_of::<Settlement>() + it.outcome.bytes()).sum()
+        }
+        _ => 0,
+    };
+    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+    let bytes = Arc::clone(&local.queues.call_bytes).try_acquire_many_owned(bytes);
+    let (reply, answer) = oneshot::channel();
+    let pending =
+        PendingCall { ledger, reply, _bytes: bytes.map_err(|_| BrokerError::Overloaded)? };
+    let timeout = call.wait() + limits::LEADER_CALL_TIMEOUT;
+    calls_of(local, id)?.try_send((call, pending)).map_err(|error| match error {
+        TrySendError::Full(_) => BrokerError::Overloaded,
+        TrySendError::Closed(_) => BrokerError::NoLeader,
+    })?;
+    match tokio::time::timeout(timeout, answer).await {
+        Ok(Ok(reply)) => reply,
+        Ok(Err(_)) | Err(_) => Err(BrokerError::UnknownOutcome),
+    }
+}
+
+/// Starts the actor of a partition that this node leads, unless it is running.
+pub(crate) fn start(local: &Arc<LocalNode>, id: TopicPartition) {
+    drop(calls_of(local, id));
+}
+
+fn calls_of(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+) -> Result<mpsc::Sender<(Call, PendingCall)>, BrokerError> {
+    let found = local.find_by_id(id)?;
+    let handle = local.led(&found)?;
+    // A disconnected leader keeps its term, but calls must not wait for it.
+    if handle.group.led_ago().is_none_or(|ago| ago > duramen_raft::limits::MAJORITY_SILENCE_MAX) {
+        return Err(BrokerError::NoLeader);
+    }
+    let mut actor = lock(&handle.queues.actor);
+    let term = handle.group.serving_term().ok_or(BrokerError::NoLeader)?;
+    if let Some(running) = actor.as_ref().filter(|it| it.term == term && !it.calls.is_closed()) {
+        return Ok(running.calls.clone());
+    }
+    let view = Arc::new(View {
+        local: Arc::clone(local),
+        group: Arc::clone(&handle.group),
+        id,
+        topic: found.topic.name.clone(),
+        next_start: handle.queues.next_start.clone(),
+        started: Instant::now(),
+    });
+    let (calls, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
+    let task = local.env.tasks.critical("queues", Actor::new(view, term, received).run());
+    Ok(actor.insert(ActorHandle { term, calls, _task: task }).calls.clone())
+}
+
+struct Actor {
+    view: Arc<View>,
+    term: Term,
+    calls: mpsc::Receiver<(Call, PendingCall)>,
+    /// The calls that the dispatcher has not answered yet.
+    pending: BTreeMap<Ticket, PendingCall>,
+    last_ticket: Ticket,
+    metadata: watch::Receiver<MetadataIndex>,
+    parsed: Parsed,
+    outputs: Outputs,
+}
+
+impl Actor {
+    fn new(view: Arc<View>, term: Term, calls: mpsc::Receiver<(Call, PendingCall)>) -> Self {
+        Self {
+            metadata: view.local.metadata().changes(),
+            outputs: Outputs::new(Arc::clone(&view.local)),
+            view,
+            term,
+            calls,
+            pending: BTreeMap::new(),
+            last_ticket: 0,
+            parsed: Parsed::default(),
+        }
+    }
+
+    async fn run(mut self) {
+        let (group, id) = (Arc::clone(&self.view.group), self.view.id);
+        tokio::select! {
+            biased;
+            () = term_ended(&group, self.term) => {}
+            Err(error) = self.serve() => if error.kind() != ErrorKind::Retry {
+                tracing::error!(partition = %id, %error, "the queues of a partition restart");
+                sleep(limits::QUEUES_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn serve(&mut self) -> Result<std::convert::Infallible, BrokerError> {
+        let mut dispatcher = self.take_over().await?;
+        loop {
+            self.wait(&mut dispatcher).await;
+            // The definitions must be at least as new as the calls.
+            self.collect(&mut dispatcher);
+            if self.metadata.borrow_and_update().has_changed()
+                && self.view.update(&mut self.parsed)?
+            {
+                dispatcher.define(self.parsed.definitions.clone());
+            }
+            let view = Arc::clone(&self.view);
+            let deciding = move || (dispatcher.round(view.now(), &*view), dispatcher);
+            let decisions;
+            (decisions, dispatcher) =
+                self.view.local.queue_rounds.reserve().await.run("queue-round", deciding).await;
+            let mut decisions = decisions.map_err(unreadable)?;
+            if let Some(entry) = decisions.entry.take() {
+                if is_planted(Planted::SendBeforeCommit) {
+                    let replies = std::mem::take(&mut decisions.replies);
+                    self.publish(&mut dispatcher, Decisions { replies, ..Decisions::default() });
+                }
+                dispatcher.committed(self.commit(entry).await?);
+            } else if self.view.group.read_lease().is_none() {
+                // Another leader may have changed the ledgers. The callers try again.
+                for (ticket, _) in decisions.replies.drain(..) {
+                    self.pending.remove(&ticket);
+                }
+            }
+            self.publish(&mut dispatcher, decisions);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Builds the dispatcher from the replica's ledgers.
+    async fn take_over(&mut self) -> Result<Box<Dispatcher>, BrokerError> {
+        // A node that has just started is still comparing its clock with the others.
+        while !self.view.group.time().is_known()
+            && self.view.started.elapsed() < limits::CLOCK_INTERVAL
+        {
+            sleep(limits::FORWARD_RETRY).await;
+        }
+        // After this entry, the ledgers include everything that an earlier actor has proposed.
+        self.commit(Bytes::new()).await?;
+        let (view, local) = (Arc::clone(&self.view), &self.view.local);
+        let ledgers = view.group.with_ledgers(Clone::clone);
+        local.metadata().wait_for(ledgers.metadata_index()).await?;
+        view.update(&mut self.parsed)?;
+        let reading = move || view.checked(view.group.read_next_start_offset());
+        let next_start = local.env.tasks.blocking("queue-start", reading).await;
+        self.view.next_start.raise(next_start.map_err(unreadable)?.unwrap_or_default());
+        let cache_bytes = Arc::clone(&local.queues.cache_bytes);
+        Ok(Box::new(Dispatcher::new(ledgers, self.parsed.definitions.clone(), cache_bytes)))
+    }
+
+    /// Waits until there is a reason for a round.
+    async fn wait(&mut self, dispatcher: &mut Dispatcher) {
+        let wake_at = dispatcher.wake_at().and_then(|time| self.view.started.checked_add(time));
+        if wake_at.is_some_and(|time| time <= Instant::now()) {
+            return;
+        }
+        let (awaited, mut progress) = (dispatcher.awaited_offset(), self.view.group.progress());
+        let records =
+            async { progress.wait_for(|now| Some(now.high_watermark) > awaited).await.is_ok() };
+        let has_room = self.pending.len() < limits::DISPATCHER_CALLS_MAX;
+        tokio::select! {
+            biased;
+            Some(call) = self.calls.recv(), if has_room => self.submit(dispatcher, call),
+            Some((destination, outcome)) = self.outputs.next() => dispatcher.sent(destination, outcome),
+            _ = self.metadata.changed() => self.metadata.mark_changed(),
+            true = records, if awaited.is_some() => {}
+            () = sleep_until(wake_at.unwrap_or(self.view.started)), if wake_at.is_some() => {}
+        }
+    }
+
+    /// Passes everything that has arrived to the dispatcher.
+    fn collect(&mut self, dispatcher: &mut Dispatcher) {
+        self.pending.retain(|ticket, call| {
+            !(call.reply.is_closed() && dispatcher.withdraw(*ticket, call.ledger))
+        });
+        while self.pending.len() < limits::DISPATCHER_CALLS_MAX
+            && let Ok(call) = self.calls.try_recv()
+        {
+            self.submit(dispatcher, call);
+        }
+        while let Some((destination, outcome)) = self.outputs.try_next() {
+            dispatcher.sent(destination, outcome);
+        }
+    }
+
+    fn submit(&mut self, dispatcher: &mut Dispatcher, (call, pending): (Call, PendingCall)) {
+        self.last_ticket += 1;
+        dispatcher.submit(self.last_ticket, pending.ledger, call);
+        self.pending.insert(self.last_ticket, pending);
+    }
+
+    async fn commit(&mut self, entry: Bytes) -> Result<LedgerEntry, ProposeError> {
+        let (group, term) = (&self.view.group, self.term);
+        let committing = async {
+            loop {
+                if !group.is_disk_behind() {
+                    match group.commit_ledger(entry.clone(), term).await {
+                        // The leader's lease has lapsed. The actor ends if the term does.
+                        Err(ProposeError::NotLeader { .. }) => {}
+                        outcome => return outcome,
+                    }
+                }
+                sleep(limits::FORWARD_RETRY).await;
+            }
+        };
+        let committed = tokio::time::timeout(limits::LEADER_WAIT, committing).await;
+        committed.unwrap_or(Err(ProposeError::Unknown))
+    }
+
+    /// Sends the results of a round.
+    fn publish(&mut self, dispatcher: &mut Dispatcher, decisions: Decisions) {
+        for (ticket, reply) in decisions.replies {
+            let Some(call) = self.pending.remove(&ticket) else { continue };
+            if let Ok(Reply::Taken(taken)) = &reply {
+                metrics::delivered(taken.deliveries.len());
+            }
+            if let Err(Ok(Reply::Taken(taken))) = call.reply.send(reply.map_err(Into::into)) {
+                // The worker has left. No call has the ticket 0.
+                dispatcher.submit(0, call.ledger, release(&taken));
+            }
+        }
+        self.outputs.send(decisions.sendings, decisions.responses);
+    }
+}
+
+/// Returns the call that releases messages which no worker has seen.
+pub(super) fn release(taken: &Taken) -> Call {
+    let ids = taken.deliveries.iter().map(|delivery| delivery.id);
+    Call::Settle(ids.map(|id| Settlement { id, outcome: Outcome::Release }).collect())
+}
+
+async fn term_ended(group: &RaftGroup, term: Term) {
+    let mut status = group.status();
+    while status.is_leader && status.term == term {
+        let before = status;
+        status = group.status_changed(before).await;
+        // The status stays the same if the replica was closed.
+        if status == before {
+            return;
+        }
+    }
+}
+
+fn unreadable(error: ReadError) -> BrokerError {
+    BrokerError::Storage { reason: with_causes(&error) }
+}

@@ -1,0 +1,249 @@
+//! Creates, changes, deletes and lists queues.
+
+use std::sync::Arc;
+
+use duramen_group::GroupName;
+use duramen_metadata::{
+    Command, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State, Topic,
+    WEIGHT_MAX,
+};
+use duramen_queue::{Policy, Setting};
+use duramen_types::QueueId;
+
+use super::sources::{OpenQueue, Source, in_parallel};
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::limits;
+use crate::local_node::LocalNode;
+use crate::topics::refused;
+
+/// The topics and settings of a new queue, or their changes.
+#[derive(Clone, Debug, Default)]
+pub struct QueueEdit {
+    /// The queue's name.
+    pub name: String,
+    /// The names of topics, and their new weights. A weight of 0 removes the topic.
+    pub topics: Vec<(String, u32)>,
+    /// Keys and their new values.
+    pub set: Settings,
+    /// Keys to reset to their default.
+    pub unset: Vec<String>,
+    /// Whether to only return what the queue would be.
+    pub dry_run: bool,
+}
+
+/// A queue as users define it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueDefinition {
+    /// Its name.
+    pub name: String,
+    /// The names and weights of its topics, ordered by name.
+    pub topics: Vec<(String, u32)>,
+    /// Its explicit settings.
+    pub settings: Settings,
+}
+
+impl QueueDefinition {
+    fn of(queue: &Queue, state: &State) -> Self {
+        let topics = queue.topics.iter();
+        let topics =
+            topics.filter_map(|(id, it)| Some((state.topic_by_id(*id)?.name.clone(), it.weight)));
+        let mut topics: Vec<_> = topics.collect();
+        topics.sort();
+        Self { name: queue.name.clone(), topics, settings: queue.settings.clone() }
+    }
+
+    /// An upper bound of the size in a response.
+    fn bytes(&self) -> usize {
+        let topics = self.topics.iter().map(|(name, _)| name);
+        let texts = topics.chain(self.settings.values()).chain([&self.name]);
+        texts.map(|text| text.len() + 128).sum()
+    }
+}
+
+impl Broker {
+    /// Creates a queue and waits until each partition has its ledger. A repeated call with the same
+    /// `request_id` succeeds; 0 stands for a random one. A queue may have no topics.
+    ///
+    /// # Errors
+    /// [`BrokerError`]. If a partition has no leader, the queue exists nevertheless.
+    pub async fn create_queue(
+        &self,
+        caller: &Caller,
+        edit: QueueEdit,
+        request_id: u64,
+    ) -> Result<QueueDefinition, BrokerError> {
+        let local = self.admit(caller, Operation::Create, Resource::Queue(&edit.name))?;
+        if GroupName::new(&edit.name).is_none() {
+            return Err(BrokerError::invalid(
+                "queue",
+                "must have 1 to 255 bytes of printable text",
+            ));
+        }
+        let change = self.plan(caller, &edit, QueueId::new(self.or_random(request_id))).await?;
+        let queue = local.metadata().state().created_queue(&change)?;
+        self.check_policy(caller, &queue, &edit).await?;
+        self.change(caller, &queue, (!edit.dry_run).then_some(Command::CreateQueue(change))).await
+    }
+
+    /// Changes a queue and waits until each partition's leader has the change.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn alter_queue(
+        &self,
+        caller: &Caller,
+        edit: QueueEdit,
+    ) -> Result<QueueDefinition, BrokerError> {
+        let OpenQueue { local, queue: old } =
+            self.open_queue(caller, Operation::Alter, &edit.name).await?;
+        let change = self.plan(caller, &edit, old.id).await?;
+        let queue = local.metadata().state().altered_queue(&change)?;
+        let policy = self.check_policy(caller, &queue, &edit).await?;
+        Policy::parse(&old.name, &old.settings)?.check_change(&policy)?;
+        self.change(caller, &queue, (!edit.dry_run).then_some(Command::AlterQueue(change))).await
+    }
+
+    /// Deletes a queue with its open messages and dead letters. Its topics remain.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn delete_queue(&self, caller: &Caller, name: &str) -> Result<(), BrokerError> {
+        let OpenQueue { local, queue } = self.open_queue(caller, Operation::Delete, name).await?;
+        propose(local, &Command::DeleteQueue { name: name.to_owned(), id: queue.id }).await
+    }
+
+    /// Returns a page of the queues whose names follow `after`, and whether there are more.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub fn list_queues(
+        &self,
+        caller: &Caller,
+        after: &str,
+    ) -> Result<(Vec<QueueDefinition>, bool), BrokerError> {
+        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let state = local.metadata().state();
+        let (mut page, mut bytes) = (Vec::new(), 0);
+        for queue in state.queues().iter().skip_while(|queue| queue.name.as_str() <= after) {
+            if bytes >= limits::QUEUE_PAGE_BYTES {
+                return Ok((page, true));
+            }
+            let definition = QueueDefinition::of(queue, &state);
+            bytes += definition.bytes();
+            page.push(definition);
+        }
+        Ok((page, false))
+    }
+
+    /// Returns a queue's definition and its partitions.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn find_queue(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<(QueueDefinition, Vec<Source>), BrokerError> {
+        let open = self.open_queue(caller, Operation::Describe, name).await?;
+        let definition = QueueDefinition::of(&open.queue, &open.local.metadata().state());
+        Ok((definition, open.sources()))
+    }
+
+    /// Returns a queue if this node knows it. Unlike the other calls, this never refreshes the
+    /// metadata, so an unknown name is cheap.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the call is denied or the node is not ready.
+    pub fn known_queue(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Option<Arc<Queue>>, BrokerError> {
+        let local = self.admit(caller, Operation::Describe, Resource::Queue(name))?;
+        Ok(local.metadata().state().queues().get(name).cloned())
+    }
+
+    /// Like [`Self::known_queue`], for a topic that a queue can read.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the call is denied or the node is not ready.
+    pub fn known_topic(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Option<Arc<Topic>>, BrokerError> {
+        let local = self.admit(caller, Operation::Describe, Resource::Topic(name))?;
+        Ok(local.metadata().state().topic(name).filter(|topic| !topic.is_internal()).cloned())
+    }
+
+    pub(super) fn or_random(&self, request_id: u64) -> u64 {
+        if request_id == 0 { self.env.random.next_u64() } else { request_id }
+    }
+
+    async fn plan(
+        &self,
+        caller: &Caller,
+        edit: &QueueEdit,
+        id: QueueId,
+    ) -> Result<QueueChange, BrokerError> {
+        if edit.topics.len() > 2 * QUEUE_TOPICS_MAX {
+            return Err(Refusal::QueueLimit.into());
+        }
+        let mut unset = edit.unset.clone();
+        unset.sort();
+        unset.dedup();
+        unset.iter().chain(edit.set.keys()).try_for_each(|key| Setting::find(key).map(drop))?;
+        let mut topics = Vec::new();
+        for (name, weight) in &edit.topics {
+            if *weight > WEIGHT_MAX {
+                return Err(BrokerError::invalid("weight", format!("must be 1 to {WEIGHT_MAX}")));
+            }
+            topics.push((self.open_topic(caller, Operation::Fetch, name).await?.id, *weight));
+        }
+        Ok(QueueChange { name: edit.name.clone(), id, topics, set: edit.set.clone(), unset })
+    }
+
+    async fn check_policy(
+        &self,
+        caller: &Caller,
+        queue: &Queue,
+        edit: &QueueEdit,
+    ) -> Result<Policy, BrokerError> {
+        let policy = Policy::parse(&queue.name, &queue.settings)?;
+        let is_affected = edit.set.contains_key("dead.letters") || !edit.topics.is_empty();
+        if let Some(name) = policy.dead_letter_topic.as_ref().filter(|_| is_affected) {
+            let topic = self.open_topic(caller, Operation::Produce, name).await?;
+            if queue.topics.contains_key(&topic.id) {
+                return Err(BrokerError::invalid("dead.letters", "the queue reads this topic"));
+            }
+        }
+        Ok(policy)
+    }
+
+    /// Commits the command, if there is one, and waits for the leaders of the queue's partitions.
+    async fn change(
+        &self,
+        caller: &Caller,
+        planned: &Queue,
+        command: Option<Command>,
+    ) -> Result<QueueDefinition, BrokerError> {
+        let local = self.local()?;
+        if let Some(command) = command {
+            propose(local, &command).await?;
+            let open = self.open_queue(caller, Operation::Describe, &planned.name).await?;
+            for summary in in_parallel(open.sources().iter().map(|it| open.summary(it))).await {
+                summary?;
+            }
+        }
+        Ok(QueueDefinition::of(planned, &local.metadata().state()))
+    }
+}
+
+async fn propose(local: &LocalNode, command: &Command) -> Result<(), BrokerError> {
+    match local.writer.propose(command).await?.1 {
+        Outcome::QueueChanged { .. } => Ok(()),
+        outcome => Err(refused(outcome)),
+    }
+}

@@ -1,0 +1,123 @@
+//! Describes queues, and shows and explains their messages.
+
+use duramen_queue::{Call, Event, Explanation, Filter, Peek, Peeked, Reply, Status, Summary};
+use duramen_types::Offset;
+
+use super::sources::{MessageId, Source, in_parallel};
+use crate::authorize::{Caller, Operation};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::forward::execute::at_leader;
+use crate::forward::format::{Answer, LeaderCall};
+use crate::limits;
+
+/// Selects messages to show.
+#[derive(Clone, Debug, Default)]
+pub struct PeekRequest {
+    /// Their status; `None` for all.
+    pub status: Option<Status>,
+    /// A filter for their records; empty for all.
+    pub filter: String,
+    /// The first place to look at; `None` for the beginning.
+    pub start: Option<MessageId>,
+    /// The largest number of messages.
+    pub messages_max: usize,
+}
+
+/// Messages of one partition. A page can be empty although more messages follow.
+#[derive(Clone, Debug, Default)]
+pub struct PeekPage {
+    /// The partition; `None` if the queue has none.
+    pub source: Option<Source>,
+    /// The messages.
+    pub messages: Vec<Peeked>,
+    /// The start of the next page; `None` at the end.
+    pub next: Option<MessageId>,
+}
+
+/// Why a message is not delivered.
+#[derive(Clone, Debug)]
+pub struct Explained {
+    /// The message's partition.
+    pub source: Source,
+    /// The reason.
+    pub explanation: Explanation,
+    /// What has happened to the message, if the caller named one.
+    pub history: Vec<Event>,
+}
+
+impl Broker {
+    /// Returns the state of a queue in each of its partitions, or why its leader did not answer.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn describe_queue(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<Vec<(Source, Result<Summary, BrokerError>)>, BrokerError> {
+        let open = self.open_queue(caller, Operation::Describe, name).await?;
+        let sources = open.sources();
+        let summaries = in_parallel(sources.iter().map(|source| open.summary(source))).await;
+        Ok(sources.into_iter().zip(summaries).collect())
+    }
+
+    /// Shows messages without leasing them.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn peek(
+        &self,
+        caller: &Caller,
+        name: &str,
+        PeekRequest { status, filter, start, messages_max }: PeekRequest,
+    ) -> Result<PeekPage, BrokerError> {
+        Filter::parse(&filter)?;
+        let open = self.open_queue(caller, Operation::Receive, name).await?;
+        let first = start.as_ref().map(|start| open.source_of(start)).transpose()?;
+        let mut sources = open.sources();
+        sources.drain(..sources.iter().position(|it| Some(it) == first.as_ref()).unwrap_or(0));
+        let Some(source) = sources.first() else { return Ok(PeekPage::default()) };
+        let from = start.map_or(Offset::ZERO, |start| start.offset);
+        let call = Call::Peek(Peek { status, filter, from, messages_max });
+        let Reply::Page(page) = open.call(source, call).await? else {
+            return Err(BrokerError::UnexpectedAnswer);
+        };
+        let next_partition = || sources.get(1).map(|next| next.message(Offset::ZERO));
+        let next = page.next.map(|offset| source.message(offset)).or_else(next_partition);
+        Ok(PeekPage { source: Some(source.clone()), messages: page.messages, next })
+    }
+
+    /// Explains one message, or the next message of each partition.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn explain(
+        &self,
+        caller: &Caller,
+        name: &str,
+        message: Option<&MessageId>,
+    ) -> Result<Vec<Explained>, BrokerError> {
+        let open = self.open_queue(caller, Operation::Describe, name).await?;
+        if let Some(message) = message {
+            let source = open.source_of(message)?;
+            let call = LeaderCall::History(source.ledger, message.offset);
+            return match at_leader(open.local, source.id, call, limits::LEADER_WAIT).await? {
+                Answer::History(it, history) => {
+                    Ok(vec![Explained { source, explanation: *it, history }])
+                }
+                _ => Err(BrokerError::UnexpectedAnswer),
+            };
+        }
+        let sources = open.sources();
+        let replies =
+            in_parallel(sources.iter().map(|it| open.call(it, Call::Explain(None)))).await;
+        let explained = sources.into_iter().zip(replies).map(|(source, reply)| match reply? {
+            Reply::Explanation(it) => {
+                Ok(Explained { source, explanation: *it, history: Vec::new() })
+            }
+            _ => Err(BrokerError::UnexpectedAnswer),
+        });
+        explained.collect()
+    }
+}

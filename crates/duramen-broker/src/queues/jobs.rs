@@ -1,0 +1,198 @@
+//! Changes the messages of a queue at a user's request: cancel, reset, redrive and drop.
+
+use std::num::NonZeroU64;
+
+use duramen_queue::{
+    Call, Counted, Filter, Job, JobAction, JobState, QueueError, Reply, Selection, Start,
+};
+use duramen_types::Offset;
+use tokio::time::Instant;
+
+use super::sources::{MessageId, OpenQueue, Source, in_parallel};
+use crate::authorize::{Caller, Operation};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::limits;
+
+/// Asks for a redrive or drop.
+#[derive(Clone, Debug)]
+pub struct JobRequest {
+    /// Becomes the job's id, so that a retry starts nothing twice; 0 stands for a random one.
+    pub request_id: u64,
+    /// What happens to each dead letter.
+    pub action: JobAction,
+    /// A filter for their records; empty for all.
+    pub filter: String,
+    /// Limits the job to one dead letter.
+    pub message: Option<MessageId>,
+    /// Messages per second, for the whole queue.
+    pub rate: Option<NonZeroU64>,
+    /// The largest number of messages.
+    pub messages_max: Option<NonZeroU64>,
+    /// Whether to redrive messages that reached the limit of redrives.
+    pub force: bool,
+    /// Whether to only count the messages.
+    pub dry_run: bool,
+}
+
+/// A job that was started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StartedJob {
+    /// Its id.
+    pub id: u64,
+    /// Dead letters that it processes.
+    pub total: u64,
+    /// Dead letters that it would process only by force.
+    pub need_force: u64,
+}
+
+impl Broker {
+    /// Removes a message from a queue. Returns whether it was open.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn cancel_message(
+        &self,
+        caller: &Caller,
+        name: &str,
+        message: &MessageId,
+    ) -> Result<bool, BrokerError> {
+        let open = self.open_queue(caller, Operation::Alter, name).await?;
+        let (source, deadline) = (open.source_of(message)?, Instant::now() + limits::LEADER_WAIT);
+        loop {
+            match open.call(&source, Call::Cancel(message.offset)).await {
+                Ok(Reply::Removed(was_open)) => return Ok(was_open),
+                Ok(_) => return Err(BrokerError::UnexpectedAnswer),
+                Err(BrokerError::Queue(QueueError::Examining(_))) if Instant::now() < deadline => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Resets the partitions for which `to` returns a start. Returns each new start, and the number
+    /// of messages that were skipped before it. A retry with the same `request_id` resets nothing
+    /// twice; 0 stands for a random one, and `None` only returns the result.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn reset_queue(
+        &self,
+        caller: &Caller,
+        name: &str,
+        to: impl Fn(&Source) -> Option<Start>,
+        request_id: Option<u64>,
+    ) -> Result<Vec<(MessageId, u64)>, BrokerError> {
+        let open = &self.open_queue(caller, Operation::Alter, name).await?;
+        let request = request_id.map(|id| self.or_random(id));
+        let starts = open.sources().into_iter().filter_map(|source| Some((to(&source)?, source)));
+        let resets = in_parallel(starts.map(|(to, source)| async move {
+            match open.call(&source, Call::Reset { to, request }).await? {
+                Reply::Reset { offset, removed } => Ok((source.message(offset), removed)),
+                _ => Err(BrokerError::UnexpectedAnswer),
+            }
+        }));
+        resets.await.into_iter().collect()
+    }
+
+    /// Starts a redrive or drop. The dead letters are counted first, so that each partition gets
+    /// its share of the rate and of the limit.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn start_job(
+        &self,
+        caller: &Caller,
+        name: &str,
+        request: JobRequest,
+    ) -> Result<StartedJob, BrokerError> {
+        Filter::parse(&request.filter)?;
+        let open = self.open_queue(caller, Operation::Alter, name).await?;
+        if let JobAction::MoveTo(topic) = &request.action {
+            self.open_topic(caller, Operation::Produce, topic).await?;
+        }
+        if let Some(message) = &request.message {
+            open.source_of(message)?;
+        }
+        let request = JobRequest { request_id: self.or_random(request.request_id), ..request };
+        let sources = open.sources();
+        let counts = in_parallel(sources.iter().map(|it| count(&open, it, &request))).await;
+        let mut started = StartedJob { id: request.request_id, total: 0, need_force: 0 };
+        let mut shares = Vec::new();
+        for counted in counts {
+            let Counted { selected, need_force, .. } = counted?;
+            let left = request.messages_max.map_or(u64::MAX, NonZeroU64::get) - started.total;
+            shares.push(selected.min(left));
+            started.total += selected.min(left);
+            started.need_force = started.need_force.saturating_add(need_force);
+        }
+        if request.dry_run {
+            return Ok(started);
+        }
+        let duration_us =
+            request.rate.map_or(0, |rate| started.total.saturating_mul(1_000_000) / rate);
+        let starts = in_parallel(sources.iter().zip(shares).map(|(source, total)| {
+            let job = Job {
+                id: started.id,
+                action: request.action.clone(),
+                selection: request.selection(source),
+                interval_us: duration_us.div_ceil(total.max(1)),
+                total,
+                processed: 0,
+                started_at: open.local.host.time().now(),
+                state: JobState::Running,
+            };
+            open.call(source, Call::StartJob(Box::new(job)))
+        }));
+        starts.await.into_iter().try_for_each(|reply| reply.map(drop))?;
+        Ok(started)
+    }
+
+    /// Stops a queue's job, if it has one.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn stop_job(&self, caller: &Caller, name: &str) -> Result<(), BrokerError> {
+        let open = self.open_queue(caller, Operation::Alter, name).await?;
+        let replies =
+            in_parallel(open.sources().iter().map(|it| open.call(it, Call::StopJob))).await;
+        replies.into_iter().try_for_each(|reply| reply.map(drop))
+    }
+}
+
+impl JobRequest {
+    fn selection(&self, source: &Source) -> Selection {
+        let offsets = match &self.message {
+            None => Offset::ZERO..Offset::new(u64::MAX),
+            Some(it) if source.contains(it) => it.offset..it.offset.saturating_add(1),
+            Some(_) => Offset::ZERO..Offset::ZERO,
+        };
+        let force = self.force || self.action != JobAction::Redrive;
+        Selection { offsets, filter: self.filter.clone(), force }
+    }
+}
+
+/// Counts the dead letters of a job in one partition.
+async fn count(
+    open: &OpenQueue<'_>,
+    source: &Source,
+    request: &JobRequest,
+) -> Result<Counted, BrokerError> {
+    let mut all = Counted::default();
+    match open.summary(source).await?.job {
+        Some(job) if job.id == request.request_id => {
+            return Ok(Counted { selected: job.total, ..all });
+        }
+        Some(job) if job.state == JobState::Running => return Err(QueueError::JobRunning.into()),
+        _ => {}
+    }
+    let mut selection = request.selection(source);
+    loop {
+        let Reply::Counted(part) = open.call(source, Call::Count(selection.clone())).await? else {
+            return Err(BrokerError::UnexpectedAnswer);
+        };
+        all.selected = all.selected.saturating_add(part.selected);
+        all.need_force = all.need_force.saturating_add(part.need_force);
+        let Some(next) = part.next else { return Ok(all) };
+        selection.offsets.start = next;
+    }
+}

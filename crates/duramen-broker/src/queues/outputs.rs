@@ -1,0 +1,90 @@
+//! Sends the outputs and the replies of settled messages.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use duramen_env::TaskHandle;
+use duramen_queue::{Response, SendOutcome, Sending};
+use duramen_types::{NodeId, TopicPartition};
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+
+use crate::error::BrokerError;
+use crate::forward::format::PeerCall;
+use crate::forward::send;
+use crate::local_node::LocalNode;
+use crate::{limits, metrics};
+
+/// The tasks that send for one partition. They continue while its actor waits for a commit.
+pub(super) struct Outputs {
+    local: Arc<LocalNode>,
+    sendings: FuturesUnordered<BoxFuture<'static, (TopicPartition, SendOutcome)>>,
+    responses: Vec<TaskHandle<()>>,
+}
+
+impl Outputs {
+    pub(super) fn new(local: Arc<LocalNode>) -> Self {
+        Self { local, sendings: FuturesUnordered::new(), responses: Vec::new() }
+    }
+
+    pub(super) fn send(&mut self, sendings: Vec<Sending>, responses: Vec<Response>) {
+        let (tasks, own) = (&self.local.env.tasks, self.local.host.identity().node);
+        for sending in sendings {
+            let destination = sending.destination;
+            let task = tasks.critical("queue-outputs", produce(Arc::clone(&self.local), sending));
+            let outcome =
+                task.join().map(move |it| (destination, it.unwrap_or(SendOutcome::Failed)));
+            self.sendings.push(outcome.boxed());
+        }
+        self.responses.retain(|task| !task.is_finished());
+        let has_room = self.responses.len() < limits::RESPONSE_CALLS;
+        let mut by_node: BTreeMap<NodeId, Vec<Response>> = BTreeMap::new();
+        for response in responses {
+            if response.node == own {
+                self.local.queues.respond(response);
+            } else if has_room && self.local.host.is_node_up(response.node) {
+                by_node.entry(response.node).or_default().push(response);
+            } else {
+                metrics::late_reply();
+            }
+        }
+        for (node, responses) in by_node {
+            let (local, call) = (Arc::clone(&self.local), PeerCall::Responses(responses));
+            // If the replies are lost, their requests time out.
+            let sending = async move { drop(send::send(&local, node, call).await) };
+            self.responses.push(tasks.critical("queue-replies", sending));
+        }
+    }
+
+    /// Waits for the outcome of a produce request. Returns `None` if none is in flight.
+    pub(super) async fn next(&mut self) -> Option<(TopicPartition, SendOutcome)> {
+        self.sendings.next().await
+    }
+
+    pub(super) fn try_next(&mut self) -> Option<(TopicPartition, SendOutcome)> {
+        self.next().now_or_never().flatten()
+    }
+}
+
+async fn produce(local: Arc<LocalNode>, Sending { destination, batches }: Sending) -> SendOutcome {
+    if local.metadata().state().is_deleted(destination.topic) {
+        tracing::warn!(partition = %destination, "discarding outputs for a deleted topic");
+        return SendOutcome::Deleted;
+    }
+    let produced = match batches {
+        Some(batches) => send::produce(&local, destination, batches).await,
+        None => Err(BrokerError::UnknownProducer),
+    };
+    let outcome = match produced {
+        Err(BrokerError::UnknownProducer) => {
+            local.producer_ids.next().await.map(SendOutcome::NewProducer)
+        }
+        produced => produced.map(|_| SendOutcome::Stored),
+    };
+    if let Err(error) = &outcome {
+        tracing::warn!(partition = %destination, %error, "could not send outputs yet");
+        tokio::time::sleep(error.retry_after().max(limits::OUTPUT_RETRY)).await;
+    }
+    outcome.unwrap_or(SendOutcome::Failed)
+}

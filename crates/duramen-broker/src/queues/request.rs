@@ -1,0 +1,77 @@
+//! Stores a request and waits for the reply of a worker.
+
+use std::time::Duration;
+
+use duramen_env::panics::lock;
+use duramen_net::Charge;
+use duramen_queue::headers;
+use duramen_record::PlainRecord;
+use duramen_types::{FeatureLevel, PartitionId};
+use tokio::sync::oneshot;
+
+use super::shared::NodeQueues;
+use super::view::destination;
+use crate::authorize::{Caller, Operation};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::forward::send;
+use crate::produce::{build, effective_timeout};
+
+impl Broker {
+    /// Appends a record and returns the reply with which a worker settles it. The record expires
+    /// with the timeout; zero means 30 s. The charge for its memory ends when it is stored.
+    ///
+    /// # Errors
+    /// [`BrokerError`]; after `NoReply`, a worker may have processed the request.
+    pub async fn request(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        mut record: PlainRecord,
+        timeout: Duration,
+        charge: Charge,
+    ) -> Result<PlainRecord, BrokerError> {
+        let topic = self.open_topic(caller, Operation::Produce, topic).await?;
+        let local = self.local()?;
+        local.metadata().state().require(FeatureLevel::TWO)?;
+        let (id, timeout) = (local.env.random.next_u64(), effective_timeout(timeout));
+        record
+            .set_header(headers::REPLY_TO, headers::reply_address(local.host.identity().node, id));
+        record.set_header(headers::TTL, timeout.as_millis().to_string());
+        let any = PartitionId::new(u32::try_from(id >> 32).unwrap_or(0));
+        let partition = destination(&topic).partition_for(&record, any);
+        let batch = build(&[record], None, local.host.time().now())?;
+        local.checks.check(&batch, topic.config().max_message_bytes as usize).await?;
+
+        let (sender, reply) = oneshot::channel();
+        lock(&local.queues.requests).insert(id, sender);
+        let _registration = Registration { queues: &local.queues, id };
+        let replied = async {
+            match send::produce(local, partition, batch).await {
+                // A reply tells that the request was stored.
+                Ok(_) | Err(BrokerError::UnknownOutcome) => {}
+                Err(error) => return Err(error),
+            }
+            drop(charge);
+            reply.await.map_err(|_| BrokerError::NoReply(timeout))
+        };
+        tokio::select! {
+            biased;
+            replied = replied => replied,
+            () = tokio::time::sleep(timeout) => Err(BrokerError::NoReply(timeout)),
+            () = self.stopping() => Err(BrokerError::NoReply(timeout)),
+        }
+    }
+}
+
+/// Forgets a request when its call ends.
+struct Registration<'a> {
+    queues: &'a NodeQueues,
+    id: u64,
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        lock(&self.queues.requests).remove(&self.id);
+    }
+}

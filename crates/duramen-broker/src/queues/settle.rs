@@ -1,0 +1,189 @@
+//! Passes the outcomes of deliveries to the leaders of their partitions.
+
+use std::collections::BTreeMap;
+
+use duramen_queue::limits::{CALL_MESSAGES_MAX, SETTLE_BYTES_MAX};
+use duramen_queue::{
+    Call, DeliveryId, Destination, Outcome, Output, QueueError, Reply, Settled, Settlement,
+};
+use duramen_record::PlainRecord;
+use duramen_types::{LedgerId, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
+
+use super::sources::{find_fresh, in_parallel};
+use super::view::destination;
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::limits;
+
+/// Identifies a delivery in the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The message's partition.
+    pub partition: TopicPartition,
+    /// The queue's ledger in the partition.
+    pub ledger: LedgerId,
+    /// The delivery.
+    pub delivery: DeliveryId,
+}
+
+/// Where a worker sends an output.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OutputTopic {
+    /// The topic's name.
+    pub topic: String,
+    /// `None` chooses by the record's key, or else by the partition of the settled message.
+    pub partition: Option<PartitionId>,
+}
+
+impl Receipt {
+    /// The size of an encoded receipt.
+    pub const BYTES: usize = 44;
+
+    /// Appends the opaque form that clients receive.
+    pub fn encode(&self, to: &mut impl bytes::BufMut) {
+        to.put_slice(self.partition.topic.as_bytes());
+        to.put_u32(self.partition.partition.get());
+        to.put_u64(self.ledger.get());
+        to.put_u32(self.delivery.resets);
+        to.put_u64(self.delivery.offset.get());
+        to.put_u32(self.delivery.number);
+    }
+
+    /// Decodes the result of [`Self::encode`].
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        use bytes::Buf as _;
+        let (topic, mut rest) = bytes.split_first_chunk().filter(|_| bytes.len() == Self::BYTES)?;
+        let (topic, partition) = (TopicId::from_bytes(*topic), PartitionId::new(rest.get_u32()));
+        let ledger = LedgerId::new(rest.get_u64());
+        let (resets, offset, number) =
+            (rest.get_u32(), Offset::new(rest.get_u64()), rest.get_u32());
+        let delivery = DeliveryId { resets, offset, number };
+        Some(Self { partition: TopicPartition { topic, partition }, ledger, delivery })
+    }
+}
+
+impl Broker {
+    /// Records the outcomes of deliveries. Returns one result for each, in the same order.
+    ///
+    /// # Errors
+    /// [`BrokerError`]. Some outcomes may be recorded, unless the request is invalid. Repeating the
+    /// call is harmless.
+    pub async fn settle(
+        &self,
+        caller: &Caller,
+        name: &str,
+        settlements: Vec<(Receipt, Outcome<OutputTopic>)>,
+    ) -> Result<Vec<Settled>, BrokerError> {
+        let bytes: usize = settlements.iter().map(|(_, outcome)| outcome.bytes()).sum();
+        if settlements.len() > CALL_MESSAGES_MAX || bytes > SETTLE_BYTES_MAX {
+            let rule =
+                format!("must have at most {CALL_MESSAGES_MAX} items and {SETTLE_BYTES_MAX} bytes");
+            return Err(BrokerError::invalid("settlements", rule));
+        }
+        // Another node may have issued the receipts of a ledger that this one does not know yet.
+        let local = self.admit(caller, Operation::Receive, Resource::Queue(name))?;
+        let newest = settlements.iter().map(|(receipt, _)| receipt.ledger.get()).max();
+        find_fresh(local, |state| (Some(state.applied().get()) >= newest).then_some(())).await?;
+        let open = self.open_queue(caller, Operation::Receive, name).await?;
+
+        let mut results = vec![Settled::LeaseLost; settlements.len()];
+        let mut resolver = Resolver { broker: self, caller, topics: BTreeMap::new() };
+        let mut by_ledger: BTreeMap<_, (Vec<_>, Vec<_>)> = BTreeMap::new();
+        for (place, (receipt, outcome)) in settlements.into_iter().enumerate() {
+            let Receipt { partition, ledger, delivery: id } = receipt;
+            if open.queue.topics.get(&partition.topic).is_some_and(|it| it.ledger == ledger) {
+                let outcome = resolver.outcome(outcome, partition.partition).await?;
+                let (places, settlements) = by_ledger.entry((partition, ledger)).or_default();
+                places.push(place);
+                settlements.push(Settlement { id, outcome });
+            }
+        }
+        let (mut places, mut calls) = (Vec::new(), Vec::new());
+        for (ledger, (its_places, settlements)) in by_ledger {
+            let call = Call::Settle(settlements);
+            call.check()?;
+            local.find_by_id(ledger.0)?;
+            places.push(its_places);
+            calls.push(open.call_within(ledger, call, limits::LEADER_WAIT));
+        }
+        for (places, reply) in places.into_iter().zip(in_parallel(calls).await) {
+            match reply {
+                Ok(Reply::Settled(all)) => {
+                    places.into_iter().zip(all).for_each(|(at, it)| results[at] = it)
+                }
+                Ok(_) => return Err(BrokerError::UnexpectedAnswer),
+                Err(BrokerError::Queue(QueueError::UnknownLedger)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(results)
+    }
+}
+
+/// Authorizes and checks the outputs of one call, and chooses their partitions.
+struct Resolver<'a> {
+    broker: &'a Broker,
+    caller: &'a Caller,
+    /// The topics so far, each with its `max.message.bytes`.
+    topics: BTreeMap<String, (Destination, usize)>,
+}
+
+impl Resolver<'_> {
+    async fn outcome(
+        &mut self,
+        outcome: Outcome<OutputTopic>,
+        source: PartitionId,
+    ) -> Result<Outcome<TopicPartition>, BrokerError> {
+        Ok(match outcome {
+            Outcome::Done { outputs: named, mut reply } => {
+                let mut outputs = Vec::with_capacity(named.len());
+                for output in named {
+                    outputs.push(self.output(output, source).await?);
+                }
+                reply.iter_mut().try_for_each(|reply| self.set_timestamp(reply))?;
+                Outcome::Done { outputs, reply }
+            }
+            Outcome::Retry { delay, error } => Outcome::Retry { delay, error },
+            Outcome::Reject { error } => Outcome::Reject { error },
+            Outcome::Release => Outcome::Release,
+            Outcome::Extend(lease) => Outcome::Extend(lease),
+        })
+    }
+
+    async fn output(
+        &mut self,
+        Output { destination: OutputTopic { topic: name, partition }, mut record }: Output<
+            OutputTopic,
+        >,
+        source: PartitionId,
+    ) -> Result<Output<TopicPartition>, BrokerError> {
+        let (topic, bytes_max) = match self.topics.get(&name) {
+            Some(known) => *known,
+            None => {
+                let topic = self.broker.open_topic(self.caller, Operation::Produce, &name).await?;
+                let bytes_max = topic.config().max_message_bytes as usize;
+                *self.topics.entry(name.clone()).or_insert((destination(&topic), bytes_max))
+            }
+        };
+        let bytes = record.memory_bytes();
+        if bytes > bytes_max {
+            return Err(BrokerError::TooLarge { bytes, bytes_max });
+        }
+        let destination = match partition {
+            None => topic.partition_for(&record, source),
+            Some(partition) => self.broker.local()?.find(&name, topic.topic, partition)?.id,
+        };
+        self.set_timestamp(&mut record)?;
+        Ok(Output { destination, record })
+    }
+
+    /// Replaces a timestamp of 0 with the node's time, as a produce request does.
+    fn set_timestamp(&self, record: &mut PlainRecord) -> Result<(), BrokerError> {
+        if record.timestamp == Timestamp::EPOCH {
+            record.timestamp = self.broker.local()?.host.time().now();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,187 @@
+//! Finds the partitions of a queue, and calls their dispatchers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_metadata::{Command, Queue, State, Topic};
+use duramen_queue::{Call, Outcome, Reply, Settlement, Summary};
+use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicPartition};
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::forward::execute::at_leader;
+use crate::forward::format::{Answer, LeaderCall};
+use crate::limits;
+use crate::local_node::LocalNode;
+
+/// A partition that a queue reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Source {
+    /// The topic's name.
+    pub topic: Arc<str>,
+    /// The partition.
+    pub id: TopicPartition,
+    /// The queue's ledger in the partition.
+    pub ledger: LedgerId,
+}
+
+/// The place of a message.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MessageId {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition.
+    pub partition: PartitionId,
+    /// The offset.
+    pub offset: Offset,
+}
+
+/// A queue for which a call is authorized.
+pub(super) struct OpenQueue<'a> {
+    pub(super) local: &'a Arc<LocalNode>,
+    pub(super) queue: Arc<Queue>,
+}
+
+impl Broker {
+    pub(super) async fn open_queue(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        name: &str,
+    ) -> Result<OpenQueue<'_>, BrokerError> {
+        let local = self.admit(caller, operation, Resource::Queue(name))?;
+        let queue = find_fresh(local, |state| state.queues().get(name).cloned()).await?;
+        let queue = queue.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
+        Ok(OpenQueue { local, queue })
+    }
+
+    /// Authorizes an operation on a topic that a queue reads or writes, and finds the topic.
+    pub(super) async fn open_topic(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        name: &str,
+    ) -> Result<Arc<Topic>, BrokerError> {
+        let local = self.admit(caller, operation, Resource::Topic(name))?;
+        let topic = find_fresh(local, |state| state.topic(name).cloned()).await?;
+        let topic = topic.filter(|topic| !topic.is_internal());
+        topic.ok_or_else(|| BrokerError::UnknownTopic { name: shown(name) })
+    }
+}
+
+impl OpenQueue<'_> {
+    /// Returns the partitions, ordered by the names of their topics.
+    pub(super) fn sources(&self) -> Vec<Source> {
+        let state = self.local.metadata().state();
+        let topics = self.queue.topics.iter();
+        let topics = topics.filter_map(|(id, it)| Some((state.topic_by_id(*id)?, it.ledger)));
+        let mut topics: Vec<_> = topics.collect();
+        topics.sort_by_key(|(topic, _)| &topic.name);
+        let sources = topics.into_iter().flat_map(|(topic, ledger)| {
+            let name = Arc::<str>::from(topic.name.as_str());
+            topic.partitions().map(move |(partition, _)| {
+                let id = TopicPartition { topic: topic.id, partition };
+                Source { topic: Arc::clone(&name), id, ledger }
+            })
+        });
+        sources.collect()
+    }
+
+    pub(super) fn source_of(&self, message: &MessageId) -> Result<Source, BrokerError> {
+        let found = self.sources().into_iter().find(|source| source.contains(message));
+        found.ok_or_else(|| {
+            let (topic, partition) = (shown(&message.topic), message.partition);
+            let rule = format!("the queue does not read partition {partition} of topic {topic:?}");
+            BrokerError::invalid("message", rule)
+        })
+    }
+
+    /// Calls the dispatcher of a partition, and waits for a leader if necessary.
+    pub(super) async fn call(&self, source: &Source, call: Call) -> Result<Reply, BrokerError> {
+        self.call_within((source.id, source.ledger), call, limits::LEADER_WAIT).await
+    }
+
+    pub(super) async fn call_within(
+        &self,
+        (id, ledger): (TopicPartition, LedgerId),
+        call: Call,
+        patience: Duration,
+    ) -> Result<Reply, BrokerError> {
+        call.check()?;
+        // Workers do not wait for the leader's metadata, unless it must find the topic of a reply.
+        let has_reply =
+            |it: &Settlement| matches!(it.outcome, Outcome::Done { reply: Some(_), .. });
+        let index = match &call {
+            Call::Settle(all) if all.iter().any(has_reply) => self.local.metadata().applied(),
+            Call::Take(_) | Call::Watch(_) | Call::Settle(_) => MetadataIndex::ZERO,
+            _ => self.local.metadata().applied(),
+        };
+        match at_leader(self.local, id, LeaderCall::Queue(ledger, index, call), patience).await? {
+            Answer::Queue(reply) => Ok(reply),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+
+    pub(super) async fn summary(&self, source: &Source) -> Result<Summary, BrokerError> {
+        match self.call(source, Call::Describe).await? {
+            Reply::Summary(summary) => Ok(*summary),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+}
+
+impl Source {
+    pub(super) fn contains(&self, message: &MessageId) -> bool {
+        *self.topic == message.topic && self.id.partition == message.partition
+    }
+
+    pub(super) fn message(&self, offset: Offset) -> MessageId {
+        MessageId { topic: self.topic.to_string(), partition: self.id.partition, offset }
+    }
+}
+
+/// Runs one call for each partition, a limited number at a time. The results keep their order.
+pub(crate) fn in_parallel<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
+    calls: impl IntoIterator<Item = F>,
+) -> BoxFuture<'a, Vec<T>> {
+    let calls: Vec<F> = calls.into_iter().collect();
+    Box::pin(futures::stream::iter(calls).buffered(limits::PARTITIONS_IN_PARALLEL).collect())
+}
+
+/// Looks something up in the metadata. If it is missing, another node may have created it a moment
+/// ago, so this node catches up and looks again.
+pub(crate) async fn find_fresh<T>(
+    local: &LocalNode,
+    find: impl Fn(&State) -> Option<T>,
+) -> Result<Option<T>, BrokerError> {
+    if let Some(found) = find(&local.metadata().state()) {
+        return Ok(Some(found));
+    }
+    let refreshed = tokio::time::timeout(limits::METADATA_WAIT, Box::pin(refresh(local))).await;
+    refreshed.map_err(|_| BrokerError::Deadline(limits::METADATA_WAIT))??;
+    Ok(find(&local.metadata().state()))
+}
+
+/// Commits an empty command and waits for it. Calls that arrive together share one command.
+async fn refresh(local: &LocalNode) -> Result<(), BrokerError> {
+    let arrived = Instant::now();
+    let mut refreshed_at = local.queues.refreshed_at.lock().await;
+    if let Some(last) = *refreshed_at {
+        if last > arrived {
+            return Ok(());
+        }
+        tokio::time::sleep_until(last + limits::REFRESH_INTERVAL).await;
+    }
+    let started = Instant::now();
+    local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
+    *refreshed_at = Some(started);
+    Ok(())
+}
+
+fn shown(name: &str) -> String {
+    name.chars().take(limits::SHOWN_NAME_CHARS).collect()
+}

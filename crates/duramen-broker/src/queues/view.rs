@@ -1,0 +1,123 @@
+//! Shows a dispatcher its partition, the definitions of its queues, and the time.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_log::LogError;
+use duramen_metadata::{Queue, Topic};
+use duramen_queue::{
+    Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Start, StoredBatches,
+};
+use duramen_raft::RaftGroup;
+use duramen_types::{
+    ErrorKind, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicPartition,
+};
+use tokio::time::Instant;
+
+use super::shared::NextStart;
+use crate::local_node::LocalNode;
+
+#[derive(Debug)]
+pub(super) struct View {
+    pub(super) local: Arc<LocalNode>,
+    pub(super) group: Arc<RaftGroup>,
+    pub(super) id: TopicPartition,
+    pub(super) topic: String,
+    pub(super) next_start: NextStart,
+    /// The zero of the dispatcher's monotonic clock.
+    pub(super) started: Instant,
+}
+
+/// The definitions that a dispatcher has, and the metadata that they were parsed from.
+#[derive(Debug, Default)]
+pub(super) struct Parsed {
+    queues: BTreeMap<LedgerId, Arc<Queue>>,
+    pub(super) definitions: Definitions,
+}
+
+impl View {
+    pub(super) fn now(&self) -> Now {
+        let cluster = self.group.time();
+        let (time, own) = (cluster.now(), self.local.env.clock.now());
+        // If both clocks are plausible, a delay ends only when both have reached its end.
+        let (time, reached) = match cluster.confirmed() {
+            Some(_) => (time, time.min(own)),
+            None if cluster.is_known() => (time, time),
+            // This follows the clock that is furthest ahead, so no delay becomes too short.
+            None => (self.group.next_append_time(), Timestamp::MIN),
+        };
+        Now { monotonic: self.started.elapsed(), time, reached }
+    }
+
+    /// Updates the definitions from the metadata. Returns whether they have changed.
+    pub(super) fn update(&self, parsed: &mut Parsed) -> Result<bool, QueueError> {
+        let first_offset = self.local.first_offset(self.id);
+        let queues: BTreeMap<_, _> = {
+            let state = self.local.metadata().state();
+            parsed.definitions.index = state.applied();
+            state.queues().of_topic(self.id.topic).map(|(id, it)| (id, Arc::clone(it))).collect()
+        };
+        let Definitions { policies, first_offset: known_offset, .. } = &mut parsed.definitions;
+        if std::mem::replace(known_offset, first_offset) == first_offset && queues == parsed.queues
+        {
+            return Ok(false);
+        }
+        policies.retain(|id, _| queues.contains_key(id));
+        for (id, queue) in queues.iter().filter(|(id, it)| parsed.queues.get(id) != Some(it)) {
+            let mut policy = Policy::parse(&queue.name, &queue.settings)?;
+            let subscription = queue.topics.get(&self.id.topic);
+            if subscription.is_some_and(|it| self.id.partition.get() >= it.partitions) {
+                policy.start = Start::Earliest;
+            }
+            policies.insert(*id, Arc::new(policy));
+        }
+        parsed.queues = queues;
+        Ok(true)
+    }
+
+    /// A replica with a damaged log is closed, so that another one becomes the leader.
+    pub(super) fn checked<T>(&self, read: Result<T, LogError>) -> Result<T, ReadError> {
+        read.map_err(|error| {
+            if error.kind() == ErrorKind::Corrupt {
+                self.local.replicas.take_out(self.id, self.group.replica(), error.to_string());
+            }
+            ReadError::new(error)
+        })
+    }
+}
+
+impl Partition for View {
+    fn name(&self) -> (&str, PartitionId) {
+        (&self.topic, self.id.partition)
+    }
+
+    fn offsets(&self) -> Range<Offset> {
+        let next_start = self.next_start.get();
+        let progress = *self.group.progress().borrow();
+        progress.log_start_offset.max(next_start)..progress.high_watermark
+    }
+
+    fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError> {
+        self.checked(self.group.read_for_queue(offset))
+    }
+
+    fn append_time(&self, offset: Offset) -> Result<Option<Timestamp>, ReadError> {
+        self.checked(self.group.read_append_time(offset))
+    }
+
+    fn read_entry(&self, entry: LedgerEntry) -> Result<Option<Bytes>, ReadError> {
+        self.checked(self.group.read_ledger_entry(entry))
+    }
+
+    fn destination(&self, topic: &str) -> Option<Destination> {
+        let state = self.local.metadata().state();
+        state.topic(topic).filter(|topic| !topic.is_internal()).map(|topic| destination(topic))
+    }
+}
+
+pub(super) fn destination(topic: &Topic) -> Destination {
+    let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    Destination { topic: topic.id, partitions }
+}

@@ -1,0 +1,197 @@
+//! The queue service.
+
+mod bounded;
+mod translate;
+mod work;
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use duramen_broker::Broker;
+use duramen_net::Account;
+use duramen_net::grpc::{Direct, respond};
+use duramen_proto::v1;
+use duramen_proto::v1::queue_service_server::QueueService;
+use tonic::body::Body;
+use tonic::{Request, Response, Status};
+
+use crate::error::status;
+use crate::limits;
+use crate::service::{answered, caller, messages, one, only, served_directly};
+use crate::translate::invalid;
+
+type Reply<T> = Result<Response<T>, Status>;
+
+/// The queue service of a node.
+pub(crate) struct QueueApi {
+    broker: Arc<Broker>,
+}
+
+impl QueueApi {
+    pub(crate) const fn new(broker: Arc<Broker>) -> Self {
+        Self { broker }
+    }
+
+    /// Serves the calls of workers and requesters, which charge their own memory. Returns any other
+    /// request unchanged.
+    pub(crate) fn direct(
+        &self,
+        request: http::Request<Body>,
+    ) -> Result<Direct, Box<http::Request<Body>>> {
+        let (broker, account) = (Arc::clone(&self.broker), Account::of(&request));
+        match request.uri().path() {
+            "/duramen.v1.QueueService/Receive" => Ok(Box::pin(async move {
+                let answer = async {
+                    let request = read(request, &account, limits::FETCH_REQUEST_BYTES_MAX).await?;
+                    work::receive(&broker, request, &account).await.map_err(|it| status(&it))
+                };
+                respond(answer.await.map(one))
+            })),
+            "/duramen.v1.QueueService/Settle" => Ok(Box::pin(async move {
+                let answer = async {
+                    let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
+                    work::settle(&broker, request, &account).await.map_err(|it| status(&it))
+                };
+                respond(answer.await.map(one))
+            })),
+            "/duramen.v1.QueueService/Request" => Ok(Box::pin(async move {
+                let answer = async {
+                    let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
+                    work::request(&broker, request, &account).await.map_err(|it| status(&it))
+                };
+                respond(answer.await.map(one))
+            })),
+            _ => Err(Box::new(request)),
+        }
+    }
+}
+
+/// Reads the message of a unary call. Its memory is charged only until it is complete.
+async fn read<T: prost::Message + Default>(
+    request: http::Request<Body>,
+    account: &Account,
+    bytes_max: usize,
+) -> Result<T, Status> {
+    only(messages(request, account, bytes_max).message().await?)
+}
+
+#[async_trait]
+impl QueueService for QueueApi {
+    async fn receive(&self, _: Request<v1::ReceiveRequest>) -> Reply<v1::ReceiveResponse> {
+        Err(served_directly())
+    }
+
+    async fn settle(&self, _: Request<v1::SettleRequest>) -> Reply<v1::SettleResponse> {
+        Err(served_directly())
+    }
+
+    async fn request(&self, _: Request<v1::RequestRequest>) -> Reply<v1::RequestResponse> {
+        Err(served_directly())
+    }
+
+    async fn create_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
+        let request = request.into_inner();
+        if request.topics.is_empty() {
+            return answered(Err(invalid("topics", "must contain at least one topic")));
+        }
+        if !request.remove_topics.is_empty() {
+            return answered(Err(invalid("remove_topics", "must be empty for a new queue")));
+        }
+        let id = request.request_id;
+        let created = self.broker.create_queue(&caller(), translate::edit(request), id).await;
+        answered(created.map(translate::queue))
+    }
+
+    async fn alter_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
+        let edit = translate::edit(request.into_inner());
+        answered(self.broker.alter_queue(&caller(), edit).await.map(translate::queue))
+    }
+
+    async fn delete_queue(
+        &self,
+        request: Request<v1::DeleteQueueRequest>,
+    ) -> Reply<v1::DeleteQueueResponse> {
+        let deleted = self.broker.delete_queue(&caller(), &request.get_ref().queue).await;
+        answered(deleted.map(|()| v1::DeleteQueueResponse {}))
+    }
+
+    async fn list_queues(
+        &self,
+        request: Request<v1::ListQueuesRequest>,
+    ) -> Reply<v1::ListQueuesResponse> {
+        let listed = self.broker.list_queues(&caller(), &request.get_ref().after);
+        answered(listed.map(|(queues, has_more)| v1::ListQueuesResponse {
+            queues: queues.into_iter().map(translate::listed_queue).collect(),
+            has_more,
+        }))
+    }
+
+    async fn describe_queue(
+        &self,
+        request: Request<v1::DescribeQueueRequest>,
+    ) -> Reply<v1::DescribeQueueResponse> {
+        let request = request.into_inner();
+        let described = async {
+            let (definition, _) = self.broker.find_queue(&caller(), &request.queue).await?;
+            let partitions = if request.definition_only {
+                Vec::new()
+            } else {
+                translate::partitions(self.broker.describe_queue(&caller(), &request.queue).await?)
+            };
+            Ok(v1::DescribeQueueResponse { queue: Some(translate::queue(definition)), partitions })
+        };
+        answered(described.await)
+    }
+
+    async fn peek(&self, request: Request<v1::PeekRequest>) -> Reply<v1::PeekResponse> {
+        let request = request.into_inner();
+        let peek = translate::peek(&request).map_err(|it| status(&it))?;
+        answered(self.broker.peek(&caller(), &request.queue, peek).await.map(translate::page))
+    }
+
+    async fn explain(&self, request: Request<v1::ExplainRequest>) -> Reply<v1::ExplainResponse> {
+        let request = request.into_inner();
+        let message = request.message.map(translate::message_id);
+        let explained = self.broker.explain(&caller(), &request.queue, message.as_ref()).await;
+        answered(explained.map(translate::explanations))
+    }
+
+    async fn cancel(&self, request: Request<v1::CancelRequest>) -> Reply<v1::CancelResponse> {
+        let request = request.into_inner();
+        let Some(message) = request.message.map(translate::message_id) else {
+            return answered(Err(invalid("message", "must be set")));
+        };
+        let canceled = self.broker.cancel_message(&caller(), &request.queue, &message).await;
+        answered(canceled.map(|canceled| v1::CancelResponse { canceled }))
+    }
+
+    async fn reset_queue(
+        &self,
+        request: Request<v1::ResetQueueRequest>,
+    ) -> Reply<v1::ResetQueueResponse> {
+        let request = request.into_inner();
+        let start = translate::start(request.to).map_err(|it| status(&it))?;
+        let id = (!request.dry_run).then_some(request.request_id);
+        let reset = self.broker.reset_queue(&caller(), &request.queue, |_| Some(start), id).await;
+        answered(reset.map(translate::reset))
+    }
+
+    async fn start_job(
+        &self,
+        request: Request<v1::StartJobRequest>,
+    ) -> Reply<v1::StartJobResponse> {
+        let request = request.into_inner();
+        let job = translate::job_request(&request).map_err(|it| status(&it))?;
+        let started = self.broker.start_job(&caller(), &request.queue, job).await;
+        answered(started.map(|job| v1::StartJobResponse {
+            id: job.id,
+            total: job.total,
+            need_force: job.need_force,
+        }))
+    }
+
+    async fn stop_job(&self, request: Request<v1::StopJobRequest>) -> Reply<v1::StopJobResponse> {
+        let stopped = self.broker.stop_job(&caller(), &request.get_ref().queue).await;
+        answered(stopped.map(|()| v1::StopJobResponse {}))
+    }
+}

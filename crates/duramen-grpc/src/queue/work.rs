@@ -1,0 +1,158 @@
+//! The calls of workers and requesters. None of them holds a charge while it waits for a message or
+//! a reply.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use duramen_broker::{
+    Broker, BrokerError, OutputTopic, PlainRecord, Receipt, ReceiveRequest, Received,
+};
+use duramen_net::Account;
+use duramen_net::grpc::Charged;
+use duramen_proto::v1;
+use duramen_queue::limits::REPLY_BYTES_MAX;
+use duramen_queue::{Outcome, Output, Settled, Take};
+use duramen_types::PartitionId;
+
+use super::bounded::Bounded;
+use super::translate::known;
+use crate::service::caller;
+use crate::translate::{invalid, record_from_wire, record_to_wire};
+
+pub(super) async fn receive(
+    broker: &Broker,
+    request: v1::ReceiveRequest,
+    account: &Account,
+) -> Result<Charged<v1::ReceiveResponse>, BrokerError> {
+    let take = Take {
+        worker: request.worker,
+        messages_max: request.max_messages.max(1) as usize,
+        bytes_max: if request.max_bytes == 0 {
+            REPLY_BYTES_MAX
+        } else {
+            request.max_bytes as usize
+        },
+        wait: Duration::from_millis(request.max_wait_ms.into()),
+        lease: (request.lease_ms > 0).then(|| Duration::from_millis(request.lease_ms.into())),
+    };
+    let (topic, partition) =
+        (request.preferred_topic, PartitionId::new(request.preferred_partition));
+    let preferred = (!topic.is_empty()).then_some((topic, partition));
+    let wanted = ReceiveRequest { take, preferred, partitions: None };
+    Ok(match broker.receive(&caller(), &request.queue, &wanted, account).await? {
+        Some(received) => response(received),
+        None => Charged { message: v1::ReceiveResponse::default(), charge: None },
+    })
+}
+
+fn response(received: Received) -> Charged<v1::ReceiveResponse> {
+    let mut receipts = BytesMut::with_capacity(received.taken.deliveries.len() * Receipt::BYTES);
+    for delivery in &received.taken.deliveries {
+        received.receipt(delivery.id).encode(&mut receipts);
+    }
+    let mut receipts = receipts.freeze();
+    let Received { source, taken, charge } = received;
+    let messages = taken.deliveries.into_iter().map(|delivery| v1::Message {
+        record: Some(record_to_wire(delivery.record)),
+        receipt: receipts.split_to(Receipt::BYTES),
+        attempt: delivery.attempt.into(),
+        deliveries: delivery.id.number,
+    });
+    let millis = |duration: Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
+    let message = v1::ReceiveResponse {
+        messages: messages.collect(),
+        topic: source.topic.to_string(),
+        partition: source.id.partition.get(),
+        lease_ms: millis(taken.lease),
+        waited_ms: millis(taken.waited),
+    };
+    Charged { message, charge: Some(Arc::new(charge)) }
+}
+
+pub(super) async fn settle(
+    broker: &Broker,
+    request: Bounded<v1::SettleRequest>,
+    account: &Account,
+) -> Result<v1::SettleResponse, BrokerError> {
+    let (request, _charge) = request.charge(account)?;
+    let settlements = request.settlements.into_iter().map(settlement).collect::<Result<_, _>>()?;
+    let results = broker.settle(&caller(), &request.queue, settlements).await?;
+    let results = results.into_iter().map(|settled| match settled {
+        Settled::Accepted => v1::SettleResult::Accepted,
+        Settled::AlreadyEnded => v1::SettleResult::AlreadyEnded,
+        Settled::LeaseLost => v1::SettleResult::LeaseLost,
+        Settled::OutboxFull => v1::SettleResult::OutboxFull,
+    });
+    Ok(v1::SettleResponse { results: results.map(i32::from).collect() })
+}
+
+fn settlement(wire: v1::Settlement) -> Result<(Receipt, Outcome<OutputTopic>), BrokerError> {
+    let receipt = Receipt::decode(&wire.receipt)
+        .ok_or_else(|| invalid("receipt", "must be the receipt of a received message"))?;
+    let duration = wire.duration_ms.map(Duration::from_millis);
+    let outcome = match known("outcome", wire.outcome)? {
+        v1::Outcome::Done => Outcome::Done {
+            outputs: wire.outputs.into_iter().map(output).collect::<Result<_, _>>()?,
+            reply: wire.reply.map(record_from_wire).map(Box::new),
+        },
+        _ if !wire.outputs.is_empty() || wire.reply.is_some() => {
+            return Err(invalid("outcome", "must be DONE if there are outputs or a reply"));
+        }
+        v1::Outcome::Retry => Outcome::Retry { delay: duration, error: wire.error },
+        v1::Outcome::Reject => Outcome::Reject { error: wire.error },
+        v1::Outcome::Release => Outcome::Release,
+        v1::Outcome::Extend => Outcome::Extend(duration),
+    };
+    Ok((receipt, outcome))
+}
+
+fn output(wire: v1::Output) -> Result<Output<OutputTopic>, BrokerError> {
+    let partition = wire.partition.map(PartitionId::new);
+    let destination = OutputTopic { topic: wire.topic, partition };
+    Ok(Output { destination, record: required(wire.record)? })
+}
+
+fn required(record: Option<v1::Record>) -> Result<PlainRecord, BrokerError> {
+    record.map(record_from_wire).ok_or_else(|| invalid("record", "must be set"))
+}
+
+pub(super) async fn request(
+    broker: &Broker,
+    request: Bounded<v1::RequestRequest>,
+    account: &Account,
+) -> Result<Charged<v1::RequestResponse>, BrokerError> {
+    let (request, charge) = request.charge(account)?;
+    let record = required(request.record)?;
+    let timeout = Duration::from_millis(request.timeout_ms.into());
+    let mut reply = broker.request(&caller(), &request.topic, record, timeout, charge).await?;
+    // `Overloaded` would make the client repeat a request that a worker has processed.
+    let charge = account.take_now(reply.memory_bytes()).ok_or(BrokerError::UnknownOutcome)?;
+    // The reply is a slice of a worker's call, which may be much larger.
+    reply.copy_out();
+    let message = v1::RequestResponse { reply: Some(record_to_wire(reply)) };
+    Ok(Charged { message, charge: Some(Arc::new(charge)) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unclear_settlement_does_not_finish_its_message() {
+        let done = v1::Settlement { receipt: vec![7; Receipt::BYTES].into(), ..Default::default() };
+        assert_eq!(settlement(done.clone()).unwrap().1, Outcome::DONE);
+        let (retry, reply) = (v1::Outcome::Retry.into(), Some(v1::Record::default()));
+        for (wire, expected) in [
+            (v1::Settlement { outcome: 99, ..done.clone() }, "outcome"),
+            (v1::Settlement { outcome: retry, reply, ..done.clone() }, "outcome"),
+            (v1::Settlement { outputs: vec![v1::Output::default()], ..done.clone() }, "record"),
+            (v1::Settlement { receipt: done.receipt.slice(1..), ..done }, "receipt"),
+        ] {
+            let error = settlement(wire).unwrap_err();
+            assert!(
+                matches!(error, BrokerError::InvalidRequest { field, .. } if field == expected)
+            );
+        }
+    }
+}

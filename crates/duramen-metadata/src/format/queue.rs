@@ -1,0 +1,64 @@
+//! The encoding of queues in commands and snapshots.
+
+use duramen_proto::internal as proto;
+use duramen_types::{LedgerId, QueueId};
+
+use super::{decode_settings, decode_topic_id, encode_id, encode_settings};
+use crate::error::DecodeError;
+use crate::queue::{Queue, QueueChange, Subscription};
+
+pub(super) fn encode_change(change: &QueueChange) -> proto::MetadataQueue {
+    let topics = change.topics.iter().map(|(topic, weight)| proto::QueueTopic {
+        topic_id: encode_id(topic.as_bytes()),
+        weight: *weight,
+        ..proto::QueueTopic::default()
+    });
+    proto::MetadataQueue {
+        name: change.name.clone(),
+        id: change.id.get(),
+        topics: topics.collect(),
+        set: encode_settings(&change.set),
+        unset: change.unset.clone(),
+    }
+}
+
+pub(super) fn decode_change(change: proto::MetadataQueue) -> Result<QueueChange, DecodeError> {
+    let topics = change.topics.iter().map(|it| Ok((decode_topic_id(&it.topic_id)?, it.weight)));
+    Ok(QueueChange {
+        name: change.name,
+        id: QueueId::new(change.id),
+        topics: topics.collect::<Result<_, DecodeError>>()?,
+        set: decode_settings(change.set),
+        unset: change.unset,
+    })
+}
+
+pub(super) fn encode_queue(queue: &Queue) -> proto::MetadataQueue {
+    let topics = queue.topics.iter().map(|(topic, subscription)| proto::QueueTopic {
+        topic_id: encode_id(topic.as_bytes()),
+        weight: subscription.weight,
+        ledger: subscription.ledger.get(),
+        partitions: subscription.partitions,
+    });
+    proto::MetadataQueue {
+        name: queue.name.clone(),
+        id: queue.id.get(),
+        topics: topics.collect(),
+        set: encode_settings(&queue.settings),
+        unset: Vec::new(),
+    }
+}
+
+pub(super) fn decode_queue(queue: proto::MetadataQueue) -> Result<Queue, DecodeError> {
+    let topics = queue.topics.into_iter().map(|topic| {
+        let proto::QueueTopic { topic_id, weight, ledger, partitions } = topic;
+        let subscription = Subscription { ledger: LedgerId::new(ledger), weight, partitions };
+        Ok((decode_topic_id(&topic_id)?, subscription))
+    });
+    Ok(Queue {
+        name: queue.name,
+        id: QueueId::new(queue.id),
+        topics: topics.collect::<Result<_, DecodeError>>()?,
+        settings: decode_settings(queue.set),
+    })
+}

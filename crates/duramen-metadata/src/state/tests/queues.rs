@@ -1,0 +1,131 @@
+//! Tests of the commands for queues.
+
+use duramen_types::{LedgerId, QueueId};
+
+use super::*;
+use crate::limits::{QUEUE_TOPICS_MAX, QUEUES_MAX, WEIGHT_MAX};
+use crate::queue::{QueueChange, Subscription};
+
+const ID: QueueId = QueueId::new(7);
+const CHANGED: Outcome = Outcome::QueueChanged { queue: ID };
+
+fn change(topics: &[(u8, u32)]) -> QueueChange {
+    let topics = topics.iter().map(|(topic, weight)| (topic_id(*topic), *weight)).collect();
+    QueueChange { name: "billing".into(), id: ID, topics, ..QueueChange::default() }
+}
+
+/// Applies a command. The command, its outcome and the new state must survive their encoding.
+fn apply(log: &mut Log, command: Command) -> Outcome {
+    assert_eq!(Command::decode(&command.encode()).unwrap(), command);
+    let outcome = log.apply(command);
+    assert_eq!(Outcome::decode(&outcome.encode()).unwrap(), outcome);
+    let restored = State::decode(&log.state.encode()).unwrap();
+    assert!(restored == log.state, "the snapshot differs");
+    log.state = restored;
+    outcome
+}
+
+/// Creates the topics 1 and 2, and a queue that reads topic 1.
+fn with_queue() -> Log {
+    let mut log = Log::new();
+    log.apply(Command::FormCluster { cluster: CLUSTER, level: FeatureLevel::TWO });
+    log.apply(Command::RegisterNode(node(1, 11)));
+    log.apply(Command::CreateTopic(new_topic("a", 1, &[1])));
+    log.apply(Command::CreateTopic(new_topic("b", 2, &[1])));
+    assert_eq!(apply(&mut log, Command::CreateQueue(change(&[(1, 1)]))), CHANGED);
+    log
+}
+
+fn readers(log: &Log, topic: u8) -> Vec<Subscription> {
+    let queues = log.state.queues().of_topic(topic_id(topic));
+    queues.map(|(_, queue)| queue.topics[&topic_id(topic)]).collect()
+}
+
+fn reader(index: u64, weight: u32) -> [Subscription; 1] {
+    [Subscription { ledger: LedgerId::new(index), weight, partitions: 2 }]
+}
+
+#[test]
+fn repeated_and_stale_commands_do_not_change_a_queue() {
+    let mut log = with_queue();
+    let (before, id) = (log.state.queues().clone(), QueueId::new(8));
+    let other = QueueChange { id, ..change(&[(2, 1)]) };
+    for (command, outcome) in [
+        (Command::CreateQueue(change(&[(1, 1)])), CHANGED),
+        (Command::CreateQueue(other.clone()), Outcome::Refused(Refusal::QueueExists)),
+        (Command::AlterQueue(other), Outcome::Refused(Refusal::UnknownQueue)),
+        (Command::AlterQueue(change(&[(2, 1), (3, 1)])), Outcome::Refused(Refusal::UnknownTopic)),
+        (Command::DeleteQueue { name: "billing".into(), id }, Outcome::QueueChanged { queue: id }),
+    ] {
+        assert_eq!(command.needs(), FeatureLevel::TWO);
+        assert_eq!(apply(&mut log, command), outcome);
+        assert_eq!(*log.state.queues(), before);
+    }
+}
+
+#[test]
+fn topic_keeps_its_ledger_until_it_is_removed_from_the_queue() {
+    let mut log = with_queue();
+    let created = log.index;
+    apply(&mut log, Command::AlterQueue(change(&[(1, 5), (2, 3)])));
+    assert_eq!(readers(&log, 1), reader(created, 5));
+    assert_eq!(readers(&log, 2), reader(log.index, 3));
+    apply(&mut log, Command::AlterQueue(change(&[(1, 0)])));
+    assert_eq!(readers(&log, 1), []);
+    apply(&mut log, Command::AlterQueue(change(&[(1, 1)])));
+    assert_eq!(readers(&log, 1), reader(log.index, 1));
+}
+
+#[test]
+fn settings_of_a_queue_are_set_and_unset() {
+    let mut log = with_queue();
+    let settings = |keys: &[&str]| -> Settings {
+        keys.iter().map(|key| ((*key).to_owned(), "1".to_owned())).collect()
+    };
+    for keys in [&["a", "b", "c"][..], &["b"]] {
+        let (set, unset) = (settings(keys), vec!["a".into(), "b".into()]);
+        apply(&mut log, Command::AlterQueue(QueueChange { set, unset, ..change(&[]) }));
+    }
+    assert_eq!(log.state.queues().get("billing").unwrap().settings, settings(&["b", "c"]));
+}
+
+#[test]
+fn queues_and_topics_are_deleted_separately() {
+    let mut log = with_queue();
+    apply(&mut log, Command::AlterQueue(change(&[(2, 1)])));
+    apply(&mut log, Command::DeleteTopic { name: "a".into(), topic: topic_id(1) });
+    assert_eq!((readers(&log, 1).len(), readers(&log, 2).len()), (0, 1));
+    apply(&mut log, Command::DeleteQueue { name: "billing".into(), id: ID });
+    assert_eq!(*log.state.queues(), Queues::default());
+    assert_eq!(log.state.topic_count(), 1);
+}
+
+#[test]
+fn largest_number_of_queues_survives_a_snapshot() {
+    let mut log = with_queue();
+    let create =
+        |n| Command::CreateQueue(QueueChange { name: format!("q{n}"), ..change(&[(1, 1)]) });
+    for number in 1..QUEUES_MAX {
+        assert_eq!(log.apply(create(number)), CHANGED);
+    }
+    assert_eq!(apply(&mut log, create(0)), Outcome::Refused(Refusal::QueueLimit));
+    assert_eq!(readers(&log, 1).len(), QUEUES_MAX);
+}
+
+#[test]
+fn queue_with_most_topics_and_highest_weights_survives_a_snapshot() {
+    let (mut log, mut topics) = (with_queue(), Vec::new());
+    for number in 1..QUEUE_TOPICS_MAX as u128 {
+        let id = TopicId::from_bytes(number.to_be_bytes());
+        log.apply(Command::CreateTopic(NewTopic {
+            id,
+            ..new_topic(&format!("t{number}"), 9, &[1])
+        }));
+        topics.push((id, WEIGHT_MAX));
+    }
+    assert_eq!(
+        apply(&mut log, Command::AlterQueue(QueueChange { topics, ..change(&[]) })),
+        CHANGED
+    );
+    assert_eq!(log.refused(Command::AlterQueue(change(&[(2, 1)]))), Refusal::QueueLimit);
+}

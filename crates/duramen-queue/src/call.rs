@@ -1,0 +1,295 @@
+//! The calls that a dispatcher answers. Nodes forward them to each other in the format of
+//! `postcard`, so a later version may only append variants.
+
+use std::time::Duration;
+
+use duramen_record::PlainRecord;
+use duramen_types::{LedgerEntry, NodeId, Offset, TopicPartition};
+use serde::{Deserialize, Serialize};
+
+use crate::error::QueueError;
+use crate::format::{Job, JobAction, Selection};
+use crate::limits;
+use crate::policy::{LEASES, Start};
+use crate::report::{Counted, Explanation, Page, Status, Summary};
+
+/// Connects a reply with its call. The caller of the dispatcher chooses it.
+pub type Ticket = u64;
+
+/// A call about one queue in one partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Call {
+    /// Leases messages. Returns [`Reply::Taken`].
+    Take(Take),
+    /// Waits up to this long for a deliverable message. Returns [`Reply::Available`].
+    Watch(Duration),
+    /// Reports what became of deliveries. Returns [`Reply::Settled`].
+    Settle(Vec<Settlement>),
+    /// Returns [`Reply::Summary`].
+    Describe,
+    /// Shows messages without leasing them. Returns [`Reply::Page`].
+    Peek(Peek),
+    /// Explains a message, or the queue's progress. Returns [`Reply::Explanation`].
+    Explain(Option<Offset>),
+    /// Removes a message. Returns [`Reply::Removed`].
+    Cancel(Offset),
+    /// Removes all open messages and starts again. Returns [`Reply::Reset`].
+    Reset {
+        /// The new start.
+        to: Start,
+        /// Identifies the reset for retries; `None` only reports what it would do.
+        request: Option<u64>,
+    },
+    /// Counts dead letters. Returns [`Reply::Counted`].
+    Count(Selection),
+    /// Starts a job unless it was started before. Returns [`Reply::Summary`].
+    StartJob(Box<Job>),
+    /// Stops the current job. Returns [`Reply::Summary`].
+    StopJob,
+    /// Prepares a trim of the log. Returns [`Reply::Carried`].
+    Carry(Carry),
+}
+
+/// The result of a call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// The leased messages.
+    Taken(Taken),
+    /// Whether a message is deliverable.
+    Available(bool),
+    /// The result of each settlement.
+    Settled(Vec<Settled>),
+    /// The state of the queue.
+    Summary(Box<Summary>),
+    /// Some messages.
+    Page(Page),
+    /// Why a message is not delivered.
+    Explanation(Box<Explanation>),
+    /// Whether the message was open.
+    Removed(bool),
+    /// The result of a reset.
+    Reset {
+        /// The new start.
+        offset: Offset,
+        /// Number of messages before it that were open or not examined.
+        removed: u64,
+    },
+    /// A number of dead letters.
+    Counted(Counted),
+    /// Where to continue; `None` if the queue needs nothing before the new log start.
+    Carried(Option<Offset>),
+}
+
+/// A worker's request for messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Take {
+    /// The worker's name; may be empty.
+    pub worker: String,
+    /// The largest number of messages.
+    pub messages_max: usize,
+    /// Their largest size. The first message may exceed it.
+    pub bytes_max: usize,
+    /// How long to wait for the first message.
+    pub wait: Duration,
+    /// A lease instead of the queue's.
+    pub lease: Option<Duration>,
+}
+
+/// Leased messages of one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Taken {
+    /// The messages, in the order of their offsets.
+    pub deliveries: Vec<Delivery>,
+    /// The length of their lease.
+    pub lease: Duration,
+    /// The lease began at least this long after the call arrived.
+    pub waited: Duration,
+}
+
+/// A leased message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Delivery {
+    /// Identifies this delivery.
+    pub id: DeliveryId,
+    /// One more than the failures since the last redrive.
+    pub attempt: u16,
+    /// The record.
+    pub record: PlainRecord,
+}
+
+/// Identifies a delivery within a ledger. It is never used again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct DeliveryId {
+    /// How often the ledger had been reset.
+    pub resets: u32,
+    /// The message.
+    pub offset: Offset,
+    /// How often the message has been leased, including this time.
+    pub number: u32,
+}
+
+/// A worker's answer to a delivery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settlement {
+    /// The delivery.
+    pub id: DeliveryId,
+    /// What became of it.
+    pub outcome: Outcome<TopicPartition>,
+}
+
+/// What became of a delivery. `D` identifies the destination of an output.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome<D> {
+    /// The message is finished. The outputs and the reply are sent only if this is accepted.
+    Done {
+        /// Records for other topics.
+        outputs: Vec<Output<D>>,
+        /// The record for the address in the message's `reply-to`.
+        reply: Option<Box<PlainRecord>>,
+    },
+    /// The attempt failed.
+    Retry {
+        /// A delay instead of the queue's.
+        delay: Option<Duration>,
+        /// The reason; may be empty.
+        error: String,
+    },
+    /// The message can never succeed and becomes a dead letter.
+    Reject {
+        /// The reason; may be empty.
+        error: String,
+    },
+    /// The worker did not start on the message. This does not count as a failure.
+    Release,
+    /// Restarts the lease, with a new length or the previous one.
+    Extend(Option<Duration>),
+}
+
+/// A record that is sent if its message is settled.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Output<D> {
+    /// Where to store the record.
+    pub destination: D,
+    /// The record.
+    pub record: PlainRecord,
+}
+
+/// The result of a settlement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Settled {
+    /// The outcome is recorded.
+    Accepted,
+    /// The message had ended before, perhaps by an earlier attempt of this call. Nothing changed.
+    AlreadyEnded,
+    /// The message was returned, leased again or reset in the meantime. Nothing changed.
+    LeaseLost,
+    /// The partition has too many unsent outputs. Nothing changed; the worker should try again.
+    OutboxFull,
+}
+
+/// Selects messages to show.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peek {
+    /// Their status; `None` for all.
+    pub status: Option<Status>,
+    /// A filter for their records; empty for all.
+    pub filter: String,
+    /// The first offset.
+    pub from: Offset,
+    /// The largest number of messages.
+    pub messages_max: usize,
+}
+
+/// Asks a queue to copy forward what it needs from before a new log start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Carry {
+    /// The first record that remains.
+    pub start_offset: Offset,
+    /// The first entry that remains.
+    pub start_entry: LedgerEntry,
+    /// Earlier calls have handled the messages before this offset.
+    pub from: Offset,
+}
+
+/// A worker's reply for a request that waits at a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Response {
+    /// The node.
+    pub node: NodeId,
+    /// Identifies the request at that node.
+    pub request: u64,
+    /// The reply.
+    pub record: PlainRecord,
+}
+
+impl<D> Outcome<D> {
+    /// The message is finished, without outputs or a reply.
+    pub const DONE: Self = Self::Done { outputs: Vec::new(), reply: None };
+
+    /// Size of the outputs, the reply and the error text.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Done { outputs, reply } => {
+                let records = outputs.iter().map(|output| &output.record).chain(reply.as_deref());
+                records.map(PlainRecord::memory_bytes).sum()
+            }
+            Self::Retry { error, .. } | Self::Reject { error } => error.len(),
+            Self::Release | Self::Extend(_) => 0,
+        }
+    }
+}
+
+impl Call {
+    /// Checks the numbers and sizes of a call.
+    ///
+    /// # Errors
+    /// [`QueueError::Invalid`].
+    pub fn check(&self) -> Result<(), QueueError> {
+        match self {
+            Self::Take(take) => {
+                at_most("worker", take.worker.len(), limits::WORKER_NAME_BYTES_MAX, "bytes")?;
+                check_lease(take.lease)
+            }
+            Self::Settle(settlements) => {
+                at_most("settlements", settlements.len(), limits::CALL_MESSAGES_MAX, "items")?;
+                let bytes = settlements.iter().map(|it| it.outcome.bytes()).sum();
+                at_most("settlements", bytes, limits::SETTLE_BYTES_MAX, "bytes")?;
+                settlements.iter().try_for_each(|settlement| match settlement.outcome {
+                    Outcome::Extend(lease) => check_lease(lease),
+                    _ => Ok(()),
+                })
+            }
+            Self::StartJob(job) => match &job.action {
+                JobAction::MoveTo(topic) => {
+                    at_most("topic", topic.len(), limits::TOPIC_NAME_BYTES_MAX, "bytes")
+                }
+                JobAction::Redrive | JobAction::Drop => Ok(()),
+            },
+            _ => Ok(()),
+        }
+    }
+
+    /// How long the call may wait for messages.
+    #[must_use]
+    pub const fn wait(&self) -> Duration {
+        match self {
+            Self::Take(Take { wait, .. }) | Self::Watch(wait) => *wait,
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+fn at_most(field: &str, found: usize, max: usize, unit: &str) -> Result<(), QueueError> {
+    if found <= max {
+        return Ok(());
+    }
+    Err(QueueError::invalid(field, format!("must have at most {max} {unit}, not {found}")))
+}
+
+fn check_lease(lease: Option<Duration>) -> Result<(), QueueError> {
+    if lease.is_none_or(|lease| LEASES.contains(&lease)) {
+        return Ok(());
+    }
+    Err(QueueError::invalid("lease", "must be between 1 second and 12 hours"))
+}

@@ -1,0 +1,204 @@
+//! Expressions that select records by their key and headers.
+//!
+//! ```text
+//! any   = all { "||" all }
+//! all   = term { "&&" term }
+//! term  = "!" term | "(" any ")" | "exists" field | field test
+//! test  = ("==" | "!=" | "starts_with") value | "in" "(" value { "," value } ")" | "exists"
+//! field = "key" | "header." NAME
+//! value = a word, or text in single or double quotes
+//! ```
+
+use bytes::Bytes;
+use duramen_record::PlainRecord;
+
+use crate::error::QueueError;
+use crate::limits;
+
+/// A parsed filter. The default one matches every record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Filter(Option<Expression>);
+
+/// A part of a record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Field {
+    Key,
+    Header(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Expression {
+    Any(Vec<Self>),
+    All(Vec<Self>),
+    Not(Box<Self>),
+    OneOf(Field, Vec<String>),
+    StartsWith(Field, String),
+}
+
+impl Filter {
+    /// Parses a filter. Empty text matches every record.
+    ///
+    /// # Errors
+    /// [`QueueError::Invalid`], which names the position of the mistake.
+    pub fn parse(text: &str) -> Result<Self, QueueError> {
+        if text.len() > limits::SETTING_BYTES_MAX {
+            let rule = format!("must have at most {} bytes", limits::SETTING_BYTES_MAX);
+            return Err(QueueError::invalid("filter", rule));
+        }
+        let mut parser = Parser { rest: text.trim() };
+        if parser.rest.is_empty() {
+            return Ok(Self::default());
+        }
+        let expression = parser.any(0)?;
+        match parser.rest {
+            "" => Ok(Self(Some(expression))),
+            _ => Err(parser.expected("&& or ||")),
+        }
+    }
+
+    /// Whether the record matches.
+    #[must_use]
+    pub fn matches(&self, record: &PlainRecord) -> bool {
+        self.0.as_ref().is_none_or(|expression| expression.matches(record))
+    }
+
+    pub(crate) const fn matches_all(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+impl Field {
+    pub(crate) fn of<'a>(&self, record: &'a PlainRecord) -> Option<&'a Bytes> {
+        match self {
+            Self::Key => record.key.as_ref(),
+            Self::Header(name) => record.header(name),
+        }
+    }
+}
+
+impl Expression {
+    fn matches(&self, record: &PlainRecord) -> bool {
+        match self {
+            Self::Any(terms) => terms.iter().any(|term| term.matches(record)),
+            Self::All(terms) => terms.iter().all(|term| term.matches(record)),
+            Self::Not(term) => !term.matches(record),
+            Self::OneOf(field, values) => {
+                field.of(record).is_some_and(|found| values.iter().any(|value| found == value))
+            }
+            Self::StartsWith(field, prefix) => {
+                field.of(record).is_some_and(|found| found.starts_with(prefix.as_bytes()))
+            }
+        }
+    }
+
+    const fn exists(field: Field) -> Self {
+        Self::StartsWith(field, String::new())
+    }
+}
+
+struct Parser<'a> {
+    /// The text that is not parsed yet, without leading spaces.
+    rest: &'a str,
+}
+
+impl<'a> Parser<'a> {
+    fn any(&mut self, depth: usize) -> Result<Expression, QueueError> {
+        let all = |parser: &mut Self| parser.list("&&", |it| it.term(depth)).map(Expression::All);
+        self.list("||", all).map(Expression::Any)
+    }
+
+    fn term(&mut self, depth: usize) -> Result<Expression, QueueError> {
+        if depth > limits::FILTER_DEPTH_MAX {
+            return Err(self.expected("fewer nested expressions"));
+        }
+        if self.skip("!") {
+            Ok(Expression::Not(Box::new(self.term(depth + 1)?)))
+        } else if self.rest.starts_with('(') {
+            self.enclosed(|parser| parser.any(depth + 1))
+        } else if self.skip("exists") {
+            self.enclosed(Self::field).map(Expression::exists)
+        } else {
+            let field = self.field()?;
+            self.test(field)
+        }
+    }
+
+    fn test(&mut self, field: Field) -> Result<Expression, QueueError> {
+        if self.skip("==") {
+            Ok(Expression::OneOf(field, vec![self.value()?]))
+        } else if self.skip("!=") {
+            Ok(Expression::Not(Box::new(Expression::OneOf(field, vec![self.value()?]))))
+        } else if self.skip("starts_with") {
+            Ok(Expression::StartsWith(field, self.enclosed(Self::value)?))
+        } else if self.skip("in") {
+            Ok(Expression::OneOf(field, self.enclosed(|parser| parser.list(",", Self::value))?))
+        } else if self.skip("exists") {
+            Ok(Expression::exists(field))
+        } else {
+            Err(self.expected("==, !=, in, starts_with or exists"))
+        }
+    }
+
+    fn field(&mut self) -> Result<Field, QueueError> {
+        if self.skip("header.") {
+            self.value().map(Field::Header)
+        } else if self.skip("key") {
+            Ok(Field::Key)
+        } else {
+            Err(self.expected("key or header.NAME"))
+        }
+    }
+
+    fn value(&mut self) -> Result<String, QueueError> {
+        let quoted = |quote| self.rest.strip_prefix(quote)?.split_once(quote);
+        let found = quoted('"').or_else(|| quoted('\'')).or_else(|| self.word());
+        let (value, rest) = found.ok_or_else(|| self.expected("a word or quoted text"))?;
+        self.rest = rest.trim_start();
+        Ok(value.to_owned())
+    }
+
+    fn word(&self) -> Option<(&'a str, &'a str)> {
+        let is_end = |letter: char| !letter.is_alphanumeric() && !"._-:/".contains(letter);
+        let end = self.rest.find(is_end).unwrap_or(self.rest.len());
+        (end > 0).then(|| self.rest.split_at(end))
+    }
+
+    fn list<T>(
+        &mut self,
+        separator: &str,
+        item: impl Fn(&mut Self) -> Result<T, QueueError>,
+    ) -> Result<Vec<T>, QueueError> {
+        let mut items = vec![item(self)?];
+        while self.skip(separator) {
+            items.push(item(self)?);
+        }
+        Ok(items)
+    }
+
+    /// Parses an item that may be enclosed in parentheses or brackets.
+    fn enclosed<T>(
+        &mut self,
+        item: impl FnOnce(&mut Self) -> Result<T, QueueError>,
+    ) -> Result<T, QueueError> {
+        let pair = [("(", ")"), ("[", "]")].into_iter().find(|(open, _)| self.skip(open));
+        let item = item(self)?;
+        match pair {
+            Some((_, close)) if !self.skip(close) => Err(self.expected(close)),
+            _ => Ok(item),
+        }
+    }
+
+    fn skip(&mut self, token: &str) -> bool {
+        let rest = self.rest.strip_prefix(token);
+        self.rest = rest.unwrap_or(self.rest).trim_start();
+        rest.is_some()
+    }
+
+    fn expected(&self, what: &str) -> QueueError {
+        let rule = match self.rest {
+            "" => format!("expected {what} at the end"),
+            rest => format!("expected {what} at {rest:?}"),
+        };
+        QueueError::invalid("filter", rule)
+    }
+}

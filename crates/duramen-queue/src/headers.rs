@@ -1,0 +1,42 @@
+//! The record headers that queues understand. Numbers are decimal text; other values are ignored.
+
+use duramen_record::PlainRecord;
+use duramen_types::NodeId;
+
+/// The earliest delivery, in milliseconds since 1970.
+pub const DELIVER_AT: &str = "deliver-at";
+/// The earliest delivery, in milliseconds after the append time.
+pub const DELAY: &str = "delay";
+/// The latest delivery, in milliseconds after the append time.
+pub const TTL: &str = "ttl";
+/// Identifies a message for the duplicate window.
+pub const MESSAGE_ID: &str = "message-id";
+/// Is copied from a request to its reply.
+pub const CORRELATION_ID: &str = "correlation-id";
+/// The topic that receives the reply, or the result of [`reply_address`].
+pub const REPLY_TO: &str = "reply-to";
+/// In the copy of a dead letter: its queue and `TOPIC/PARTITION/OFFSET`, separated by a space.
+pub const DEAD_SOURCE: &str = "dead-source";
+/// In the copy of a dead letter: why it is dead.
+pub const DEAD_CAUSE: &str = "dead-cause";
+/// In the copy of a dead letter: the last error that a worker reported.
+pub const DEAD_ERROR: &str = "dead-error";
+
+/// Returns the value of `reply-to` for a call that waits at a node. No topic has such a name.
+#[must_use]
+pub fn reply_address(node: NodeId, request: u64) -> String {
+    format!("node:{node}:{request}")
+}
+
+pub(crate) fn parse_reply_address(address: &str) -> Option<(NodeId, u64)> {
+    let (node, request) = address.strip_prefix("node:")?.split_once(':')?;
+    Some((NodeId::new(node.parse().ok()?), request.parse().ok()?))
+}
+
+pub(crate) fn text<'a>(record: &'a PlainRecord, name: &str) -> Option<&'a str> {
+    std::str::from_utf8(record.header(name)?).ok()
+}
+
+pub(crate) fn millis(record: &PlainRecord, name: &str) -> Option<i64> {
+    text(record, name)?.trim().parse().ok()
+}

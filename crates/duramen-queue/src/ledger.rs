@@ -1,0 +1,123 @@
+//! The replicated state of one queue in one partition.
+//!
+//! `origin ≤ offset of an open message < frontier`. Every other message in that range has ended.
+
+use std::collections::BTreeMap;
+
+use duramen_types::{LedgerEntry, Offset};
+use serde::{Deserialize, Serialize};
+
+use crate::format::{AttachmentKind, End, Job, LedgerChange, Message, Origin, Place, Run};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ledger {
+    pub(crate) origin: Origin,
+    /// The first offset that the queue has not examined.
+    pub(crate) frontier: Offset,
+    pub(crate) messages: BTreeMap<Offset, Message>,
+    pub(crate) attachments: Attachments,
+    pub(crate) totals: Totals,
+    /// The latest job, even if it has ended.
+    pub(crate) job: Option<Box<Job>>,
+}
+
+impl Ledger {
+    /// Applies a change. An `Attach` must be converted to `Attached` first, because only the caller
+    /// knows its entry.
+    pub(crate) fn apply(&mut self, change: &LedgerChange) {
+        match change {
+            LedgerChange::Begin(origin) => {
+                let (origin, totals) = (*origin, self.totals);
+                *self = Self { origin, frontier: origin.offset, totals, ..Self::default() };
+            }
+            LedgerChange::Frontier(frontier) => self.frontier = *frontier,
+            LedgerChange::Set(run, message) => {
+                self.messages.extend(run.offsets().map(|offset| (offset, *message)));
+            }
+            LedgerChange::End(run, end) => {
+                for offset in run.offsets() {
+                    self.messages.remove(&offset);
+                    self.attachments.remove(offset, AttachmentKind::Record);
+                    self.attachments.remove(offset, AttachmentKind::Error);
+                    self.totals.add(*end, 1);
+                }
+            }
+            LedgerChange::Count(end, count) => self.totals.add(*end, *count),
+            LedgerChange::Job(job) => self.job = Some(job.clone()),
+            LedgerChange::Attached(offset, kind, place) => {
+                if self.messages.contains_key(offset) {
+                    self.attachments.insert(*offset, *kind, *place);
+                }
+            }
+            LedgerChange::Worker(_) | LedgerChange::Attach(..) => {}
+        }
+    }
+
+    /// Returns the changes that rebuild this ledger.
+    pub(crate) fn snapshot(&self) -> impl Iterator<Item = LedgerChange> {
+        let totals = self.totals.iter().filter(|(_, count)| *count > 0);
+        let (messages, places) = (self.messages.iter(), self.attachments.places.iter());
+        [LedgerChange::Begin(self.origin), LedgerChange::Frontier(self.frontier)]
+            .into_iter()
+            .chain(totals.map(|(end, count)| LedgerChange::Count(end, count)))
+            .chain(self.job.clone().map(LedgerChange::Job))
+            .chain(messages.map(|(at, message)| LedgerChange::Set(Run::one(*at), *message)))
+            .chain(places.map(|((at, kind), place)| LedgerChange::Attached(*at, *kind, *place)))
+    }
+}
+
+/// The places of the attachments of open messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Attachments {
+    places: BTreeMap<(Offset, AttachmentKind), Place>,
+    /// Number of attachments in each entry.
+    entries: BTreeMap<LedgerEntry, usize>,
+    pub(crate) bytes: u64,
+}
+
+impl Attachments {
+    pub(crate) fn entry(&self, offset: Offset, kind: AttachmentKind) -> Option<LedgerEntry> {
+        self.places.get(&(offset, kind)).map(|place| place.entry)
+    }
+
+    pub(crate) fn oldest_entry(&self) -> Option<LedgerEntry> {
+        self.entries.keys().next().copied()
+    }
+
+    fn insert(&mut self, offset: Offset, kind: AttachmentKind, place: Place) {
+        self.remove(offset, kind);
+        self.places.insert((offset, kind), place);
+        *self.entries.entry(place.entry).or_default() += 1;
+        self.bytes += u64::from(place.bytes);
+    }
+
+    fn remove(&mut self, offset: Offset, kind: AttachmentKind) {
+        let Some(place) = self.places.remove(&(offset, kind)) else { return };
+        self.bytes -= u64::from(place.bytes);
+        match self.entries.get_mut(&place.entry) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(self.entries.remove(&place.entry)),
+        }
+    }
+}
+
+/// How many messages have ended in each way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Totals([u64; End::ALL.len()]);
+
+impl Totals {
+    /// Returns the number of messages with this end.
+    #[must_use]
+    pub const fn get(&self, end: End) -> u64 {
+        self.0[end as usize]
+    }
+
+    /// Returns each end with its number of messages.
+    pub fn iter(&self) -> impl Iterator<Item = (End, u64)> {
+        End::ALL.into_iter().zip(self.0)
+    }
+
+    const fn add(&mut self, end: End, count: u64) {
+        self.0[end as usize] = self.get(end).saturating_add(count);
+    }
+}

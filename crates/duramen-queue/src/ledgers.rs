@@ -1,0 +1,157 @@
+//! The replicated state of all queues in one partition. It depends only on the ledger entries.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use duramen_env::planted::{Planted, is_planted};
+use duramen_types::{LedgerEntry, LedgerId, MetadataIndex, Offset};
+
+use crate::error::DecodeError;
+use crate::format::{self, Change, Encoder, LedgerChange, Place, RouteChange};
+use crate::ledger::Ledger;
+use crate::limits;
+use crate::outbox::Outbox;
+
+/// The ledgers and the outbox of a partition. Clones share each ledger until it changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Ledgers {
+    pub(crate) ledgers: BTreeMap<LedgerId, Arc<Ledger>>,
+    pub(crate) outbox: Outbox,
+    newest: LedgerId,
+    open_messages: usize,
+}
+
+/// The part of the log that the queues of a partition still need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Needed {
+    /// The first record that is open or not examined.
+    pub record: Option<Offset>,
+    /// The first record that is open.
+    pub open_record: Option<Offset>,
+    /// The first entry with a copy or an error text of an open message.
+    pub attachment: Option<LedgerEntry>,
+    /// Size of all such copies and texts.
+    pub attachment_bytes: u64,
+    /// The first entry with unsent outputs. It cannot be carried forward.
+    pub output: Option<LedgerEntry>,
+}
+
+impl Ledgers {
+    /// Builds a state without entries.
+    #[cfg(test)]
+    pub(crate) fn of(ledgers: BTreeMap<LedgerId, Arc<Ledger>>, newest: LedgerId) -> Self {
+        let open_messages = ledgers.values().map(|ledger| ledger.messages.len()).sum();
+        Self { ledgers, outbox: Outbox::default(), newest, open_messages }
+    }
+
+    /// Applies the next ledger entry of the log.
+    ///
+    /// # Errors
+    /// [`DecodeError`] for bytes that no leader writes. The state is unusable afterwards.
+    pub fn apply(&mut self, entry: LedgerEntry, payload: &[u8]) -> Result<(), DecodeError> {
+        for change in format::decode(payload) {
+            match to_reference(change?, entry) {
+                Change::Ledger(id, change) => {
+                    let ledger = Arc::make_mut(self.ledgers.entry(id).or_default());
+                    self.open_messages -= ledger.messages.len();
+                    ledger.apply(&change);
+                    self.open_messages += ledger.messages.len();
+                    self.newest = self.newest.max(id);
+                }
+                Change::Delete(id) => {
+                    let removed = self.ledgers.remove(&id);
+                    self.open_messages -= removed.map_or(0, |ledger| ledger.messages.len());
+                    self.newest = self.newest.max(id);
+                }
+                Change::Metadata(index) => {
+                    self.newest = self.newest.max(LedgerId::new(index.get()))
+                }
+                Change::Route(destination, change) => self.outbox.apply(destination, &change),
+            }
+            if self.open_messages > limits::DECODED_MESSAGES_MAX {
+                return Err(DecodeError::TooManyMessages);
+            }
+        }
+        Ok(())
+    }
+
+    /// Encodes the state. The result is empty if the partition never had a queue.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut encoder = Encoder::default();
+        if self.newest != LedgerId::ZERO && !self.ledgers.contains_key(&self.newest) {
+            encoder.push(Change::Metadata(self.metadata_index()));
+        }
+        for (id, ledger) in &self.ledgers {
+            ledger.snapshot().for_each(|change| encoder.push(Change::Ledger(*id, change)));
+        }
+        self.outbox.snapshot().for_each(|change| encoder.push(change));
+        encoder.finish()
+    }
+
+    /// Decodes the result of [`Self::encode`].
+    ///
+    /// # Errors
+    /// [`DecodeError`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let mut ledgers = Self::default();
+        ledgers.apply(LedgerEntry::ZERO, bytes)?;
+        if is_planted(Planted::CheckpointWithoutLedger) {
+            ledgers.ledgers.values_mut().for_each(|it| Arc::make_mut(it).messages.clear());
+        }
+        Ok(ledgers)
+    }
+
+    /// The metadata that a leader must have before it uses the ledgers. Zero if there never was one.
+    #[must_use]
+    pub const fn metadata_index(&self) -> MetadataIndex {
+        MetadataIndex::new(self.newest.get())
+    }
+
+    /// Only ledgers with a higher id can still be created.
+    pub(crate) const fn newest(&self) -> LedgerId {
+        self.newest
+    }
+
+    /// Number of open messages in all ledgers.
+    #[must_use]
+    pub const fn open_messages(&self) -> usize {
+        self.open_messages
+    }
+
+    /// Whether there is no ledger and no unsent output.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ledgers.is_empty() && self.outbox.bytes == 0
+    }
+
+    /// Returns what retention must keep or carry forward, if the log starts at this offset.
+    #[must_use]
+    pub fn needed(&self, log_start: Offset) -> Needed {
+        let ledgers = || self.ledgers.values();
+        let first_open = |ledger: &Arc<Ledger>| Some(*ledger.messages.range(log_start..).next()?.0);
+        let open_record = ledgers().filter_map(first_open).min();
+        Needed {
+            record: ledgers().map(|ledger| ledger.frontier).chain(open_record).min(),
+            open_record,
+            attachment: ledgers().filter_map(|ledger| ledger.attachments.oldest_entry()).min(),
+            attachment_bytes: ledgers().map(|ledger| ledger.attachments.bytes).sum(),
+            output: self.outbox.oldest_entry(),
+        }
+    }
+}
+
+/// Replaces the attachment or output in a change with a reference to the entry that contains it.
+pub(crate) fn to_reference(change: Change, entry: LedgerEntry) -> Change {
+    match change {
+        Change::Ledger(id, LedgerChange::Attach(offset, attachment)) => {
+            let place = Place::new(entry, attachment.bytes());
+            Change::Ledger(id, LedgerChange::Attached(offset, attachment.kind(), place))
+        }
+        Change::Route(destination, RouteChange::Output(record)) => {
+            let place = Place::new(entry, record.memory_bytes());
+            Change::Route(destination, RouteChange::Unsent(place))
+        }
+        other => other,
+    }
+}

@@ -1,0 +1,57 @@
+//! Queues: shares the records of a partition among workers as messages that are leased, retried,
+//! delayed and dead-lettered. This crate has no clock and does no I/O of its own.
+//!
+//! - [`Ledgers`] is the replicated state: the open messages of each queue, and the outputs that are
+//!   not sent yet. Every replica derives it from the ledger entries in the partition's log.
+//! - [`Dispatcher`] exists only on the leader and makes all decisions. Each of its rounds returns
+//!   one ledger entry, and the replies that may be sent after that entry is committed.
+//!
+//! ```text
+//! not examined ─┬─ filtered, duplicate or expired ────────▶ ended
+//!               ├─ delayed ───────────────────────────────▶ waiting ─── due ──▶ ready
+//!               └─ otherwise ─────────────────────────────▶ ready
+//! ready ─────────── delivered ────────────────────────────▶ leased    deliveries + 1
+//! leased ───────┬─ done ──────────────────────────────────▶ ended
+//!               ├─ released ──────────────────────────────▶ ready
+//!               ├─ retry, or the lease expires ───────────▶ waiting   failures + 1
+//!               └─ rejected, or too many failures ────────▶ dead
+//! dead ─────────┬─ redriven ──────────────────────────────▶ ready     failures = 0
+//!               └─ dropped ───────────────────────────────▶ ended
+//! ```
+
+mod call;
+mod dispatcher;
+mod error;
+mod filter;
+mod format;
+pub mod headers;
+mod history;
+mod ledger;
+mod ledgers;
+pub mod limits;
+mod outbox;
+mod partition;
+mod policy;
+mod queue;
+mod records;
+mod report;
+mod round;
+mod sender;
+#[cfg(test)]
+mod tests;
+
+pub use call::{
+    Call, Carry, Delivery, DeliveryId, Outcome, Output, Peek, Reply, Response, Settled, Settlement,
+    Take, Taken, Ticket,
+};
+pub use dispatcher::{Decisions, Definitions, Dispatcher};
+pub use error::{DecodeError, QueueError, ReadError};
+pub use filter::Filter;
+pub use format::{DeadCause, End, Job, JobAction, JobState, Selection};
+pub use history::{Event, History};
+pub use ledger::Totals;
+pub use ledgers::{Ledgers, Needed};
+pub use partition::{Destination, Now, Partition, StoredBatches};
+pub use policy::{Policy, SETTINGS, Setting, Start};
+pub use report::{Counted, Explanation, Page, Peeked, Reason, Status, Summary};
+pub use sender::{SendOutcome, Sending};

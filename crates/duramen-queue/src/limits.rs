@@ -1,0 +1,91 @@
+//! Limits of queues, each with its reason.
+
+use std::time::Duration;
+
+/// Open messages of one queue in one partition. A full ledger examines no further records.
+pub const OPEN_MESSAGES_MAX: usize = 1_500_000;
+
+/// Open messages of all queues in one partition. Each takes up to 110 bytes of the log start.
+pub const PARTITION_OPEN_MESSAGES_MAX: usize = 2_000_000;
+
+/// Open messages that a queue may have even if other queues have filled the partition.
+pub const OPEN_MESSAGES_RESERVED: usize = 100;
+
+/// Open messages that a replica accepts from entries and snapshots: the limit of a partition, and
+/// the reserve of 20,000 queues.
+pub(crate) const DECODED_MESSAGES_MAX: usize = 2 * PARTITION_OPEN_MESSAGES_MAX;
+
+/// Messages that wait behind busy keys while the leader looks for other keys. Parked messages do
+/// not count.
+pub const BLOCKED_MESSAGES_MAX: usize = 100_000;
+
+/// Messages that one call takes, settles or shows.
+pub const CALL_MESSAGES_MAX: usize = 10_000;
+
+/// Bytes of messages in one reply, so that it fits the 4 MiB that gRPC clients accept. A larger
+/// message is sent alone.
+pub const REPLY_BYTES_MAX: usize = 3 << 20;
+
+/// Bytes of outputs, replies and error texts in one call that settles messages.
+pub const SETTLE_BYTES_MAX: usize = 4 << 20;
+
+/// Size of a deliverable message. With the rest of a ledger entry, its copy fits a produce request.
+pub const MESSAGE_BYTES_MAX: usize = 12 << 20;
+
+/// Bytes that are kept of a worker's error text.
+pub const ERROR_TEXT_BYTES_MAX: usize = 1_024;
+
+/// Length of a worker's name.
+pub const WORKER_NAME_BYTES_MAX: usize = 255;
+
+/// Length of the destination that a ledger stores for its job. No topic has a longer name.
+pub(crate) const TOPIC_NAME_BYTES_MAX: usize = 255;
+
+/// Length of a setting or a filter. A ledger stores the filter of its job.
+pub const SETTING_BYTES_MAX: usize = 1_024;
+
+/// Nested parentheses and negations in a filter. The parser is recursive.
+pub(crate) const FILTER_DEPTH_MAX: usize = 32;
+
+/// Records of a partition that the duplicate window reaches back. A new leader reads them again.
+pub const DUPLICATE_RECORDS_MAX: u64 = 1_000_000;
+
+/// Unsent outputs of a partition. Above this size, messages with outputs cannot be settled.
+pub const OUTBOX_BYTES_MAX: u64 = 64 << 20;
+
+/// Destinations whose producer ids a partition keeps while they have no unsent outputs.
+pub(crate) const IDLE_ROUTES_MAX: usize = 10_000;
+
+/// Destinations to which a partition sends outputs at the same time.
+pub(crate) const SENDS_IN_FLIGHT: usize = 16;
+
+/// Approximate size of a batch of outputs: half of what Kafka's consumers fetch by default.
+pub(crate) const SEND_BYTES: usize = 512 << 10;
+
+/// A message that was redriven this often is only redriven again by force.
+pub const REDRIVES_MAX: u8 = 3;
+
+/// The shortest lease. A commit must take much less time.
+pub const LEASE_MIN: Duration = Duration::from_secs(1);
+
+/// The longest lease, as in SQS. A worker can extend it again.
+pub const LEASE_MAX: Duration = Duration::from_secs(12 * 60 * 60);
+
+/// Shortest time between two searches for expired leases. A search visits all leases.
+pub(crate) const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a call waits beyond its deadline while its queue examines undeliverable records.
+pub const EXAMINE_GRACE: Duration = Duration::from_secs(2);
+
+/// Work in each phase of a round: about ten milliseconds. One unit is a message, a KiB that is read
+/// or sent, or 64 bytes of the entry.
+pub(crate) const PHASE_WORK: usize = 16 << 10;
+
+/// Opened batches that all partitions of a node keep for later deliveries.
+pub(crate) const CACHE_BYTES_MAX: usize = 128 << 20;
+
+/// Opened batches are discarded after one to two such intervals without a use.
+pub(crate) const CACHE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Size of a decompressed batch. The broker accepts no larger ones from producers.
+pub(crate) const OPENED_BATCH_BYTES: usize = 64 << 20;

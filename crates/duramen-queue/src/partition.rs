@@ -1,0 +1,112 @@
+//! What a dispatcher needs to know about its partition and the time.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_record::{PlainRecord, partition_for_key};
+use duramen_types::{LedgerEntry, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
+
+use crate::error::ReadError;
+
+/// The committed log of a partition. Reads may block. They return nothing for trimmed parts.
+pub trait Partition {
+    /// The topic's name and the partition's number.
+    fn name(&self) -> (&str, PartitionId);
+
+    /// The offsets from the log start to the high watermark.
+    fn offsets(&self) -> Range<Offset>;
+
+    /// Reads the entry that contains an offset, and perhaps some later ones.
+    ///
+    /// # Errors
+    /// If the log is damaged.
+    fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError>;
+
+    /// Reads the append time of a record.
+    ///
+    /// # Errors
+    /// If the log is damaged.
+    fn append_time(&self, offset: Offset) -> Result<Option<Timestamp>, ReadError>;
+
+    /// Reads the payload of a ledger entry.
+    ///
+    /// # Errors
+    /// If the log is damaged.
+    fn read_entry(&self, entry: LedgerEntry) -> Result<Option<Bytes>, ReadError>;
+
+    /// Finds a topic that can receive outputs.
+    fn destination(&self, topic: &str) -> Option<Destination>;
+}
+
+/// The record batches of one log entry.
+#[derive(Clone, Debug)]
+pub struct StoredBatches {
+    /// The batches, back to back.
+    pub batches: Bytes,
+    /// When the leader appended them.
+    pub append_time: Timestamp,
+}
+
+/// A topic that receives outputs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Destination {
+    /// The topic.
+    pub topic: TopicId,
+    /// Its number of partitions, at least one.
+    pub partitions: u32,
+}
+
+impl Destination {
+    /// Chooses a partition by the record's key. Records without a key keep their order if they come
+    /// from the same `source`.
+    #[must_use]
+    pub fn partition_for(self, record: &PlainRecord, source: PartitionId) -> TopicPartition {
+        let partition = match &record.key {
+            Some(key) => partition_for_key(key, self.partitions),
+            None => PartitionId::new(source.get() % self.partitions),
+        };
+        TopicPartition { topic: self.topic, partition }
+    }
+}
+
+/// The time of a round.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// The leader's monotonic clock, for leases and waiting calls.
+    pub monotonic: Duration,
+    /// The best estimate of the time. New due times count from it.
+    pub time: Timestamp,
+    /// A time that has certainly been reached; [`Timestamp::MIN`] while the clocks disagree.
+    /// Messages become due or expire only if their time is earlier.
+    pub reached: Timestamp,
+}
+
+impl Now {
+    /// Returns when to check whether `time` has passed, on the monotonic clock.
+    pub(crate) fn check_at(&self, time: Timestamp) -> Duration {
+        if self.reached == Timestamp::MIN {
+            return self.monotonic + Duration::from_millis(100);
+        }
+        let wait = time.saturating_add_millis(1).millis_since(self.reached);
+        // The clock may be corrected meanwhile.
+        self.monotonic + Duration::from_millis(wait.min(10_000))
+    }
+}
+
+/// Finds the first record in a range that was appended at `time` or later.
+pub(crate) fn first_appended_since(
+    partition: &dyn Partition,
+    Range { mut start, mut end }: Range<Offset>,
+    time: Timestamp,
+) -> Result<Offset, ReadError> {
+    while start < end {
+        let middle = start.saturating_add(end.distance_from(start) / 2);
+        if partition.append_time(middle)? < Some(time) {
+            start = middle.next();
+        } else {
+            end = middle;
+        }
+    }
+    Ok(start)
+}

@@ -1,0 +1,274 @@
+//! The settings of a queue, and what they mean for one message.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+use std::ops::RangeInclusive;
+use std::time::{Duration, UNIX_EPOCH};
+
+use duramen_env::planted::{Planted, is_planted};
+use duramen_record::PlainRecord;
+use duramen_types::{Offset, Timestamp};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::error::QueueError;
+use crate::filter::{Field, Filter};
+use crate::format::{DeadCause, Message, State, StoredRecord};
+use crate::{headers, limits};
+
+/// A setting of a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Setting {
+    /// Its key.
+    pub name: &'static str,
+    /// Its value unless a user sets it.
+    pub default: &'static str,
+    /// The valid values.
+    pub expected: &'static str,
+}
+
+const fn setting(name: &'static str, default: &'static str, expected: &'static str) -> Setting {
+    Setting { name, default, expected }
+}
+
+/// All settings. `docs/queues.md` explains them.
+pub const SETTINGS: [Setting; 13] = [
+    setting("start", "latest", "latest, earliest or a time such as 2026-01-31T12:00:00Z"),
+    setting("lease", "30s", "a duration from 1s to 12h"),
+    setting("max.deliveries", "5", "a number from 1 to 1000"),
+    setting(
+        "retry",
+        "exponential 1s 10min",
+        "\"none\" (no delay), \"fixed 10s\", \"exponential 1s 10min\" or \"list 1s,10s,5min\"",
+    ),
+    setting("dead.letters", "keep", "keep, drop or the name of a topic that receives copies"),
+    setting("dead.retention", "30d", "a duration from 1s, or unlimited"),
+    setting("order", "none", "none, key or header:NAME"),
+    setting("poison", "park", "park or skip"),
+    setting("filter", "none", "none or an expression such as header.type == 'order'"),
+    setting("ttl", "none", "none or a duration from 1s"),
+    setting("expired", "drop", "drop or bury"),
+    setting("dedup.window", "off", "off or a duration from 1s to 1h"),
+    setting("max.in.flight", "10000", "a number from 1 to 100000"),
+];
+
+const SECOND_MS: i64 = 1_000;
+const HOUR_MS: i64 = 3_600 * SECOND_MS;
+const CENTURY_MS: i64 = 100 * 365 * 24 * HOUR_MS;
+
+/// Where a queue begins in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Start {
+    /// At the first retained record.
+    Earliest,
+    /// After the last record.
+    Latest,
+    /// At the first record that was appended at this time or later.
+    Time(Timestamp),
+    /// At this offset, or at the nearest end of the log.
+    Offset(Offset),
+}
+
+/// The parsed settings of a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Policy {
+    /// The queue's name, for the copies of its dead letters.
+    pub(crate) queue: String,
+    /// Where a new ledger begins.
+    pub start: Start,
+    /// The lease, unless a worker chooses another one.
+    pub lease: Duration,
+    pub(crate) failures_max: u16,
+    /// The delay after each failure in milliseconds. The last one is repeated.
+    retry_ms: Vec<i64>,
+    pub(crate) drops_dead_letters: bool,
+    /// The topic that receives copies of dead letters.
+    pub dead_letter_topic: Option<String>,
+    pub(crate) dead_retention_ms: Option<i64>,
+    order: Option<Field>,
+    parks: bool,
+    pub(crate) filter: Filter,
+    ttl_ms: Option<i64>,
+    pub(crate) keeps_expired: bool,
+    pub(crate) duplicate_window_ms: Option<i64>,
+    pub(crate) in_flight_max: usize,
+}
+
+impl Policy {
+    /// Parses the explicit settings of a queue.
+    ///
+    /// # Errors
+    /// [`QueueError`] for an unknown key or an invalid value.
+    pub fn parse(queue: &str, settings: &BTreeMap<String, String>) -> Result<Self, QueueError> {
+        settings.keys().try_for_each(|key| Setting::find(key).map(drop))?;
+        let get = Values(settings);
+        let dead_letters = get.value("dead.letters", |text| (!text.is_empty()).then_some(text))?;
+        let lease = |text| duration(text).filter(|it| LEASES.contains(it));
+        let window = |text| limit(text, HOUR_MS).filter(|_| text != "unlimited");
+        Ok(Self {
+            queue: queue.to_owned(),
+            start: get.value("start", start)?,
+            lease: get.value("lease", lease)?,
+            failures_max: get.value("max.deliveries", |text| number(text, 1..=1_000))?,
+            retry_ms: get.value("retry", retry)?,
+            drops_dead_letters: dead_letters == "drop",
+            dead_letter_topic: (!matches!(dead_letters, "keep" | "drop"))
+                .then(|| dead_letters.to_owned()),
+            dead_retention_ms: get.value("dead.retention", |text| limit(text, CENTURY_MS))?,
+            order: get.value("order", order)?,
+            parks: get.value("poison", |text| either(text, "park", "skip"))?,
+            filter: match get.value("filter", Some)? {
+                "none" => Filter::default(),
+                text => Filter::parse(text)?,
+            },
+            ttl_ms: get.value("ttl", |text| limit(text, CENTURY_MS))?,
+            keeps_expired: get.value("expired", |text| either(text, "bury", "drop"))?,
+            duplicate_window_ms: get.value("dedup.window", window)?,
+            in_flight_max: get.value("max.in.flight", |text| number(text, 1..=100_000))?,
+        })
+    }
+
+    /// Checks that an existing queue can change to another policy.
+    ///
+    /// # Errors
+    /// [`QueueError::Invalid`] if the order differs: the ledger has the keys of open messages.
+    pub fn check_change(&self, new: &Self) -> Result<(), QueueError> {
+        if self.order == new.order {
+            return Ok(());
+        }
+        Err(QueueError::invalid("order", "cannot be changed: create another queue"))
+    }
+
+    /// Returns the delay after a failure, lengthened by up to a fifth so that retries spread out.
+    pub(crate) fn retry_delay_ms(&self, offset: Offset, failures: u16) -> i64 {
+        let step = self.retry_ms.get(usize::from(failures.saturating_sub(1)));
+        let delay = step.or(self.retry_ms.last()).copied().unwrap_or(0);
+        let random = xxh3_64(&(offset.get() ^ (u64::from(failures) << 48)).to_le_bytes());
+        delay + random.cast_signed().rem_euclid(delay / 5 + 1)
+    }
+
+    /// Returns the hash of the key that orders a record. Keys with the same hash share one order.
+    pub(crate) fn key(&self, record: &PlainRecord) -> Option<NonZeroU64> {
+        NonZeroU64::new(xxh3_64(self.order.as_ref()?.of(record)?).max(1))
+    }
+
+    /// Whether the shorter of the record's and the queue's time to live ended before a time.
+    pub(crate) fn is_expired(&self, stored: &StoredRecord, reached: Timestamp) -> bool {
+        let own = headers::millis(&stored.record, headers::TTL).filter(|ttl| *ttl > 0);
+        let ttl = own.into_iter().chain(self.ttl_ms).min();
+        ttl.is_some_and(|ttl| stored.append_time.saturating_add_millis(ttl) < reached)
+    }
+
+    /// Whether a message may be the reason why its workers stop answering.
+    pub(crate) const fn is_suspect(&self, message: &Message) -> bool {
+        message.is_unanswered
+            && (message.failures >= 2 || message.failures + 1 >= self.failures_max)
+    }
+
+    /// Whether a message has a place in the order of its key.
+    pub(crate) fn is_ordered(&self, message: &Message) -> bool {
+        match message.state {
+            State::Ready | State::Leased { .. } => true,
+            // A delayed message takes its place when it is due.
+            State::Waiting { .. } => {
+                message.deliveries > 0 && !is_planted(Planted::UnlockKeyOnRetry)
+            }
+            State::Dead { cause, .. } => self.parks && cause != DeadCause::Expired,
+        }
+    }
+}
+
+/// The valid leases.
+pub(crate) const LEASES: RangeInclusive<Duration> = limits::LEASE_MIN..=limits::LEASE_MAX;
+
+impl Setting {
+    /// Finds a setting by its key.
+    ///
+    /// # Errors
+    /// [`QueueError::UnknownSetting`].
+    pub fn find(key: &str) -> Result<Self, QueueError> {
+        SETTINGS.into_iter().find(|setting| setting.name == key).ok_or_else(|| {
+            let known = SETTINGS.map(|setting| setting.name).join(", ");
+            QueueError::UnknownSetting { key: key.chars().take(100).collect(), known }
+        })
+    }
+}
+
+struct Values<'a>(&'a BTreeMap<String, String>);
+
+impl<'a> Values<'a> {
+    fn value<T>(&self, key: &str, parse: impl Fn(&'a str) -> Option<T>) -> Result<T, QueueError> {
+        let setting = Setting::find(key)?;
+        let text = self.0.get(key).map_or(setting.default, String::as_str);
+        if text.len() > limits::SETTING_BYTES_MAX {
+            let rule = format!("must have at most {} bytes", limits::SETTING_BYTES_MAX);
+            return Err(QueueError::invalid(key, rule));
+        }
+        let rule = || format!("expected {}, not {text:?}", setting.expected);
+        parse(text.trim()).ok_or_else(|| QueueError::invalid(key, rule()))
+    }
+}
+
+fn either(text: &str, yes: &str, no: &str) -> Option<bool> {
+    (text == yes || text == no).then_some(text == yes)
+}
+
+fn number<T: std::str::FromStr + PartialOrd>(text: &str, range: RangeInclusive<T>) -> Option<T> {
+    text.parse().ok().filter(|number| range.contains(number))
+}
+
+/// Parses milliseconds or a duration with a unit.
+fn duration(text: &str) -> Option<Duration> {
+    // `humantime` panics if the parts add up to exactly 2^64 seconds, which takes more digits.
+    if text.bytes().filter(u8::is_ascii_digit).count() > 14 {
+        return None;
+    }
+    text.parse().map(Duration::from_millis).or_else(|_| humantime::parse_duration(text)).ok()
+}
+
+fn millis(text: &str, range: RangeInclusive<i64>) -> Option<i64> {
+    i64::try_from(duration(text)?.as_millis()).ok().filter(|millis| range.contains(millis))
+}
+
+/// Parses a duration that can be switched off.
+fn limit(text: &str, millis_max: i64) -> Option<Option<i64>> {
+    match text {
+        "none" | "off" | "unlimited" => Some(None),
+        _ => millis(text, SECOND_MS..=millis_max).map(Some),
+    }
+}
+
+fn start(text: &str) -> Option<Start> {
+    match text {
+        "earliest" => Some(Start::Earliest),
+        "latest" => Some(Start::Latest),
+        _ => {
+            let since =
+                humantime::parse_rfc3339_weak(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
+            Some(Start::Time(Timestamp::from_millis(since.as_millis().try_into().ok()?)))
+        }
+    }
+}
+
+fn order(text: &str) -> Option<Option<Field>> {
+    match (text, text.strip_prefix("header:")) {
+        ("none", _) => Some(None),
+        ("key", _) => Some(Some(Field::Key)),
+        (_, Some(name)) if !name.is_empty() => Some(Some(Field::Header(name.to_owned()))),
+        _ => None,
+    }
+}
+
+fn retry(text: &str) -> Option<Vec<i64>> {
+    let mut words = text.split([' ', ',', ':']).filter(|word| !word.is_empty());
+    let kind = words.next()?;
+    let delays: Vec<_> = words.map(|word| millis(word, 0..=CENTURY_MS)).collect::<Option<_>>()?;
+    match (kind, delays.as_slice()) {
+        ("none", []) | ("fixed", [_]) | ("list", [_, ..]) => Some(delays),
+        ("exponential", &[first, last]) if (1..=last).contains(&first) => {
+            let doubled = |delay: &i64| (*delay < last).then(|| (delay * 2).min(last));
+            Some(std::iter::successors(Some(first), doubled).collect())
+        }
+        _ => None,
+    }
+}

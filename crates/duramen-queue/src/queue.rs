@@ -1,0 +1,271 @@
+//! The leader's state of one queue in one partition: its ledger, indexes and waiting calls.
+
+mod carry;
+mod dead;
+mod deliver;
+mod duplicates;
+mod examine;
+mod explain;
+mod index;
+mod inspect;
+mod keys;
+mod settle;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_env::planted::{Planted, is_planted};
+use duramen_types::{LedgerId, Offset};
+
+use self::deliver::Waiter;
+use self::duplicates::Duplicates;
+use self::index::Index;
+use crate::call::{Call, Reply, Ticket};
+use crate::error::{QueueError, ReadError};
+use crate::format::{
+    Attachment, AttachmentKind, Change, End, LedgerChange, Message, Origin, Run, State,
+};
+use crate::ledger::Ledger;
+use crate::partition::Now;
+use crate::policy::{Policy, Start};
+use crate::records::Found;
+use crate::round::{Phase, Round};
+
+#[derive(Debug)]
+pub(crate) struct Queue {
+    id: LedgerId,
+    pub(crate) ledger: Ledger,
+    /// When the queue has work to do next.
+    pub(crate) timer: Option<Duration>,
+    policy: Arc<Policy>,
+    index: Index,
+    /// The calls that wait for messages, oldest first.
+    waiters: VecDeque<Waiter>,
+    /// When a worker last asked for messages.
+    asked_at: Option<Duration>,
+    /// The recent message ids, once the queue has examined a record.
+    duplicates: Option<Duplicates>,
+    /// When the job may process its next message.
+    job_due: Duration,
+    /// A client has deleted the records before this offset.
+    first_offset: Offset,
+}
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+enum CallError {
+    #[error(transparent)]
+    Rejected(#[from] QueueError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+}
+
+impl Queue {
+    pub(crate) fn new(id: LedgerId, mut ledger: Ledger, policy: &Arc<Policy>, now: Now) -> Self {
+        plant_takeover_bugs(&mut ledger);
+        Self {
+            id,
+            index: Index::of(&ledger, policy, now.monotonic),
+            ledger,
+            timer: None,
+            policy: Arc::clone(policy),
+            waiters: VecDeque::new(),
+            asked_at: None,
+            duplicates: None,
+            job_due: now.monotonic,
+            first_offset: Offset::ZERO,
+        }
+    }
+
+    /// Creates the ledger of a new queue.
+    pub(crate) fn begin(
+        round: &mut Round<'_>,
+        id: LedgerId,
+        policy: &Arc<Policy>,
+    ) -> Result<Self, ReadError> {
+        let origin = Origin { offset: round.resolve(policy.start)?, ..Origin::default() };
+        let mut queue = Self::new(id, Ledger::default(), policy, round.now);
+        queue.write(round, LedgerChange::Begin(origin));
+        Ok(queue)
+    }
+
+    /// Applies new metadata. Returns whether it differs. A new policy restarts the leases.
+    pub(crate) fn define(&mut self, policy: Arc<Policy>, first_offset: Offset, now: Now) -> bool {
+        let is_new_policy = self.policy != policy;
+        if is_new_policy {
+            self.index = Index::of(&self.ledger, &policy, now.monotonic);
+            self.duplicates = None;
+        }
+        self.policy = policy;
+        std::mem::replace(&mut self.first_offset, first_offset) != first_offset || is_new_policy
+    }
+
+    /// Rejects the waiting calls of a deleted queue.
+    pub(crate) fn close(self, round: &mut Round<'_>) -> Ledger {
+        let rejected = self.waiters.iter().map(|it| (it.ticket, Err(QueueError::UnknownLedger)));
+        round.draft.replies.extend(rejected);
+        self.ledger
+    }
+
+    pub(crate) fn execute(
+        &mut self,
+        round: &mut Round<'_>,
+        ticket: Ticket,
+        call: Call,
+    ) -> Result<(), ReadError> {
+        self.skip_trimmed(round);
+        match self.answer(round, ticket, call) {
+            Ok(Some(reply)) => round.reply(ticket, reply),
+            Ok(None) => {}
+            Err(CallError::Rejected(error)) => round.draft.replies.push((ticket, Err(error))),
+            Err(CallError::Read(error)) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Executes a call. Returns `None` if the call waits for messages.
+    fn answer(
+        &mut self,
+        round: &mut Round<'_>,
+        ticket: Ticket,
+        call: Call,
+    ) -> Result<Option<Reply>, CallError> {
+        Ok(Some(match call {
+            Call::Take(_) | Call::Watch(_) => {
+                self.asked_at = Some(round.now.monotonic);
+                self.waiters.push_back(Waiter::new(ticket, call, round.now.monotonic));
+                return Ok(None);
+            }
+            Call::Settle(settlements) => {
+                let results = settlements.into_iter().map(|it| self.settle(round, it));
+                Reply::Settled(results.collect::<Result<_, _>>()?)
+            }
+            Call::Describe => Reply::Summary(self.summary(round)?),
+            Call::Peek(peek) => Reply::Page(self.peek(round, &peek)?),
+            Call::Explain(offset) => Reply::Explanation(Box::new(self.explain(round, offset)?)),
+            Call::Cancel(offset) => Reply::Removed(self.cancel(round, offset)?),
+            Call::Reset { to, request } => self.reset(round, to, request)?,
+            Call::Count(selection) => Reply::Counted(self.count(round, selection)?),
+            Call::StartJob(job) => {
+                self.start_job(round, job)?;
+                Reply::Summary(self.summary(round)?)
+            }
+            Call::StopJob => {
+                self.stop_job(round);
+                Reply::Summary(self.summary(round)?)
+            }
+            Call::Carry(carry) => Reply::Carried(self.carry(round, carry)?),
+        }))
+    }
+
+    /// Does the work that is due. Returns when there is more to do.
+    pub(crate) fn step(&mut self, round: &mut Round<'_>) -> Result<Option<Duration>, ReadError> {
+        self.skip_trimmed(round);
+        self.end_deleted(round);
+        self.expire_leases(round);
+        self.copy_dead_letters(round)?;
+        self.expire_dead_letters(round);
+        self.run_job(round)?;
+        self.serve_waiters(round)?;
+        if !round.has_time(Phase::Prepare) {
+            return Ok(Some(round.now.monotonic));
+        }
+        let times = [self.index.lease_check, self.dead_letters_due(round), self.waiters_due(round)];
+        Ok(times.into_iter().flatten().min())
+    }
+
+    fn reset(
+        &mut self,
+        round: &mut Round<'_>,
+        to: Start,
+        request: Option<u64>,
+    ) -> Result<Reply, ReadError> {
+        let last = self.ledger.origin;
+        if last.resets > 0 && request == Some(last.request) {
+            return Ok(Reply::Reset { offset: last.offset, removed: last.removed });
+        }
+        let offset = round.resolve(to)?;
+        let open = self.ledger.messages.range(..offset).count() as u64;
+        let removed = open + offset.distance_from(self.ledger.frontier);
+        if let Some(request) = request {
+            let resets = last.resets.wrapping_add(1);
+            self.write(round, LedgerChange::Begin(Origin { offset, resets, request, removed }));
+            (self.index, self.duplicates) = (Index::default(), None);
+            round.draft.contents.attachments.retain(|(id, ..), _| *id != self.id);
+        }
+        Ok(Reply::Reset { offset, removed })
+    }
+
+    /// Applies a change to the ledger and adds it to the round's entry.
+    fn write(&mut self, round: &mut Round<'_>, change: LedgerChange) {
+        round.open_messages -= self.ledger.messages.len();
+        self.ledger.apply(&change);
+        round.open_messages += self.ledger.messages.len();
+        round.write(Change::Ledger(self.id, change));
+    }
+
+    fn message(&self, offset: Offset) -> Option<Message> {
+        self.ledger.messages.get(&offset).copied()
+    }
+
+    /// Opens or changes a message.
+    fn set(&mut self, round: &mut Round<'_>, offset: Offset, message: Message) {
+        if let Some(old) = self.message(offset) {
+            self.index.remove(offset, &old, &self.policy);
+        }
+        self.index.insert(offset, &message, &self.policy, round.now.monotonic);
+        self.write(round, LedgerChange::Set(Run::one(offset), message));
+    }
+
+    fn end(&mut self, round: &mut Round<'_>, offset: Offset, end: End) {
+        if let Some(old) = self.message(offset) {
+            self.index.remove(offset, &old, &self.policy);
+        }
+        self.write(round, LedgerChange::End(Run::one(offset), end));
+    }
+
+    /// Reads the record of a message from its copy, or from its place in the log.
+    fn record(&self, round: &mut Round<'_>, offset: Offset) -> Result<Found, ReadError> {
+        match self.attachment(round, offset, AttachmentKind::Record)? {
+            Some(Attachment::Record(stored)) => Ok(Found::Record(stored)),
+            _ => round.records.record(round.partition, offset),
+        }
+    }
+
+    /// Reads the last error of a message; empty if there is none.
+    fn error_text(&self, round: &mut Round<'_>, offset: Offset) -> Result<String, ReadError> {
+        match self.attachment(round, offset, AttachmentKind::Error)? {
+            Some(Attachment::Error(text)) => Ok(text),
+            _ => Ok(String::new()),
+        }
+    }
+
+    fn attachment(
+        &self,
+        round: &mut Round<'_>,
+        offset: Offset,
+        kind: AttachmentKind,
+    ) -> Result<Option<Attachment>, ReadError> {
+        let key = (self.id, offset, kind);
+        if let Some(new) = round.draft.contents.attachments.get(&key) {
+            return Ok(Some(new.clone()));
+        }
+        let Some(entry) = self.ledger.attachments.entry(offset, kind) else { return Ok(None) };
+        Ok(round.records.entry(round.partition, entry)?.attachments.get(&key).cloned())
+    }
+}
+
+/// Damages the ledger of a new leader if the process has one of these deliberate bugs.
+fn plant_takeover_bugs(ledger: &mut Ledger) {
+    let bugs = [Planted::ForgetDeliveries, Planted::ExpireAtTakeover, Planted::ForgetDue];
+    let Some(bug) = bugs.into_iter().find(|bug| is_planted(*bug)) else { return };
+    for message in ledger.messages.values_mut() {
+        match (bug, &mut message.state) {
+            (Planted::ForgetDeliveries, _) => message.failures = 0,
+            (Planted::ExpireAtTakeover, State::Leased { lease_ms }) => *lease_ms = 0,
+            (Planted::ForgetDue, State::Waiting { .. }) => message.state = State::Ready,
+            _ => {}
+        }
+    }
+}

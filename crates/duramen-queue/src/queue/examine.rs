@@ -1,0 +1,144 @@
+//! Moves the frontier: decides for each new record whether and when it is delivered.
+
+use duramen_types::{Offset, Timestamp};
+
+use super::duplicates::Duplicates;
+use super::{CallError, Queue};
+use crate::error::{QueueError, ReadError};
+use crate::format::{DeadCause, End, LedgerChange, Message, State, StoredRecord};
+use crate::partition::{Now, first_appended_since};
+use crate::records::Found;
+use crate::round::{Phase, Round};
+use crate::{headers, limits};
+
+impl Queue {
+    /// Examines records while `is_needed` holds, as far as the limits allow.
+    pub(super) fn examine(
+        &mut self,
+        round: &mut Round<'_>,
+        is_needed: impl Fn(&Self, Offset) -> bool,
+    ) -> Result<(), ReadError> {
+        let mut next = self.ledger.frontier;
+        if next >= round.offsets.end || !is_needed(self, next) {
+            return Ok(());
+        }
+        // If this does not finish, the round has no time left for the loop.
+        self.read_duplicate_window(round)?;
+        while next < round.offsets.end
+            && round.has_time(Phase::Prepare)
+            && self.has_room(round)
+            && is_needed(self, next)
+        {
+            self.examine_one(round, next)?;
+            next = next.next();
+        }
+        if next > self.ledger.frontier {
+            self.write(round, LedgerChange::Frontier(next));
+            self.duplicates.iter_mut().for_each(|duplicates| duplicates.next = next);
+        }
+        Ok(())
+    }
+
+    /// Whether the queue may open another message.
+    pub(super) fn has_room(&self, round: &Round<'_>) -> bool {
+        let open = self.ledger.messages.len();
+        open < limits::OPEN_MESSAGES_RESERVED
+            || (open < limits::OPEN_MESSAGES_MAX
+                && round.open_messages < limits::PARTITION_OPEN_MESSAGES_MAX
+                && self.index.keys.blocked < limits::BLOCKED_MESSAGES_MAX)
+    }
+
+    fn examine_one(&mut self, round: &mut Round<'_>, offset: Offset) -> Result<(), ReadError> {
+        match round.records.record(round.partition, offset)? {
+            Found::Trimmed => self.end(round, offset, End::Trimmed),
+            Found::TooLarge => {
+                self.dead_letter(round, offset, Message::default(), DeadCause::TooLarge)
+            }
+            Found::Record(stored) if !self.policy.filter.matches(&stored.record) => {
+                self.end(round, offset, End::Filtered);
+            }
+            Found::Record(stored) => {
+                let message = self.new_message(&stored, round.now);
+                if self.duplicates.as_mut().is_some_and(|ids| ids.insert(&stored)) {
+                    self.end(round, offset, End::Duplicate);
+                } else if message.state == State::Ready
+                    && self.policy.is_expired(&stored, round.now.reached)
+                {
+                    self.expire(round, offset, message);
+                } else {
+                    self.set(round, offset, message);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first state of a record's message.
+    pub(super) fn new_message(&self, stored: &StoredRecord, now: Now) -> Message {
+        let millis = |name| headers::millis(&stored.record, name).filter(|millis| *millis > 0);
+        let scheduled = millis(headers::DELIVER_AT).map(Timestamp::from_millis);
+        let delayed = millis(headers::DELAY).map(|ms| stored.append_time.saturating_add_millis(ms));
+        let due = scheduled.max(delayed).filter(|due| *due >= now.reached);
+        let state = due.map_or(State::Ready, |due| State::Waiting { due });
+        Message { state, key: self.policy.key(&stored.record), ..Message::default() }
+    }
+
+    /// Handles a message whose time to live has ended.
+    pub(super) fn expire(&mut self, round: &mut Round<'_>, offset: Offset, message: Message) {
+        if self.policy.keeps_expired {
+            self.dead_letter(round, offset, message, DeadCause::Expired);
+        } else {
+            self.end(round, offset, End::Expired);
+        }
+    }
+
+    /// Reads the message ids before the frontier that an earlier leader had in memory.
+    fn read_duplicate_window(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
+        let Some(window_ms) = self.policy.duplicate_window_ms else { return Ok(()) };
+        let frontier = self.ledger.frontier;
+        let first = frontier.saturating_sub(limits::DUPLICATE_RECORDS_MAX);
+        let first = first.max(self.ledger.origin.offset).max(round.offsets.start);
+        let duplicates = match &mut self.duplicates {
+            Some(duplicates) => duplicates,
+            None => {
+                let time = round.partition.append_time(frontier)?.unwrap_or(round.now.time);
+                let since = time.saturating_add_millis(-window_ms);
+                let next = first_appended_since(round.partition, first..frontier, since)?;
+                self.duplicates.insert(Duplicates::new(window_ms, next))
+            }
+        };
+        duplicates.next = duplicates.next.max(first);
+        while duplicates.next < frontier && round.has_time(Phase::Prepare) {
+            if let Found::Record(stored) = round.records.record(round.partition, duplicates.next)?
+                && self.policy.filter.matches(&stored.record)
+            {
+                duplicates.insert(&stored);
+            }
+            duplicates.next = duplicates.next.next();
+            round.spend(1);
+        }
+        Ok(())
+    }
+
+    /// Ends a message at a user's request. Returns whether it was open.
+    pub(super) fn cancel(
+        &mut self,
+        round: &mut Round<'_>,
+        offset: Offset,
+    ) -> Result<bool, CallError> {
+        if offset >= round.offsets.end {
+            return Ok(false);
+        }
+        self.examine(round, |_, next| next <= offset)?;
+        if offset >= self.ledger.frontier {
+            let has_room = self.has_room(round);
+            let error = if has_room { QueueError::Examining } else { QueueError::LedgerFull };
+            return Err(error(offset).into());
+        }
+        let is_open = self.message(offset).is_some();
+        if is_open {
+            self.end(round, offset, End::Canceled);
+        }
+        Ok(is_open)
+    }
+}

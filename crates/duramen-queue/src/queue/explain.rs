@@ -1,0 +1,136 @@
+//! Explains why a message is not delivered.
+
+use std::time::Duration;
+
+use duramen_types::Offset;
+
+use super::Queue;
+use crate::error::ReadError;
+use crate::format::{DeadCause, End, Message};
+use crate::report::{Explanation, Peeked, Reason, Status, time_text};
+use crate::round::Round;
+
+/// A worker counts as present for this long after its last call.
+const WORKER_PRESENT: Duration = Duration::from_secs(1);
+
+impl Queue {
+    /// Explains a message, or the message that the queue would deliver next.
+    pub(super) fn explain(
+        &self,
+        round: &mut Round<'_>,
+        offset: Option<Offset>,
+    ) -> Result<Explanation, ReadError> {
+        let first_dead = || self.ledger.messages.keys().next().copied();
+        let next =
+            || self.next_to_deliver(round).or_else(|| self.first_alive()).or_else(first_dead);
+        let Some(chosen) = offset.or_else(next) else {
+            return Ok(Explanation::new(Reason::Empty, "the queue has no messages here"));
+        };
+        let explanation = match offset {
+            // The next record may be filtered or delayed, but it does not hold up the others.
+            None if chosen >= self.ledger.frontier => self.explain_ready(round, chosen),
+            _ => self.explain_offset(round, chosen)?,
+        };
+        Ok(Explanation { offset: Some(chosen), ..explanation })
+    }
+
+    fn explain_offset(
+        &self,
+        round: &mut Round<'_>,
+        offset: Offset,
+    ) -> Result<Explanation, ReadError> {
+        let (start, end) = (self.ledger.origin.offset, round.offsets.end);
+        let has_ended = offset < self.ledger.frontier && self.message(offset).is_none();
+        Ok(if offset >= end {
+            Explanation::new(Reason::NotProduced, format!("the partition's next offset is {end}"))
+        } else if offset < start {
+            let text = format!(
+                "the queue was created, purged or reset at offset {start}; `duramen queue reset` \
+                 moves it back"
+            );
+            Explanation::new(Reason::BeforeStart, text)
+        } else if has_ended && offset < round.offsets.start {
+            Explanation::ended(End::Trimmed)
+        } else if has_ended {
+            Explanation::new(Reason::Ended(None), "the message is no longer open")
+        } else {
+            match self.current_or_expected(round, offset)? {
+                Ok(message) => self.explain_open(round, offset, message)?,
+                Err(end) => Explanation::ended(end),
+            }
+        })
+    }
+
+    fn explain_open(
+        &self,
+        round: &mut Round<'_>,
+        offset: Offset,
+        message: Message,
+    ) -> Result<Explanation, ReadError> {
+        let Peeked { status, time, worker, cause, error, .. } =
+            self.peeked(round, offset, message)?;
+        let when = time.map(time_text).unwrap_or_default();
+        let attempt = message.failures.saturating_add(1);
+        let attempt = format!("attempt {attempt} of {}", self.policy.failures_max);
+        let error = if error.is_empty() { error } else { format!("; last error: {error}") };
+        let worker = if worker.is_empty() { "a worker".into() } else { format!("worker {worker}") };
+        let blocked_by = self.index.blocker(offset, &message).map(|head| head.offset);
+        let blocked_by = blocked_by.filter(|_| matches!(status, Status::Ready | Status::Parked));
+        let (reason, text) = match (status, blocked_by) {
+            (Status::Leased, _) => {
+                (Reason::Leased, format!("{worker} holds {attempt} until {when}"))
+            }
+            (Status::Waiting, _) if message.deliveries == 0 => {
+                (Reason::Scheduled, format!("the producer delayed the message until {when}"))
+            }
+            (Status::Waiting, _) => {
+                (Reason::Retrying, format!("{attempt} is due at {when}{error}"))
+            }
+            (Status::Dead, _) => {
+                let cause = cause.map_or("", DeadCause::name);
+                let advice = "`duramen dlq redrive` delivers it again";
+                (Reason::Dead, format!("dead letter since {when} ({cause}); {advice}{error}"))
+            }
+            (Status::Parked, Some(dead)) => (
+                Reason::KeyParked,
+                format!("the dead letter at offset {dead} has the same key: redrive or drop it"),
+            ),
+            (_, Some(open)) => {
+                (Reason::KeyBusy, format!("the open message at offset {open} has the same key"))
+            }
+            (_, None) => return Ok(self.explain_ready(round, offset)),
+        };
+        Ok(Explanation { time, blocked_by, ..Explanation::new(reason, text) })
+    }
+
+    /// Explains a message that waits for nothing of its own.
+    fn explain_ready(&self, round: &Round<'_>, offset: Offset) -> Explanation {
+        let index = &self.index;
+        let leased = index.leases.len();
+        let has_asked = self.asked_at.is_some_and(|at| round.now.monotonic < at + WORKER_PRESENT);
+        let ahead = offset.distance_from(self.ledger.frontier);
+        if offset >= self.ledger.frontier && !self.has_room(round) {
+            let text = format!(
+                "the queue examines no more records: it has {} open messages ({} waiting, {} dead, \
+                 {} parked, {} behind busy keys), and all queues of the partition have {}",
+                self.ledger.messages.len(),
+                index.waiting.len(),
+                index.dead.len(),
+                index.keys.parked,
+                index.keys.blocked,
+                round.open_messages,
+            );
+            Explanation::new(Reason::LedgerFull, text)
+        } else if self.lease_room() == 0 {
+            let text = format!("leased messages: {leased}; raise max.in.flight to allow more");
+            Explanation::new(Reason::InFlightFull, text)
+        } else if leased == 0 && !has_asked && self.waiters.is_empty() {
+            Explanation::new(Reason::NoWorker, "no worker asks for messages: start one")
+        } else if ahead > 0 {
+            Explanation::new(Reason::NotReached, format!("records before this one: {ahead}"))
+        } else {
+            let text = "the workers are busy: add workers, or raise their concurrency";
+            Explanation::new(Reason::NoCredit, text)
+        }
+    }
+}

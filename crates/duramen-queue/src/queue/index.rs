@@ -1,0 +1,146 @@
+//! Finds open messages by their state. A new leader builds this index from the ledger alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_types::{Offset, Timestamp};
+
+use super::keys::{Head, Keys, Rank, Role};
+use crate::format::{Message, State};
+use crate::ledger::Ledger;
+use crate::policy::Policy;
+
+#[derive(Debug, Default)]
+pub(super) struct Index {
+    /// The deliverable messages, except suspects.
+    pub(super) ready: BTreeSet<Offset>,
+    /// The deliverable messages that may crash their worker.
+    pub(super) suspects: BTreeSet<Offset>,
+    pub(super) leases: BTreeMap<Offset, Lease>,
+    /// The workers that hold a suspect.
+    pub(super) suspect_holders: BTreeSet<Arc<str>>,
+    /// When to look for expired leases.
+    pub(super) lease_check: Option<Duration>,
+    /// The waiting messages by their due time.
+    pub(super) waiting: BTreeSet<(Timestamp, Offset)>,
+    /// The dead letters by the time of their death.
+    pub(super) dead: BTreeSet<(Timestamp, Offset)>,
+    /// The dead letters that the dead-letter topic still needs.
+    pub(super) uncopied: BTreeSet<Offset>,
+    pub(super) keys: Keys,
+}
+
+#[derive(Debug)]
+pub(super) struct Lease {
+    /// The end on the monotonic clock.
+    pub(super) end: Duration,
+    /// `None` if the worker has no name, or an earlier leader granted the lease.
+    pub(super) worker: Option<Arc<str>>,
+}
+
+impl Index {
+    pub(super) fn of(ledger: &Ledger, policy: &Policy, now: Duration) -> Self {
+        let mut index = Self::default();
+        for (offset, message) in &ledger.messages {
+            index.insert(*offset, message, policy, now);
+        }
+        index
+    }
+
+    pub(super) fn insert(
+        &mut self,
+        offset: Offset,
+        message: &Message,
+        policy: &Policy,
+        now: Duration,
+    ) {
+        let role = match message.state {
+            State::Ready if policy.is_suspect(message) => Role::Suspect,
+            State::Ready => Role::Ready,
+            State::Leased { lease_ms } => {
+                let end = now + Duration::from_millis(lease_ms.into());
+                self.leases.insert(offset, Lease { end, worker: None });
+                self.lease_check = Some(self.lease_check.map_or(end, |check| check.min(end)));
+                Role::Busy
+            }
+            State::Waiting { due } => {
+                self.waiting.insert((due, offset));
+                Role::Busy
+            }
+            State::Dead { at, needs_copy, .. } => {
+                self.dead.insert((at, offset));
+                self.uncopied.extend(needs_copy.then_some(offset));
+                Role::Dead
+            }
+        };
+        let heads = match message.key.filter(|_| policy.is_ordered(message)) {
+            Some(key) => self.keys.set(key, (rank(message), offset), Some(role)),
+            None => [None, Some(Head { offset, role })],
+        };
+        self.replace_head(heads);
+    }
+
+    pub(super) fn remove(&mut self, offset: Offset, message: &Message, policy: &Policy) {
+        match message.state {
+            State::Ready => {
+                self.ready.remove(&offset);
+                self.suspects.remove(&offset);
+            }
+            State::Leased { .. } => {
+                let worker = self.leases.remove(&offset).and_then(|lease| lease.worker);
+                if let Some(worker) = worker.filter(|_| policy.is_suspect(message)) {
+                    self.suspect_holders.remove(&worker);
+                }
+            }
+            State::Waiting { due } => {
+                self.waiting.remove(&(due, offset));
+            }
+            State::Dead { at, .. } => {
+                self.dead.remove(&(at, offset));
+                self.uncopied.remove(&offset);
+            }
+        }
+        if let Some(key) = message.key.filter(|_| policy.is_ordered(message)) {
+            let heads = self.keys.set(key, (rank(message), offset), None);
+            self.replace_head(heads);
+        }
+    }
+
+    /// Returns the earlier message of its key for which a ready message waits.
+    pub(super) fn blocker(&self, offset: Offset, message: &Message) -> Option<Head> {
+        self.keys.head(message.key?).filter(|head| head.offset != offset)
+    }
+
+    fn replace_head(&mut self, [old, new]: [Option<Head>; 2]) {
+        if old == new {
+            return;
+        }
+        if let Some(old) = old
+            && let Some(deliverable) = self.deliverable(old.role)
+        {
+            deliverable.remove(&old.offset);
+        }
+        if let Some(new) = new
+            && let Some(deliverable) = self.deliverable(new.role)
+        {
+            deliverable.insert(new.offset);
+        }
+    }
+
+    const fn deliverable(&mut self, role: Role) -> Option<&mut BTreeSet<Offset>> {
+        match role {
+            Role::Ready => Some(&mut self.ready),
+            Role::Suspect => Some(&mut self.suspects),
+            Role::Busy | Role::Dead => None,
+        }
+    }
+}
+
+const fn rank(message: &Message) -> Rank {
+    match message.state {
+        State::Leased { .. } => Rank::Leased,
+        _ if message.deliveries > 0 => Rank::Started,
+        _ => Rank::New,
+    }
+}

@@ -1,0 +1,97 @@
+//! The order of the open messages of each key. Only the first message of a key is deliverable.
+
+use std::collections::BTreeMap;
+use std::num::NonZeroU64;
+
+use duramen_types::Offset;
+
+/// A message's place among those of its key. A message that was delivered before stays ahead of an
+/// earlier one that becomes due later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    Leased,
+    Started,
+    New,
+}
+
+/// What a message means for its key while it is the first one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Ready,
+    /// Ready, but it may crash its worker.
+    Suspect,
+    /// Leased, or waiting for a retry.
+    Busy,
+    Dead,
+}
+
+/// The first message of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Head {
+    pub(super) offset: Offset,
+    pub(super) role: Role,
+}
+
+/// The messages of one key.
+#[derive(Debug, Default)]
+struct Line {
+    messages: BTreeMap<(Rank, Offset), Role>,
+    /// Number of messages that are ready or suspects.
+    ready: usize,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Keys {
+    lines: BTreeMap<NonZeroU64, Line>,
+    /// Ready messages behind a dead one.
+    pub(super) parked: usize,
+    /// Ready messages behind any other one.
+    pub(super) blocked: usize,
+}
+
+impl Keys {
+    pub(super) fn head(&self, key: NonZeroU64) -> Option<Head> {
+        self.lines.get(&key)?.head()
+    }
+
+    /// Inserts a message, or removes it if `role` is `None`. Returns the old and the new head.
+    pub(super) fn set(
+        &mut self,
+        key: NonZeroU64,
+        place: (Rank, Offset),
+        role: Option<Role>,
+    ) -> [Option<Head>; 2] {
+        let line = self.lines.entry(key).or_default();
+        let (old_head, (old_parked, old_blocked)) = (line.head(), line.behind());
+        let old_role = match role {
+            Some(role) => line.messages.insert(place, role),
+            None => line.messages.remove(&place),
+        };
+        line.ready = line.ready + ready_count(role) - ready_count(old_role);
+        let (head, (parked, blocked)) = (line.head(), line.behind());
+        self.parked = self.parked + parked - old_parked;
+        self.blocked = self.blocked + blocked - old_blocked;
+        if head.is_none() {
+            self.lines.remove(&key);
+        }
+        [old_head, head]
+    }
+}
+
+impl Line {
+    fn head(&self) -> Option<Head> {
+        self.messages.first_key_value().map(|(&(_, offset), &role)| Head { offset, role })
+    }
+
+    /// Returns how many ready messages are parked, and how many are blocked.
+    fn behind(&self) -> (usize, usize) {
+        match self.head().map(|head| head.role) {
+            Some(Role::Dead) => (self.ready, 0),
+            role => (0, self.ready - ready_count(role)),
+        }
+    }
+}
+
+fn ready_count(role: Option<Role>) -> usize {
+    usize::from(matches!(role, Some(Role::Ready | Role::Suspect)))
+}

@@ -1,0 +1,154 @@
+//! Records the outcomes of deliveries: the answers of workers, and expired leases.
+
+use std::time::Duration;
+
+use duramen_env::planted::{Planted, is_planted};
+use duramen_record::PlainRecord;
+use duramen_types::Offset;
+
+use super::Queue;
+use crate::call::{Outcome, Response, Settled, Settlement};
+use crate::error::ReadError;
+use crate::format::{Attachment, DeadCause, End, Message, State};
+use crate::records::Found;
+use crate::round::{Phase, Round};
+use crate::{headers, limits};
+
+/// The longest `correlation-id` that is copied to a reply, as in AMQP.
+const CORRELATION_ID_BYTES: usize = 255;
+
+impl Queue {
+    pub(super) fn settle(
+        &mut self,
+        round: &mut Round<'_>,
+        Settlement { id, outcome }: Settlement,
+    ) -> Result<Settled, ReadError> {
+        let offset = id.offset;
+        if id.resets != self.ledger.origin.resets || offset >= self.ledger.frontier {
+            return Ok(Settled::LeaseLost);
+        }
+        let Some(message) = self.message(offset) else { return Ok(Settled::AlreadyEnded) };
+        let is_old = id.number != message.deliveries && !is_planted(Planted::AcceptOldReceipt);
+        if is_old || id.number == 0 {
+            return Ok(Settled::LeaseLost);
+        }
+        let answered = Message { is_unanswered: false, ..message };
+        match (outcome, message.state) {
+            // After the lease has expired, this still saves a repeated delivery.
+            (Outcome::Done { outputs, reply }, state)
+                if message.is_unanswered || matches!(state, State::Leased { .. }) =>
+            {
+                // A reply needs the record of its request, which may take long to read.
+                let is_late = reply.is_some() && !round.has_time(Phase::Deliver);
+                if is_late || (!round.has_outbox_room() && (!outputs.is_empty() || reply.is_some()))
+                {
+                    return Ok(Settled::OutboxFull);
+                }
+                outputs.into_iter().for_each(|it| round.output(it.destination, it.record));
+                if let Some(reply) = reply {
+                    self.send_reply(round, offset, *reply)?;
+                }
+                self.end(round, offset, End::Done);
+            }
+            (Outcome::Retry { delay, error }, State::Leased { .. }) => {
+                self.fail(round, offset, answered, delay);
+                self.note_error(round, offset, error);
+            }
+            (Outcome::Reject { error }, State::Leased { .. }) => {
+                let failures = message.failures.saturating_add(1);
+                self.dead_letter(
+                    round,
+                    offset,
+                    Message { failures, ..answered },
+                    DeadCause::Rejected,
+                );
+                self.note_error(round, offset, error);
+            }
+            (Outcome::Release, State::Leased { .. }) => {
+                self.set(round, offset, Message { state: State::Ready, ..message });
+            }
+            (Outcome::Extend(length), State::Leased { lease_ms }) => {
+                let length = length.unwrap_or(Duration::from_millis(lease_ms.into()));
+                let worker = self.index.leases.get(&offset).and_then(|lease| lease.worker.clone());
+                self.lease(round, offset, message, length, worker);
+            }
+            _ if message.is_unanswered => return Ok(Settled::LeaseLost),
+            // The worker repeats a call whose reply was lost.
+            (Outcome::Retry { .. }, _)
+            | (Outcome::Reject { .. }, State::Dead { .. })
+            | (Outcome::Release, State::Ready) => {}
+            _ => return Ok(Settled::LeaseLost),
+        }
+        Ok(Settled::Accepted)
+    }
+
+    pub(super) fn expire_leases(&mut self, round: &mut Round<'_>) {
+        let now = round.now.monotonic;
+        if self.index.lease_check.is_none_or(|check| now < check) {
+            return;
+        }
+        let expired = self.index.leases.iter().filter(|(_, lease)| lease.end <= now);
+        for offset in expired.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+            let Some(message) = self.message(offset) else { continue };
+            if !round.has_time(Phase::Prepare) {
+                return;
+            }
+            self.fail(round, offset, Message { is_unanswered: true, ..message }, None);
+        }
+        let next = self.index.leases.values().map(|lease| lease.end).min();
+        self.index.lease_check = next.map(|end| end.max(now + limits::LEASE_CHECK_INTERVAL));
+    }
+
+    /// Counts a failure, and schedules the next attempt unless this was the last one.
+    fn fail(
+        &mut self,
+        round: &mut Round<'_>,
+        offset: Offset,
+        mut message: Message,
+        delay: Option<Duration>,
+    ) {
+        message.failures = message.failures.saturating_add(1);
+        if message.failures >= self.policy.failures_max {
+            let cause =
+                if message.is_unanswered { DeadCause::LeaseExpired } else { DeadCause::Failed };
+            return self.dead_letter(round, offset, message, cause);
+        }
+        let chosen_ms = delay.map(|delay| i64::try_from(delay.as_millis()).unwrap_or(i64::MAX));
+        let delay_ms =
+            chosen_ms.unwrap_or_else(|| self.policy.retry_delay_ms(offset, message.failures));
+        let due = round.now.time.saturating_add_millis(delay_ms);
+        message.state = if delay_ms == 0 { State::Ready } else { State::Waiting { due } };
+        self.set(round, offset, message);
+    }
+
+    fn note_error(&self, round: &mut Round<'_>, offset: Offset, mut error: String) {
+        if !error.is_empty() && self.message(offset).is_some() {
+            error.truncate(error.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX));
+            round.attach(self.id, offset, Attachment::Error(error));
+        }
+    }
+
+    /// Sends a reply to the address in the message. Without a valid address, it is discarded.
+    fn send_reply(
+        &self,
+        round: &mut Round<'_>,
+        offset: Offset,
+        mut reply: PlainRecord,
+    ) -> Result<(), ReadError> {
+        let Found::Record(request) = self.record(round, offset)? else { return Ok(()) };
+        let Some(address) = headers::text(&request.record, headers::REPLY_TO) else {
+            return Ok(());
+        };
+        let correlation_id = request.record.header(headers::CORRELATION_ID);
+        if let Some(id) = correlation_id.filter(|id| id.len() <= CORRELATION_ID_BYTES) {
+            // A slice would keep the whole batch of each request in memory.
+            reply.set_header(headers::CORRELATION_ID, id.to_vec());
+        }
+        if let Some((node, request)) = headers::parse_reply_address(address) {
+            round.draft.responses.push(Response { node, request, record: reply });
+        } else if let Some(topic) = round.partition.destination(address) {
+            round.output_to_topic(topic, reply);
+        }
+        Ok(())
+    }
+}

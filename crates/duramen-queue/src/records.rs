@@ -1,0 +1,266 @@
+//! Reads single records and attachments, and keeps their batches and entries open for a while.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_record::{Batch, PlainRecord, RecordsCursor, split_batches};
+use duramen_types::{LedgerEntry, LedgerId, Offset, Timestamp, TopicPartition};
+
+use crate::error::ReadError;
+use crate::format::{
+    self, Attachment, AttachmentKind, Change, LedgerChange, RouteChange, StoredRecord,
+};
+use crate::limits;
+use crate::partition::Partition;
+
+/// An opened batch remembers the position of every so many records.
+const CURSOR_INTERVAL: usize = 16;
+
+/// Memory of a cached batch besides its bytes.
+const BATCH_OVERHEAD_BYTES: usize = 512;
+
+/// Memory that a partition may use even if the others have filled the node's cache.
+const CACHE_BYTES_RESERVED: usize = 1 << 20;
+
+/// The result of reading a message's record.
+#[derive(Debug)]
+pub(crate) enum Found {
+    Record(StoredRecord),
+    TooLarge,
+    Trimmed,
+}
+
+/// The attachments and outputs of a ledger entry.
+#[derive(Debug, Default)]
+pub(crate) struct EntryContents {
+    pub(crate) attachments: BTreeMap<(LedgerId, Offset, AttachmentKind), Attachment>,
+    pub(crate) outputs: BTreeMap<TopicPartition, Vec<PlainRecord>>,
+}
+
+impl EntryContents {
+    pub(crate) fn into_changes(self) -> impl Iterator<Item = Change> {
+        let attachments = self.attachments.into_iter().map(|((id, offset, _), attachment)| {
+            Change::Ledger(id, LedgerChange::Attach(offset, Box::new(attachment)))
+        });
+        attachments.chain(self.outputs.into_iter().flat_map(|(destination, records)| {
+            let outputs = records.into_iter().map(Box::new).map(RouteChange::Output);
+            outputs.map(move |output| Change::Route(destination, output))
+        }))
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Records {
+    /// The batches by their base offset.
+    batches: BTreeMap<Offset, Cached<OpenBatch>>,
+    entries: BTreeMap<LedgerEntry, Cached<EntryContents>>,
+    bytes: usize,
+    /// Memory of the caches of all partitions of the node.
+    node_bytes: Arc<AtomicUsize>,
+    swept_at: Duration,
+    /// Bytes that were read or decompressed in this round.
+    pub(crate) loaded_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Cached<T> {
+    value: T,
+    bytes: usize,
+    /// Whether it was used since the last sweep.
+    is_used: bool,
+}
+
+#[derive(Debug)]
+struct OpenBatch {
+    batch: Batch,
+    append_time: Timestamp,
+    /// The decompressed records, after the first read.
+    payload: Option<Bytes>,
+    /// The position after each [`CURSOR_INTERVAL`] records, as far as they were read.
+    cursors: Vec<RecordsCursor>,
+    /// The number and the position of the record after the one that was read last.
+    next: Option<(usize, RecordsCursor)>,
+}
+
+impl Records {
+    pub(crate) fn new(node_bytes: Arc<AtomicUsize>) -> Self {
+        let (batches, entries) = (BTreeMap::new(), BTreeMap::new());
+        Self { batches, entries, bytes: 0, node_bytes, swept_at: Duration::ZERO, loaded_bytes: 0 }
+    }
+
+    pub(crate) fn record(
+        &mut self,
+        log: &dyn Partition,
+        offset: Offset,
+    ) -> Result<Found, ReadError> {
+        if let Some(found) = self.cached_record(offset)? {
+            return Ok(found);
+        }
+        self.make_room();
+        for stored in log.read(offset)? {
+            for batch in split_batches(stored.batches) {
+                self.insert(batch.map_err(ReadError::new)?, stored.append_time);
+            }
+        }
+        Ok(self.cached_record(offset)?.unwrap_or(Found::Trimmed))
+    }
+
+    fn insert(&mut self, batch: Batch, append_time: Timestamp) {
+        if let Entry::Vacant(vacant) = self.batches.entry(batch.header().base_offset) {
+            let bytes = batch.bytes().len() + BATCH_OVERHEAD_BYTES;
+            let value =
+                OpenBatch { batch, append_time, payload: None, cursors: vec![], next: None };
+            vacant.insert(Cached { value, bytes, is_used: false });
+            self.charge(bytes);
+        }
+    }
+
+    fn cached_record(&mut self, offset: Offset) -> Result<Option<Found>, ReadError> {
+        let Some((&base_offset, cached)) = self.batches.range_mut(..=offset).next_back() else {
+            return Ok(None);
+        };
+        if offset >= cached.value.batch.header().next_offset() {
+            return Ok(None);
+        }
+        let was_open = cached.value.payload.is_some();
+        let number = usize::try_from(offset.distance_from(base_offset)).map_err(ReadError::new)?;
+        let found = cached.value.read(number)?;
+        cached.is_used = true;
+        let opened_bytes = cached.value.payload.as_ref().map_or(0, Bytes::len);
+        if !was_open && opened_bytes > cached.bytes {
+            // The batch is compressed. It is set aside while others make room for its records.
+            let Some(mut opened) = self.batches.remove(&base_offset) else { return Ok(None) };
+            self.make_room();
+            opened.bytes += opened_bytes;
+            self.batches.insert(base_offset, opened);
+            self.charge(opened_bytes);
+        }
+        Ok(Some(found))
+    }
+
+    /// Returns the contents of a ledger entry; nothing if it was trimmed.
+    pub(crate) fn entry(
+        &mut self,
+        log: &dyn Partition,
+        id: LedgerEntry,
+    ) -> Result<&EntryContents, ReadError> {
+        let mut cached = match self.entries.remove(&id) {
+            Some(cached) => cached,
+            None => {
+                self.make_room();
+                let cached = decode_entry(&log.read_entry(id)?.unwrap_or_default())?;
+                self.charge(cached.bytes);
+                cached
+            }
+        };
+        cached.is_used = true;
+        Ok(&self.entries.entry(id).or_insert(cached).value)
+    }
+
+    /// Discards what was not used recently, if it is time to do so.
+    pub(crate) fn expire(&mut self, now: Duration) {
+        if now >= self.swept_at + limits::CACHE_INTERVAL {
+            self.swept_at = now;
+            self.sweep();
+        }
+    }
+
+    /// When to call [`Self::expire`].
+    pub(crate) fn wake_at(&self) -> Option<Duration> {
+        (self.bytes > 0).then(|| self.swept_at + limits::CACHE_INTERVAL)
+    }
+
+    /// Discards batches while the node's cache is over its limit.
+    pub(crate) fn make_room(&mut self) {
+        // The second sweep discards everything.
+        for _ in 0..2 {
+            let is_full = self.node_bytes.load(Ordering::Relaxed) > limits::CACHE_BYTES_MAX;
+            if is_full && self.bytes > CACHE_BYTES_RESERVED {
+                self.sweep();
+            }
+        }
+    }
+
+    fn sweep(&mut self) {
+        let freed = sweep(&mut self.batches) + sweep(&mut self.entries);
+        self.bytes -= freed;
+        self.node_bytes.fetch_sub(freed, Ordering::Relaxed);
+    }
+
+    fn charge(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        self.loaded_bytes += bytes;
+        self.node_bytes.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+impl Drop for Records {
+    fn drop(&mut self) {
+        self.node_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Removes the items that were not used since the last sweep. Returns their size.
+fn sweep<K: Ord, T>(items: &mut BTreeMap<K, Cached<T>>) -> usize {
+    let unused = items.extract_if(.., |_, cached| !std::mem::take(&mut cached.is_used));
+    unused.map(|(_, cached)| cached.bytes).sum()
+}
+
+fn decode_entry(payload: &[u8]) -> Result<Cached<EntryContents>, ReadError> {
+    let (mut contents, mut bytes) = (EntryContents::default(), payload.len() + 1);
+    for change in format::decode(payload) {
+        match change.map_err(ReadError::new)? {
+            Change::Ledger(id, LedgerChange::Attach(offset, attachment)) => {
+                bytes += attachment.bytes();
+                contents.attachments.insert((id, offset, attachment.kind()), *attachment);
+            }
+            Change::Route(destination, RouteChange::Output(record)) => {
+                bytes += record.memory_bytes();
+                contents.outputs.entry(destination).or_default().push(*record);
+            }
+            _ => {}
+        }
+    }
+    Ok(Cached { value: contents, bytes, is_used: true })
+}
+
+impl OpenBatch {
+    /// Reads the record with this number in the batch.
+    fn read(&mut self, number: usize) -> Result<Found, ReadError> {
+        let payload = match &self.payload {
+            Some(payload) => payload,
+            None => {
+                let payload = self.batch.payload(limits::OPENED_BATCH_BYTES);
+                self.payload.insert(payload.map_err(ReadError::new)?)
+            }
+        };
+        let known = self.cursors.len().min(number / CURSOR_INTERVAL);
+        let stored = known.checked_sub(1).map(|last| (known * CURSOR_INTERVAL, self.cursors[last]));
+        let starts = stored.into_iter().chain(self.next.filter(|(next, _)| *next <= number));
+        let (mut next, mut records) = match starts.max_by_key(|(next, _)| *next) {
+            Some((next, cursor)) => (next, self.batch.records(payload).resume(cursor)),
+            None => (0, self.batch.records(payload)),
+        };
+        let view = loop {
+            let view = records.next().ok_or_else(|| ReadError::new("a batch lacks records"))?;
+            let view = view.map_err(ReadError::new)?;
+            next += 1;
+            if next == (self.cursors.len() + 1) * CURSOR_INTERVAL {
+                self.cursors.push(records.cursor());
+            }
+            if next > number {
+                break view;
+            }
+        };
+        self.next = Some((next, records.cursor()));
+        if view.memory_bytes() > limits::MESSAGE_BYTES_MAX {
+            return Ok(Found::TooLarge);
+        }
+        let record = PlainRecord::from_view(view, payload);
+        Ok(Found::Record(StoredRecord { record, append_time: self.append_time }))
+    }
+}

@@ -1,0 +1,102 @@
+//! One round of a dispatcher: collects the changes for its entry, and limits its work.
+
+use std::ops::Range;
+
+use duramen_record::PlainRecord;
+use duramen_types::{LedgerId, Offset, TopicPartition};
+
+use crate::call::{Reply, Response, Ticket};
+use crate::error::{QueueError, ReadError};
+use crate::format::{Attachment, Change, Encoder, LedgerChange};
+use crate::limits;
+use crate::partition::{Destination, Now, Partition, first_appended_since};
+use crate::policy::Start;
+use crate::records::{EntryContents, Records};
+
+/// The phases of a round. Each has its own share of the work, and what earlier ones left unused.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Phase {
+    /// Executes calls.
+    Calls = 1,
+    /// Handles timers and jobs, and examines records.
+    Prepare = 2,
+    /// Leases messages to waiting workers.
+    Deliver = 3,
+}
+
+pub(crate) struct Round<'a> {
+    pub(crate) now: Now,
+    pub(crate) partition: &'a dyn Partition,
+    pub(crate) records: &'a mut Records,
+    /// The offsets that queues may examine.
+    pub(crate) offsets: Range<Offset>,
+    /// Open messages of all queues.
+    pub(crate) open_messages: usize,
+    /// Size of the unsent outputs, including those of this round.
+    pub(crate) outbox_bytes: u64,
+    pub(crate) draft: Draft,
+}
+
+/// The results of a round so far.
+#[derive(Debug, Default)]
+pub(crate) struct Draft {
+    pub(crate) changes: Encoder,
+    /// Attachments and outputs. They are last in the entry, because the dispatcher can apply them
+    /// only when it knows the entry's id.
+    pub(crate) contents: EntryContents,
+    pub(crate) replies: Vec<(Ticket, Result<Reply, QueueError>)>,
+    pub(crate) responses: Vec<Response>,
+    work: usize,
+}
+
+impl Round<'_> {
+    pub(crate) const fn has_time(&self, phase: Phase) -> bool {
+        self.draft.work + (self.records.loaded_bytes >> 10) < phase as usize * limits::PHASE_WORK
+    }
+
+    pub(crate) const fn spend(&mut self, work: usize) {
+        self.draft.work += work;
+    }
+
+    pub(crate) fn write(&mut self, change: Change) {
+        self.spend(match &change {
+            Change::Ledger(_, LedgerChange::Worker(name)) => 1 + name.len() / 64,
+            Change::Ledger(_, LedgerChange::Job(job)) => 8 + job.selection.filter.len() / 64,
+            _ => 1,
+        });
+        self.draft.changes.push(change);
+    }
+
+    pub(crate) fn attach(&mut self, ledger: LedgerId, offset: Offset, attachment: Attachment) {
+        self.spend(attachment.bytes().div_ceil(64));
+        self.draft.contents.attachments.insert((ledger, offset, attachment.kind()), attachment);
+    }
+
+    pub(crate) const fn has_outbox_room(&self) -> bool {
+        self.outbox_bytes < limits::OUTBOX_BYTES_MAX
+    }
+
+    pub(crate) fn output(&mut self, destination: TopicPartition, record: PlainRecord) {
+        let bytes = record.memory_bytes();
+        self.spend(bytes.div_ceil(64));
+        self.outbox_bytes += bytes as u64;
+        self.draft.contents.outputs.entry(destination).or_default().push(record);
+    }
+
+    pub(crate) fn output_to_topic(&mut self, topic: Destination, record: PlainRecord) {
+        self.output(topic.partition_for(&record, self.partition.name().1), record);
+    }
+
+    pub(crate) fn reply(&mut self, ticket: Ticket, reply: Reply) {
+        self.draft.replies.push((ticket, Ok(reply)));
+    }
+
+    pub(crate) fn resolve(&self, start: Start) -> Result<Offset, ReadError> {
+        match start {
+            Start::Earliest => Ok(self.offsets.start),
+            Start::Latest => Ok(self.offsets.end),
+            Start::Offset(offset) => Ok(offset.max(self.offsets.start).min(self.offsets.end)),
+            Start::Time(time) => first_appended_since(self.partition, self.offsets.clone(), time),
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! A partition in memory, and the destinations of its outputs.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use ::bytes::Bytes;
+use duramen_record::{Batch, BatchBuilder, Compression, split_batches};
+use duramen_types::{PartitionId, ProducerId, Sequence, Term, TopicId, TopicPartition};
+
+use super::*;
+
+/// The only partition of the topic `out`.
+pub(super) const OUT: TopicPartition =
+    TopicPartition { topic: TopicId::from_bytes([7; 16]), partition: PartitionId::new(0) };
+
+#[derive(Default)]
+pub(super) struct Log {
+    pub(super) offsets: Range<Offset>,
+    pub(super) entries: BTreeMap<LedgerEntry, (Bytes, Timestamp)>,
+    batches: BTreeMap<Offset, StoredBatches>,
+    next_entry: u64,
+}
+
+pub(super) fn batch(records: &[PlainRecord], compression: Compression) -> Batch {
+    let mut builder = BatchBuilder::new(compression);
+    for record in records {
+        record.append_to(&mut builder).unwrap();
+    }
+    Batch::parse(builder.finish(None).unwrap()).unwrap()
+}
+
+impl Log {
+    pub(super) fn append(&mut self, batch: &Batch, append_time: Timestamp) {
+        let (mut bytes, base) = (batch.bytes().to_vec(), self.offsets.end);
+        duramen_record::stamp(&mut bytes, base, Term::new(1)).unwrap();
+        self.batches.insert(base, StoredBatches { batches: bytes.into(), append_time });
+        self.offsets.end = base.saturating_add(batch.header().record_count.into());
+    }
+
+    pub(super) fn append_entry(&mut self, payload: Bytes, time: Timestamp) -> LedgerEntry {
+        let entry = LedgerEntry::new(self.next_entry);
+        self.entries.insert(entry, (payload, time));
+        self.next_entry += 1;
+        entry
+    }
+
+    /// The end of the log, as a later log start.
+    pub(super) fn end(&self) -> Carry {
+        let start_entry = LedgerEntry::new(self.next_entry);
+        Carry { start_offset: self.offsets.end, start_entry, from: at(0) }
+    }
+
+    pub(super) fn trim(&mut self, to: Carry) {
+        self.offsets.start = to.start_offset;
+        self.batches = self.batches.split_off(&to.start_offset);
+        self.entries = self.entries.split_off(&to.start_entry);
+    }
+
+    fn find(&self, offset: Offset) -> Option<&StoredBatches> {
+        let (_, stored) = self.batches.range(..=offset).next_back()?;
+        self.offsets.contains(&offset).then_some(stored)
+    }
+}
+
+impl Partition for Log {
+    fn name(&self) -> (&str, PartitionId) {
+        ("orders", PartitionId::new(3))
+    }
+
+    fn offsets(&self) -> Range<Offset> {
+        self.offsets.clone()
+    }
+
+    fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError> {
+        Ok(self.find(offset).into_iter().cloned().collect())
+    }
+
+    fn append_time(&self, offset: Offset) -> Result<Option<Timestamp>, ReadError> {
+        Ok(self.find(offset).map(|stored| stored.append_time))
+    }
+
+    fn read_entry(&self, entry: LedgerEntry) -> Result<Option<Bytes>, ReadError> {
+        Ok(self.entries.get(&entry).map(|(payload, _)| payload.clone()))
+    }
+
+    fn destination(&self, topic: &str) -> Option<Destination> {
+        (topic == "out").then_some(Destination { topic: OUT.topic, partitions: 1 })
+    }
+}
+
+/// Stores the requests of idempotent producers. A request must be new or repeat the last one.
+#[derive(Default)]
+pub(super) struct Destinations {
+    pub(super) records: Vec<PlainRecord>,
+    /// The last request and the next sequence number of each producer.
+    producers: BTreeMap<ProducerId, (Bytes, Sequence)>,
+}
+
+impl Destinations {
+    pub(super) fn store(&mut self, sending: &Sending) -> SendOutcome {
+        let Some(request) = &sending.batches else {
+            let id = ProducerId::new(self.producers.len() as u64);
+            self.producers.insert(id, Default::default());
+            return SendOutcome::NewProducer(id);
+        };
+        assert!(request.len() <= 16 << 20, "the broker accepts no larger request");
+        let batches: Vec<_> = split_batches(request.clone()).map(Result::unwrap).collect();
+        let stamp = |batch: &Batch| batch.header().producer.unwrap();
+        let (last, next) = self.producers.get_mut(&stamp(&batches[0]).id).unwrap();
+        if std::mem::replace(last, request.clone()) != request {
+            for batch in batches {
+                assert_eq!(stamp(&batch).base_sequence, *next);
+                *next = next.advance(batch.header().record_count);
+                let payload = batch.payload(usize::MAX).unwrap();
+                let views = batch.records(&payload).map(Result::unwrap);
+                self.records.extend(views.map(|view| PlainRecord::from_view(view, &payload)));
+            }
+        }
+        SendOutcome::Stored
+    }
+
+    pub(super) fn values(&self) -> Vec<&str> {
+        self.records.iter().map(value).collect()
+    }
+}

@@ -1,0 +1,53 @@
+//! `duramen queue explain`.
+
+use clap::Args;
+use duramen_client::{Explanation, MessageEvent, MessageId, Timestamp};
+use serde_json::{Value, json};
+
+use super::QueueArgs;
+use super::message::{parse_id, printable};
+use crate::context::Context;
+use crate::error::CliError;
+use crate::{output, time};
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainArgs {
+    #[command(flatten)]
+    queue: QueueArgs,
+    /// The message; default: the next one of each partition
+    #[arg(value_name = "TOPIC/PARTITION/OFFSET", value_parser = parse_id)]
+    message: Option<MessageId>,
+}
+
+/// Runs the command.
+pub(super) async fn run(args: ExplainArgs, context: &Context) -> Result<(), CliError> {
+    for found in args.queue.connect(context).await?.explain(args.message).await? {
+        let Explanation { topic, partition, offset, reason, text, time, blocked_by, history } =
+            found;
+        if context.json {
+            output::json(&json!({
+                "topic": topic, "partition": partition, "offset": offset, "reason": reason,
+                "text": text, "time": time, "blocked_by": blocked_by,
+                "history": history_json(&history),
+            }))?;
+        } else {
+            let offset = offset.map(|offset| format!("/{offset}")).unwrap_or_default();
+            output::line(&format!("{topic}/{partition}{offset}: {reason}: {}", printable(&text)))?;
+            print_history(&history)?;
+        }
+    }
+    Ok(())
+}
+
+/// Converts the events of a message to a JSON array.
+pub(crate) fn history_json(history: &[MessageEvent]) -> Value {
+    history.iter().map(|event| json!({ "time": event.time, "text": event.text })).collect()
+}
+
+/// Prints an indented line for each event.
+pub(crate) fn print_history(history: &[MessageEvent]) -> Result<(), CliError> {
+    history.iter().try_for_each(|event| {
+        let time = time::show(Timestamp::from_millis(event.time));
+        output::line(&format!("  {time}  {}", printable(&event.text)))
+    })
+}

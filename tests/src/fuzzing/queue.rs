@@ -1,0 +1,53 @@
+//! Decoders for queues: ledger entries and snapshots, filters and settings.
+
+use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
+use duramen_queue::{Filter, Ledgers, Policy, SETTINGS};
+
+/// The decoders of ledgers, and the parsers of text from clients.
+pub(super) const DECODERS: &[Decoder] = &[
+    Decoder {
+        name: "queue-ledgers",
+        run: |bytes| round_trip(bytes, |bytes| Ledgers::decode(bytes).ok(), Ledgers::encode),
+        seeds: ledgers,
+        seal: None,
+        // A change of 11 bytes opens up to 255 messages, and the round trip holds them twice.
+        memory: MemoryLimit { base: 64 << 10, per_byte: 8 << 10 },
+    },
+    Decoder {
+        name: "queue-filter",
+        run: |bytes| verdict(Filter::parse(&String::from_utf8_lossy(bytes)).is_ok()),
+        seeds: || vec![b"!(key in (a, 'b') || exists header.c) && key starts_with d".to_vec()],
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
+        name: "queue-setting",
+        run: setting,
+        seeds: || SETTINGS.map(|it| format!("{}={}", it.name, it.default).into_bytes()).into(),
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+];
+
+const fn verdict(is_accepted: bool) -> Verdict {
+    if is_accepted { Verdict::Accepted } else { Verdict::Refused }
+}
+
+fn setting(bytes: &[u8]) -> Verdict {
+    let text = String::from_utf8_lossy(bytes);
+    let Some((key, value)) = text.split_once('=') else { return Verdict::Refused };
+    verdict(Policy::parse("billing", &[(key.to_owned(), value.to_owned())].into()).is_ok())
+}
+
+/// Returns entries as `docs/format/ledger.md` describes them.
+fn ledgers() -> Vec<Vec<u8>> {
+    let ledger = |change: &[u8]| [&[0, 1], change].concat();
+    let route = |change: &[u8]| [&[2][..], &[7; 16], &[0], change].concat();
+    let begin = ledger(&[0, 1, 2, 3, 4]);
+    let dead = ledger(&[2, 5, 3, 3, 1, 6, 0, 4, 3, 2, 1, 1, 9]);
+    let (error, end) = (ledger(&[7, 5, 1, 1, b'e']), ledger(&[3, 6, 1, 0]));
+    let job = ledger(&[5, 1, 0, 2, 3, 0, 1, 4, 7, 5, 6, 0]);
+    let (output, producer) = (route(&[0, 0, 1, 1, b'v', 0, 6, 5]), route(&[2, 6, 7]));
+    let (send, sent) = (route(&[3, 1]), route(&[4, 1]));
+    vec![[begin, dead, error, end, job].concat(), [output, producer, send, sent].concat()]
+}

@@ -1,0 +1,58 @@
+//! Runs the load of a queue during the faults.
+
+use std::fmt::Arguments;
+use std::time::Duration;
+
+use duramen_checker::queue::Settings;
+use duramen_client::Client;
+
+use super::super::plan::{Plan, QUEUE_RETENTION_MS};
+use super::super::world::{EPOCH, Phase, World};
+use crate::processes::Outcome;
+use crate::workload::queue::{Mishaps, QueueLoad, QueuePlan, SECOND};
+
+/// Creates the queue, starts the faults, and checks the queue's history after them.
+pub(super) async fn run(world: &World, client: &Client) -> Outcome {
+    let trace = |event: Arguments<'_>| {
+        // A planned power failure may wait for a response of the queue's leader.
+        world.acknowledged_key.set(Some(0));
+        world.note(event);
+    };
+    let load = QueueLoad::create(client, load_of(&world.plan), &trace).await?;
+    world.enter(Phase::Faults);
+    let faults = async {
+        world.reached(Phase::Healing).await;
+        world.enter(Phase::Draining);
+        Ok(())
+    };
+    let summary = load.run(faults).await?;
+    world.acknowledged.set(summary.acknowledged);
+    world.note(format_args!("queue: {summary:?}"));
+    Ok(())
+}
+
+fn load_of(plan: &Plan) -> QueuePlan {
+    QueuePlan {
+        seed: plan.seed,
+        settings: Settings {
+            // A lease outlasts an election, and a lease that ends early shows in the first retry.
+            lease: 4 * SECOND,
+            retry_delays: vec![0, 2 * SECOND],
+            retention: Some(QUEUE_RETENTION_MS * 1_000),
+            // Nodes compare their clocks over a slow network, and tolerate five seconds.
+            clock_error: if plan.has_wrong_clocks { 6 * SECOND } else { SECOND },
+        },
+        partitions: plan.topics[0].partitions,
+        messages: 1_400,
+        burst: (4, Duration::from_millis(180)),
+        value_bytes: 400,
+        // Delayed messages outlive their records.
+        delay: 15 * SECOND,
+        epoch: EPOCH,
+        has_wrong_clocks: plan.has_wrong_clocks,
+        workers: 4,
+        batch: 5,
+        mishaps: Mishaps { fail: 170, crash: 8, reject: 10, release: 30, late: 80, repeat: 80 },
+        drain_within: Duration::from_secs(60),
+    }
+}
