@@ -8,7 +8,9 @@ from pathlib import Path
 KAFKA_VERSION = "4.2.0"
 LOG4J_VERSION = "2.24.3"
 NATS_VERSION = "2.15.2"
-PEERS = ("kafka", "nats", "redis")
+PEERS = ("kafka", "nats", "rabbitmq", "redis")
+# Debian's program on the PATH is a wrapper that changes the user and the directories.
+RABBITMQ_PROGRAM = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
 REDIS_PROGRAM = "redis-server"
 
 POM = """\
@@ -45,7 +47,9 @@ def client_program(cache):
 def install(cache, here, peers):
     cache.mkdir(parents=True, exist_ok=True)
     if "redis" in peers:
-        find_redis()
+        find_package("redis-server", redis_program())
+    if "rabbitmq" in peers:
+        find_package("rabbitmq-server", RABBITMQ_PROGRAM)
     if "kafka" in peers:
         install_kafka(cache)
     if "nats" in peers:
@@ -91,12 +95,11 @@ def install_nats(cache):
          env={**os.environ, "GOBIN": str(program.parent)})
 
 
-def find_redis():
-    """Checks that the system's Redis package is installed."""
-    program = redis_program()
-    if program is None:
-        raise RuntimeError(f"{REDIS_PROGRAM} is not installed: install Debian's "
-                           f"package redis-server, or use --peers kafka,nats")
+def find_package(package, program):
+    """Checks that a package of the system is installed."""
+    if program is None or not program.exists():
+        raise RuntimeError(f"{package} is not installed: install Debian's package of this name, "
+                           "or use --peers kafka,nats")
     print(f"{program} is already installed")
 
 

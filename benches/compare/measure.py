@@ -63,6 +63,8 @@ def applies(row, system):
     """Returns whether a system supports a workload. Not every system runs on three nodes, and
     replay does not depend on when records are synced."""
     known = systems.SYSTEMS[system]
+    if ROWS[row].bench not in systems.KINDS[known.kind].benches:
+        return False
     if not known.durability(ROWS[row].nodes):
         return False
     return ROWS[row].bench != "consume" or system == known.kind
@@ -127,6 +129,8 @@ def summary(row, result):
     if "failed" in result:
         return "FAILED: " + result["failed"]
     text = f"{result.get('mb_per_s', 0):.1f} MB/s"
+    if ROWS[row].bench == "queue":
+        text = f"{result['records_per_s']:,.0f} messages/s"
     if ROWS[row].bench == "e2e":
         text = "p50 {p50_us} p99 {p99_us} p99.9 {p999_us} max {max_us} us".format(**result)
     if result.get("server_cpu_s_per_gb") is not None:

@@ -55,6 +55,10 @@ def throughput(cell):
     return text + mark(cell)
 
 
+def messages(cell):
+    return f"{number(cell['records_per_s'], 0)} messages/s" + mark(cell)
+
+
 def latency(cell):
     values = [number(cell[field], 0) for field in ("p50_us", "p99_us", "p999_us")]
     return " / ".join(values) + mark(cell)
@@ -94,6 +98,7 @@ def table(results):
             values = [
                 "–" if cell is None
                 else mark(cell).strip(" ()") if not cell["runs"]
+                else messages(cell) if ROWS[row].bench == "queue"
                 else latency(cell) if ROWS[row].bench == "e2e" else throughput(cell)
                 for row, cell in zip(rows, mine)
             ]
@@ -229,7 +234,9 @@ FULL = "Full color: on disk before the acknowledgement. Light color: acknowledge
 def bar_chart(row, cells, about):
     width = (WIDTH - LABELS - 40) / 2
     parts = []
-    panels = (("mb_per_s", "MB/s (more is better)"),
+    is_queue = ROWS[row].bench == "queue"
+    rate, unit = ("records_per_s", "messages/s") if is_queue else ("mb_per_s", "MB/s")
+    panels = ((rate, f"{unit} (more is better)"),
               ("server_cpu_s_per_gb", "server CPU seconds per GB (less is better)"))
     for place, (field, title) in enumerate(panels):
         left = LABELS + place * (width + 24)
@@ -248,7 +255,7 @@ def bar_chart(row, cells, about):
             errors = f" ({cell['errors']:,} errors)" if cell["errors"] else ""
             parts.append(text(left + length + 6, y + 18, number(value) + (
                 errors if place == 0 else ""), 12))
-    legend = FULL if ROWS[row].bench == "produce" else "All data is read from memory."
+    legend = FULL if ROWS[row].bench != "consume" else "All data is read from memory."
     return frame(row, cells, about, parts, legend)
 
 

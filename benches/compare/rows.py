@@ -23,6 +23,8 @@ class Row:
     nodes: int = 1
     partitions: int = 1
     preload_mb: int = 0
+    # Messages that the consumer of a queue acknowledges together.
+    batch: int = 1
 
 
 ROWS = {
@@ -42,4 +44,10 @@ ROWS = {
     "replay-1k": Row("consume", "Replay 1 KiB, one node", "replay 1 KiB", preload_mb=1000),
     "replay-100": Row(
         "consume", "Replay 100 B, one node", "replay 100 B", size=100, preload_mb=400),
+    "queue-batches-r3": Row(
+        "queue", "Queue of 100 B messages in batches, three replicas", "queue, batches",
+        size=100, nodes=3, batch=500),
+    "queue-single-r3": Row(
+        "queue", "Queue of 100 B messages one by one, three replicas", "queue, one by one",
+        size=100, nodes=3),
 }

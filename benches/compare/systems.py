@@ -10,7 +10,7 @@ import urllib.request
 from dataclasses import dataclass
 
 import install
-from processes import Server, free_ports
+from processes import Server, free_ports, wait_for_port
 
 HOST = "127.0.0.1"
 READY_SECONDS = 120
@@ -49,6 +49,7 @@ SYSTEMS = {
                    "page cache, fsync every 2 min", "page cache of a majority"),
     "nats-fsync": System("NATS JetStream, sync always", "nats", True,
                          "fsync", "fsync on a majority"),
+    "rabbitmq": System("RabbitMQ quorum queue", "rabbitmq", True, "fsync", "fsync on a majority"),
     "redis": System("Redis Streams", "redis", False, "page cache, fsync every second"),
     "redis-fsync": System("Redis Streams, fsync always", "redis", True, "fsync"),
 }
@@ -56,6 +57,8 @@ SYSTEMS = {
 
 class Cluster:
     """Nodes on loopback with their data in one directory, and the matching client command."""
+
+    benches = ("produce", "consume", "e2e")
 
     def __init__(self, system, nodes, data, args):
         self.system, self.nodes, self.data, self.args = system, nodes, data, args
@@ -108,6 +111,8 @@ class Cluster:
             command += ["--linger-ms", 0 if row.bench == "e2e" else 5] if self.lingers else []
         if row.bench == "e2e":
             command += ["--rate", 1000]
+        if row.bench == "queue":
+            command += ["--batch", row.batch, "--prefetch", 4000, "--backlog", 30_000]
         return command
 
     lingers = True
@@ -117,6 +122,8 @@ class Cluster:
 
 
 class Duramen(Cluster):
+    benches = (*Cluster.benches, "queue")
+
     def start(self):
         ports = free_ports(4 * self.nodes)
         addresses = [f"{HOST}:{port}" for port in ports]
@@ -144,6 +151,8 @@ class Duramen(Cluster):
 
 class DuramenKafka(Duramen):
     """The same servers, with the client that measures Kafka."""
+
+    benches = Cluster.benches
 
     def start(self):
         super().start()
@@ -219,6 +228,8 @@ class Kafka(Cluster):
 
 
 class Nats(Cluster):
+    benches = (*Cluster.benches, "queue")
+
     def start(self):
         ports = free_ports(2 * self.nodes)
         self.addresses = [f"{HOST}:{port}" for port in ports[:self.nodes]]
@@ -252,6 +263,51 @@ class Nats(Cluster):
             # records in flight, a window contains less than one burst. A lower limit is not slower.
             command += ["--in-flight", 500]
         return command
+
+
+class RabbitMq(Cluster):
+    benches = ("queue",)
+
+    def start(self):
+        mapper, *ports = free_ports(1 + 2 * self.nodes)
+        self.addresses = [f"{HOST}:{port}" for port in ports[:self.nodes]]
+        # Erlang would start its port mapper as a daemon that outlives this program.
+        self.spawn("epmd", ["epmd", "-address", HOST, "-port", mapper])
+        wait_for_port(f"{HOST}:{mapper}", READY_SECONDS)
+        for node, address, port in zip(self.ids(), self.addresses, ports[self.nodes:]):
+            lines = [f"listeners.tcp.1 = {address}", f"distribution.listener.interface = {HOST}"]
+            if node > 1:
+                lines.append("cluster_formation.classic_config.nodes.1 = n1@localhost")
+            (self.data / f"{node}.conf").write_text("\n".join(lines) + "\n")
+            self.spawn(node, [install.RABBITMQ_PROGRAM], self.environment(node, mapper, port))
+            wait_for_port(address, READY_SECONDS)
+            # A node that cannot join runs alone, and the queue would have fewer replicas.
+            members = (self.data / str(node) / "nodes_running_at_shutdown").read_text()
+            if members.count("@") != node:
+                raise RuntimeError(f"RabbitMQ did not form a cluster: {members}")
+
+    def environment(self, node, mapper, port):
+        return {name: str(value) for name, value in {
+            "PATH": os.environ["PATH"],
+            "HOME": self.data,
+            "ERL_EPMD_PORT": mapper,
+            # The script then replaces itself with the server instead of starting a child.
+            "RUNNING_UNDER_SYSTEMD": "true",
+            "RABBITMQ_NODENAME": f"n{node}@localhost",
+            "RABBITMQ_DIST_PORT": port,
+            "RABBITMQ_CONFIG_FILE": self.data / f"{node}.conf",
+            "RABBITMQ_CONF_ENV_FILE": self.data / "no-environment",
+            "RABBITMQ_ENABLED_PLUGINS_FILE": self.data / "no-plugins",
+            "RABBITMQ_MNESIA_BASE": self.data,
+            "RABBITMQ_MNESIA_DIR": self.data / str(node),
+            "RABBITMQ_LOG_BASE": self.data,
+            "RABBITMQ_LOGS": "-",
+            # By default, all nodes would bind their busiest thread to the same core.
+            "RABBITMQ_SCHEDULER_BIND_TYPE": "u",
+        }.items()}
+
+    def command(self, row, args):
+        return [install.client_program(args.cache), row.bench, "--peer", "rabbitmq"]
 
 
 class Redis(Cluster):
@@ -289,7 +345,7 @@ class Redis(Cluster):
 
 
 KINDS = {"duramen": Duramen, "duramen-kafka": DuramenKafka, "kafka": Kafka, "nats": Nats,
-         "redis": Redis}
+         "rabbitmq": RabbitMq, "redis": Redis}
 
 
 def cluster(name, nodes, data, args):
@@ -307,10 +363,14 @@ def versions(chosen, args):
             found[kind] = output_of(args.duramen, "--version")
             continue
         peer = {"kafka": install.kafka_dir(args.cache), "nats": install.nats_program(args.cache),
-                "redis": install.redis_program()}[kind]
+                "rabbitmq": install.RABBITMQ_PROGRAM, "redis": install.redis_program()}[kind]
         for path in (install.client_program(args.cache), peer):
             if path is None or not path.exists():
                 raise RuntimeError(f"{path or kind} does not exist: run compare.py install")
+        if kind == "rabbitmq":
+            # The program is in a directory such as rabbitmq_server-3.10.8/sbin.
+            found[kind] = peer.resolve().parent.parent.name.replace("_server-", " ")
+            continue
         found[kind] = (f"kafka {install.KAFKA_VERSION}" if kind == "kafka"
                        else output_of(peer, "--version"))
         if kind == "redis":

@@ -1,10 +1,12 @@
-//! The load client of `compare.py`. It runs the same workloads on Kafka, NATS and Redis that
+//! The load client of `compare.py`. It runs the same workloads on other systems that
 //! `duramen bench` runs on Duramen, measures them in the same way, and prints a JSON object with
 //! the same fields.
 
 mod kafka;
 mod nats;
 mod payload;
+mod queue;
+mod rabbitmq;
 mod received;
 mod redis;
 mod report;
@@ -22,6 +24,8 @@ use report::{Counted, Report};
 /// Any error. Errors are only printed.
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
+const UNSUPPORTED: &str = "this client does not run this workload on this system";
+
 /// Runs a workload on another system and measures it
 #[derive(Debug, Parser)]
 struct Command {
@@ -37,12 +41,15 @@ enum Bench {
     Consume(Load),
     /// Measure the latency from producer to consumer at a fixed rate
     E2e(Load),
+    /// Measure how fast messages are produced, taken and acknowledged at the same time
+    Queue(Load),
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Peer {
     Kafka,
     Nats,
+    Rabbitmq,
     Redis,
 }
 
@@ -81,9 +88,18 @@ pub(crate) struct Load {
     /// Amount of data to write before reading, in megabytes
     #[arg(long, default_value_t = 256)]
     preload_mb: u64,
-    /// Maximum number of unacknowledged records (NATS, Redis)
+    /// Maximum number of unacknowledged records (NATS, RabbitMQ, Redis)
     #[arg(long, default_value_t = 8000)]
     in_flight: u32,
+    /// Messages per acknowledgement of the consumer (queue)
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u16).range(1..))]
+    batch: u16,
+    /// Maximum number of messages that the consumer has not acknowledged (queue)
+    #[arg(long, default_value_t = 4000)]
+    prefetch: u16,
+    /// The producer waits while this many messages have not reached the consumer (queue)
+    #[arg(long, default_value_t = 30_000)]
+    backlog: u32,
     /// Send pipelines as transactions, which are synced together (Redis)
     #[arg(long)]
     transactions: bool,
@@ -127,6 +143,7 @@ fn main() -> ExitCode {
         Bench::Produce(load) => ("produce", load.clone(), produce(&load)),
         Bench::Consume(load) => ("consume", load.clone(), consume(&load)),
         Bench::E2e(load) => ("e2e", load.clone(), e2e(&load)),
+        Bench::Queue(load) => ("queue", load.clone(), queue(&load)),
     };
     let printed = counted.and_then(|counted| {
         println!("{}", serde_json::to_string(&Report::new(name, &load, &counted))?);
@@ -148,6 +165,7 @@ fn produce(load: &Load) -> Result<Counted, Error> {
     match load.peer {
         Peer::Kafka => kafka::produce(load),
         Peer::Nats => nats::produce(load),
+        Peer::Rabbitmq => Err(UNSUPPORTED.into()),
         Peer::Redis => redis::produce(load),
     }
 }
@@ -156,6 +174,7 @@ fn consume(load: &Load) -> Result<Counted, Error> {
     match load.peer {
         Peer::Kafka => kafka::consume(load),
         Peer::Nats => nats::consume(load),
+        Peer::Rabbitmq => Err(UNSUPPORTED.into()),
         Peer::Redis => redis::consume(load),
     }
 }
@@ -164,6 +183,18 @@ fn e2e(load: &Load) -> Result<Counted, Error> {
     match load.peer {
         Peer::Kafka => kafka::e2e(load),
         Peer::Nats => nats::e2e(load),
+        Peer::Rabbitmq => Err(UNSUPPORTED.into()),
         Peer::Redis => redis::e2e(load),
+    }
+}
+
+fn queue(load: &Load) -> Result<Counted, Error> {
+    if load.batch > load.prefetch {
+        return Err("--batch must not exceed --prefetch".into());
+    }
+    match load.peer {
+        Peer::Nats => nats::queue(load),
+        Peer::Rabbitmq => rabbitmq::queue(load),
+        Peer::Kafka | Peer::Redis => Err(UNSUPPORTED.into()),
     }
 }

@@ -106,6 +106,40 @@ pub(crate) fn e2e(load: &Load) -> Result<Counted, Error> {
     Ok(Counted { tally, metered: metering.read()? })
 }
 
+/// Measures a durable pull consumer, which has as many replicas as its stream.
+pub(crate) fn queue(load: &Load) -> Result<Counted, Error> {
+    Runtime::new()?.block_on(async {
+        let server = create_streams(load).await?;
+        let config = pull::Config {
+            durable_name: Some("workers".to_owned()),
+            ack_policy: if load.batch == 1 { AckPolicy::Explicit } else { AckPolicy::All },
+            max_ack_pending: load.prefetch.into(),
+            ..pull::Config::default()
+        };
+        let context = jetstream::new(connect(&server).await?);
+        let consumer = context.create_consumer_on_stream(config, stream(0)).await?;
+        let pulls = consumer.stream().max_messages_per_batch(load.prefetch.into());
+        let mut messages = pulls.messages().await?;
+        let window = Window::new(load);
+        let sender = Sender::new(connect(&server).await?, load, window).await?;
+        let metering = meter(window, &load.pids);
+        let send = async |value| {
+            sender.send(0, value).await;
+            Ok(())
+        };
+        let receive = async |ends_batch| {
+            let message = messages.next().await.ok_or("the consumer ended")??;
+            if ends_batch {
+                message.ack().await?;
+            }
+            Ok(message.message.payload)
+        };
+        let mut tally = crate::queue::run(load, window, send, receive).await?;
+        tally.fail_all(&sender.tracker().tally());
+        Ok(Counted { tally, metered: metering.read()? })
+    })
+}
+
 fn stream(partition: u32) -> String {
     format!("bench-{partition}")
 }

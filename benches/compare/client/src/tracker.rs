@@ -86,7 +86,8 @@ impl SendTracker {
         is_over.then(|| self.acknowledged.load(Ordering::Acquire))
     }
 
-    fn tally(&self) -> MutexGuard<'_, Tally> {
+    /// Returns the results so far.
+    pub(crate) fn tally(&self) -> MutexGuard<'_, Tally> {
         self.tally.lock().expect("a panic ends the process")
     }
 }
