@@ -3,6 +3,7 @@
 
 use std::io::{self, Write};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt as _;
 
@@ -43,4 +44,12 @@ fn failed(error: io::Error) -> CliError {
         return CliError::OutputClosed;
     }
     CliError::System { action: "write to stdout", source: error }
+}
+
+/// Whether the reader of stdout has exited, as `head` does.
+pub(crate) fn is_closed() -> bool {
+    let stdout = io::stdout();
+    let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
+    poll(&mut polled, Some(&Timespec::default())).is_ok()
+        && polled[0].revents().contains(PollFlags::ERR)
 }

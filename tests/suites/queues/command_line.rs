@@ -271,3 +271,44 @@ async fn queue_benchmark_settles_messages_and_removes_its_queue() -> Outcome {
     shell.cluster.passed();
     Ok(())
 }
+
+#[tokio::test]
+async fn worker_ends_its_commands_on_hangup_and_does_not_take_an_outage_for_an_empty_queue()
+-> Outcome {
+    let mut shell = Shell::start().await?;
+    shell.run("queue create q --set retry=none").await?;
+    shell.produce("q", &["a:1"]).await?;
+    let mut worker = shell.start_blocked_worker("q").await?;
+    let pid = Pid::from_raw(worker.id().ok_or("no process")?.try_into()?).ok_or("no process")?;
+    kill_process(pid, Signal::HUP)?;
+    // Under `nohup`, the worker ignores the hangup.
+    kill_process(pid, Signal::TERM)?;
+    kill_process(pid, Signal::INT)?;
+    assert!(worker.wait().await?.code().is_some(), "a signal killed the worker");
+
+    shell.run("queue create idle").await?;
+    for node in 1..=2 {
+        shell.cluster.node(node).kill().await?;
+    }
+    let output = shell.tool.run(&words("queue work idle --idle-exit 1 -- true", &[])).await?;
+    assert_ne!(output.code, Some(0), "{output:?}");
+    shell.cluster.passed();
+    Ok(())
+}
+
+#[tokio::test]
+async fn closed_stdout_costs_no_message_and_removing_a_topic_says_what_it_costs() -> Outcome {
+    let shell = Shell::start().await?;
+    shell.run("queue create q").await?;
+    shell.produce("q", &["a:1", "b:2", "c:3"]).await?;
+    let mut command = shell.tool.command(&words("queue work q --count 3 -- cat", &[]));
+    let (_, closed) = std::io::pipe()?;
+    assert!(command.stdout(closed).spawn()?.wait().await?.success());
+    assert_eq!(shell.column("queue peek q", "failures").await?, json!([0, 0, 0]));
+
+    let removed = shell.tool.succeed(&words("queue alter q --remove-topic q", &[])).await?;
+    assert!(removed.stderr.contains("discarded 3 messages"), "{removed:?}");
+    shell.fails("queue explain q", "reads no topics").await?;
+    shell.cluster.passed();
+    Ok(())
+}

@@ -5,10 +5,11 @@ use duramen_client::{ErrorCode, NewTopic, QueueChange, QueueDefinition, QueueTop
 use duramen_queue::Policy;
 
 use super::ChangeArgs;
-use super::describe::{definition_json, settings_text, topics_text};
+use super::describe::{counts, definition_json, settings_text, topics_text};
 use crate::commands::topic::parse_pair;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::numbers::count;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -94,7 +95,21 @@ pub(super) async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliE
         unset: args.reset,
         dry_run,
     };
-    let definition = queue.connect(context).await?.alter(change).await?;
+    let queue = queue.connect(context).await?;
+    let mut notes = Vec::new();
+    if !change.remove_topics.is_empty() {
+        let mut partitions = queue.describe().await?.partitions;
+        partitions.retain(|partition| change.remove_topics.contains(&partition.topic));
+        let messages = partitions.iter().flat_map(counts).fold(0, u64::saturating_add);
+        let verb = if dry_run { "would discard" } else { "discarded" };
+        notes.push(format!("{verb} {}, including dead letters", count(messages, "message")));
+    }
+    if change.set.contains_key("start") && change.topics.is_empty() {
+        let reset = format!("duramen queue reset {} --to earliest", queue.name());
+        notes.push(format!("start applies only to new topics; to read older records: {reset}"));
+    }
+    let definition = queue.alter(change).await?;
+    notes.iter().for_each(|note| output::note(note));
     print(if dry_run { "would alter" } else { "altered" }, &definition, dry_run, context)
 }
 

@@ -21,7 +21,12 @@ pub(crate) struct ExplainArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: ExplainArgs, context: &Context) -> Result<(), CliError> {
-    for found in args.queue.connect(context).await?.explain(args.message).await? {
+    let explanations = args.queue.connect(context).await?.explain(args.message).await?;
+    if explanations.is_empty() {
+        let alter = format!("duramen queue alter {} --topic TOPIC", args.queue.name);
+        return Err(CliError::Failed(format!("the queue reads no topics; add one with: {alter}")));
+    }
+    for found in explanations {
         let Explanation { topic, partition, offset, reason, text, time, blocked_by, history } =
             found;
         if context.json {

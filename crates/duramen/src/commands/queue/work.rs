@@ -20,7 +20,7 @@ use super::message::{id_text, preview};
 use crate::connect::connect;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::signals::Signals;
+use crate::signals::{self, Signals};
 use crate::{limits, output};
 
 #[derive(Debug, Args)]
@@ -76,14 +76,17 @@ pub(super) async fn run(args: WorkArgs, context: &Context) -> Result<(), CliErro
         queue: queue.clone(),
         json: context.json,
         running: watch::Sender::new(0),
-        start_error: SetOnce::new(),
+        own_error: SetOnce::new(),
         is_killed: watch::Sender::new(false),
     });
     let signals = Signals::new()?;
     let shared = Arc::clone(&handler);
     let worker = queue.work(options, move |message| Arc::clone(&shared).handle(message))?;
     let counts = handler.supervise(worker, signals).await;
-    if let Some(error) = handler.start_error.get() {
+    if let Some(error) = handler.own_error.get() {
+        if error.kind() == io::ErrorKind::BrokenPipe {
+            return Ok(());
+        }
         return Err(CliError::Failed(format!(
             "could not start {:?}: {error}; check the program's path and permissions, and use \
              `sh -c '...'` for shell syntax",
@@ -110,8 +113,8 @@ struct Handler {
     json: bool,
     /// The number of running commands.
     running: watch::Sender<usize>,
-    /// The first failure to start the command. It ends the worker.
-    start_error: SetOnce<io::Error>,
+    /// The first failure to start the command, or to print its output. It ends the worker.
+    own_error: SetOnce<io::Error>,
     /// Whether the user asked to kill the running commands.
     is_killed: watch::Sender<bool>,
 }
@@ -124,13 +127,18 @@ impl Handler {
         mut signals: Signals,
     ) -> Result<WorkCounts, CliError> {
         let idle_exit = self.args.idle_exit.map(|seconds| Duration::from_secs(seconds.into()));
+
         tokio::select! {
             // `stop` returns the same result.
             _ = worker.finished() => {}
-            _ = self.start_error.wait() => {}
-            () = idle(self.running.subscribe(), idle_exit) => {}
+            _ = self.own_error.wait() => {}
+            drained = self.drained(idle_exit) => drained?,
+            // The commands have their own process groups and would outlive a closed terminal.
+            Some(()) = signals::hangup() => self.is_killed.send_modify(|is_killed| *is_killed = true),
             () = signals.next() => {
-                output::note("waiting for running commands; press Ctrl-C again to kill them");
+                if *self.running.borrow() > 0 {
+                    output::note("waiting for running commands; press Ctrl-C again to kill them");
+                }
             }
         }
         let mut stopping = pin!(worker.stop(self.args.timeout));
@@ -145,16 +153,18 @@ impl Handler {
         }
     }
 
+    /// Waits until the worker is idle. Fails if that is only because the cluster does not answer.
+    async fn drained(&self, idle_exit: Option<Duration>) -> Result<(), CliError> {
+        idle(self.running.subscribe(), idle_exit).await;
+        self.queue.explain(None).await?;
+        Ok(())
+    }
+
     async fn handle(self: Arc<Self>, message: Message) -> Result<Settled, HandlerError> {
         let _running = Running::new(&self.running);
         let child = match Child::start(&mut self.command(&message)) {
             Ok(child) => child,
-            Err(error) => {
-                drop(self.start_error.set(error));
-                self.queue.settle(vec![message.release()]).await?;
-                // The cluster ignores this failure, because the lease has ended.
-                return Err("could not start the command".into());
-            }
+            Err(error) => return self.give_up(message, error).await,
         };
         let mut is_killed = self.is_killed.subscribe();
         let outcome = tokio::select! {
@@ -165,6 +175,10 @@ impl Handler {
         };
         let (verb, settled, error) = match outcome {
             Outcome::Done(stdout) => return Ok(self.done(&message, stdout)),
+            // The command has failed because it could not print, and so would the next ones.
+            _ if output::is_closed() => {
+                return self.give_up(message, io::ErrorKind::BrokenPipe.into()).await;
+            }
             Outcome::Retry(error) => ("failed", Settled::retry(&error), error),
             Outcome::Reject(error) => ("rejected", Settled::reject(&error), error),
         };
@@ -172,6 +186,14 @@ impl Handler {
         let line = format!("{id}: attempt {} {verb}: {error}\n", message.attempt);
         output::forward(line.as_bytes()).await;
         Ok(settled)
+    }
+
+    /// Releases a message and ends the worker, after an error that is not the message's fault.
+    async fn give_up(&self, message: Message, error: io::Error) -> Result<Settled, HandlerError> {
+        drop(self.own_error.set(error));
+        self.queue.settle(vec![message.release()]).await?;
+        // The cluster ignores this failure, because the lease has ended.
+        Err("could not run the command".into())
     }
 
     fn command(&self, message: &Message) -> Command {
