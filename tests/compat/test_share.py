@@ -121,3 +121,11 @@ def test_settings_of_a_group_are_those_of_its_queue(cluster, name):
     for key in ["share.record.lock.duration.ms", "share.session.timeout.ms", "unknown"]:
         with pytest.raises(ck.KafkaException, match="INVALID_CONFIG"):
             configure(admin, name, {key: "5"})
+
+
+def test_deleting_a_group_keeps_a_queue_that_was_not_made_for_kafka(cluster, name):
+    admin = create(cluster, name, 1)
+    duramen(cluster, "queue", "create", name)
+    error = admin.delete_consumer_groups([name])[name].exception(timeout=20)
+    assert error.args[0].code() == ck.KafkaError.GROUP_ID_NOT_FOUND
+    assert name in duramen(cluster, "queue", "list")

@@ -139,11 +139,6 @@ pub(crate) fn epoch(term: Option<Term>) -> i32 {
     term.and_then(|term| i32::try_from(term.get()).ok()).unwrap_or(-1)
 }
 
-/// Converts an offset or another unsigned number.
-pub(crate) fn signed(number: u64) -> i64 {
-    i64::try_from(number).unwrap_or(i64::MAX)
-}
-
 /// Converts a leader epoch to a term; -1 means none.
 pub(crate) fn term(epoch: i32) -> Option<Term> {
     u64::try_from(epoch).ok().map(Term::new)

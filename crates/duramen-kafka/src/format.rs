@@ -231,3 +231,8 @@ impl Wire for Records {
         Self(vec![Bytes::sample(of)])
     }
 }
+
+/// Converts an offset or another unsigned number.
+pub(crate) fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}

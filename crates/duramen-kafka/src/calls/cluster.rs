@@ -6,10 +6,11 @@ use duramen_broker::{BrokerError, TopicDescription};
 use duramen_types::{MetadataIndex, NodeId, PartitionId};
 
 use super::metadata::broker;
-use super::{CLUSTER_OPERATIONS, node_id, operations, places, signed};
+use super::{CLUSTER_OPERATIONS, node_id, operations, places};
 use crate::context::Context;
 use crate::error::{admin_code, code, describe, partition_code};
 use crate::format::RequestHeader;
+use crate::format::signed;
 use crate::messages::*;
 
 pub(super) async fn describe_cluster(

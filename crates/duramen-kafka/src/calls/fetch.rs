@@ -9,11 +9,12 @@ use duramen_metadata::is_topic_name;
 use duramen_types::{MetadataIndex, Offset, PartitionId, TopicId};
 
 use super::produce::{current_leader, endpoints};
-use super::{signed, term};
+use super::term;
 use crate::context::Context;
 use crate::error::{code, topic_code};
 use crate::faults::{self, ResponseFault};
 use crate::format::Records;
+use crate::format::signed;
 use crate::limits;
 use crate::messages::*;
 

@@ -11,11 +11,12 @@ use duramen_group::{
 };
 use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 
-use super::{GROUP_OPERATIONS, consumers, distinct, epoch, operations, share, signed, term};
+use super::{GROUP_OPERATIONS, consumers, distinct, epoch, operations, share, term};
 use crate::consumer;
 use crate::context::Context;
 use crate::error::{code, describe, group_code, refusal_code};
 use crate::format::RequestHeader;
+use crate::format::signed;
 use crate::messages::*;
 
 /// Finds a partition of a topic by its name.

@@ -3,11 +3,12 @@
 use duramen_broker::{BrokerError, Call, ListedOffset, PartitionName, Position, Reader};
 use duramen_types::{MetadataIndex, Offset, PartitionId, Timestamp, TopicId};
 
-use super::{epoch, signed, term};
+use super::{epoch, term};
 use crate::context::Context;
 use crate::error::{code, partition_code};
 use crate::faults;
 use crate::format::RequestHeader;
+use crate::format::signed;
 use crate::messages::*;
 
 /// Special timestamps for positions.

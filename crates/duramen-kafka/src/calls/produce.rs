@@ -18,12 +18,13 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
-use super::{Answer, epoch, node_id, signed};
+use super::{Answer, epoch, node_id};
 use crate::address::split_address;
 use crate::api::Api;
 use crate::context::Context;
 use crate::error::{Rejected, code, describe, topic_code};
 use crate::faults::{self, ResponseFault};
+use crate::format::signed;
 use crate::format::{Reader, RequestHeader, Wire as _, response};
 use crate::limits;
 use crate::messages::*;

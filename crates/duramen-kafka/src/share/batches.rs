@@ -5,7 +5,7 @@ use duramen_queue::Delivery;
 use duramen_record::{BatchBuilder, Compression, stamp};
 use duramen_types::Term;
 
-use crate::calls::signed;
+use crate::format::signed;
 use crate::messages::AcquiredRecords;
 
 fn are_consecutive(one: &Delivery, next: &Delivery) -> bool {

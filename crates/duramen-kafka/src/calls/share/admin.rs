@@ -8,10 +8,11 @@ use duramen_queue::{QueueError, Summary};
 
 use super::members::{has_members, state_name};
 use super::{by_topic, create_or_alter, failure};
-use crate::calls::{distinct, places, signed};
+use crate::calls::{distinct, places};
 use crate::context::Context;
 use crate::error::{Failure, admin_code, code, describe, partition_code};
 use crate::format::RequestHeader;
+use crate::format::signed;
 use crate::messages::*;
 use crate::{limits, settings};
 
@@ -26,13 +27,16 @@ pub(crate) fn list(context: &Context) -> impl Iterator<Item = ListedGroup> {
     })
 }
 
-/// Deletes a queue unless it has members or other workers. This node must be the coordinator.
+/// Deletes a queue unless it has members, other workers or dead letters. This node must be the
+/// coordinator. A queue with a retry delay was not made for Kafka's clients, and a repeated
+/// deletion of a consumer group with its name must not remove it.
 pub(crate) async fn delete(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
     let (broker, caller, name) = (&context.broker, context.caller(), group.as_str());
-    broker.known_queue(&caller, name)?.ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
+    let retry = broker.known_queue(&caller, name)?.and_then(|it| it.settings.get("retry").cloned());
+    retry.filter(|retry| retry == "none").ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
     let mut is_used = has_members(context, group);
     for (_, summary) in broker.describe_queue(&caller, name).await? {
-        is_used |= summary.map(|it| it.leased > 0 || !it.workers.is_empty())?;
+        is_used |= summary.map(|it| it.leased > 0 || it.dead > 0 || !it.workers.is_empty())?;
     }
     if is_used {
         return Err(BrokerError::Group(Refusal::HasMembers));
