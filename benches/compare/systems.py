@@ -112,16 +112,19 @@ class Cluster:
         if row.bench == "e2e":
             command += ["--rate", 1000]
         if row.bench == "queue":
-            command += ["--batch", row.batch, "--prefetch", 4000, "--backlog", 30_000]
+            command += ["--batch", row.batch, "--backlog", 30_000, *self.consumers]
         return command
 
     lingers = True
+    consumers = ["--prefetch", 4000]
 
     def warmup(self, args):
         return args.warmup
 
 
 class Duramen(Cluster):
+    # A worker has one call in flight. The other systems stream to their consumer.
+    consumers = ["--workers", 4, "--prefetch", 1000]
     benches = (*Cluster.benches, "queue")
 
     def start(self):

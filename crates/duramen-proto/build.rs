@@ -24,6 +24,8 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".")
         // Handwritten, to limit the number of decoded records.
         .extern_path(".duramen.v1.RecordList", "crate::RecordList")
+        // Few settlements have a reply, and a call has thousands of them.
+        .boxed(".duramen.v1.Settlement.reply")
         .build_transport(false)
         .compile_fds(descriptors)?;
     Ok(())

@@ -14,14 +14,11 @@ use duramen_types::{
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::metrics;
 use crate::partition::PartitionHandle;
-use crate::record::{PlainRecords, plain_records};
 
 /// The position to read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,34 +149,6 @@ pub struct Reader {
     handle: Arc<PartitionHandle>,
     topic_id: TopicId,
     term: Term,
-}
-
-impl Broker {
-    /// Opens a partition for reading. This node must be its leader.
-    ///
-    /// # Errors
-    /// Returns a [`BrokerError`] if the partition is unknown, or if this node does not lead it.
-    pub async fn reader(
-        &self,
-        caller: &Caller,
-        name: &PartitionName,
-    ) -> Result<Reader, BrokerError> {
-        let resource = Resource::Topic(&name.topic);
-        let local = self.admit_at(caller, Operation::Fetch, resource, name.metadata_index).await?;
-        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
-        Reader::open(local, &found)
-    }
-
-    /// Returns the records of fetched batches in plain form, as many as fit into a response.
-    ///
-    /// # Errors
-    /// Returns a [`BrokerError`] if a batch is invalid or its first record has too many headers.
-    pub async fn plain_records(&self, fetched: &Fetched) -> Result<PlainRecords, BrokerError> {
-        let (from, below) = (fetched.start_offset, fetched.next_offset);
-        let batches = fetched.batches.clone();
-        let slot = self.local()?.opening_reads.reserve().await;
-        slot.run("open-batches", move || plain_records(&batches, from, below)).await
-    }
 }
 
 impl Reader {

@@ -379,7 +379,7 @@ pub const WATCH_AGAIN: Duration = Duration::from_millis(5);
 pub const OUTPUT_RETRY: Duration = Duration::from_millis(250);
 
 /// Calls with replies of workers that one partition has in flight. Further replies are discarded.
-pub const RESPONSE_CALLS: usize = 256;
+pub const REPLY_CALLS: usize = 256;
 
 /// Shortest time between two refreshes of the metadata because of unknown names.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
@@ -399,3 +399,6 @@ pub const ROUNDS_IN_PARALLEL: usize = 8;
 /// While disks are short of space, a partition copies its open messages only if it has at most this
 /// many. Their copies then free much more than they take.
 pub const FEW_OPEN_MESSAGES: usize = 100;
+
+/// Partitions that a waiting worker watches at the same time. It asks the others once a second.
+pub const PARTITIONS_WATCHED: usize = 1_024;

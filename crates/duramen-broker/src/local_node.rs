@@ -90,6 +90,8 @@ pub(crate) struct LocalNode {
     pub(crate) timestamp_searches: ComputeSlots,
     /// Limits how many dispatchers read and decompress at the same time.
     pub(crate) queue_rounds: ComputeSlots,
+    /// When the last refresh of the metadata began.
+    pub(crate) refreshed_at: tokio::sync::Mutex<Option<Instant>>,
     pub(crate) checks: Checks,
     pub(crate) peers: Peers,
     pub(crate) queues: NodeQueues,
@@ -122,6 +124,7 @@ impl LocalNode {
             queue_rounds: ComputeSlots::new(env.tasks.clone(), limits::ROUNDS_IN_PARALLEL),
             checks: Checks::new(env.tasks.clone()),
             peers: Peers::default(),
+            refreshed_at: tokio::sync::Mutex::default(),
             queues: NodeQueues::default(),
             env,
             host,

@@ -11,8 +11,6 @@ use duramen_record::{BatchBuilder, Compression, HeaderRef, ProducerStamp, Record
 use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId, TopicPartition};
 use tokio::sync::oneshot;
 
-use crate::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::local_node::{LocalNode, ResolvedPartition};
@@ -68,6 +66,10 @@ pub struct Queued {
 }
 
 impl Queued {
+    pub(crate) fn with_timeout(self, started: tokio::time::Instant, timeout: Duration) -> Self {
+        Self { started, timeout: effective_timeout(timeout), ..self }
+    }
+
     /// Waits for the acknowledgement.
     ///
     /// # Errors
@@ -85,42 +87,6 @@ impl Queued {
     }
 }
 
-impl Broker {
-    /// Appends records to a partition that this node leads.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    pub async fn produce(
-        &self,
-        caller: &Caller,
-        request: ProduceRequest,
-    ) -> Result<Produced, BrokerError> {
-        self.queue_produce(caller, request).await?.answer().await
-    }
-
-    /// Validates and queues a request. Requests that a caller queues one after another are appended
-    /// in this order.
-    ///
-    /// # Errors
-    /// [`BrokerError`]; nothing was appended in this case.
-    pub async fn queue_produce(
-        &self,
-        caller: &Caller,
-        request: ProduceRequest,
-    ) -> Result<Queued, BrokerError> {
-        let started = tokio::time::Instant::now();
-        let resource = Resource::Topic(&request.topic);
-        let local = self.admit(caller, Operation::Produce, resource)?;
-        // Plain records need many times the memory of a batch, so they must not wait.
-        let batches = request.payload.into_batches(local.host.time().now())?;
-        local.metadata().wait_for(request.metadata_index).await?;
-        let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
-        let queued =
-            queue(local, &found, batches, found.batch_bytes_max(), request.refused_for).await?;
-        Ok(Queued { timeout: effective_timeout(request.timeout), started, ..queued })
-    }
-}
-
 /// Appends batches whose size was checked before, in a partition that this node leads.
 pub(crate) async fn append(
     local: &LocalNode,
@@ -130,7 +96,7 @@ pub(crate) async fn append(
     queue(local, &local.find_by_id(id)?, batches, usize::MAX, Duration::ZERO).await?.answer().await
 }
 
-async fn queue(
+pub(crate) async fn queue(
     local: &LocalNode,
     found: &ResolvedPartition,
     batches: Bytes,

@@ -3,6 +3,7 @@
 
 pub(crate) mod actor;
 mod admin;
+mod format;
 mod inspect;
 mod jobs;
 mod outputs;
@@ -10,12 +11,13 @@ mod receive;
 mod request;
 mod settle;
 pub(crate) mod shared;
-pub(crate) mod sources;
+mod sources;
 mod view;
 
 pub use self::admin::{QueueDefinition, QueueEdit};
+pub use self::format::Receipt;
 pub use self::inspect::{Explained, PeekPage, PeekRequest};
 pub use self::jobs::{JobRequest, StartedJob};
 pub use self::receive::{ReceiveRequest, Received};
-pub use self::settle::{OutputTopic, Receipt};
+pub use self::settle::OutputTopic;
 pub use self::sources::{MessageId, Source};

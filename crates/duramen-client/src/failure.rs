@@ -34,7 +34,7 @@ impl Failure {
         }
         let error =
             ClientError::Connection { address: Arc::clone(address), reason: reason(status).into() };
-        if let Some(channel) = channel_error(status) {
+        if let Some(channel) = ChannelError::of(status) {
             return match channel {
                 ChannelError::Lost { .. } => Self::Lost(error),
                 ChannelError::BadAddress { .. } => Self::Final(error),
@@ -137,18 +137,6 @@ impl Failure {
 fn error_in(status: &Status) -> Option<v1::Error> {
     let bytes = status.metadata().get_bin(v1::ERROR_TRAILER)?.to_bytes().ok()?;
     v1::Error::decode(bytes).ok()
-}
-
-/// Returns the transport error behind a status.
-fn channel_error(status: &Status) -> Option<&ChannelError> {
-    let mut source = status.source();
-    while let Some(error) = source {
-        if let Some(channel) = error.downcast_ref() {
-            return Some(channel);
-        }
-        source = error.source();
-    }
-    None
 }
 
 /// Describes a status and its causes on one line.

@@ -153,12 +153,6 @@ pub(crate) const RECEIVE_BYTES: usize = 3 << 20;
 /// Bytes of outputs, replies and errors that servers accept in one call.
 pub(crate) const SETTLE_BYTES: usize = 4 << 20;
 
-/// Bytes that servers count for a record in addition to its content.
-pub(crate) const RECORD_OVERHEAD: usize = 128;
-
-/// Bytes that servers count for a header in addition to its content.
-pub(crate) const HEADER_OVERHEAD: usize = 64;
-
 /// Bytes that servers keep of a handler's error.
 pub(crate) const ERROR_TEXT_BYTES: usize = 1_024;
 

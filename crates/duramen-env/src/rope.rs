@@ -84,6 +84,8 @@ unsafe impl BufMut for Rope {
         self.pieces.push_back(piece);
     }
 
+    // Encoders write most bytes one at a time.
+    #[inline]
     fn put_slice(&mut self, source: &[u8]) {
         self.tail.extend_from_slice(source);
     }

@@ -72,6 +72,16 @@ pub enum ChannelError {
     },
 }
 
+impl ChannelError {
+    /// Returns the transport error behind a status.
+    #[must_use]
+    pub fn of(status: &tonic::Status) -> Option<&Self> {
+        let mut causes =
+            std::iter::successors(std::error::Error::source(status), |error| error.source());
+        causes.find_map(|error| error.downcast_ref())
+    }
+}
+
 /// An HTTP/2 connection that reconnects automatically. Clones share the connection. Use one channel
 /// per class of traffic, because all calls of a connection share its flow-control window.
 #[derive(Clone, Debug)]

@@ -104,6 +104,8 @@ pub struct Taken {
     pub lease: Duration,
     /// The lease began at least this long after the call arrived.
     pub waited: Duration,
+    /// Whether this is a single message that may crash its worker.
+    pub is_suspect: bool,
 }
 
 /// A leased message.
@@ -213,7 +215,7 @@ pub struct Carry {
 
 /// A worker's reply for a request that waits at a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Response {
+pub struct WorkerReply {
     /// The node.
     pub node: NodeId,
     /// Identifies the request at that node.

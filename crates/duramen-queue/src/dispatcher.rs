@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_types::{LedgerEntry, LedgerId, MetadataIndex, Offset, TopicPartition};
 
-use crate::call::{Call, Reply, Response, Ticket};
+use crate::call::{Call, Reply, Ticket, WorkerReply};
 use crate::error::{QueueError, ReadError};
 use crate::format::Change;
 use crate::ledger::Ledger;
@@ -43,7 +43,7 @@ pub struct Decisions {
     /// The replies to calls.
     pub replies: Vec<(Ticket, Result<Reply, QueueError>)>,
     /// The replies of workers to waiting requests.
-    pub responses: Vec<Response>,
+    pub responses: Vec<WorkerReply>,
     /// The outputs to send.
     pub sendings: Vec<Sending>,
 }
@@ -55,7 +55,7 @@ pub struct Dispatcher {
     /// Definitions that the next round applies.
     definitions: Option<Definitions>,
     calls: VecDeque<(Ticket, LedgerId, Call)>,
-    /// Whether the calls of the last round left no time for the queues. The next round then
+    /// Whether the calls of the last round left no budget for the queues. The next round then
     /// executes no calls.
     are_queues_delayed: bool,
     sender: Sender,
@@ -121,7 +121,7 @@ impl Dispatcher {
         self.sender.outcomes.push((destination, outcome));
     }
 
-    /// Returns when the next round is due, on the monotonic clock.
+    /// Returns the time at which the next round is due, on the monotonic clock.
     #[must_use]
     pub fn wake_at(&self) -> Option<Duration> {
         if self.definitions.is_some() || !self.calls.is_empty() || self.sender.has_work() {
@@ -159,12 +159,12 @@ impl Dispatcher {
             self.queues.define(&mut round, definitions)?;
         }
         while !self.are_queues_delayed
-            && round.has_time(Phase::Calls)
+            && round.has_budget(Phase::Calls)
             && let Some((ticket, ledger, call)) = self.calls.pop_front()
         {
             self.queues.execute(&mut round, ticket, ledger, call)?;
         }
-        self.are_queues_delayed = !round.has_time(Phase::Prepare);
+        self.are_queues_delayed = !round.has_budget(Phase::Prepare);
         if std::mem::replace(&mut self.end_offset, offsets.end) < offsets.end {
             for id in self.queues.waiting.clone() {
                 self.queues.wake(id, now.monotonic);
@@ -264,7 +264,7 @@ impl Queues {
         let due: Vec<_> =
             self.timers.iter().copied().take_while(|(time, _)| *time <= now).collect();
         for (time, id) in due {
-            if !round.has_time(Phase::Prepare) {
+            if !round.has_budget(Phase::Prepare) {
                 break;
             }
             self.timers.remove(&(time, id));

@@ -8,13 +8,14 @@ use duramen_types::{LedgerEntry, Offset};
 use serde::{Deserialize, Serialize};
 
 use crate::format::{AttachmentKind, End, Job, LedgerChange, Message, Origin, Place, Run};
+use crate::offset_map::OffsetMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ledger {
     pub(crate) origin: Origin,
     /// The first offset that the queue has not examined.
     pub(crate) frontier: Offset,
-    pub(crate) messages: BTreeMap<Offset, Message>,
+    pub(crate) messages: OffsetMap<Message>,
     pub(crate) attachments: Attachments,
     pub(crate) totals: Totals,
     /// The latest job, even if it has ended.
@@ -32,11 +33,11 @@ impl Ledger {
             }
             LedgerChange::Frontier(frontier) => self.frontier = *frontier,
             LedgerChange::Set(run, message) => {
-                self.messages.extend(run.offsets().map(|offset| (offset, *message)));
+                run.offsets().for_each(|offset| self.messages.insert(offset, *message));
             }
             LedgerChange::End(run, end) => {
                 for offset in run.offsets() {
-                    self.messages.remove(&offset);
+                    self.messages.remove(offset);
                     self.attachments.remove(offset, AttachmentKind::Record);
                     self.attachments.remove(offset, AttachmentKind::Error);
                     self.totals.add(*end, 1);
@@ -45,7 +46,7 @@ impl Ledger {
             LedgerChange::Count(end, count) => self.totals.add(*end, *count),
             LedgerChange::Job(job) => self.job = Some(job.clone()),
             LedgerChange::Attached(offset, kind, place) => {
-                if self.messages.contains_key(offset) {
+                if self.messages.get(*offset).is_some() {
                     self.attachments.insert(*offset, *kind, *place);
                 }
             }
@@ -61,7 +62,7 @@ impl Ledger {
             .into_iter()
             .chain(totals.map(|(end, count)| LedgerChange::Count(end, count)))
             .chain(self.job.clone().map(LedgerChange::Job))
-            .chain(messages.map(|(at, message)| LedgerChange::Set(Run::one(*at), *message)))
+            .chain(messages.map(|(at, message)| LedgerChange::Set(Run::one(at), *message)))
             .chain(places.map(|((at, kind), place)| LedgerChange::Attached(*at, *kind, *place)))
     }
 }

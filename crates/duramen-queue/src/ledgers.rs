@@ -97,7 +97,10 @@ impl Ledgers {
         let mut ledgers = Self::default();
         ledgers.apply(LedgerEntry::ZERO, bytes)?;
         if is_planted(Planted::CheckpointWithoutLedger) {
-            ledgers.ledgers.values_mut().for_each(|it| Arc::make_mut(it).messages.clear());
+            ledgers
+                .ledgers
+                .values_mut()
+                .for_each(|it| Arc::make_mut(it).messages = Default::default());
         }
         Ok(ledgers)
     }
@@ -129,7 +132,8 @@ impl Ledgers {
     #[must_use]
     pub fn needed(&self, log_start: Offset) -> Needed {
         let ledgers = || self.ledgers.values();
-        let first_open = |ledger: &Arc<Ledger>| Some(*ledger.messages.range(log_start..).next()?.0);
+        let first_open =
+            |ledger: &Arc<Ledger>| Some(ledger.messages.starting_at(log_start).next()?.0);
         let open_record = ledgers().filter_map(first_open).min();
         Needed {
             record: ledgers().map(|ledger| ledger.frontier).chain(open_record).min(),

@@ -29,6 +29,7 @@ mod history;
 mod ledger;
 mod ledgers;
 pub mod limits;
+mod offset_map;
 mod outbox;
 mod partition;
 mod policy;
@@ -41,8 +42,8 @@ mod sender;
 mod tests;
 
 pub use call::{
-    Call, Carry, Delivery, DeliveryId, Outcome, Output, Peek, Reply, Response, Settled, Settlement,
-    Take, Taken, Ticket,
+    Call, Carry, Delivery, DeliveryId, Outcome, Output, Peek, Reply, Settled, Settlement, Take,
+    Taken, Ticket, WorkerReply,
 };
 pub use dispatcher::{Decisions, Definitions, Dispatcher};
 pub use error::{DecodeError, QueueError, ReadError};

@@ -104,7 +104,7 @@ impl Policy {
         let get = Values(settings);
         let dead_letters = get.value("dead.letters", |text| (!text.is_empty()).then_some(text))?;
         let lease = |text| duration(text).filter(|it| LEASES.contains(it));
-        let window = |text| limit(text, HOUR_MS).filter(|_| text != "unlimited");
+        let window = |text| limit(text, "off", HOUR_MS);
         Ok(Self {
             queue: queue.to_owned(),
             start: get.value("start", start)?,
@@ -114,14 +114,15 @@ impl Policy {
             drops_dead_letters: dead_letters == "drop",
             dead_letter_topic: (!matches!(dead_letters, "keep" | "drop"))
                 .then(|| dead_letters.to_owned()),
-            dead_retention_ms: get.value("dead.retention", |text| limit(text, CENTURY_MS))?,
+            dead_retention_ms: get
+                .value("dead.retention", |text| limit(text, "unlimited", CENTURY_MS))?,
             order: get.value("order", order)?,
             parks: get.value("poison", |text| either(text, "park", "skip"))?,
             filter: match get.value("filter", Some)? {
                 "none" => Filter::default(),
                 text => Filter::parse(text)?,
             },
-            ttl_ms: get.value("ttl", |text| limit(text, CENTURY_MS))?,
+            ttl_ms: get.value("ttl", |text| limit(text, "none", CENTURY_MS))?,
             keeps_expired: get.value("expired", |text| either(text, "bury", "drop"))?,
             duplicate_window_ms: get.value("dedup.window", window)?,
             in_flight_max: get.value("max.in.flight", |text| number(text, 1..=100_000))?,
@@ -230,12 +231,9 @@ fn millis(text: &str, range: RangeInclusive<i64>) -> Option<i64> {
     i64::try_from(duration(text)?.as_millis()).ok().filter(|millis| range.contains(millis))
 }
 
-/// Parses a duration that can be switched off.
-fn limit(text: &str, millis_max: i64) -> Option<Option<i64>> {
-    match text {
-        "none" | "off" | "unlimited" => Some(None),
-        _ => millis(text, SECOND_MS..=millis_max).map(Some),
-    }
+/// Parses a duration, or the word `off` that stands for none.
+fn limit(text: &str, off: &str, millis_max: i64) -> Option<Option<i64>> {
+    if text == off { Some(None) } else { millis(text, SECOND_MS..=millis_max).map(Some) }
 }
 
 fn start(text: &str) -> Option<Start> {

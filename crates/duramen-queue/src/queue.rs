@@ -42,8 +42,6 @@ pub(crate) struct Queue {
     index: Index,
     /// The calls that wait for messages, oldest first.
     waiters: VecDeque<Waiter>,
-    /// When a worker last asked for messages.
-    asked_at: Option<Duration>,
     /// The recent message ids, once the queue has examined a record.
     duplicates: Option<Duplicates>,
     /// When the job may process its next message.
@@ -71,7 +69,6 @@ impl Queue {
             timer: None,
             policy: Arc::clone(policy),
             waiters: VecDeque::new(),
-            asked_at: None,
             duplicates: None,
             job_due: now.monotonic,
             first_offset: Offset::ZERO,
@@ -133,7 +130,6 @@ impl Queue {
     ) -> Result<Option<Reply>, CallError> {
         Ok(Some(match call {
             Call::Take(_) | Call::Watch(_) => {
-                self.asked_at = Some(round.now.monotonic);
                 self.waiters.push_back(Waiter::new(ticket, call, round.now.monotonic));
                 return Ok(None);
             }
@@ -159,7 +155,7 @@ impl Queue {
         }))
     }
 
-    /// Does the work that is due. Returns when there is more to do.
+    /// Does the work that is due. Returns the time of the next work.
     pub(crate) fn step(&mut self, round: &mut Round<'_>) -> Result<Option<Duration>, ReadError> {
         self.skip_trimmed(round);
         self.end_deleted(round);
@@ -168,7 +164,7 @@ impl Queue {
         self.expire_dead_letters(round);
         self.run_job(round)?;
         self.serve_waiters(round)?;
-        if !round.has_time(Phase::Prepare) {
+        if !round.has_budget(Phase::Prepare) {
             return Ok(Some(round.now.monotonic));
         }
         let times = [self.index.lease_check, self.dead_letters_due(round), self.waiters_due(round)];
@@ -186,7 +182,8 @@ impl Queue {
             return Ok(Reply::Reset { offset: last.offset, removed: last.removed });
         }
         let offset = round.resolve(to)?;
-        let open = self.ledger.messages.range(..offset).count() as u64;
+        let open =
+            self.ledger.messages.iter().take_while(|(open, _)| *open < offset).count() as u64;
         let removed = open + offset.distance_from(self.ledger.frontier);
         if let Some(request) = request {
             let resets = last.resets.wrapping_add(1);
@@ -206,7 +203,7 @@ impl Queue {
     }
 
     fn message(&self, offset: Offset) -> Option<Message> {
-        self.ledger.messages.get(&offset).copied()
+        self.ledger.messages.get(offset).copied()
     }
 
     /// Opens or changes a message.
@@ -260,12 +257,13 @@ impl Queue {
 fn plant_takeover_bugs(ledger: &mut Ledger) {
     let bugs = [Planted::ForgetDeliveries, Planted::ExpireAtTakeover, Planted::ForgetDue];
     let Some(bug) = bugs.into_iter().find(|bug| is_planted(*bug)) else { return };
-    for message in ledger.messages.values_mut() {
+    for (offset, &(mut message)) in ledger.messages.clone().iter() {
         match (bug, &mut message.state) {
             (Planted::ForgetDeliveries, _) => message.failures = 0,
             (Planted::ExpireAtTakeover, State::Leased { lease_ms }) => *lease_ms = 0,
             (Planted::ForgetDue, State::Waiting { .. }) => message.state = State::Ready,
             _ => {}
         }
+        ledger.messages.insert(offset, message);
     }
 }

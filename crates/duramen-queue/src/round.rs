@@ -5,7 +5,7 @@ use std::ops::Range;
 use duramen_record::PlainRecord;
 use duramen_types::{LedgerId, Offset, TopicPartition};
 
-use crate::call::{Reply, Response, Ticket};
+use crate::call::{Reply, Ticket, WorkerReply};
 use crate::error::{QueueError, ReadError};
 use crate::format::{Attachment, Change, Encoder, LedgerChange};
 use crate::limits;
@@ -45,12 +45,12 @@ pub(crate) struct Draft {
     /// only when it knows the entry's id.
     pub(crate) contents: EntryContents,
     pub(crate) replies: Vec<(Ticket, Result<Reply, QueueError>)>,
-    pub(crate) responses: Vec<Response>,
+    pub(crate) responses: Vec<WorkerReply>,
     work: usize,
 }
 
 impl Round<'_> {
-    pub(crate) const fn has_time(&self, phase: Phase) -> bool {
+    pub(crate) const fn has_budget(&self, phase: Phase) -> bool {
         self.draft.work + (self.records.loaded_bytes >> 10) < phase as usize * limits::PHASE_WORK
     }
 

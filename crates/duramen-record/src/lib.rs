@@ -35,5 +35,5 @@ pub use error::{BatchError, BuildError};
 pub use format::{Attributes, BatchHeader, ProducerStamp, restamp_producer, stamp};
 pub use limits::{BATCH_BYTES_MAX, HEADER_BYTES, RECORDS_MAX};
 pub use partitioner::{murmur2, partition_for_key};
-pub use plain::PlainRecord;
+pub use plain::{PlainRecord, overhead_bytes};
 pub use records::{HeaderRef, Headers, RecordView, Records, RecordsCursor};

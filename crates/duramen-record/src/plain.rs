@@ -108,6 +108,8 @@ fn content_bytes<'h>(
         + headers.map(|header| header.key.len() + len(header.value)).sum::<usize>()
 }
 
-const fn overhead_bytes(headers: usize) -> usize {
+/// What [`PlainRecord::memory_bytes`] counts besides the content of a record with some headers.
+#[must_use]
+pub const fn overhead_bytes(headers: usize) -> usize {
     128 + 64 * headers
 }

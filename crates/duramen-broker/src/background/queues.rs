@@ -8,8 +8,8 @@ use duramen_types::{FeatureLevel, LedgerId, TopicPartition};
 use tokio::time::sleep;
 
 use crate::local_node::LocalNode;
+use crate::parallel::in_parallel;
 use crate::queues::actor;
-use crate::queues::sources::in_parallel;
 use crate::{limits, metrics};
 
 /// Never returns.

@@ -17,21 +17,21 @@ use crate::queues::actor;
 use crate::{limits, produce};
 
 /// Executes a call at the partition's leader, which may be this node. Repeats the call for up to
-/// `patience` while there is no leader.
+/// `leader_wait` while there is no leader.
 pub(crate) async fn at_leader(
     local: &Arc<LocalNode>,
     id: TopicPartition,
     call: LeaderCall,
-    patience: Duration,
+    leader_wait: Duration,
 ) -> Result<Answer, BrokerError> {
-    route(local, id, &call, patience, || Box::pin(execute(local, id, call.clone()))).await
+    route(local, id, &call, leader_wait, || Box::pin(execute(local, id, call.clone()))).await
 }
 
 /// Answers the encoded call of another node.
 pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
     let result = match format::decode(call) {
         Ok(PeerCall::Leader(id, call)) => execute(local, id, call).await.map_err(Failure::from),
-        Ok(PeerCall::Responses(responses)) => {
+        Ok(PeerCall::WorkerReplies(responses)) => {
             responses.into_iter().for_each(|response| local.queues.respond(response));
             Ok(Answer::Received)
         }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_queue::{Call, Event, Explanation, QueueError, Reply, Response};
+use duramen_queue::{Call, Event, Explanation, QueueError, Reply, WorkerReply};
 use duramen_types::{
     ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, Sequence, TopicPartition,
 };
@@ -21,7 +21,7 @@ use crate::partition::Produced;
 pub(crate) enum PeerCall {
     Leader(TopicPartition, LeaderCall),
     /// Replies of workers for requests that wait at the called node.
-    Responses(Vec<Response>),
+    WorkerReplies(Vec<WorkerReply>),
 }
 
 /// A call that only the leader of a partition can execute. The caller has authorized it.
@@ -52,7 +52,7 @@ pub(crate) enum Answer {
 /// The errors that the calling node tells apart.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Failure {
-    /// The call had no effect. The node may be the leader.
+    /// The call had no effect. Contains the likely leader, if known.
     NotLeader(Option<NodeId>),
     UnknownOutcome,
     Overloaded,
@@ -141,4 +141,69 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
     postcard::from_bytes(bytes).map_err(|error| Failure::Invalid(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks that bytes decode to a value with this debug text, and that the value has these bytes.
+    #[track_caller]
+    fn check<T: DeserializeOwned + Serialize + std::fmt::Debug>(bytes: &[u8], text: &str) {
+        let value: T = decode(bytes).unwrap();
+        assert!(format!("{value:?}").contains(text), "{value:?}");
+        assert_eq!(encode(&value), bytes);
+    }
+
+    #[test]
+    fn calls_have_fixed_bytes() {
+        let calls: [(&[u8], _); 9] = [
+            (&[0, 1, 2, 3], "Queue(LedgerId(1), MetadataIndex(2), Describe)"),
+            (&[1, 1, 2], "History(LedgerId(1), Offset(2))"),
+            (&[2, 1, b'x'], "Produce(b\"x\")"),
+            (&[3, 0, 7, 1, 0], "Locate(Offset(Offset(7)), 1s)"),
+            (&[3, 1, 8, 1, 0], "Timestamp(4)"),
+            (&[3, 2, 1, 0], "LatestTimestamp"),
+            (&[3, 3, 1, 0], "First"),
+            (&[3, 4, 7, 1, 0], "Last(7)"),
+            (&[4, 1, 2], "Fetch(Offset(1), 2)"),
+        ];
+        for (call, text) in calls {
+            check::<PeerCall>(&[&[0; 18], call].concat(), text);
+        }
+        check::<PeerCall>(&[1, 0], "WorkerReplies([])");
+    }
+
+    #[test]
+    fn answers_have_fixed_bytes() {
+        check::<Answer>(&[0, 1, 1], "Queue(Available(true))");
+        let produced = "base_offset: Offset(1), last_offset: Offset(2), append_time: Timestamp(3), \
+            leader_epoch: Term(4), log_start_offset: Offset(5), duplicate: true, \
+            synced_replicas: 2, replicas: 3";
+        check::<Answer>(&[2, 1, 2, 6, 4, 5, 1, 2, 3], produced);
+        check::<Answer>(&[3, 7, 1], "Located { offset: Offset(7), has_records: true }");
+        let fetched = "Term(1), log_start_offset: Offset(2), high_watermark: Offset(3), \
+            start_offset: Offset(4), next_offset: Offset(5), batches: []";
+        check::<Answer>(&[&[4; 17][..], &[1, 2, 3, 4, 5, 0]].concat(), fetched);
+        check::<Answer>(&[5], "Received");
+    }
+
+    #[test]
+    fn failures_have_fixed_bytes() {
+        let failures: [(&[u8], _); 12] = [
+            (&[0, 1, 7], "NotLeader(Some(NodeId(7)))"),
+            (&[1], "UnknownOutcome"),
+            (&[2], "Overloaded"),
+            (&[3], "DiskFull"),
+            (&[4, 1, 2], "found: Sequence(1), expected: Sequence(2)"),
+            (&[5, 1], "ProducerFenced"),
+            (&[6], "UnknownProducer"),
+            (&[7], "TooManyProducers"),
+            (&[8, 1, 2, 3], "OffsetOutOfRange"),
+            (&[9, 0], "Queue(UnknownLedger)"),
+            (&[10, 0], "Invalid"),
+            (&[11, 0], "Storage"),
+        ];
+        failures.into_iter().for_each(|(bytes, text)| check::<Failure>(bytes, text));
+    }
 }

@@ -18,7 +18,7 @@ use crate::limits;
 use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::partition::Produced;
 use crate::produce::{ProducePayload, ProduceRequest, effective_timeout};
-use crate::queues::sources::find_fresh;
+use crate::refresh::find_fresh;
 
 impl Broker {
     /// Appends records to a partition, and forwards them if another node leads it.

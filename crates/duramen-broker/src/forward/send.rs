@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_net::ChannelError;
 use duramen_net::limits::MESSAGE_BYTES_MAX;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
@@ -32,15 +33,15 @@ pub(crate) async fn produce(
 }
 
 /// Sends a call to the leader of a partition, or runs `here` if this node leads it. Repeats the
-/// call for up to `patience` while there is no leader.
+/// call for up to `leader_wait` while there is no leader.
 pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
     local: &LocalNode,
     id: TopicPartition,
     call: &LeaderCall,
-    patience: Duration,
+    leader_wait: Duration,
     here: impl Fn() -> F,
 ) -> Result<Answer, BrokerError> {
-    let deadline = Instant::now() + patience;
+    let deadline = Instant::now() + leader_wait;
     let (mut may_redirect, mut error) = (true, BrokerError::NoLeader);
     loop {
         let result = match choose_node(local, id) {
@@ -86,7 +87,7 @@ pub(crate) async fn send(
     let address = local.host.node_address(node).ok_or(Failure::NotLeader(None))?;
     let wait = match &call {
         PeerCall::Leader(_, call) => call.wait(),
-        PeerCall::Responses(_) => Duration::ZERO,
+        PeerCall::WorkerReplies(_) => Duration::ZERO,
     };
     let channel = local.peers.channel(&local.env, node, &address, !wait.is_zero());
     let mut client = PeerServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -94,6 +95,10 @@ pub(crate) async fn send(
     let calling = client.forward(pb::ForwardRequest { cluster_id, call: format::encode(&call) });
     match tokio::time::timeout(wait + limits::LEADER_CALL_TIMEOUT, calling).await {
         Ok(Ok(response)) => format::decode(&response.into_inner().result)?,
-        Ok(Err(_)) | Err(_) => Err(Failure::UnknownOutcome),
+        Ok(Err(status)) => match ChannelError::of(&status) {
+            Some(ChannelError::Lost { .. }) | None => Err(Failure::UnknownOutcome),
+            Some(_not_sent) => Err(Failure::NotLeader(None)),
+        },
+        Err(_) => Err(Failure::UnknownOutcome),
     }
 }

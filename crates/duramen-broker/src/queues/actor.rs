@@ -34,6 +34,11 @@ pub(crate) async fn call(
 ) -> Result<Reply, BrokerError> {
     call.check()?;
     local.metadata().wait_for(MetadataIndex::new(ledger.get())).await?;
+    // The worker should try other partitions while this one cannot commit.
+    let is_stalled = || local.replicas.get(id).is_some_and(|it| it.group.is_disk_behind());
+    if matches!(call, Call::Take(_) | Call::Watch(_)) && is_stalled() {
+        return Err(BrokerError::Overloaded);
+    }
     let bytes = match &call {
         Call::Settle(all) => {
             all.iter().map(|it| size_of::<Settlement>() + it.outcome.bytes()).sum()

@@ -10,12 +10,13 @@ use duramen_metadata::{
 use duramen_queue::{Policy, Setting};
 use duramen_types::QueueId;
 
-use super::sources::{OpenQueue, Source, in_parallel};
+use super::sources::{OpenQueue, Source};
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::local_node::LocalNode;
+use crate::parallel::in_parallel;
 use crate::topics::refused;
 
 /// The topics and settings of a new queue, or their changes.
@@ -78,7 +79,7 @@ impl Broker {
         if GroupName::new(&edit.name).is_none() {
             return Err(BrokerError::invalid(
                 "queue",
-                "must have 1 to 255 bytes of printable text",
+                "must have 1 to 249 bytes of printable text",
             ));
         }
         let change = self.plan(caller, &edit, QueueId::new(self.or_random(request_id))).await?;

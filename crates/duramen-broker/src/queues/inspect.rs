@@ -3,13 +3,14 @@
 use duramen_queue::{Call, Event, Explanation, Filter, Peek, Peeked, Reply, Status, Summary};
 use duramen_types::Offset;
 
-use super::sources::{MessageId, Source, in_parallel};
+use super::sources::{MessageId, Source};
 use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::limits;
+use crate::parallel::in_parallel;
 
 /// Selects messages to show.
 #[derive(Clone, Debug, Default)]

@@ -8,11 +8,12 @@ use duramen_queue::{
 use duramen_types::Offset;
 use tokio::time::Instant;
 
-use super::sources::{MessageId, OpenQueue, Source, in_parallel};
+use super::sources::{MessageId, OpenQueue, Source};
 use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::parallel::in_parallel;
 
 /// Asks for a redrive or drop.
 #[derive(Clone, Debug)]

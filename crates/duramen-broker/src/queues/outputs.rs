@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_env::TaskHandle;
-use duramen_queue::{Response, SendOutcome, Sending};
+use duramen_queue::{SendOutcome, Sending, WorkerReply};
 use duramen_types::{NodeId, TopicPartition};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -28,7 +28,7 @@ impl Outputs {
         Self { local, sendings: FuturesUnordered::new(), responses: Vec::new() }
     }
 
-    pub(super) fn send(&mut self, sendings: Vec<Sending>, responses: Vec<Response>) {
+    pub(super) fn send(&mut self, sendings: Vec<Sending>, responses: Vec<WorkerReply>) {
         let (tasks, own) = (&self.local.env.tasks, self.local.host.identity().node);
         for sending in sendings {
             let destination = sending.destination;
@@ -38,8 +38,8 @@ impl Outputs {
             self.sendings.push(outcome.boxed());
         }
         self.responses.retain(|task| !task.is_finished());
-        let has_room = self.responses.len() < limits::RESPONSE_CALLS;
-        let mut by_node: BTreeMap<NodeId, Vec<Response>> = BTreeMap::new();
+        let has_room = self.responses.len() < limits::REPLY_CALLS;
+        let mut by_node: BTreeMap<NodeId, Vec<WorkerReply>> = BTreeMap::new();
         for response in responses {
             if response.node == own {
                 self.local.queues.respond(response);
@@ -50,7 +50,7 @@ impl Outputs {
             }
         }
         for (node, responses) in by_node {
-            let (local, call) = (Arc::clone(&self.local), PeerCall::Responses(responses));
+            let (local, call) = (Arc::clone(&self.local), PeerCall::WorkerReplies(responses));
             // If the replies are lost, their requests time out.
             let sending = async move { drop(send::send(&local, node, call).await) };
             self.responses.push(tasks.critical("queue-replies", sending));

@@ -13,7 +13,7 @@ use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use super::actor::release;
-use super::settle::Receipt;
+use super::format::Receipt;
 use super::sources::{OpenQueue, Source};
 use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
@@ -89,8 +89,8 @@ impl Broker {
                 Ok(None) if Instant::now() >= deadline => return Ok(None),
                 Ok(None) => answered_at = Instant::now(),
                 Err(error) => {
-                    let may_pass = matches!(error.kind(), ErrorKind::Retry | ErrorKind::Fenced);
-                    if !may_pass || answered_at.elapsed() >= limits::LEADER_WAIT {
+                    let is_transient = matches!(error.kind(), ErrorKind::Retry | ErrorKind::Fenced);
+                    if !is_transient || answered_at.elapsed() >= limits::LEADER_WAIT {
                         return Err(error);
                     }
                     tokio::time::sleep(limits::FORWARD_RETRY).await;
@@ -161,7 +161,7 @@ impl Search<'_> {
         let watch = |source| self.is_available(source, deadline);
         let mut unwatched = sources.iter();
         let mut watches = futures::stream::FuturesUnordered::new();
-        watches.extend(unwatched.by_ref().take(limits::PARTITIONS_IN_PARALLEL).map(watch));
+        watches.extend(unwatched.by_ref().take(limits::PARTITIONS_WATCHED).map(watch));
         let mut result = Err(BrokerError::NoLeader);
         while let Some((source, available)) = watches.next().await {
             if matches!(available, Ok(true)) {

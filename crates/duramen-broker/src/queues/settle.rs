@@ -3,29 +3,18 @@
 use std::collections::BTreeMap;
 
 use duramen_queue::limits::{CALL_MESSAGES_MAX, SETTLE_BYTES_MAX};
-use duramen_queue::{
-    Call, DeliveryId, Destination, Outcome, Output, QueueError, Reply, Settled, Settlement,
-};
+use duramen_queue::{Call, Destination, Outcome, Output, QueueError, Reply, Settled, Settlement};
 use duramen_record::PlainRecord;
-use duramen_types::{LedgerId, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
+use duramen_types::{PartitionId, Timestamp, TopicPartition};
 
-use super::sources::{find_fresh, in_parallel};
+use super::format::Receipt;
 use super::view::destination;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-
-/// Identifies a delivery in the whole cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Receipt {
-    /// The message's partition.
-    pub partition: TopicPartition,
-    /// The queue's ledger in the partition.
-    pub ledger: LedgerId,
-    /// The delivery.
-    pub delivery: DeliveryId,
-}
+use crate::parallel::in_parallel;
+use crate::refresh::find_fresh;
 
 /// Where a worker sends an output.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,34 +23,6 @@ pub struct OutputTopic {
     pub topic: String,
     /// `None` chooses by the record's key, or else by the partition of the settled message.
     pub partition: Option<PartitionId>,
-}
-
-impl Receipt {
-    /// The size of an encoded receipt.
-    pub const BYTES: usize = 44;
-
-    /// Appends the opaque form that clients receive.
-    pub fn encode(&self, to: &mut impl bytes::BufMut) {
-        to.put_slice(self.partition.topic.as_bytes());
-        to.put_u32(self.partition.partition.get());
-        to.put_u64(self.ledger.get());
-        to.put_u32(self.delivery.resets);
-        to.put_u64(self.delivery.offset.get());
-        to.put_u32(self.delivery.number);
-    }
-
-    /// Decodes the result of [`Self::encode`].
-    #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        use bytes::Buf as _;
-        let (topic, mut rest) = bytes.split_first_chunk().filter(|_| bytes.len() == Self::BYTES)?;
-        let (topic, partition) = (TopicId::from_bytes(*topic), PartitionId::new(rest.get_u32()));
-        let ledger = LedgerId::new(rest.get_u64());
-        let (resets, offset, number) =
-            (rest.get_u32(), Offset::new(rest.get_u64()), rest.get_u32());
-        let delivery = DeliveryId { resets, offset, number };
-        Some(Self { partition: TopicPartition { topic, partition }, ledger, delivery })
-    }
 }
 
 impl Broker {

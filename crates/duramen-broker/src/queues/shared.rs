@@ -6,11 +6,10 @@ use std::sync::{Arc, Mutex};
 
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
-use duramen_queue::{Call, Reply, Response};
+use duramen_queue::{Call, Reply, WorkerReply};
 use duramen_record::PlainRecord;
 use duramen_types::{LedgerId, Offset, Term};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::Instant;
 
 use crate::error::BrokerError;
 use crate::{limits, metrics};
@@ -24,8 +23,6 @@ pub(crate) struct NodeQueues {
     pub(super) call_bytes: Arc<Semaphore>,
     /// The requests that wait for the reply of a worker.
     pub(super) requests: Mutex<BTreeMap<u64, oneshot::Sender<PlainRecord>>>,
-    /// When the last refresh of the metadata began.
-    pub(super) refreshed_at: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Default for NodeQueues {
@@ -34,14 +31,13 @@ impl Default for NodeQueues {
             cache_bytes: Arc::default(),
             call_bytes: Arc::new(Semaphore::new(limits::DISPATCHER_BYTES_MAX)),
             requests: Mutex::default(),
-            refreshed_at: tokio::sync::Mutex::default(),
         }
     }
 }
 
 impl NodeQueues {
     /// Passes a worker's reply to the request that waits for it.
-    pub(crate) fn respond(&self, response: Response) {
+    pub(crate) fn respond(&self, response: WorkerReply) {
         let waiting = lock(&self.requests).remove(&response.request);
         if waiting.is_none_or(|waiting| waiting.send(response.record).is_err()) {
             metrics::late_reply();

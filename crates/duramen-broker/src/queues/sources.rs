@@ -3,12 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_metadata::{Command, Queue, State, Topic};
+use duramen_metadata::{Queue, Topic};
 use duramen_queue::{Call, Outcome, Reply, Settlement, Summary};
 use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicPartition};
-use futures::StreamExt as _;
-use futures::future::BoxFuture;
-use tokio::time::Instant;
 
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
@@ -17,6 +14,7 @@ use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::limits;
 use crate::local_node::LocalNode;
+use crate::refresh::find_fresh;
 
 /// A partition that a queue reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +107,7 @@ impl OpenQueue<'_> {
         &self,
         (id, ledger): (TopicPartition, LedgerId),
         call: Call,
-        patience: Duration,
+        leader_wait: Duration,
     ) -> Result<Reply, BrokerError> {
         call.check()?;
         // Workers do not wait for the leader's metadata, unless it must find the topic of a reply.
@@ -120,7 +118,8 @@ impl OpenQueue<'_> {
             Call::Take(_) | Call::Watch(_) | Call::Settle(_) => MetadataIndex::ZERO,
             _ => self.local.metadata().applied(),
         };
-        match at_leader(self.local, id, LeaderCall::Queue(ledger, index, call), patience).await? {
+        match at_leader(self.local, id, LeaderCall::Queue(ledger, index, call), leader_wait).await?
+        {
             Answer::Queue(reply) => Ok(reply),
             _ => Err(BrokerError::UnexpectedAnswer),
         }
@@ -142,44 +141,6 @@ impl Source {
     pub(super) fn message(&self, offset: Offset) -> MessageId {
         MessageId { topic: self.topic.to_string(), partition: self.id.partition, offset }
     }
-}
-
-/// Runs one call for each partition, a limited number at a time. The results keep their order.
-pub(crate) fn in_parallel<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
-    calls: impl IntoIterator<Item = F>,
-) -> BoxFuture<'a, Vec<T>> {
-    let calls: Vec<F> = calls.into_iter().collect();
-    Box::pin(futures::stream::iter(calls).buffered(limits::PARTITIONS_IN_PARALLEL).collect())
-}
-
-/// Looks something up in the metadata. If it is missing, another node may have created it a moment
-/// ago, so this node catches up and looks again.
-pub(crate) async fn find_fresh<T>(
-    local: &LocalNode,
-    find: impl Fn(&State) -> Option<T>,
-) -> Result<Option<T>, BrokerError> {
-    if let Some(found) = find(&local.metadata().state()) {
-        return Ok(Some(found));
-    }
-    let refreshed = tokio::time::timeout(limits::METADATA_WAIT, Box::pin(refresh(local))).await;
-    refreshed.map_err(|_| BrokerError::Deadline(limits::METADATA_WAIT))??;
-    Ok(find(&local.metadata().state()))
-}
-
-/// Commits an empty command and waits for it. Calls that arrive together share one command.
-async fn refresh(local: &LocalNode) -> Result<(), BrokerError> {
-    let arrived = Instant::now();
-    let mut refreshed_at = local.queues.refreshed_at.lock().await;
-    if let Some(last) = *refreshed_at {
-        if last > arrived {
-            return Ok(());
-        }
-        tokio::time::sleep_until(last + limits::REFRESH_INTERVAL).await;
-    }
-    let started = Instant::now();
-    local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
-    *refreshed_at = Some(started);
-    Ok(())
 }
 
 fn shown(name: &str) -> String {

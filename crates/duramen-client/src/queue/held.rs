@@ -58,6 +58,8 @@ pub(super) struct Held {
     /// Moving average of a handler's time per message.
     message_time: Option<Duration>,
     extend_at: Option<Instant>,
+    /// Whether the last response had a message that may crash the worker.
+    got_suspect: bool,
     /// Set when the worker stops: the time at which running handlers are canceled.
     grace_end: Option<Instant>,
 }
@@ -89,6 +91,7 @@ impl Held {
             started: 0,
             message_time: None,
             extend_at: None,
+            got_suspect: false,
             grace_end: None,
         }
     }
@@ -126,7 +129,11 @@ impl Held {
         // Refilling only a half-empty buffer avoids many small calls.
         let is_low = self.prefetched.len() <= prefetch / 2
             && self.prefetched_bytes <= options.prefetch_bytes / 2;
-        (wanted > 0 && is_low && !self.unsent.is_full()).then(|| ReceiveOptions {
+        (wanted > 0
+            && !(self.got_suspect && self.holds_suspect())
+            && is_low
+            && !self.unsent.is_full())
+        .then(|| ReceiveOptions {
             max_messages: wanted.min(limits::CALL_MESSAGES),
             max_wait: limits::WORKER_WAIT,
             max_bytes: options.prefetch_bytes - self.prefetched_bytes,
@@ -138,6 +145,7 @@ impl Held {
     /// Adds the messages of one response.
     pub(super) fn received(&mut self, messages: Vec<Message>) {
         let Some(lease) = messages.first().map(|first| &first.receipt.lease) else { return };
+        self.got_suspect = lease.is_suspect;
         self.extend_by(lease.start + lease.length / 3);
         self.prefetched_bytes += messages.iter().map(Message::bytes).sum::<usize>();
         self.prefetched.extend(messages);
@@ -251,7 +259,26 @@ impl Held {
 
     /// Returns when [`tick`](Self::tick) has work to do.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.next_cancel().map(|(due, ..)| due).into_iter().chain(self.extend_at).min()
+        let oldest = self.prefetched.front().map(|message| message.receipt.lease.start);
+        let release_at = oldest.map(|start| start + self.prefetched_age_max());
+        [self.next_cancel().map(|(due, ..)| due), release_at, self.extend_at]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// How long a message may wait for a handler before it is released for other workers.
+    fn prefetched_age_max(&self) -> Duration {
+        let timeout = self.options.handler_timeout.min(limits::FOREVER);
+        self.options.prefetch.map_or(limits::PREFETCHED_AGE_MAX, |_| timeout)
+    }
+
+    /// Whether a message that may crash the worker is not settled yet. It is always the newest one.
+    fn holds_suspect(&self) -> bool {
+        let newest = self.prefetched.back().map(|message| &message.receipt);
+        let newest = newest.or_else(|| self.running.values().next_back()?.receipts.first());
+        newest.is_some_and(|receipt| receipt.lease.is_suspect)
+            || self.unsent.outcomes().any(|it| it.lease.is_suspect)
     }
 
     /// Cancels overdue handlers and extends leases.
@@ -259,15 +286,18 @@ impl Held {
         while let Some((_, id, reason)) = self.next_cancel().filter(|(due, ..)| *due <= now) {
             self.handled(id, Err(reason.to_owned()), now);
         }
+        let age_max = self.prefetched_age_max();
+        let is_busy = self.running.len() >= self.options.concurrency;
+        if is_busy && self.release_while(|message| now - message.receipt.lease.start >= age_max) > 0
+        {
+            // The handlers have become slower than their average.
+            self.message_time = None;
+        }
+
         if self.extend_at.take_if(|due| *due <= now).is_none() {
             return;
         }
         let timeout = self.options.handler_timeout;
-        let age_max = self.options.prefetch.map_or(limits::PREFETCHED_AGE_MAX, |_| timeout);
-        if self.release_while(|message| now - message.receipt.lease.start >= age_max) > 0 {
-            // The handlers have become slower than their average.
-            self.message_time = None;
-        }
         let prefetched = self.prefetched.iter().map(|message| &message.receipt);
         let running = self.running.values().flat_map(|running| &running.receipts);
         let unsent = self

@@ -37,6 +37,7 @@ impl Message {
             place: Place::new(&response.topic, response.partition),
             start: now.min(started + Duration::from_millis(response.waited_ms.into())),
             length: Duration::from_millis(response.lease_ms.into()),
+            is_suspect: response.is_suspect,
         });
         if lease.length < limits::LEASE_MIN && !response.messages.is_empty() {
             return Err(ClientError::Protocol { what: "lease under one second" });
@@ -165,7 +166,7 @@ impl Settled {
     /// Sets the record for the address in the message's header `reply-to`. Requires
     /// [`done`](Self::done).
     pub fn reply(mut self, record: ProducerRecord) -> Self {
-        self.0.reply = Some(wire_record(record));
+        self.0.reply = Some(Box::new(wire_record(record)));
         self
     }
 }
@@ -226,6 +227,8 @@ pub(super) struct Lease {
     /// The leader started the lease at this time or later.
     pub(super) start: Instant,
     pub(super) length: Duration,
+    /// Whether the only message may crash its worker.
+    pub(super) is_suspect: bool,
 }
 
 /// A partition of a topic.
@@ -288,7 +291,7 @@ pub(super) fn count_for_call<'a>(settlements: impl Iterator<Item = &'a v1::Settl
 /// Returns the size that a node counts against the limit of a call.
 pub(super) fn settlement_bytes(settlement: &v1::Settlement) -> usize {
     let outputs = settlement.outputs.iter().filter_map(|output| output.record.as_ref());
-    let records = outputs.chain(&settlement.reply).map(|record| {
+    let records = outputs.chain(settlement.reply.as_deref()).map(|record| {
         let headers = record.headers.iter().map(|header| (&header.key, &header.value));
         record_bytes([&record.key, &record.value], headers)
     });
@@ -297,9 +300,12 @@ pub(super) fn settlement_bytes(settlement: &v1::Settlement) -> usize {
 
 fn record_bytes<'a>(
     [key, value]: [&Option<Bytes>; 2],
-    headers: impl Iterator<Item = (&'a String, &'a Option<Bytes>)>,
+    headers: impl ExactSizeIterator<Item = (&'a String, &'a Option<Bytes>)>,
 ) -> usize {
     let length = |field: &Option<Bytes>| field.as_ref().map_or(0, Bytes::len);
-    let headers = headers.map(|(key, value)| limits::HEADER_OVERHEAD + key.len() + length(value));
-    limits::RECORD_OVERHEAD + length(key) + length(value) + headers.sum::<usize>()
+    let headers = headers.map(|(key, value)| key.len() + length(value));
+    duramen_record::overhead_bytes(headers.len())
+        + length(key)
+        + length(value)
+        + headers.sum::<usize>()
 }

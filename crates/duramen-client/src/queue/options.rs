@@ -95,7 +95,7 @@ impl WorkOptions {
 
     pub(super) fn validate(&self) -> Result<(), ClientError> {
         let concurrency = 1..=limits::CONCURRENCY_LIMIT;
-        check(concurrency.contains(&self.concurrency), "concurrency", "from 1 to 100,000")?;
+        check(concurrency.contains(&self.concurrency), "concurrency", "must be from 1 to 100,000")?;
         check_count(self.batch_messages, "batch_messages")?;
         check(self.prefetch_bytes > 0, "prefetch_bytes", "must be greater than zero")?;
         check(!self.handler_timeout.is_zero(), "handler_timeout", "must be greater than zero")?;
@@ -164,7 +164,7 @@ impl ReceiveOptions {
 
     pub(super) fn validate(&self) -> Result<(), ClientError> {
         check_count(self.max_messages, "max_messages")?;
-        check(self.max_wait <= limits::RECEIVE_WAIT_MAX, "max_wait", "at most 60 s")?;
+        check(self.max_wait <= limits::RECEIVE_WAIT_MAX, "max_wait", "must be at most 60 s")?;
         check(self.max_bytes > 0, "max_bytes", "must be greater than zero")?;
         check_lease(self.lease, self.worker.as_deref())
     }
@@ -287,11 +287,19 @@ pub(super) fn check(
 }
 
 fn check_count(messages: usize, option: &'static str) -> Result<(), ClientError> {
-    check((1..=limits::CALL_MESSAGES).contains(&messages), option, "from 1 to 10,000")
+    check((1..=limits::CALL_MESSAGES).contains(&messages), option, "must be from 1 to 10,000")
 }
 
 fn check_lease(length: Option<Duration>, worker: Option<&str>) -> Result<(), ClientError> {
     let valid = limits::LEASE_MIN..=limits::LEASE_MAX;
-    check(length.is_none_or(|length| valid.contains(&length)), "lease", "from 1 s to 12 h")?;
-    check(worker.map_or(0, str::len) <= limits::WORKER_NAME_BYTES, "worker", "at most 255 bytes")
+    check(
+        length.is_none_or(|length| valid.contains(&length)),
+        "lease",
+        "must be from 1 s to 12 h",
+    )?;
+    check(
+        worker.map_or(0, str::len) <= limits::WORKER_NAME_BYTES,
+        "worker",
+        "must be at most 255 bytes",
+    )
 }

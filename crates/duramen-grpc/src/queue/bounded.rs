@@ -145,7 +145,8 @@ mod tests {
     /// Returns a request with four nested messages and the given numbers of headers.
     fn settle(in_output: usize, in_reply: usize) -> v1::SettleRequest {
         let outputs = vec![v1::Output { record: record(in_output), ..Default::default() }];
-        let settlement = v1::Settlement { outputs, reply: record(in_reply), ..Default::default() };
+        let settlement =
+            v1::Settlement { outputs, reply: record(in_reply).map(Box::new), ..Default::default() };
         v1::SettleRequest { queue: "mail".to_owned(), settlements: vec![settlement] }
     }
 

@@ -66,6 +66,7 @@ fn response(received: Received) -> Charged<v1::ReceiveResponse> {
         partition: source.id.partition.get(),
         lease_ms: millis(taken.lease),
         waited_ms: millis(taken.waited),
+        is_suspect: taken.is_suspect,
     };
     Charged { message, charge: Some(Arc::new(charge)) }
 }
@@ -94,7 +95,7 @@ fn settlement(wire: v1::Settlement) -> Result<(Receipt, Outcome<OutputTopic>), B
     let outcome = match known("outcome", wire.outcome)? {
         v1::Outcome::Done => Outcome::Done {
             outputs: wire.outputs.into_iter().map(output).collect::<Result<_, _>>()?,
-            reply: wire.reply.map(record_from_wire).map(Box::new),
+            reply: wire.reply.map(|reply| Box::new(record_from_wire(*reply))),
         },
         _ if !wire.outputs.is_empty() || wire.reply.is_some() => {
             return Err(invalid("outcome", "must be DONE if there are outputs or a reply"));
@@ -145,7 +146,10 @@ mod tests {
         let (retry, reply) = (v1::Outcome::Retry.into(), Some(v1::Record::default()));
         for (wire, expected) in [
             (v1::Settlement { outcome: 99, ..done.clone() }, "outcome"),
-            (v1::Settlement { outcome: retry, reply, ..done.clone() }, "outcome"),
+            (
+                v1::Settlement { outcome: retry, reply: reply.map(Box::new), ..done.clone() },
+                "outcome",
+            ),
             (v1::Settlement { outputs: vec![v1::Output::default()], ..done.clone() }, "record"),
             (v1::Settlement { receipt: done.receipt.slice(1..), ..done }, "receipt"),
         ] {

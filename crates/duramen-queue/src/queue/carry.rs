@@ -20,9 +20,9 @@ impl Queue {
     ) -> Result<Option<Offset>, ReadError> {
         round.offsets.start = round.offsets.start.max(carry.start_offset).min(round.offsets.end);
         self.skip_trimmed(round);
-        let offsets = self.ledger.messages.range(carry.from..).map(|(offset, _)| *offset);
+        let offsets = self.ledger.messages.starting_at(carry.from).map(|(offset, _)| offset);
         for offset in offsets.take_while(|offset| *offset < carry.start_offset) {
-            if !round.has_time(Phase::Calls) {
+            if !round.has_budget(Phase::Calls) {
                 return Ok(Some(offset));
             }
             round.spend(1);
@@ -48,6 +48,11 @@ impl Queue {
         let start = round.offsets.start;
         let skipped = start.distance_from(self.ledger.frontier);
         if skipped > 0 {
+            let (queue, (topic, partition)) = (&self.policy.queue, round.partition.name());
+            tracing::warn!(
+                queue, topic, %partition, records = skipped,
+                "records were deleted before their delivery: see retention.hold.bytes"
+            );
             self.write(round, LedgerChange::Count(End::Trimmed, skipped));
             self.write(round, LedgerChange::Frontier(start));
         }
@@ -55,8 +60,9 @@ impl Queue {
 
     /// Ends the open messages whose records a client has deleted.
     pub(super) fn end_deleted(&mut self, round: &mut Round<'_>) {
-        while round.has_time(Phase::Prepare)
-            && let Some((&offset, _)) = self.ledger.messages.range(..self.first_offset).next()
+        while round.has_budget(Phase::Prepare)
+            && let Some(offset) =
+                self.ledger.messages.first().filter(|first| *first < self.first_offset)
         {
             self.end(round, offset, End::Trimmed);
         }

@@ -42,7 +42,7 @@ impl Queue {
 
     /// Adds copies of new dead letters to the outbox. The dead letters stay in the ledger.
     pub(super) fn copy_dead_letters(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
-        while round.has_time(Phase::Prepare)
+        while round.has_budget(Phase::Prepare)
             && round.has_outbox_room()
             && let Some(&offset) = self.index.uncopied.first()
             && let Some(message) = self.message(offset)
@@ -68,7 +68,7 @@ impl Queue {
     }
 
     pub(super) fn expire_dead_letters(&mut self, round: &mut Round<'_>) {
-        while round.has_time(Phase::Prepare)
+        while round.has_budget(Phase::Prepare)
             && let Some((time, offset)) = self.next_expiry()
             && time < round.now.reached
         {
@@ -76,14 +76,14 @@ impl Queue {
         }
     }
 
-    /// Returns when `dead.retention` ends for the oldest dead letter, unless it needs a copy first.
+    /// Returns the time at which `dead.retention` ends for the oldest dead letter, unless it needs a copy first.
     fn next_expiry(&self) -> Option<(Timestamp, Offset)> {
         let (at, offset) = self.index.dead.first()?;
         let time = at.saturating_add_millis(self.policy.dead_retention_ms?);
         (!self.index.uncopied.contains(offset)).then_some((time, *offset))
     }
 
-    /// Returns when the dead letters need the next round.
+    /// Returns the time at which the dead letters need the next round.
     pub(super) fn dead_letters_due(&self, round: &Round<'_>) -> Option<Duration> {
         let soon = round.now.monotonic + JOB_STEP;
         let expiry = self.next_expiry().map(|(time, _)| round.now.check_at(time));
@@ -100,7 +100,7 @@ impl Queue {
         let filter = Filter::parse(&selection.filter)?;
         let mut counted = Counted::default();
         while let Some((offset, message)) = self.next_dead_letter(&selection) {
-            if !round.has_time(Phase::Prepare) {
+            if !round.has_budget(Phase::Prepare) {
                 return Ok(Counted { next: Some(offset), ..counted });
             }
             if self.matches(round, offset, &filter)? {
@@ -149,7 +149,7 @@ impl Queue {
         let Some(mut job) = job.cloned() else { return Ok(()) };
         let filter = Filter::parse(&job.selection.filter).map_err(ReadError::new)?;
         self.job_due = self.job_due.max(now.saturating_sub(JOB_CATCH_UP));
-        while job.state == JobState::Running && round.has_time(Phase::Prepare) {
+        while job.state == JobState::Running && round.has_budget(Phase::Prepare) {
             let next = self.next_dead_letter(&job.selection).filter(|_| job.processed < job.total);
             let Some((offset, message)) = next else {
                 job.state = JobState::Finished;
@@ -208,10 +208,10 @@ impl Queue {
     }
 
     fn next_dead_letter(&self, selection: &Selection) -> Option<(Offset, Message)> {
-        let messages = self.ledger.messages.range(selection.offsets.start..);
-        let mut messages = messages.take_while(|(offset, _)| **offset < selection.offsets.end);
+        let messages = self.ledger.messages.starting_at(selection.offsets.start);
+        let mut messages = messages.take_while(|(offset, _)| *offset < selection.offsets.end);
         let found = messages.find(|(_, message)| matches!(message.state, State::Dead { .. }));
-        found.map(|(offset, message)| (*offset, *message))
+        found.map(|(offset, message)| (offset, *message))
     }
 
     /// Whether the record of a message matches a filter.

@@ -103,10 +103,10 @@ impl Queue {
     fn is_behind(&self, round: &Round<'_>) -> bool {
         let has_backlog = self.ledger.frontier < round.offsets.end && self.has_room(round);
         let may_examine = has_backlog && self.index.ready.is_empty() && self.lease_room() > 0;
-        may_examine || !round.has_time(Phase::Prepare)
+        may_examine || !round.has_budget(Phase::Prepare)
     }
 
-    /// Returns when the waiting calls need the next round.
+    /// Returns the time at which the waiting calls need the next round.
     pub(super) fn waiters_due(&self, round: &Round<'_>) -> Option<Duration> {
         let now = round.now.monotonic;
         let deadline = self.waiters.iter().map(|waiter| waiter.deadline).min()?;
@@ -125,9 +125,9 @@ impl Queue {
         [Some(deadline), next, is_full.then_some(now + ROOM_INTERVAL)].into_iter().flatten().min()
     }
 
-    /// Makes the waiting messages ready that are due.
+    /// Marks due messages as ready.
     fn promote_due(&mut self, round: &mut Round<'_>) {
-        while round.has_time(Phase::Prepare)
+        while round.has_budget(Phase::Prepare)
             && let Some(&(due, offset)) = self.index.waiting.first()
             && due < round.now.reached
             && let Some(message) = self.message(offset)
@@ -147,11 +147,12 @@ impl Queue {
         let takes_suspect = !self.index.suspect_holders.contains(take.worker.as_str());
         let lease = take.lease.unwrap_or(self.policy.lease);
         let count = take.messages_max.min(self.lease_room());
-        let (mut deliveries, mut bytes) = (Vec::new(), 0);
-        while deliveries.len() < count && round.has_time(Phase::Deliver) {
-            let suspect = self.index.suspects.first().copied();
+        let (mut bytes, mut is_suspect) = (0, false);
+        let mut deliveries = Vec::with_capacity(count.min(self.index.ready.len()));
+        while !is_suspect && deliveries.len() < count && round.has_budget(Phase::Deliver) {
+            let suspect = self.index.suspects.first();
             let suspect = suspect.filter(|_| takes_suspect && deliveries.is_empty());
-            let Some(offset) = suspect.or_else(|| self.index.ready.first().copied()) else { break };
+            let Some(offset) = suspect.or_else(|| self.index.ready.first()) else { break };
             let Some(mut message) = self.message(offset) else { break };
             let Some(StoredRecord { record, .. }) = self.deliverable(round, offset, message)?
             else {
@@ -170,14 +171,12 @@ impl Queue {
             let resets = self.ledger.origin.resets;
             let id = DeliveryId { resets, offset, number: message.deliveries };
             deliveries.push(Delivery { id, attempt: message.failures.saturating_add(1), record });
-            if suspect.is_some() {
-                break;
-            }
+            is_suspect = suspect.is_some();
         }
         // A message that expired may have unblocked an earlier one of its key.
         deliveries.sort_unstable_by_key(|delivery| delivery.id.offset);
         let waited = round.now.monotonic.saturating_sub(since);
-        Ok((!deliveries.is_empty()).then_some(Taken { deliveries, lease, waited }))
+        Ok((!deliveries.is_empty()).then_some(Taken { deliveries, lease, waited, is_suspect }))
     }
 
     /// Reads the record of a ready message. If it must not be delivered, the message ends or dies.
@@ -220,7 +219,7 @@ impl Queue {
         if self.policy.is_suspect(&message) {
             self.index.suspect_holders.extend(worker.clone());
         }
-        if let Some(lease) = self.index.leases.get_mut(&offset) {
+        if let Some(lease) = self.index.leases.get_mut(offset) {
             lease.worker = worker;
         }
     }

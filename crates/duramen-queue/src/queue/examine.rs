@@ -22,10 +22,10 @@ impl Queue {
         if next >= round.offsets.end || !is_needed(self, next) {
             return Ok(());
         }
-        // If this does not finish, the round has no time left for the loop.
+        // If this does not finish, the round has no budget left for the loop.
         self.read_duplicate_window(round)?;
         while next < round.offsets.end
-            && round.has_time(Phase::Prepare)
+            && round.has_budget(Phase::Prepare)
             && self.has_room(round)
             && is_needed(self, next)
         {
@@ -108,7 +108,7 @@ impl Queue {
             }
         };
         duplicates.next = duplicates.next.max(first);
-        while duplicates.next < frontier && round.has_time(Phase::Prepare) {
+        while duplicates.next < frontier && round.has_budget(Phase::Prepare) {
             if let Found::Record(stored) = round.records.record(round.partition, duplicates.next)?
                 && self.policy.filter.matches(&stored.record)
             {

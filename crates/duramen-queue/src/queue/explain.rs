@@ -1,7 +1,5 @@
 //! Explains why a message is not delivered.
 
-use std::time::Duration;
-
 use duramen_types::Offset;
 
 use super::Queue;
@@ -10,9 +8,6 @@ use crate::format::{DeadCause, End, Message};
 use crate::report::{Explanation, Peeked, Reason, Status, time_text};
 use crate::round::Round;
 
-/// A worker counts as present for this long after its last call.
-const WORKER_PRESENT: Duration = Duration::from_secs(1);
-
 impl Queue {
     /// Explains a message, or the message that the queue would deliver next.
     pub(super) fn explain(
@@ -20,11 +15,18 @@ impl Queue {
         round: &mut Round<'_>,
         offset: Option<Offset>,
     ) -> Result<Explanation, ReadError> {
-        let first_dead = || self.ledger.messages.keys().next().copied();
+        let first_dead = || self.ledger.messages.first();
         let next =
             || self.next_to_deliver(round).or_else(|| self.first_alive()).or_else(first_dead);
         let Some(chosen) = offset.or_else(next) else {
-            return Ok(Explanation::new(Reason::Empty, "the queue has no messages here"));
+            let text = match self.ledger.origin.offset.distance_from(round.offsets.start) {
+                0 => "the queue has no messages here".to_owned(),
+                skipped => format!(
+                    "the queue has no messages here; it starts after {skipped} older records, \
+                     which `duramen queue reset NAME --to earliest` would deliver"
+                ),
+            };
+            return Ok(Explanation::new(Reason::Empty, text));
         };
         let explanation = match offset {
             // The next record may be filtered or delayed, but it does not hold up the others.
@@ -107,7 +109,6 @@ impl Queue {
     fn explain_ready(&self, round: &Round<'_>, offset: Offset) -> Explanation {
         let index = &self.index;
         let leased = index.leases.len();
-        let has_asked = self.asked_at.is_some_and(|at| round.now.monotonic < at + WORKER_PRESENT);
         let ahead = offset.distance_from(self.ledger.frontier);
         if offset >= self.ledger.frontier && !self.has_room(round) {
             let text = format!(
@@ -124,7 +125,7 @@ impl Queue {
         } else if self.lease_room() == 0 {
             let text = format!("leased messages: {leased}; raise max.in.flight to allow more");
             Explanation::new(Reason::InFlightFull, text)
-        } else if leased == 0 && !has_asked && self.waiters.is_empty() {
+        } else if leased == 0 && self.waiters.is_empty() {
             Explanation::new(Reason::NoWorker, "no worker asks for messages: start one")
         } else if ahead > 0 {
             Explanation::new(Reason::NotReached, format!("records before this one: {ahead}"))

@@ -1,6 +1,6 @@
 //! Finds open messages by their state. A new leader builds this index from the ledger alone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,15 +9,16 @@ use duramen_types::{Offset, Timestamp};
 use super::keys::{Head, Keys, Rank, Role};
 use crate::format::{Message, State};
 use crate::ledger::Ledger;
+use crate::offset_map::OffsetMap;
 use crate::policy::Policy;
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// The deliverable messages, except suspects.
-    pub(super) ready: BTreeSet<Offset>,
+    pub(super) ready: OffsetMap<()>,
     /// The deliverable messages that may crash their worker.
-    pub(super) suspects: BTreeSet<Offset>,
-    pub(super) leases: BTreeMap<Offset, Lease>,
+    pub(super) suspects: OffsetMap<()>,
+    pub(super) leases: OffsetMap<Lease>,
     /// The workers that hold a suspect.
     pub(super) suspect_holders: BTreeSet<Arc<str>>,
     /// When to look for expired leases.
@@ -31,7 +32,7 @@ pub(super) struct Index {
     pub(super) keys: Keys,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Lease {
     /// The end on the monotonic clock.
     pub(super) end: Duration,
@@ -42,8 +43,8 @@ pub(super) struct Lease {
 impl Index {
     pub(super) fn of(ledger: &Ledger, policy: &Policy, now: Duration) -> Self {
         let mut index = Self::default();
-        for (offset, message) in &ledger.messages {
-            index.insert(*offset, message, policy, now);
+        for (offset, message) in ledger.messages.iter() {
+            index.insert(offset, message, policy, now);
         }
         index
     }
@@ -84,11 +85,11 @@ impl Index {
     pub(super) fn remove(&mut self, offset: Offset, message: &Message, policy: &Policy) {
         match message.state {
             State::Ready => {
-                self.ready.remove(&offset);
-                self.suspects.remove(&offset);
+                self.ready.remove(offset);
+                self.suspects.remove(offset);
             }
             State::Leased { .. } => {
-                let worker = self.leases.remove(&offset).and_then(|lease| lease.worker);
+                let worker = self.leases.remove(offset).and_then(|lease| lease.worker);
                 if let Some(worker) = worker.filter(|_| policy.is_suspect(message)) {
                     self.suspect_holders.remove(&worker);
                 }
@@ -119,16 +120,16 @@ impl Index {
         if let Some(old) = old
             && let Some(deliverable) = self.deliverable(old.role)
         {
-            deliverable.remove(&old.offset);
+            deliverable.remove(old.offset);
         }
         if let Some(new) = new
             && let Some(deliverable) = self.deliverable(new.role)
         {
-            deliverable.insert(new.offset);
+            deliverable.insert(new.offset, ());
         }
     }
 
-    const fn deliverable(&mut self, role: Role) -> Option<&mut BTreeSet<Offset>> {
+    const fn deliverable(&mut self, role: Role) -> Option<&mut OffsetMap<()>> {
         match role {
             Role::Ready => Some(&mut self.ready),
             Role::Suspect => Some(&mut self.suspects),

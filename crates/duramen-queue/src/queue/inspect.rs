@@ -53,19 +53,15 @@ impl Queue {
     /// The first message that lacks only a worker, or the first record that is not examined.
     pub(super) fn next_to_deliver(&self, round: &Round<'_>) -> Option<Offset> {
         let due = self.index.waiting.first().filter(|(due, _)| *due < round.now.reached);
-        let backlog = Some(&self.ledger.frontier).filter(|next| **next < round.offsets.end);
+        let backlog = Some(self.ledger.frontier).filter(|next| *next < round.offsets.end);
         let (ready, suspect) = (self.index.ready.first(), self.index.suspects.first());
-        [ready, suspect, due.map(|(_, offset)| offset), backlog]
-            .into_iter()
-            .flatten()
-            .min()
-            .copied()
+        [ready, suspect, due.map(|(_, offset)| *offset), backlog].into_iter().flatten().min()
     }
 
     /// The first open message that is not dead.
     pub(super) fn first_alive(&self) -> Option<Offset> {
         let mut messages = self.ledger.messages.iter();
-        messages.find(|(_, it)| !matches!(it.state, State::Dead { .. })).map(|(offset, _)| *offset)
+        messages.find(|(_, it)| !matches!(it.state, State::Dead { .. })).map(|(offset, _)| offset)
     }
 
     fn append_time(
@@ -90,11 +86,11 @@ impl Queue {
             Some(Status::Leased | Status::Dead) => self.ledger.frontier,
             _ => round.offsets.end,
         };
-        let open = self.ledger.messages.range(peek.from..).map(|(offset, _)| *offset);
+        let open = self.ledger.messages.starting_at(peek.from).map(|(offset, _)| offset);
         let backlog = (peek.from.max(self.ledger.frontier).get()..end.get()).map(Offset::new);
         let (mut messages, mut bytes) = (Vec::new(), 0);
         for offset in open.chain(backlog) {
-            if messages.len() == count || !round.has_time(Phase::Prepare) {
+            if messages.len() == count || !round.has_budget(Phase::Prepare) {
                 return Ok(Page { messages, next: Some(offset) });
             }
             round.spend(1);
@@ -153,7 +149,7 @@ impl Queue {
         offset: Offset,
         message: Message,
     ) -> Result<Peeked, ReadError> {
-        let (now, lease) = (round.now, self.index.leases.get(&offset));
+        let (now, lease) = (round.now, self.index.leases.get(offset));
         let lease_end = lease.map(|lease| {
             let left_ms = lease.end.saturating_sub(now.monotonic).as_millis();
             now.time.saturating_add_millis(left_ms.try_into().unwrap_or(i64::MAX))

@@ -7,7 +7,7 @@ use duramen_record::PlainRecord;
 use duramen_types::Offset;
 
 use super::Queue;
-use crate::call::{Outcome, Response, Settled, Settlement};
+use crate::call::{Outcome, Settled, Settlement, WorkerReply};
 use crate::error::ReadError;
 use crate::format::{Attachment, DeadCause, End, Message, State};
 use crate::records::Found;
@@ -39,8 +39,9 @@ impl Queue {
                 if message.is_unanswered || matches!(state, State::Leased { .. }) =>
             {
                 // A reply needs the record of its request, which may take long to read.
-                let is_late = reply.is_some() && !round.has_time(Phase::Deliver);
-                if is_late || (!round.has_outbox_room() && (!outputs.is_empty() || reply.is_some()))
+                let is_over_budget = reply.is_some() && !round.has_budget(Phase::Deliver);
+                if is_over_budget
+                    || (!round.has_outbox_room() && (!outputs.is_empty() || reply.is_some()))
                 {
                     return Ok(Settled::OutboxFull);
                 }
@@ -69,7 +70,7 @@ impl Queue {
             }
             (Outcome::Extend(length), State::Leased { lease_ms }) => {
                 let length = length.unwrap_or(Duration::from_millis(lease_ms.into()));
-                let worker = self.index.leases.get(&offset).and_then(|lease| lease.worker.clone());
+                let worker = self.index.leases.get(offset).and_then(|lease| lease.worker.clone());
                 self.lease(round, offset, message, length, worker);
             }
             _ if message.is_unanswered => return Ok(Settled::LeaseLost),
@@ -88,9 +89,9 @@ impl Queue {
             return;
         }
         let expired = self.index.leases.iter().filter(|(_, lease)| lease.end <= now);
-        for offset in expired.map(|(offset, _)| *offset).collect::<Vec<_>>() {
+        for offset in expired.map(|(offset, _)| offset).collect::<Vec<_>>() {
             let Some(message) = self.message(offset) else { continue };
-            if !round.has_time(Phase::Prepare) {
+            if !round.has_budget(Phase::Prepare) {
                 return;
             }
             self.fail(round, offset, Message { is_unanswered: true, ..message }, None);
@@ -145,7 +146,7 @@ impl Queue {
             reply.set_header(headers::CORRELATION_ID, id.to_vec());
         }
         if let Some((node, request)) = headers::parse_reply_address(address) {
-            round.draft.responses.push(Response { node, request, record: reply });
+            round.draft.responses.push(WorkerReply { node, request, record: reply });
         } else if let Some(topic) = round.partition.destination(address) {
             round.output_to_topic(topic, reply);
         }

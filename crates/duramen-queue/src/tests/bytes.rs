@@ -133,12 +133,12 @@ fn calls_and_replies_have_fixed_tags() {
         (Call::Carry(carry), "0b 010203"),
     ]);
     let deliveries = vec![Delivery { id, attempt: 4, record: PlainRecord::default() }];
-    let taken = Taken { deliveries, lease: ms(5_000), waited: ms(6_000) };
+    let taken = Taken { deliveries, lease: ms(5_000), waited: ms(6_000), is_suspect: true };
     let settled =
         [Settled::Accepted, Settled::AlreadyEnded, Settled::LeaseLost, Settled::OutboxFull];
     let explanation = Explanation::new(Reason::Ended(None), "t");
     check(&[
-        (Reply::Taken(taken), "00 01 010203 04 0000000000 0500 0600"),
+        (Reply::Taken(taken), "00 01 010203 04 0000000000 0500 0600 01"),
         (Reply::Available(true), "01 01"),
         (Reply::Settled(settled.into()), "02 04 00010203"),
         (Reply::Summary(Box::default()), "03 000000000000 0000000000000000 0000000000"),

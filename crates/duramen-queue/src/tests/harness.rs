@@ -30,7 +30,7 @@ pub(super) struct Harness {
     pub(super) clocks_agree: bool,
     pub(super) cache_bytes: Arc<AtomicUsize>,
     pub(super) replies: BTreeMap<Ticket, Result<Reply, QueueError>>,
-    pub(super) responses: Vec<Response>,
+    pub(super) responses: Vec<WorkerReply>,
     pub(super) sendings: Vec<Sending>,
     pub(super) out: Destinations,
     /// The latest delivery of each offset.
@@ -130,7 +130,7 @@ impl Harness {
         self.sendings.extend(sendings);
     }
 
-    /// Returns when the dispatcher wants its next round.
+    /// Returns the time at which the dispatcher wants its next round.
     pub(super) fn wake_ms(&self) -> Option<u64> {
         if self.leader.awaited_offset().is_some_and(|offset| offset < self.log.offsets.end) {
             return Some(self.now_ms);

@@ -29,6 +29,7 @@ fn play(queue: &mut Harness, script: &str) {
 fn explanation_names_the_reason_of_a_message() {
     for (settings, record, script, offset, reason, detail) in [
         ("", "a", "", 0, "no-worker", "start one"),
+        ("", "a", "release", 0, "no-worker", "start one"),
         ("", "a", "release wait", 0, "no-worker", "start one"),
         ("", "a", "take", 1, "no-credit", "add workers"),
         ("", "a", "take", 0, "leased", "ann holds attempt 1 of 5 until 2027-01-15T08:00:30"),

@@ -88,6 +88,9 @@ fn reply_goes_to_the_address_in_the_request() {
     queue.settle(&offsets, Outcome::Done { outputs: vec![], reply: Some(record("pong").into()) });
     queue.send_all();
     let pong = |headers| PlainRecord { value: Some("pong".into()), ..record(headers) };
-    assert_eq!(queue.responses, [Response { node, request: 77, record: pong("correlation-id=1") }]);
+    assert_eq!(
+        queue.responses,
+        [WorkerReply { node, request: 77, record: pong("correlation-id=1") }]
+    );
     assert_eq!(queue.out.records, [pong("correlation-id=2")]);
 }

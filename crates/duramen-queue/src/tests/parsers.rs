@@ -69,7 +69,7 @@ fn settings_accept_only_their_values() {
         ("max.deliveries", "1|1000", "0|1001|65537"),
         ("retry", "none|fixed 0|list 1s, 2s", "|fixed|list|exponential 0 1s|exponential 2s 1s"),
         ("dead.letters", "drop|failed", "| "),
-        ("dead.retention", "1s|unlimited", "0|101years"),
+        ("dead.retention", "1s|unlimited", "0|101years|none|off"),
         ("order", "key|header:a", "header:|value"),
         ("poison", "skip", "drop"),
         ("filter", "none|", "key"),

@@ -200,3 +200,37 @@ fn batch_is_retried_after_a_timeout_or_a_wrong_number_of_outcomes() {
     rig.held.tick(rig.at(100));
     rig.expect_call(Outcome::Retry, &[2, 3]);
 }
+
+impl Rig {
+    fn receive_one(&mut self, response: v1::ReceiveResponse) {
+        let messages =
+            vec![v1::Message { record: Some(v1::Record::default()), ..Default::default() }];
+        let response = v1::ReceiveResponse { messages, lease_ms: 30_000, ..response };
+        self.held.received(Message::from_response(response, self.zero, self.zero).unwrap());
+    }
+}
+
+#[test]
+fn worker_receives_nothing_until_a_suspect_is_settled() {
+    let mut rig = Rig::new(WorkOptions::default().concurrency(4).prefetch(0).batch_messages(1));
+    rig.receive_one(v1::ReceiveResponse { is_suspect: true, ..Default::default() });
+    let run = rig.start(0);
+    assert_eq!(rig.wanted(), 0);
+    rig.held.handled(run.id, Ok(vec![Settled::done()]), rig.at(1));
+    let (lane, _) = rig.held.unsent.next_call().unwrap();
+    assert_eq!(rig.wanted(), 0);
+    let answer =
+        Answer { value: vec![SettleResult::Accepted], started: rig.at(1), is_repeat: false };
+    rig.held.settled(&lane, answer);
+    assert_eq!(rig.wanted(), 4);
+}
+
+#[test]
+fn message_behind_a_slow_handler_is_released_long_before_its_lease_is_extended() {
+    let mut rig = Rig::new(WorkOptions::default());
+    (0..2).for_each(|_| rig.receive_one(v1::ReceiveResponse::default()));
+    let _running = rig.start(0);
+    assert_eq!(rig.held.due(), Some(rig.at(1_000)));
+    rig.held.tick(rig.at(1_000));
+    assert_eq!(rig.held.unsent.next_call().unwrap().1[0].outcome(), Outcome::Release);
+}

@@ -1,0 +1,71 @@
+//! Authorizes the calls that write and read the records of partitions which this node leads.
+
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::fetch::{Fetched, PartitionName, Reader};
+use crate::partition::Produced;
+use crate::produce::{ProduceRequest, Queued, queue};
+use crate::record::{PlainRecords, plain_records};
+
+impl Broker {
+    /// Appends records to a partition that this node leads.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn produce(
+        &self,
+        caller: &Caller,
+        request: ProduceRequest,
+    ) -> Result<Produced, BrokerError> {
+        self.queue_produce(caller, request).await?.answer().await
+    }
+
+    /// Validates and queues a request. Requests that a caller queues one after another are appended
+    /// in this order.
+    ///
+    /// # Errors
+    /// [`BrokerError`]; nothing was appended in this case.
+    pub async fn queue_produce(
+        &self,
+        caller: &Caller,
+        request: ProduceRequest,
+    ) -> Result<Queued, BrokerError> {
+        let started = tokio::time::Instant::now();
+        let resource = Resource::Topic(&request.topic);
+        let local = self.admit(caller, Operation::Produce, resource)?;
+        // Plain records need many times the memory of a batch, so they must not wait.
+        let batches = request.payload.into_batches(local.host.time().now())?;
+        local.metadata().wait_for(request.metadata_index).await?;
+        let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
+        let queued =
+            queue(local, &found, batches, found.batch_bytes_max(), request.refused_for).await?;
+        Ok(queued.with_timeout(started, request.timeout))
+    }
+
+    /// Opens a partition for reading. This node must be its leader.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the partition is unknown, or if this node does not lead it.
+    pub async fn reader(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+    ) -> Result<Reader, BrokerError> {
+        let resource = Resource::Topic(&name.topic);
+        let local = self.admit_at(caller, Operation::Fetch, resource, name.metadata_index).await?;
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
+        Reader::open(local, &found)
+    }
+
+    /// Returns the records of fetched batches in plain form, as many as fit into a response.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if a batch is invalid or its first record has too many headers.
+    pub async fn plain_records(&self, fetched: &Fetched) -> Result<PlainRecords, BrokerError> {
+        let (from, below) = (fetched.start_offset, fetched.next_offset);
+        let batches = fetched.batches.clone();
+        let slot = self.local()?.opening_reads.reserve().await;
+        slot.run("open-batches", move || plain_records(&batches, from, below)).await
+    }
+}
