@@ -181,7 +181,9 @@ impl ClassicGroups {
             state.group(group).is_some_and(|found| found.member(member).is_some())
         };
         self.moved.retain(|(group, member), _| is_member(group, member));
-        while self.queue.first().is_some_and(|(due, _)| *due <= now) {
+        // The caller holds the shard's lock, so this must end even if a group is due again at once.
+        let due = self.queue.iter().take_while(|(due, _)| *due <= now).count();
+        for _ in 0..due {
             let Some((_, name)) = self.queue.pop_first() else { return };
             if let Some(group) = self.groups.get_mut(&name) {
                 group.queued = None;

@@ -165,7 +165,8 @@ impl Rebalance {
     pub fn next_due(&self) -> Option<Duration> {
         let sessions = self.members.values().filter(|member| !member.is_waiting());
         let window = (self.phase == ClassicPhase::Joining).then_some(self.window.until);
-        let sync = (self.phase == ClassicPhase::Syncing).then_some(self.sync_until);
+        let awaits_sync = self.members.values().any(|it| !it.has_synced && !it.is_waiting());
+        let sync = (self.phase == ClassicPhase::Syncing && awaits_sync).then_some(self.sync_until);
         let due = sessions.map(|member| member.expires).chain(self.invited.values().copied());
         due.chain(window).chain(sync).min()
     }

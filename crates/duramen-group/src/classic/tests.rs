@@ -509,3 +509,14 @@ fn partitions_that_a_member_claims_count_towards_its_memory() {
     let keeps = (0..1_000).map(|partition| at(1, partition)).collect();
     assert!(JoinCall { keeps, ..plain }.bytes() >= bytes + 20_000);
 }
+
+#[test]
+fn nothing_is_overdue_while_an_assignment_takes_long_to_store() {
+    let mut world = World::new(0);
+    world.join(None);
+    let sync = world.sync("new-1", 1, &[("new-1", "all")]);
+    world.pass(PATIENCE + 1);
+    assert_eq!(world.group.next_due(), None);
+    world.stored(true);
+    assert_eq!(world.synced(sync), Ok(&b"all"[..]));
+}
