@@ -155,3 +155,34 @@ fn queues_are_refused_below_feature_level_two() {
     });
     sim.run().unwrap();
 }
+
+#[test]
+fn disconnected_leader_does_not_judge_the_sequence_of_a_producer() {
+    let (mut sim, _machines) = build(1, Duration::from_millis(1), Duration::from_secs(20), 0);
+    sim.client("client", async {
+        let (env, leader) = Box::pin(serving_leader()).await;
+        let mut client =
+            LogServiceClient::new(Channel::new(&env, &format!("{}:7650", name(leader))));
+        let records = v1::RecordList::new(vec![v1::Record::default()]);
+        let request = v1::ProduceRequest {
+            topic: TOPIC.to_owned(),
+            payload: Some(v1::produce_request::Payload::Records(records)),
+            producer_id: client
+                .init_producer(v1::InitProducerRequest {})
+                .await?
+                .get_ref()
+                .producer_id,
+            base_sequence: 7,
+            ..v1::ProduceRequest::default()
+        };
+        let error = client.produce(request.clone()).await.unwrap_err();
+        assert_eq!(error.code(), tonic::Code::FailedPrecondition);
+        for peer in (1..=NODES).filter(|peer| *peer != leader) {
+            turmoil::hold(name(leader), name(peer));
+        }
+        tokio::time::sleep(LAPSE).await;
+        assert_eq!(client.produce(request).await.unwrap_err().code(), tonic::Code::Unavailable);
+        Ok(())
+    });
+    sim.run().unwrap();
+}

@@ -135,7 +135,7 @@ impl Actor {
                 Verdict::Gap(expected) => {
                     let found = batch.base_sequence;
                     let error = BrokerError::OutOfOrderSequence { found, expected };
-                    return self.answer(item, Err(error));
+                    return self.reject(item, error);
                 }
                 Verdict::Appended(check) => return self.answer_appended(item, check, term),
             }
@@ -156,7 +156,14 @@ impl Actor {
             (Check::NoRoom, _) => BrokerError::TooManyProducers,
             (Check::Next | Check::OutOfOrder { .. }, _) => BrokerError::NoLeader,
         };
-        self.answer(item, Err(error));
+        self.reject(item, error);
+    }
+
+    /// Rejects a batch because of its producer's history. A leader without a lease may have been
+    /// replaced and lack the latest batches, so it sends the producer to the new leader instead.
+    fn reject(&self, item: ProduceItem, error: BrokerError) {
+        let is_current = self.group.read_lease().is_some();
+        self.answer(item, Err(if is_current { error } else { BrokerError::NoLeader }));
     }
 
     /// Answers a retry after the first attempt has been committed under this leader.
