@@ -111,10 +111,11 @@ pub(super) async fn describe(
         let unknown = BrokerError::Group(duramen_group::Refusal::UnknownGroup);
         questions(state.group(name).ok_or(unknown)?)
     };
-    let bounds = by_partition(&questions, &bounds::ask(local, &questions).await);
+    let answers = bounds::ask(local, &questions).await;
     let term = shard.term().ok_or(BrokerError::NoLeader)?;
     let described = shard.with_lead(term, |state, lead| {
         let group = state.group(name)?;
+        let bounds = current_bounds(&answers, |partition| next(group, partition));
         let now = shard.now();
         let known = |partition: TopicPartition| {
             let Bounds { log_start, high_watermark, .. } = *bounds.get(&partition)?;
@@ -155,6 +156,25 @@ pub(super) fn questions(group: &Group) -> Questions {
 
 fn next(group: &Group, partition: TopicPartition) -> Offset {
     group.committed(partition).map_or(Offset::ZERO, |found| found.offset)
+}
+
+/// Returns the bounds of one group's partitions, adjusted for commits made during the query.
+///
+/// Such a commit may cover records that were appended after the leader responded. Only an offset
+/// that was committed before the query can be known to be past the end.
+fn current_bounds(
+    answers: &Answers,
+    committed: impl Fn(TopicPartition) -> Offset,
+) -> BTreeMap<TopicPartition, Bounds> {
+    let adjusted = answers.iter().map(|(&(partition, asked), &bounds)| {
+        let current = committed(partition);
+        if (asked..=current).contains(&bounds.high_watermark) {
+            (partition, Bounds { high_watermark: current, appended_at: None, ..bounds })
+        } else {
+            (partition, bounds)
+        }
+    });
+    adjusted.collect()
 }
 
 /// Selects the responses for the partitions of one group.
@@ -223,4 +243,27 @@ fn members(
         MemberDescription { id: id.clone(), member: member.clone(), granted, revoked, session }
     };
     group.members().map(describe).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn commit_during_the_query_is_not_past_the_end() {
+        let partition = TopicPartition { topic: TopicId::NIL, partition: PartitionId::new(0) };
+        let bounds = Bounds {
+            log_start: Offset::ZERO,
+            high_watermark: Offset::new(10),
+            appended_at: None,
+            leader: NodeId::new(1),
+        };
+        for (before, after, end) in [(8, 12, 12), (10, 12, 12), (8, 9, 10), (12, 12, 10)] {
+            let answers = Answers::from([((partition, Offset::new(before)), bounds)]);
+            let found = current_bounds(&answers, |_| Offset::new(after));
+            assert_eq!(found[&partition].high_watermark.get(), end, "from {before} to {after}");
+        }
+    }
 }
