@@ -276,8 +276,9 @@ impl GroupAdmin {
     /// earlier ones remain set.
     ///
     /// # Errors
-    /// [`ClientError::GroupChanged`]; [`ClientError::Refused`] with `UNKNOWN_TOPIC`,
-    /// `UNKNOWN_PARTITION`, `GROUP_LIMIT`.
+    /// [`ClientError::GroupChanged`] if no offset was set; [`ClientError::UnknownOutcome`] if some
+    /// may have been set, so that a new plan could shift them twice; [`ClientError::Refused`] with
+    /// `UNKNOWN_TOPIC`, `UNKNOWN_PARTITION`, `GROUP_LIMIT`.
     pub async fn reset(
         &self,
         group: &str,
@@ -286,8 +287,9 @@ impl GroupAdmin {
     ) -> Result<u64, ClientError> {
         let mut latest = 0;
         let mut expected = fence;
-        for part in in_requests(offsets, GroupOffset::to_wire) {
-            latest = self.reset_part(group, part, expected).await?;
+        for (index, part) in in_requests(offsets, GroupOffset::to_wire).into_iter().enumerate() {
+            let result = self.reset_part(group, part, expected).await;
+            latest = if index == 0 { result? } else { result.map_err(uncertain_reset)? };
             expected = fence.and(Some(latest));
         }
         Ok(latest)
@@ -319,9 +321,9 @@ impl GroupAdmin {
             Err(error)
                 if attempts.maybe_done() && error.code() == Some(ErrorCode::GroupChanged) =>
             {
-                let found = self.describe(group).await?;
+                let found = self.describe(group).await.map_err(uncertain_reset)?;
                 let is_done = offsets.iter().all(|offset| found.has_committed(offset));
-                if is_done { Ok(found.fence) } else { Err(of_group(&name, error)) }
+                if is_done { Ok(found.fence) } else { Err(uncertain_reset(error)) }
             }
             Err(error) => Err(of_group(&name, error)),
         }
@@ -453,6 +455,11 @@ fn in_requests<T, M: Message>(elements: &[T], to_wire: impl Fn(&T) -> M) -> Vec<
         }
         rest = after;
     }
+}
+
+/// Wraps the error of a reset that may have set offsets.
+fn uncertain_reset(cause: ClientError) -> ClientError {
+    ClientError::UnknownOutcome { what: "the reset", source: Some(Arc::new(cause)) }
 }
 
 /// Treats an error as success if an earlier attempt may have caused it.

@@ -131,3 +131,28 @@ async fn replay_ends_at_its_end_and_resumes_at_its_committed_offset() {
     assert_eq!(fake.lock().group("g.replay.x").committed_offset(0), Some(10));
     assert_eq!(fake.with_group(|group| group.committed_offset(0)), Some(4));
 }
+
+#[tokio::test(start_paused = true)]
+async fn shift_with_a_lost_response_does_not_request_a_new_plan() {
+    let fake = fake().await;
+    let groups = fake.client().await.groups();
+    let plan = groups.plan_reset("g", &ResetScope::All, &ResetTo::Shift(2)).await.unwrap();
+    fake.lock().admin_faults.push_back(Fault::StoreAndDrop);
+    // A member commits between the reset and its retry.
+    let commit =
+        fake.until(|group| (group.committed_offset(0) == Some(6)).then(|| group.commit(0, 7)));
+    let (applied, ()) = tokio::join!(groups.apply(&plan, false), commit);
+    assert!(matches!(applied, Err(ClientError::UnknownOutcome { .. })), "{applied:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn partly_applied_reset_does_not_request_a_new_plan() {
+    let fake = fake().await;
+    let groups = fake.client().await.groups();
+    let fence = groups.describe("g").await.unwrap().fence;
+    let offset = GroupOffset::new(NamedPartition::new("t", P0), Offset::new(6));
+    let offsets = vec![offset; limits::COMMIT_PARTITIONS_MAX + 1];
+    fake.lock().admin_faults.extend([Fault::None, Fault::Refuse(ErrorCode::GroupChanged)]);
+    let applied = groups.reset("g", &offsets, Some(fence)).await;
+    assert!(matches!(applied, Err(ClientError::UnknownOutcome { .. })), "{applied:?}");
+}
