@@ -15,6 +15,8 @@ mod metrics;
 mod protocol;
 #[path = "groups/size.rs"]
 mod size;
+#[path = "groups/subscriptions.rs"]
+mod subscriptions;
 
 use std::path::PathBuf;
 

@@ -9,7 +9,7 @@ use duramen_group::{
     Action, Change, CommittedOffset, Committer, GroupName, Join, MemberEpoch, MemberId,
     OffsetCommit, Outcome, Refusal, Subscription,
 };
-use duramen_types::{Term, TopicId, TopicPartition};
+use duramen_types::{Term, Timestamp, TopicId, TopicPartition};
 use tokio::sync::watch;
 
 use super::shard::{Shard, Submitted};
@@ -31,6 +31,8 @@ pub struct Assignment {
     pub session_ms: u32,
     /// The revocation timeout in milliseconds.
     pub revocation_ms: u32,
+    /// The cluster's time when the member's stream was opened.
+    pub opened_at: Timestamp,
 }
 
 /// A partition that a member reads.
@@ -42,6 +44,8 @@ pub struct Granted {
     pub since: MemberEpoch,
     /// The committed offset.
     pub committed: Option<CommittedOffset>,
+    /// When the topic was created; `None` if it is unknown or there is a committed offset.
+    pub topic_created_at: Option<Timestamp>,
 }
 
 /// The response to a heartbeat.
@@ -85,6 +89,7 @@ pub struct GroupSession {
     term: Term,
     at: (GroupName, MemberId),
     stream: u64,
+    opened_at: Timestamp,
     changes: watch::Receiver<u64>,
     /// Whether the assignment may have changed since it was last sent.
     due: bool,
@@ -114,7 +119,8 @@ impl GroupSession {
         let opened = shard.open_stream(term, at.clone());
         let (stream, changes) = opened.ok_or(BrokerError::NoLeader)?;
         let local = Arc::clone(local);
-        Ok(Self { local, shard, term, at, stream, changes, due: true, told: None })
+        let opened_at = shard.wall();
+        Ok(Self { local, shard, term, at, stream, opened_at, changes, due: true, told: None })
     }
 
     /// Waits for a new assignment. The first call returns immediately.
@@ -157,15 +163,21 @@ impl GroupSession {
         };
         let granted = found.granted.into_iter().map(|(partition, since)| {
             let committed = group.committed(partition).cloned();
-            Granted { partition, since, committed }
+            let topic_created_at =
+                if committed.is_none() { self.created_at(partition.topic) } else { None };
+            Granted { partition, since, committed, topic_created_at }
         });
         let granted: Vec<Granted> = granted.collect();
         let revoked: Vec<TopicPartition> = found.revoked.into_iter().collect();
         let topics = granted.iter().map(|granted| granted.partition).chain(revoked.iter().copied());
         let names = self.local.topic_names(topics.map(|partition| partition.topic));
         let (session_ms, revocation_ms) = (member.session_ms, member.revocation_ms);
-        let epoch = found.epoch;
-        Ok(Assignment { epoch, granted, revoked, names, session_ms, revocation_ms })
+        let (epoch, opened_at) = (found.epoch, self.opened_at);
+        Ok(Assignment { epoch, granted, revoked, names, session_ms, revocation_ms, opened_at })
+    }
+
+    fn created_at(&self, topic: TopicId) -> Option<Timestamp> {
+        self.local.metadata().state().topic_by_id(topic).map(|topic| topic.created_at)
     }
 
     /// Handles a heartbeat.

@@ -145,6 +145,7 @@ impl State {
             partition: Some(self.topic_partition(*partition)),
             since: *since,
             committed: group.committed.get(partition).cloned(),
+            topic_created_at: None,
         });
         let revoked = member.revoked.keys().map(|partition| self.topic_partition(*partition));
         let assignment = v1::MemberAssignment {
@@ -154,6 +155,7 @@ impl State {
             session_ms: SESSION_MS,
             revocation_ms: 60_000,
             heartbeat_ms: SESSION_MS / 3,
+            stream_opened_at: None,
         };
         if let Some(answers) = &member.answers {
             send(answers, member_response::Response::Assignment(assignment));

@@ -110,6 +110,8 @@ pub(super) struct Core {
     subscription: GroupSubscription,
     /// Incremented when the subscription changes.
     subscription_version: u64,
+    /// When the subscription began: the local time, and the cluster's time in milliseconds.
+    subscribed_at: Option<(Instant, i64)>,
     /// The time and subscription version of this membership's first join request. A repeated join
     /// changes neither the session nor the subscription.
     first_join: Option<(Instant, u64)>,
@@ -158,6 +160,7 @@ impl Core {
             lease: Lease::default(),
             subscription: new.subscription,
             subscription_version: 0,
+            subscribed_at: None,
             first_join: None,
             commits: Commits::new(Instant::now()),
             intent: Intent::Run,
@@ -440,6 +443,10 @@ impl Core {
         if self.subscription != subscription {
             self.subscription = subscription;
             self.subscription_version += 1;
+            self.subscribed_at = self.subscribed_at.map(|(local, cluster)| {
+                let elapsed = i64::try_from(local.elapsed().as_millis()).unwrap_or(0);
+                (Instant::now(), cluster.saturating_add(elapsed))
+            });
         }
     }
 

@@ -95,6 +95,8 @@ pub(super) struct StartPart {
     pub(super) name: NamedPartition,
     pub(super) slot: Arc<Slot>,
     pub(super) committed: Option<Offset>,
+    /// Where to start if there is no committed offset.
+    pub(super) initial: Start,
 }
 
 /// Settings shared by all partitions of a consumer.
@@ -102,13 +104,11 @@ pub(super) struct StartPart {
 pub(super) struct Terms {
     pub(super) cluster: Arc<Cluster>,
     pub(super) credit: Credit,
-    pub(super) start: Start,
     pub(super) out_of_range: OutOfRange,
 }
 
 impl Terms {
     pub(super) fn new(cluster: Arc<Cluster>, options: &GroupOptions) -> Self {
-        let (start, out_of_range) = (options.start, options.out_of_range);
-        Self { cluster, credit: Credit::default(), start, out_of_range }
+        Self { cluster, credit: Credit::default(), out_of_range: options.out_of_range }
     }
 }

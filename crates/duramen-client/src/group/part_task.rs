@@ -24,13 +24,13 @@ pub(super) async fn run(terms: Terms, shared: Weak<Shared>, start: StartPart) {
             });
             // Otherwise, the position was changed by a seek.
             if is_wanted {
-                let at_first = start.committed.is_none() && terms.start == Start::First;
+                let at_first = start.committed.is_none() && start.initial == Start::First;
                 start.slot.begin(offset, at_first);
             }
         }
         Err(error) => start.slot.fail(error),
     }
-    let Terms { cluster, credit, out_of_range, .. } = terms;
+    let Terms { cluster, credit, out_of_range } = terms;
     Fetcher { cluster, topic, slot: start.slot, credit, out_of_range }.run().await;
 }
 
@@ -73,7 +73,7 @@ async fn locate_once(
         return Ok(Located { offset, leader_epoch: Term::ZERO });
     }
     let partition: PartitionId = start.name.partition;
-    let asked = [(partition, terms.start)].into();
+    let asked = [(partition, start.initial)].into();
     let found = terms.cluster.list_offsets(topic, &asked).await?;
     let found =
         found.get(&partition).ok_or(ClientError::Protocol { what: "no offset of a partition" })?;

@@ -11,7 +11,7 @@ use duramen_group::{
     Reason, Refusal, Subscription,
 };
 use duramen_proto::v1;
-use duramen_types::{Offset, PartitionId, Term, TopicId, TopicPartition};
+use duramen_types::{Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition};
 use prost::Message;
 
 use crate::error;
@@ -139,6 +139,7 @@ pub(super) fn assignment(assignment: &Assignment) -> v1::MemberAssignment {
         partition: Some(partition_to_wire(names, granted.partition)),
         since: granted.since.get(),
         committed: granted.committed.as_ref().map(offset),
+        topic_created_at: granted.topic_created_at.map(Timestamp::as_millis),
     });
     let revoked = assignment.revoked.iter();
     v1::MemberAssignment {
@@ -149,6 +150,7 @@ pub(super) fn assignment(assignment: &Assignment) -> v1::MemberAssignment {
         revocation_ms: assignment.revocation_ms,
         // The session survives two lost heartbeats.
         heartbeat_ms: assignment.session_ms / 3,
+        stream_opened_at: Some(assignment.opened_at.as_millis()),
     }
 }
 

@@ -9,9 +9,9 @@ use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 use tokio::time::Instant;
 
 use super::Core;
-use crate::NamedPartition;
 use crate::group::event::GroupEvent;
 use crate::group::part::{Part, StartPart};
+use crate::{NamedPartition, Start};
 
 /// The partitions whose state changed.
 #[derive(Default)]
@@ -41,6 +41,7 @@ impl Core {
             return Vec::new();
         }
         self.take_times(&assignment);
+        self.subscribed_at = self.subscribed_at.or(assignment.stream_opened_at.map(|at| (now, at)));
         if first && fresh {
             // A join was replicated to a majority, so it confirms the lease. A resumed stream may
             // have been accepted by a deposed coordinator: only heartbeats confirm its lease.
@@ -121,8 +122,18 @@ impl Core {
             part.paused = old.is_some_and(|old| old.paused);
             part.slot.set_paused(part.paused);
             let slot = Arc::clone(&part.slot);
-            changes.start.push(StartPart { key, life: self.lives, name, slot, committed });
+            let initial = self.initial_position(granted.topic_created_at);
+            changes.start.push(StartPart { key, life: self.lives, name, slot, committed, initial });
             self.parts.insert(key, part);
+        }
+    }
+
+    /// Returns where to start without a committed offset. In a topic that is newer than the
+    /// subscription, all records are new.
+    fn initial_position(&self, topic_created_at: Option<i64>) -> Start {
+        match (self.options.start, topic_created_at, self.subscribed_at) {
+            (Start::Last(_), Some(created), Some((_, since))) if created >= since => Start::First,
+            (start, ..) => start,
         }
     }
 
