@@ -33,6 +33,7 @@ use crate::retry::Backoff;
 use crate::{ClientError, GroupSubscription, NamedPartition, limits};
 use core::{Core, Intent, NewCore};
 use event::EventQueue;
+use lease::Lease;
 use member::Member;
 use part::Terms;
 use shared::Shared;
@@ -132,6 +133,7 @@ impl GroupConsumer {
             client: cluster.options.client_id.clone(),
             member_id: member::random_id(cluster.random()),
             patience: cluster.options.request_timeout / limits::ATTEMPTS_PER_CALL,
+            lease: Lease::new(Arc::clone(&cluster.env.clock)),
             credit: terms.credit.clone(),
             waker: Arc::clone(&waker),
             events: Arc::clone(&events),

@@ -30,7 +30,7 @@ use futures::task::AtomicWaker;
 use tokio::time::Instant;
 
 use super::event::{EventQueue, GroupEvent};
-use super::lease::Lease;
+use super::lease::{Lease, Moment};
 use super::part::{Part, StartPart};
 use crate::consumer::fetcher::Credit;
 use crate::{ClientError, GroupOptions, GroupSubscription, NamedPartition, limits};
@@ -66,7 +66,7 @@ pub(super) enum Exit {
 #[derive(Debug)]
 struct Link {
     join_sent: Instant,
-    first_join: Instant,
+    first_join: Moment,
     /// Whether the member joined with this stream instead of resuming its membership.
     fresh: bool,
     /// Whether the first assignment has arrived.
@@ -114,7 +114,7 @@ pub(super) struct Core {
     subscribed_at: Option<(Instant, i64)>,
     /// The time and subscription version of this membership's first join request. A repeated join
     /// changes neither the session nor the subscription.
-    first_join: Option<(Instant, u64)>,
+    first_join: Option<(Moment, u64)>,
     pub(super) commits: Commits,
     pub(super) intent: Intent,
     link: Option<Link>,
@@ -140,6 +140,7 @@ pub(super) struct NewCore {
     pub(super) client: String,
     pub(super) member_id: String,
     pub(super) patience: Duration,
+    pub(super) lease: Lease,
     pub(super) credit: Credit,
     pub(super) waker: Arc<AtomicWaker>,
     pub(super) events: Arc<EventQueue>,
@@ -157,7 +158,7 @@ impl Core {
             session: new.options.session,
             heartbeat: new.options.session / 4,
             patience: new.patience,
-            lease: Lease::default(),
+            lease: new.lease,
             subscription: new.subscription,
             subscription_version: 0,
             subscribed_at: None,
@@ -181,7 +182,7 @@ impl Core {
     pub(super) fn join(&mut self, now: Instant) -> v1::MemberRequest {
         let fresh = self.epoch == 0;
         let (first_join, joined_version) =
-            *self.first_join.get_or_insert((now, self.subscription_version));
+            *self.first_join.get_or_insert((self.lease.moment(now), self.subscription_version));
         self.link = Some(Link {
             join_sent: now,
             first_join,

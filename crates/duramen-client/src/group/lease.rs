@@ -1,34 +1,61 @@
-//! The time until which a member can rely on its session. It has no I/O: time is an argument.
+//! The time until which a member can rely on its session.
 //!
 //! The coordinator extends the session when it *receives* a heartbeat. The member only knows when
 //! it *sent* one that was answered. Therefore `until <= sent + session` never exceeds the
 //! coordinator's deadline, however long the response was delayed.
+//!
+//! The monotonic clock stops while the machine is suspended, and the wall clock can be set back.
+//! The lease therefore expires as soon as either clock reaches its end.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_env::Clock;
+use duramen_types::Timestamp;
 use tokio::time::Instant;
 
 use crate::limits;
 
 /// The lease of one member.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Lease {
-    until: Option<Instant>,
-    sent: VecDeque<(u64, Instant)>,
+    clock: Arc<dyn Clock>,
+    until: Option<Moment>,
+    sent: VecDeque<(u64, Moment)>,
     sequence: u64,
 }
 
+/// A point in time on both clocks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Moment {
+    monotonic: Instant,
+    wall: Timestamp,
+}
+
 impl Lease {
+    pub(super) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { clock, until: None, sent: VecDeque::new(), sequence: 0 }
+    }
+
+    /// Combines `now` with the current wall time.
+    pub(super) fn moment(&self, now: Instant) -> Moment {
+        Moment { monotonic: now, wall: self.clock.now() }
+    }
+
     /// Whether records may be returned.
     pub(super) fn is_sure(&self, now: Instant) -> bool {
-        self.until.is_some_and(|until| now < until)
+        self.until.is_some_and(|until| now < until.monotonic && self.clock.now() < until.wall)
     }
 
     /// Extends the lease after a request sent at `sent` was confirmed.
-    pub(super) fn confirm(&mut self, sent: Instant, session: Duration, unsure: Duration) {
-        let until = sent + session.saturating_sub(unsure);
-        self.until = Some(self.until.map_or(until, |known| known.max(until)));
+    pub(super) fn confirm(&mut self, sent: Moment, session: Duration, unsure: Duration) {
+        let length = session.saturating_sub(unsure);
+        let monotonic = sent.monotonic + length;
+        if self.until.is_none_or(|known| known.monotonic <= monotonic) {
+            let millis = i64::try_from(length.as_millis()).unwrap_or(i64::MAX);
+            self.until = Some(Moment { monotonic, wall: sent.wall.saturating_add_millis(millis) });
+        }
     }
 
     /// Records a sent heartbeat. Returns its sequence number.
@@ -37,7 +64,8 @@ impl Lease {
         if self.sent.len() >= limits::HEARTBEATS_MAX {
             self.sent.pop_front();
         }
-        self.sent.push_back((self.sequence, now));
+        let sent = self.moment(now);
+        self.sent.push_back((self.sequence, sent));
         self.sequence
     }
 
@@ -54,7 +82,7 @@ impl Lease {
 
     /// When the oldest unanswered heartbeat was sent.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
-        self.sent.front().map(|(_, sent)| *sent)
+        self.sent.front().map(|(_, sent)| sent.monotonic)
     }
 
     /// Forgets the heartbeats of an ended stream.
@@ -71,6 +99,8 @@ impl Lease {
 
 #[cfg(test)]
 mod tests {
+    use duramen_env::SimClock;
+
     use super::*;
 
     const SESSION: Duration = Duration::from_secs(10);
@@ -79,7 +109,7 @@ mod tests {
     fn lease_starts_when_the_heartbeat_is_sent() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut lease = Lease::default();
+        let mut lease = Lease::new(Arc::new(SimClock::new(Timestamp::EPOCH)));
         assert!(!lease.is_sure(start));
         let first = lease.sent(at(0));
         let second = lease.sent(at(3));
@@ -96,9 +126,9 @@ mod tests {
     #[test]
     fn late_response_to_an_older_heartbeat_does_not_shorten_the_lease() {
         let start = Instant::now();
-        let mut lease = Lease::default();
-        lease.confirm(start + SESSION, SESSION, Duration::ZERO);
-        lease.confirm(start, SESSION, Duration::ZERO);
+        let mut lease = Lease::new(Arc::new(SimClock::new(Timestamp::EPOCH)));
+        lease.confirm(lease.moment(start + SESSION), SESSION, Duration::ZERO);
+        lease.confirm(lease.moment(start), SESSION, Duration::ZERO);
         assert!(lease.is_sure(start + SESSION));
         lease.end();
         assert!(!lease.is_sure(start));

@@ -26,6 +26,20 @@ async fn member_follows_its_coordinator() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lease_expires_while_the_machine_is_suspended() {
+    let mut fake = fake(1, &[0]).await;
+    let clock = Arc::new(duramen_env::TokioClock::new(duramen_types::Timestamp::EPOCH));
+    fake.env.clock = clock.clone();
+    let mut consumer = consumer(&fake, GroupOptions::default()).await;
+    take(&mut consumer, 2).await;
+    // Only the wall clock advances during a suspension.
+    clock.set_skew_millis(11_000);
+    assert!(!consumer.is_sure());
+    assert!(consumer.next().now_or_never().is_none());
+    assert_eq!(take(&mut consumer, 1).await, [(0, 2)], "a heartbeat renews the lease");
+}
+
+#[tokio::test(start_paused = true)]
 async fn member_looks_for_the_coordinator_again_when_it_is_silent() {
     let fake = fake(1, &[0]).await;
     let mut consumer = consumer(&fake, GroupOptions::default()).await;
