@@ -45,6 +45,8 @@ struct Session {
     revocation: Option<(MemberEpoch, Duration)>,
     /// The time of its entry in the queue.
     queued: Duration,
+    /// The member epoch for which a removal was proposed. A newer epoch invalidates the proposal.
+    expiring: Option<MemberEpoch>,
 }
 
 impl Session {
@@ -103,6 +105,34 @@ impl Sessions {
         }
     }
 
+    /// Handles a heartbeat of a member that treats the response as a lease. Returns the member's
+    /// current epoch, and the part of a full session on which the member must not rely.
+    ///
+    /// The lease ends at the member's revocation deadline. A proposed removal cannot be withdrawn,
+    /// so neither the lease nor the session is extended after it.
+    ///
+    /// # Errors
+    /// The same as [`heartbeat`](Self::heartbeat).
+    pub fn renew_lease(
+        &mut self,
+        state: &State,
+        at: (&GroupName, &MemberId),
+        epoch: MemberEpoch,
+        now: Duration,
+    ) -> Result<(MemberEpoch, Duration), Refusal> {
+        let key = (at.0.clone(), at.1.clone());
+        if let Some(session) = self.sessions.get(&key)
+            && let Some(expiring) = session.expiring
+            && let Some(group) = state.group(at.0)
+            && group.check_member(at.1, epoch).is_ok_and(|member| member.epoch == expiring)
+        {
+            return Ok((expiring, session.length));
+        }
+        let epoch = self.heartbeat(state, at, epoch, now)?;
+        let withheld = |session: &Session| session.end().saturating_sub(session.due());
+        Ok((epoch, self.sessions.get(&key).map_or(Duration::ZERO, withheld)))
+    }
+
     /// Handles the effects of a command. `state` must include the command.
     pub fn observe(&mut self, state: &State, effects: &[Effect], now: Duration) {
         let mut moved = BTreeSet::new();
@@ -151,6 +181,7 @@ impl Sessions {
             };
             let ended = session.due() <= now;
             if ended {
+                session.expiring = Some(member.epoch);
                 let cause = if session.end() <= now {
                     ExpiryCause::Session
                 } else {
@@ -194,7 +225,7 @@ impl Sessions {
     fn open(&mut self, group: &GroupName, id: &MemberId, member: &Member, now: Duration) {
         let length = Duration::from_millis(u64::from(member.session_ms));
         let queued = now.saturating_add(length);
-        let session = Session { heard: now, length, revocation: None, queued };
+        let session = Session { heard: now, length, revocation: None, queued, expiring: None };
         self.queue.insert((queued, group.clone(), id.clone()));
         self.sessions.insert((group.clone(), id.clone()), session);
     }

@@ -53,7 +53,8 @@ pub struct Granted {
 pub struct Beat {
     /// The member's epoch.
     pub epoch: MemberEpoch,
-    /// The time since this node was last certain to be the coordinator.
+    /// The time since this node was last certain to be the coordinator, or more if the member may
+    /// be removed before a full session has passed. It shortens the lease.
     pub unsure: Duration,
 }
 
@@ -114,7 +115,7 @@ impl GroupSession {
         if epoch == MemberEpoch::ZERO {
             shard.join(term, &at.0, join).await?;
         } else {
-            shard.heard(term, (&at.0, &at.1), epoch)?;
+            shard.renew_lease(term, (&at.0, &at.1), epoch)?;
         }
         let opened = shard.open_stream(term, at.clone());
         let (stream, changes) = opened.ok_or(BrokerError::NoLeader)?;
@@ -186,8 +187,9 @@ impl GroupSession {
     /// [`BrokerError`] if the stream has ended.
     pub fn heartbeat(&self, epoch: MemberEpoch) -> Result<Beat, BrokerError> {
         let unsure = self.shard.group.led_ago().ok_or(BrokerError::NoLeader)?;
-        let epoch = self.shard.heard(self.term, (&self.at.0, &self.at.1), epoch)?;
-        Ok(Beat { epoch, unsure })
+        let (epoch, withheld) =
+            self.shard.renew_lease(self.term, (&self.at.0, &self.at.1), epoch)?;
+        Ok(Beat { epoch, unsure: unsure.max(withheld) })
     }
 
     /// Submits a request of the member. Requests are executed in the order of the calls. The

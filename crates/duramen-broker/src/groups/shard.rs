@@ -285,6 +285,19 @@ impl Shard {
         heard.ok_or(BrokerError::NoLeader)?.map_err(BrokerError::Group)
     }
 
+    /// Like [`heard`](Self::heard), for a member with a stream. See [`Sessions::renew_lease`].
+    pub(super) fn renew_lease(
+        &self,
+        term: Term,
+        at: (&GroupName, &MemberId),
+        epoch: MemberEpoch,
+    ) -> Result<(MemberEpoch, Duration), BrokerError> {
+        let now = self.now();
+        let renewed =
+            self.with_lead(term, |state, lead| lead.sessions.renew_lease(state, at, epoch, now));
+        renewed.ok_or(BrokerError::NoLeader)?.map_err(BrokerError::Group)
+    }
+
     /// Accesses the state and the coordination together, if this node still coordinates the shard
     /// in this term.
     pub(super) fn with_lead<T>(

@@ -121,3 +121,31 @@ fn static_member_can_return_within_its_session_timeout() {
     assert_eq!(sessions.session(&name(), &id("a")), None);
     assert_eq!(sessions.next_due(), Some(SECOND * 17));
 }
+
+#[test]
+fn lease_is_not_renewed_while_a_removal_is_in_flight() {
+    let mut log = one_reader();
+    let mut sessions = Sessions::adopt(&log.state, Duration::ZERO);
+    let (at, epoch) = ((&name(), &id("a")), log.epoch("a"));
+    assert_eq!(sessions.due(&log.state, SECOND * 10, 10).len(), 1);
+    assert_eq!(sessions.renew_lease(&log.state, at, epoch, SECOND * 10), Ok((epoch, SECOND * 10)));
+    assert_eq!(sessions.due(&log.state, SECOND * 11, 10).len(), 1, "a lost proposal is repeated");
+    // The member's new epoch invalidates the proposals.
+    log.join("b");
+    log.assign();
+    let renewed = sessions.renew_lease(&log.state, at, epoch, SECOND * 11);
+    assert_eq!(renewed, Ok((log.epoch("a"), Duration::ZERO)));
+}
+
+#[test]
+fn lease_ends_at_the_revocation_deadline() {
+    let mut log = one_reader();
+    log.join("b");
+    log.assign();
+    let mut sessions = Sessions::adopt(&log.state, Duration::ZERO);
+    let (at, epoch) = ((&name(), &id("a")), log.epoch("a"));
+    for (now, withheld) in [(50, 0), (57, 7)] {
+        let renewed = sessions.renew_lease(&log.state, at, epoch, SECOND * now);
+        assert_eq!(renewed, Ok((epoch, SECOND * withheld)));
+    }
+}
