@@ -11,6 +11,7 @@ pub(crate) mod coordinator;
 mod describe;
 mod due;
 pub(crate) mod metrics;
+mod pauses;
 mod resolve;
 mod session;
 pub(crate) mod shard;

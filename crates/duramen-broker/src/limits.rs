@@ -272,6 +272,13 @@ pub const GROUP_PROPOSALS_MAX: usize = 128;
 /// and groups that have timed out.
 pub const GROUP_PLANS_MAX: usize = 64;
 
+/// A coordinator that has not run for this long was paused. This is the shortest session.
+pub const COORDINATOR_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long a coordinator removes no members after a pause, so that it can read waiting heartbeats
+/// and members can reconnect.
+pub const COORDINATOR_PAUSE_GRACE: Duration = Duration::from_secs(2);
+
 /// How often a coordinator checks for unused groups.
 pub const GROUP_RETIRE_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use super::classic;
 use super::due::Due;
+use super::pauses::Pauses;
 use super::resolve::{Patterns, Topics, racks};
 use super::shard::{Effects, Shard, is_stale};
 use crate::error::BrokerError;
@@ -110,6 +111,7 @@ struct Coordinator<'a> {
     /// Notifies about metadata changes since `topics` was read.
     changes: watch::Receiver<MetadataIndex>,
     due: Due,
+    pauses: Pauses,
     pending: FuturesUnordered<BoxFuture<'static, Answer>>,
 }
 
@@ -133,6 +135,7 @@ impl<'a> Coordinator<'a> {
             topics: Topics::of(&metadata.state()),
             changes,
             due,
+            pauses: Pauses::default(),
             pending: FuturesUnordered::new(),
         }
     }
@@ -177,10 +180,10 @@ impl<'a> Coordinator<'a> {
         limits::GROUP_PROPOSALS_MAX.saturating_sub(self.pending.len())
     }
 
-    fn next_session(&self) -> Duration {
+    fn next_session(&mut self) -> Duration {
         let due = self.shard.with_lead(self.term, |_, lead| lead.sessions.next_due());
         let longest = self.shard.now().saturating_add(limits::GROUP_RETIRE_INTERVAL);
-        due.flatten().unwrap_or(longest).min(longest)
+        self.pauses.next_run(self.shard.now(), due.flatten()).unwrap_or(longest)
     }
 
     /// Handles the effects of applied commands.
@@ -344,6 +347,9 @@ impl<'a> Coordinator<'a> {
     /// Removes members with an expired session or revocation timeout.
     async fn expire(&mut self) -> Result<(), BrokerError> {
         let (now, room) = (self.shard.now(), self.room());
+        if !self.pauses.may_expire(now) {
+            return Ok(());
+        }
         let due =
             self.shard.with_lead(self.term, |state, lead| lead.sessions.due(state, now, room));
         for proposal in due.unwrap_or_default() {
