@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use duramen_client::{GroupOptions, GroupSubscription, NewTopic, Start};
+use duramen_proto::v1;
+use duramen_proto::v1::member_request::Request;
 use duramen_tests::processes::Member;
 
 use crate::{cluster_with, produce};
@@ -23,5 +25,17 @@ async fn topic_created_after_the_subscription_is_read_from_its_start() {
     let next = tokio::time::timeout(Duration::from_secs(20), consumer.next()).await;
     let record = next.expect("the record must not be skipped").unwrap().unwrap();
     assert_eq!((&*record.topic, record.offset.get()), ("orders-us", 0));
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn change_to_an_invalid_pattern_is_rejected() {
+    let (cluster, _client) = cluster_with("orders", 1).await.unwrap();
+    let mut member = Member::join(&cluster, "g", "m", &["orders"]).await.unwrap();
+    member.reads(1).await.unwrap();
+    let subscription = Some(v1::Subscription { topics: vec![], pattern: "orders-(".to_owned() });
+    member.send(Request::Subscribe(v1::Subscribe { epoch: member.told.epoch, subscription }));
+    let error = member.revoked().await.unwrap_err();
+    assert!(error.to_string().contains("pattern"), "{error}");
     cluster.passed();
 }

@@ -12,6 +12,7 @@ use duramen_group::{
 use duramen_types::{Term, Timestamp, TopicId, TopicPartition};
 use tokio::sync::watch;
 
+use super::check_pattern;
 use super::shard::{Shard, Submitted};
 use crate::error::BrokerError;
 use crate::local_node::LocalNode;
@@ -205,6 +206,9 @@ impl GroupSession {
         let action = match action {
             MemberAction::Acknowledge(epoch) => Action::Acknowledge { member, epoch },
             MemberAction::Subscribe(epoch, subscription) => {
+                if let Some(pattern) = &subscription.pattern {
+                    check_pattern(pattern)?;
+                }
                 Action::Subscribe { member, epoch, subscription }
             }
             MemberAction::Commit(epoch, offsets) => {
