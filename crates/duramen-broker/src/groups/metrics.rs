@@ -1,10 +1,8 @@
 //! Reports the lag of groups as metrics.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use duramen_group::GroupName;
-use duramen_types::PartitionId;
+use duramen_group::{Group, GroupName};
 
 use super::bounds::{self, Questions};
 use super::describe::{by_partition, lag, questions};
@@ -23,45 +21,66 @@ pub(crate) async fn run(local: &Arc<LocalNode>) {
     }
 }
 
-/// The groups of a shard, with the partitions whose bounds are needed.
-type Asked = Vec<(GroupName, Questions)>;
-
 async fn report(local: &Arc<LocalNode>) {
-    let mut room = limits::LAG_METRICS_MAX;
-    let mut asked: BTreeMap<PartitionId, (Arc<Shard>, Asked)> = BTreeMap::new();
-    for (_, handle) in local.replicas.all() {
-        if let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) {
-            let groups = ask(shard, &mut room);
-            asked.insert(shard.id, (Arc::clone(shard), groups));
-        }
-    }
+    let asked = select_groups(local);
     // Query the bounds for all groups together, because groups share partitions, and an
     // unresponsive node then causes only one timeout.
-    let of_groups = asked.values().flat_map(|(_, groups)| groups);
-    let all: Questions = of_groups.flat_map(|(_, questions)| questions).copied().collect();
+    let all: Questions = asked.iter().flat_map(|(_, _, questions)| questions).copied().collect();
     let answers = bounds::ask(local, &all).await;
     let topics = local.topic_names(all.iter().map(|(partition, _)| partition.topic));
-    for (shard, groups) in asked.into_values() {
+    for (shard, name, questions) in asked {
         let state = shard.state();
-        for (name, questions) in groups {
-            let Some(group) = state.group(&name) else { continue };
-            for (partition, bounds) in by_partition(&questions, &answers) {
-                let Some(topic) = topics.get(&partition.topic) else { continue };
-                let lag = lag(&shard, &bounds, group.committed(partition));
-                metrics::group_lag(&name, topic, partition.partition, lag.records, lag.millis);
-            }
+        let Some(group) = state.group(&name) else { continue };
+        for (partition, bounds) in by_partition(&questions, &answers) {
+            let Some(topic) = topics.get(&partition.topic) else { continue };
+            let lag = lag(&shard, &bounds, group.committed(partition));
+            metrics::group_lag(&name, topic, partition.partition, lag.records, lag.millis);
         }
     }
 }
 
-/// Returns as many groups of a shard as fit into the limit with all their partitions.
-fn ask(shard: &Shard, room: &mut usize) -> Asked {
-    let state = shard.state();
-    metrics::groups(shard.id, state.groups().count());
-    let fitting = state.groups().map_while(|(name, group)| {
-        let questions = questions(group);
-        *room = room.checked_sub(questions.len())?;
-        Some((name.clone(), questions))
+/// Returns the groups to report, with the partitions whose bounds are needed.
+fn select_groups(local: &LocalNode) -> Vec<(Arc<Shard>, GroupName, Questions)> {
+    let mut sizes = Vec::new();
+    for (_, handle) in local.replicas.all() {
+        let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else { continue };
+        let state = shard.state();
+        metrics::groups(shard.id, state.groups().count());
+        for (name, group) in state.groups() {
+            sizes.push((partitions_min(group), (Arc::clone(shard), name.clone())));
+        }
+    }
+    let mut room = limits::LAG_METRICS_MAX;
+    let fitting = smallest(sizes, room).into_iter().filter_map(|(shard, name)| {
+        let questions = questions(shard.state().group(&name)?);
+        room = room.checked_sub(questions.len())?;
+        Some((shard, name, questions))
     });
     fitting.collect()
+}
+
+/// Returns a lower bound of the number of a group's partitions, without collecting them.
+fn partitions_min(group: &Group) -> usize {
+    let read: u64 = group.resolution().partitions.values().copied().map(u64::from).sum();
+    usize::try_from(read).unwrap_or(usize::MAX).max(group.offsets().count())
+}
+
+/// Returns the smallest groups whose sizes fit into `room` together.
+fn smallest<T>(mut groups: Vec<(usize, T)>, mut room: usize) -> Vec<T> {
+    groups.sort_by_key(|(size, _)| *size);
+    let fitting = groups.into_iter().map_while(|(size, group)| {
+        room = room.checked_sub(size)?;
+        Some(group)
+    });
+    fitting.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_groups_do_not_displace_small_ones() {
+        assert_eq!(smallest(vec![(11, "a"), (10, "b"), (3, "c"), (2, "d")], 10), ["d", "c"]);
+    }
 }
