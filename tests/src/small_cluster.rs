@@ -189,6 +189,7 @@ fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
         http_address: String::new(),
         kafka_address: String::new(),
         group_initial_delay: Duration::ZERO,
+        group_retention: Duration::from_secs(30 * 24 * 60 * 60),
         rack: String::new(),
         version: "sim".to_owned(),
         level: FeatureLevel::NEWEST,

@@ -188,6 +188,12 @@ impl Broker {
         self.options.group_initial_delay
     }
 
+    /// Returns how long a group without members and commits is kept.
+    #[must_use]
+    pub const fn group_retention(&self) -> Duration {
+        self.options.group_retention
+    }
+
     /// Stops the node; [`Broker::run`] then returns.
     pub fn stop(&self) {
         self.shutdown.send_replace(true);

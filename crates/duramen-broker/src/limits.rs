@@ -282,9 +282,6 @@ pub const COORDINATOR_PAUSE_GRACE: Duration = Duration::from_secs(2);
 /// How often a coordinator checks for unused groups.
 pub const GROUP_RETIRE_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A group without members and commits is deleted after this time, in milliseconds: 30 days.
-pub const GROUP_RETENTION_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
-
 /// Memory for a compiled pattern, in bytes.
 pub const PATTERN_COMPILED_BYTES_MAX: usize = 1 << 20;
 

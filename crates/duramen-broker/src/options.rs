@@ -25,6 +25,8 @@ pub struct StartOptions {
     pub kafka_address: String,
     /// How long the first rebalance of an empty group of Kafka clients waits for more members.
     pub group_initial_delay: Duration,
+    /// A group without members and commits is deleted after this time; [`Duration::MAX`] for never.
+    pub group_retention: Duration,
     /// The node's rack.
     pub rack: String,
     /// The version of the software.

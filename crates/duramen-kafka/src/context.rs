@@ -61,6 +61,7 @@ impl Context {
             http_address: String::new(),
             kafka_address: String::new(),
             group_initial_delay: Duration::ZERO,
+            group_retention: Duration::MAX,
             rack: String::new(),
             version: "test".to_owned(),
             level: FeatureLevel::NEWEST,

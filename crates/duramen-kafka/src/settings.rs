@@ -86,6 +86,7 @@ pub(crate) struct NodeFacts {
     pub(crate) auto_create_topics: bool,
     pub(crate) partitions: u32,
     pub(crate) initial_delay_ms: u128,
+    pub(crate) group_retention_minutes: i32,
 }
 
 /// Returns the settings of a node, sorted by name. Clients cannot change them.
@@ -115,7 +116,7 @@ pub(crate) fn of_node(facts: &NodeFacts) -> Vec<Setting> {
         ("min.insync.replicas", "1".into(), Kind::Int),
         ("node.id", facts.id.to_string(), Kind::Int),
         ("num.partitions", facts.partitions.to_string(), Kind::Int),
-        ("offsets.retention.minutes", "43200".into(), Kind::Int),
+        ("offsets.retention.minutes", facts.group_retention_minutes.to_string(), Kind::Int),
         ("offsets.topic.replication.factor", replicas, Kind::Int),
         ("unclean.leader.election.enable", flag(false), Kind::Boolean),
     ];

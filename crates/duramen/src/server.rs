@@ -88,6 +88,9 @@ pub(crate) struct ServerArgs {
     /// How long a new group of Kafka clients waits for more members [default: 3000]
     #[arg(long, value_name = "MS")]
     group_initial_delay_ms: Option<u64>,
+    /// Delete consumer groups that were unused for this long; 0 = never [default: 100]
+    #[arg(long, value_name = "DAYS")]
+    group_retention_days: Option<u64>,
     /// Create missing topics when Kafka clients request them
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     auto_create_topics: Option<bool>,
@@ -165,6 +168,7 @@ impl ServerArgs {
             disk_reserve_bytes: self.disk_reserve_bytes,
             group_assignor: self.group_assignor,
             group_initial_delay_ms: self.group_initial_delay_ms,
+            group_retention_days: self.group_retention_days,
             auto_create_topics: self.auto_create_topics,
             default_partitions: self.default_partitions,
             log: None,

@@ -130,6 +130,7 @@ impl Node {
                 String::new()
             },
             group_initial_delay: Duration::ZERO,
+            group_retention: Duration::from_secs(30 * 24 * 60 * 60),
             rack: String::new(),
             version: "sim".to_owned(),
             level: if is_old { FeatureLevel::BASE } else { FeatureLevel::NEWEST },

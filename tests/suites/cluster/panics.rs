@@ -56,6 +56,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
         http_address: String::new(),
         kafka_address: String::new(),
         group_initial_delay: Duration::ZERO,
+        group_retention: Duration::MAX,
         rack: String::new(),
         version: String::new(),
         level: FeatureLevel::NEWEST,

@@ -369,7 +369,7 @@ impl<'a> Coordinator<'a> {
         if ahead > APPEND_TIME_AHEAD_MAX && self.shard.require(FeatureLevel::ONE).is_ok() {
             drop(self.shard.submit(self.term, Change::CorrectClock).await?);
         }
-        let idle_ms = limits::GROUP_RETENTION_MS;
+        let idle_ms = u64::try_from(self.shard.retention.as_millis()).unwrap_or(u64::MAX);
         let idle: Vec<GroupName> = {
             let state = self.shard.state();
             let idle = state.idle_groups(now, idle_ms);

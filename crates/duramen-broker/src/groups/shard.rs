@@ -153,6 +153,8 @@ pub(crate) struct Shard {
     lead: Mutex<Option<Lead>>,
     streams_made: AtomicU64,
     timing: Timing,
+    /// How long a group without members and commits is kept.
+    pub(super) retention: Duration,
     pub(super) metadata: Arc<MetadataCopy>,
     /// Wakes up the task that applies the effects of classic groups.
     pub(super) classic_wake: Notify,
@@ -195,6 +197,7 @@ impl Shard {
             lead: Mutex::new(None),
             streams_made: AtomicU64::new(0),
             timing: Timing { initial_delay: options.group_initial_delay },
+            retention: options.group_retention,
             metadata: Arc::clone(&writer.copy),
             classic_wake: Notify::new(),
         }

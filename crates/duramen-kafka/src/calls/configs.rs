@@ -119,6 +119,7 @@ async fn find_settings(
                 let reason = format!("this is node {id}: send the request to node {name}");
                 return Err((code::INVALID_REQUEST, reason));
             }
+            let retention_minutes = context.broker.group_retention().as_secs() / 60;
             Ok(settings::of_node(&NodeFacts {
                 id,
                 address: own.map(|node| node.kafka_address.clone()).unwrap_or_default(),
@@ -127,6 +128,7 @@ async fn find_settings(
                 auto_create_topics: context.options.auto_create_topics,
                 partitions: context.options.default_partitions.max(1),
                 initial_delay_ms: context.broker.group_initial_delay().as_millis(),
+                group_retention_minutes: i32::try_from(retention_minutes).unwrap_or(i32::MAX),
             }))
         }
         GROUP => {

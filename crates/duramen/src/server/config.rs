@@ -35,8 +35,11 @@ const DISK_RESERVE_BYTES: u64 = 256 << 20;
 /// default: consumers that start together then get their partitions at once.
 const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
 
+/// How long an unused group is kept. A monthly job keeps its offsets even if it misses two runs.
+const GROUP_RETENTION_DAYS: u64 = 100;
+
 /// The environment variables, in the order of the fields in [`Layer`].
-pub(crate) const ENVIRONMENT: [&str; 21] = [
+pub(crate) const ENVIRONMENT: [&str; 22] = [
     "DURAMEN_ID",
     "DURAMEN_DIR",
     "DURAMEN_LISTEN",
@@ -53,6 +56,7 @@ pub(crate) const ENVIRONMENT: [&str; 21] = [
     "DURAMEN_DISK_RESERVE_BYTES",
     "DURAMEN_GROUP_ASSIGNOR",
     "DURAMEN_GROUP_INITIAL_DELAY_MS",
+    "DURAMEN_GROUP_RETENTION_DAYS",
     "DURAMEN_AUTO_CREATE_TOPICS",
     "DURAMEN_DEFAULT_PARTITIONS",
     "DURAMEN_LOG",
@@ -81,6 +85,7 @@ pub(crate) struct Layer {
     pub(super) disk_reserve_bytes: Option<u64>,
     pub(super) group_assignor: Option<String>,
     pub(super) group_initial_delay_ms: Option<u64>,
+    pub(super) group_retention_days: Option<u64>,
     pub(super) auto_create_topics: Option<bool>,
     pub(super) default_partitions: Option<u32>,
     pub(super) log: Option<String>,
@@ -129,6 +134,7 @@ impl Layer {
             disk_reserve_bytes: number("DURAMEN_DISK_RESERVE_BYTES")?,
             group_assignor: text("DURAMEN_GROUP_ASSIGNOR"),
             group_initial_delay_ms: number("DURAMEN_GROUP_INITIAL_DELAY_MS")?,
+            group_retention_days: number("DURAMEN_GROUP_RETENTION_DAYS")?,
             auto_create_topics: flag("DURAMEN_AUTO_CREATE_TOPICS")?,
             default_partitions: number("DURAMEN_DEFAULT_PARTITIONS")?
                 .map(|count| u32::try_from(count).unwrap_or(u32::MAX)),
@@ -167,6 +173,7 @@ impl Layer {
             disk_reserve_bytes: self.disk_reserve_bytes.or(below.disk_reserve_bytes),
             group_assignor: self.group_assignor.or(below.group_assignor),
             group_initial_delay_ms: self.group_initial_delay_ms.or(below.group_initial_delay_ms),
+            group_retention_days: self.group_retention_days.or(below.group_retention_days),
             auto_create_topics: self.auto_create_topics.or(below.auto_create_topics),
             default_partitions: self.default_partitions.or(below.default_partitions),
             log: self.log.or(below.log),
@@ -208,6 +215,8 @@ pub(crate) struct ServerConfig {
     pub(crate) group_assignor: &'static dyn Assignor,
     /// How long the first rebalance of an empty group of Kafka clients waits for more members.
     pub(crate) group_initial_delay: Duration,
+    /// How long a group without members and commits is kept.
+    pub(crate) group_retention: Duration,
     /// Whether missing topics are created when Kafka clients request them.
     pub(crate) auto_create_topics: bool,
     pub(crate) default_partitions: u32,
@@ -284,6 +293,7 @@ impl ServerConfig {
             disk_reserve_bytes: layer.disk_reserve_bytes.unwrap_or(DISK_RESERVE_BYTES),
             group_assignor: group_assignor(layer.group_assignor)?,
             group_initial_delay: group_initial_delay.unwrap_or(GROUP_INITIAL_DELAY),
+            group_retention: group_retention(layer.group_retention_days),
             auto_create_topics: layer.auto_create_topics.unwrap_or(false),
             default_partitions: layer.default_partitions.unwrap_or(1),
             log: LogOptions { filter: layer.log, format: layer.log_format },
@@ -405,6 +415,13 @@ fn group_assignor(given: Option<String>) -> Result<&'static dyn Assignor, CliErr
         let known = duramen_group::ASSIGNORS.map(Assignor::name).join(" or ");
         CliError::Usage(format!("unknown --group-assignor {name:?}; use {known}"))
     })
+}
+
+fn group_retention(days: Option<u64>) -> Duration {
+    match days.unwrap_or(GROUP_RETENTION_DAYS) {
+        0 => Duration::MAX,
+        days => Duration::from_secs(days.saturating_mul(24 * 60 * 60)),
+    }
 }
 
 /// For the fuzzer: whether a text is a valid configuration.
@@ -569,6 +586,15 @@ mod tests {
         let text = wrong(with(Some("best")));
         assert!(text.contains("--group-assignor \"best\""), "{text}");
         assert!(text.contains("uniform or range"), "{text}");
+    }
+
+    #[test]
+    fn group_retention_can_be_changed_or_disabled() {
+        let retention = |group_retention_days| {
+            ServerConfig::new(Layer { group_retention_days, ..minimal() }).unwrap().group_retention
+        };
+        let day = Duration::from_secs(24 * 60 * 60);
+        assert_eq!([None, Some(7), Some(0)].map(retention), [day * 100, day * 7, Duration::MAX]);
     }
 
     #[test]

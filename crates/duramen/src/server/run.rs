@@ -207,6 +207,7 @@ async fn open(env: &Env, config: &ServerConfig) -> Result<Arc<Broker>, CliError>
         http_address: config.advertise_http.clone(),
         kafka_address: config.advertise_kafka.clone(),
         group_initial_delay: config.group_initial_delay,
+        group_retention: config.group_retention,
         rack: config.rack.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: FeatureLevel::NEWEST,
