@@ -342,7 +342,7 @@ impl GroupConsumer {
     pub fn listen(&mut self, listener: impl RebalanceListener) {
         let tasks = &self.shared.terms.cluster.env.tasks;
         let listening = event::listen(self.events.clone(), listener);
-        self.listener = Some(tasks.critical("client-group-listener", listening));
+        self.listener = Some(tasks.request("client-group-listener", listening));
     }
 
     /// The current member id. It changes when the consumer joins again.
@@ -400,7 +400,7 @@ impl GroupConsumer {
         self.shared.abandon();
         if let Some(listener) = self.listener.take() {
             // The listener only has to handle the queued events.
-            drop(tokio::time::timeout(after, listener.join()).await);
+            drop(tokio::time::timeout(after, listener.finished()).await);
         }
         left.map(drop).map_err(|_elapsed| ClientError::Timeout {
             what: "leave the group",

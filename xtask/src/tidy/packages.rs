@@ -31,9 +31,18 @@ pub(super) fn check(metadata: &Value) -> Vec<Finding> {
                 continue;
             }
             findings.extend(check_edge(&layers, (name, *layer), text(&dependency["name"])));
+            findings.extend(check_log_level(name, dependency));
         }
     }
     findings
+}
+
+/// Checks that only the command removes log levels at compile time. Cargo unifies features, so a
+/// library would also remove them from the application that uses it.
+fn check_log_level(name: &str, dependency: &Value) -> Option<Finding> {
+    let limits = array(&dependency["features"]).any(|feature| text(feature).contains("max_level_"));
+    (limits && name != "duramen")
+        .then(|| Finding::new(name, 0, "only the command may set a maximum log level"))
 }
 
 fn check_edge(

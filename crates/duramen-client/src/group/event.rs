@@ -96,6 +96,8 @@ impl GroupEvents {
 
 /// Receives the events of a consumer in order. All methods do nothing by default. A slow listener
 /// delays neither heartbeats nor records.
+///
+/// A listener that panics receives no further events. The consumer continues.
 pub trait RebalanceListener: Send + 'static {
     /// See [`GroupEvent::Granted`].
     fn granted(&mut self, _partitions: &[NamedPartition]) {}

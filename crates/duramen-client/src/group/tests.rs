@@ -13,6 +13,7 @@ use crate::fake::groups::{CommitFault, Seen};
 use crate::{Compression, ErrorKind, OutOfRange};
 
 mod faults;
+mod handlers;
 mod positions;
 
 const P0: PartitionId = PartitionId::new(0);
