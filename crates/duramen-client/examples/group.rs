@@ -6,12 +6,19 @@
 
 use std::error::Error;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
 
-use duramen_client::{Client, ClientOptions, GroupOptions, GroupRecord, GroupSubscription};
+use duramen_client::{
+    Client, ClientOptions, GroupConsumer, GroupOptions, GroupRecord, GroupSubscription,
+};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 const WORKERS: u64 = 8;
+
+/// Each worker's queue can hold all unprocessed records, so that the consumer can report a worker
+/// that hangs.
+const UNPROCESSED: usize = 1_000;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -25,7 +32,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let mut workers = JoinSet::new();
     let mut queues = Vec::new();
     for worker in 0..WORKERS {
-        let (queue, mut records) = mpsc::channel::<GroupRecord>(16);
+        let (queue, mut records) = mpsc::channel::<GroupRecord>(UNPROCESSED);
         queues.push(queue);
         workers.spawn(async move {
             while let Some(record) = records.recv().await {
@@ -37,24 +44,37 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     let client = Client::connect(ClientOptions::new(servers.split(','))).await?;
     let topics = GroupSubscription::topics([topic]);
-    let options = GroupOptions::default().explicit();
+    let options = GroupOptions {
+        unprocessed_max: UNPROCESSED,
+        max_processing: Duration::from_secs(30),
+        ..GroupOptions::default().explicit()
+    };
     let mut consumer = client.group_consumer(&group, topics, options).await?;
-    loop {
-        let record = tokio::select! {
-            record = consumer.next() => record,
-            _ = tokio::signal::ctrl_c() => break,
-        };
-        let Some(record) = record.transpose()? else { break };
-        // Records with the same key always go to the same worker. If its queue is full, all records
-        // wait.
+    let outcome = tokio::select! {
+        outcome = dispatch(&mut consumer, &queues) => outcome,
+        _ = tokio::signal::ctrl_c() => Ok(()),
+    };
+    // The workers end when their queues are closed. The group reads unfinished records again.
+    drop(queues);
+    let finished = async { while workers.join_next().await.is_some() {} };
+    if tokio::time::timeout(Duration::from_secs(1), finished).await.is_err() {
+        workers.abort_all();
+    }
+    consumer.close().await?;
+    outcome
+}
+
+/// Passes records with the same key to the same worker. Fails if a worker hangs or panics.
+async fn dispatch(
+    consumer: &mut GroupConsumer,
+    queues: &[mpsc::Sender<GroupRecord>],
+) -> Result<(), Box<dyn Error>> {
+    while let Some(record) = consumer.next().await {
+        let record = record?;
         let mut hasher = DefaultHasher::new();
         record.key.hash(&mut hasher);
         let worker = usize::try_from(hasher.finish() % WORKERS)?;
         queues[worker].send(record).await?;
     }
-    // The workers end when their queues are closed. All records are then done and can be committed.
-    drop(queues);
-    while workers.join_next().await.is_some() {}
-    consumer.close().await?;
     Ok(())
 }

@@ -173,9 +173,8 @@ pub enum ClientError {
         group: Arc<str>,
     },
     /// Processing a record took longer than
-    /// [`GroupOptions::max_processing`](crate::GroupOptions::max_processing) while no other record
-    /// was requested. The consumer has left the group so that other members can take over. The next
-    /// call joins again.
+    /// [`GroupOptions::max_processing`](crate::GroupOptions::max_processing). The consumer has left
+    /// the group so that other members can take over. The next call joins again.
     #[error("{topic}-{partition} at {offset} was processed for over {}ms", after.as_millis())]
     ProcessingTimeout {
         /// The topic.

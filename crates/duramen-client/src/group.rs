@@ -223,7 +223,6 @@ impl GroupConsumer {
     /// Returns a record of the current batch if records may be returned now.
     fn hand_out(&mut self) -> HandOut {
         let mut core = self.shared.lock();
-        core.busy_since = None;
         if let Some(error) = core.take_failure() {
             return HandOut::Failed(error);
         }
@@ -252,9 +251,8 @@ impl GroupConsumer {
             return HandOut::Open(candidates(&core, self.turn));
         };
         let leader_epoch = current.leader_epoch;
-        part.progress.hand_out(record.offset, leader_epoch);
+        part.progress.hand_out(record.offset, leader_epoch, Instant::now());
         core.held += 1;
-        core.busy_since = Some(Instant::now());
         drop(core);
         self.current = Some(current);
         let place = (key, life, record.offset);

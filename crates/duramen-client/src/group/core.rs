@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_proto::v1::{self, ErrorCode, member_request, member_response};
-use duramen_types::TopicPartition;
+use duramen_types::{Offset, TopicPartition};
 use futures::task::AtomicWaker;
 use tokio::time::Instant;
 
@@ -122,8 +122,6 @@ pub(super) struct Core {
     /// Returned records that are unprocessed or wait for an earlier unprocessed one, in all
     /// partitions.
     pub(super) held: usize,
-    /// When the last record was returned, if it is unprocessed and no other one was requested.
-    pub(super) busy_since: Option<Instant>,
     /// The error to return from the next call.
     failure: Option<ClientError>,
     rejoin: bool,
@@ -168,7 +166,6 @@ impl Core {
             link: None,
             lives: 0,
             held: 0,
-            busy_since: None,
             failure: None,
             rejoin: false,
             events: new.events,
@@ -296,8 +293,8 @@ impl Core {
                 at(commit);
             }
         }
-        if let Some(since) = self.busy_since.filter(|_| self.intent == Intent::Run) {
-            at(since + self.options.max_processing);
+        if let Some((_, _, limit)) = self.processing_deadline() {
+            at(limit);
         }
         // Overdue work waits for another event.
         if deadline <= now { now + limits::MEMBER_TICK } else { deadline }
@@ -387,7 +384,6 @@ impl Core {
 
     fn drop_parts(&mut self) -> Vec<NamedPartition> {
         self.held = 0;
-        self.busy_since = None;
         let parts = std::mem::take(&mut self.parts);
         parts
             .into_values()
@@ -451,20 +447,25 @@ impl Core {
         }
     }
 
+    /// Returns the unprocessed record whose time limit ends first, and the end of that limit.
+    fn processing_deadline(&self) -> Option<(&Part, Offset, Instant)> {
+        if self.intent != Intent::Run {
+            return None;
+        }
+        let deadlines = self.parts.values().filter_map(|part| {
+            let (offset, since) = part.progress.first_unprocessed()?;
+            Some((part, offset, since.checked_add(self.options.max_processing)?))
+        });
+        deadlines.min_by_key(|(_, _, deadline)| *deadline)
+    }
+
     /// Leaves the group if processing a record takes too long.
     fn check_processing(&mut self, now: Instant) {
-        let Some(since) = self.busy_since.filter(|_| self.intent == Intent::Run) else { return };
-        if now < since + self.options.max_processing {
+        let Some((part, offset, deadline)) = self.processing_deadline() else { return };
+        if now < deadline {
             return;
         }
-        let mut parts = self.parts.values();
-        let Some((name, offset)) = parts.find_map(|part| {
-            part.progress.first_unprocessed().map(|offset| (part.name.clone(), offset))
-        }) else {
-            // All records are processed: another member could not do better.
-            self.busy_since = None;
-            return;
-        };
+        let name = part.name.clone();
         self.failure = Some(ClientError::ProcessingTimeout {
             topic: name.topic,
             partition: name.partition,

@@ -53,8 +53,9 @@ pub struct GroupOptions {
     /// The member is removed if it does not release a revoked partition within this time: at most
     /// an hour. Default 60 s.
     pub revocation: Duration,
-    /// Maximum processing time. If no other record is requested within this time, the consumer
-    /// leaves the group so that other members can take over. Default 5 min.
+    /// Maximum time from returning a record until it is processed, including time in the
+    /// application's queues. After this time, the consumer leaves the group so that other members
+    /// can take over. Default 5 min.
     pub max_processing: Duration,
     /// Makes the consumer a static member: after a restart, it gets its previous partitions back.
     /// Two running processes must not use the same id, or they take the partitions from each other.

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use duramen_types::{Offset, Term};
+use tokio::time::Instant;
 
 /// The progress of one partition until its position is lost, reset or changed by a seek.
 #[derive(Clone, Debug, Default)]
@@ -27,6 +28,7 @@ pub(super) struct Progress {
 #[derive(Clone, Copy, Debug)]
 struct Out {
     leader_epoch: Term,
+    returned_at: Instant,
     done: bool,
 }
 
@@ -36,8 +38,8 @@ impl Progress {
         Self { next: position, leader_epoch, committed, ..Self::default() }
     }
 
-    pub(super) fn hand_out(&mut self, offset: Offset, leader_epoch: Term) {
-        if self.out.insert(offset, Out { leader_epoch, done: false }).is_none() {
+    pub(super) fn hand_out(&mut self, offset: Offset, leader_epoch: Term, now: Instant) {
+        if self.out.insert(offset, Out { leader_epoch, returned_at: now, done: false }).is_none() {
             self.unprocessed += 1;
         }
     }
@@ -85,9 +87,9 @@ impl Progress {
         self.out.len()
     }
 
-    /// The first returned record that is not processed.
-    pub(super) fn first_unprocessed(&self) -> Option<Offset> {
-        self.out.iter().find(|(_, out)| !out.done).map(|(offset, _)| *offset)
+    /// The first returned record that is not processed, and when it was returned.
+    pub(super) fn first_unprocessed(&self) -> Option<(Offset, Instant)> {
+        self.out.iter().find(|(_, out)| !out.done).map(|(offset, out)| (*offset, out.returned_at))
     }
 
     /// Returns the offset to commit. It is never below the committed one: only a reset can lower
@@ -121,7 +123,8 @@ mod tests {
 
     fn started(out: &[u64]) -> Progress {
         let mut progress = Progress::new(at(5), Term::ZERO, Some(at(5)));
-        out.iter().for_each(|offset| progress.hand_out(at(*offset), Term::new(*offset)));
+        out.iter()
+            .for_each(|offset| progress.hand_out(at(*offset), Term::new(*offset), Instant::now()));
         progress
     }
 
@@ -137,7 +140,7 @@ mod tests {
         assert!(!progress.done(at(5)), "twice");
         progress.committed(at(10));
         assert_eq!((due(&progress), progress.held()), (None, 1));
-        assert_eq!(progress.first_unprocessed(), Some(at(10)));
+        assert_eq!(progress.first_unprocessed().map(|(offset, _)| offset), Some(at(10)));
     }
 
     #[test]
@@ -147,7 +150,7 @@ mod tests {
         assert_eq!((progress.unprocessed(), progress.held()), (2, 2));
         assert!(progress.done(at(8)) && progress.done(at(5)));
         assert_eq!((due(&progress), progress.held()), (Some(6), 0));
-        progress.hand_out(at(9), Term::ZERO);
+        progress.hand_out(at(9), Term::ZERO, Instant::now());
         assert!(progress.done(at(9)));
         assert_eq!((due(&progress), progress.held()), (Some(6), 0));
     }
@@ -156,7 +159,7 @@ mod tests {
     fn position_below_the_committed_offset_is_not_committed() {
         let mut progress = Progress::new(at(3), Term::ZERO, Some(at(5)));
         assert_eq!(due(&progress), None);
-        (3..6).for_each(|offset| progress.hand_out(at(offset), Term::ZERO));
+        (3..6).for_each(|offset| progress.hand_out(at(offset), Term::ZERO, Instant::now()));
         assert!((3..5).all(|offset| progress.done(at(offset))));
         assert_eq!(due(&progress), None);
         assert!(progress.done(at(5)));

@@ -19,3 +19,22 @@ async fn panic_in_a_listener_ends_only_the_listener() {
     consumer.close().await.unwrap();
     assert_eq!(fake.with_group(|group| group.committed_offset(0)), Some(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn unfinished_record_times_out_while_further_records_are_requested() {
+    let fake = fake(1, &[0]).await;
+    fake.with_group(|group| group.grants.push_back(vec![0]));
+    let options =
+        GroupOptions { max_processing: seconds(20), ..GroupOptions::default().explicit() };
+    let mut consumer = consumer(&fake, options).await;
+    let unfinished = next(&mut consumer).await;
+    for _ in 1..10 {
+        next(&mut consumer).await.done();
+    }
+    assert!(is_quiet(&mut consumer, seconds(19)).await, "this call is cancelled");
+    let result = tokio::time::timeout(seconds(2), consumer.next()).await;
+    let error = result.expect("the time limit applies").unwrap().unwrap_err();
+    let ClientError::ProcessingTimeout { offset, .. } = &error else { panic!("{error:?}") };
+    assert_eq!(*offset, unfinished.offset);
+    assert_eq!(next(&mut consumer).await.offset, unfinished.offset);
+}
