@@ -186,6 +186,18 @@ pub enum ClientError {
         /// The time limit.
         after: Duration,
     },
+    /// A record was dropped without being processed, for example by a worker that panicked. Later
+    /// records of its partition are not committed: [`seek`](crate::GroupConsumer::seek) to the
+    /// record, or close the consumer. A paused partition reports this when it is resumed.
+    #[error("{topic}-{partition} at {offset} was dropped unprocessed and blocks later commits")]
+    RecordAbandoned {
+        /// The topic.
+        topic: Arc<str>,
+        /// The partition.
+        partition: PartitionId,
+        /// The first dropped record.
+        offset: Offset,
+    },
     /// The consumer does not read this partition.
     #[error("{topic}-{partition} is not assigned to this consumer")]
     NotAssigned {
@@ -214,6 +226,7 @@ impl ClientError {
             | Self::OffsetOutOfRange { .. }
             | Self::RecordTooLarge { .. }
             | Self::NotAssigned { .. }
+            | Self::RecordAbandoned { .. }
             | Self::Build(_) => ErrorKind::Invalid,
             Self::TopicRecreated { .. } | Self::GroupFenced { .. } | Self::GroupChanged { .. } => {
                 ErrorKind::Fenced

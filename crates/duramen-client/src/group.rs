@@ -186,7 +186,8 @@ impl GroupConsumer {
     ///
     /// An error of one partition stops only that partition, until a seek or an offset reset. After
     /// [`ClientError::ProcessingTimeout`], the consumer has left the group and the next call joins
-    /// again. Any other error ends the consumer.
+    /// again. After [`ClientError::RecordAbandoned`], seek to the record or close the consumer.
+    /// Any other error ends the consumer.
     pub async fn next(&mut self) -> Option<Result<GroupRecord, ClientError>> {
         std::future::poll_fn(|context| self.poll_record(context)).await
     }
@@ -230,6 +231,9 @@ impl GroupConsumer {
             Intent::Run => {}
             Intent::Ended => return HandOut::Over,
             Intent::Leave(_) | Intent::Parked => return HandOut::NotYet,
+        }
+        if let Some(error) = core.take_abandoned() {
+            return HandOut::Failed(error);
         }
         if core.held >= core.options.unprocessed_max || !core.lease.is_sure(Instant::now()) {
             return HandOut::NotYet;

@@ -122,6 +122,8 @@ pub(super) struct Core {
     /// Returned records that are unprocessed or wait for an earlier unprocessed one, in all
     /// partitions.
     pub(super) held: usize,
+    /// Whether a partition may have an abandoned record to report. Avoids a scan for each record.
+    pub(super) may_have_abandoned: bool,
     /// The error to return from the next call.
     failure: Option<ClientError>,
     rejoin: bool,
@@ -166,6 +168,7 @@ impl Core {
             link: None,
             lives: 0,
             held: 0,
+            may_have_abandoned: false,
             failure: None,
             rejoin: false,
             events: new.events,

@@ -13,6 +13,7 @@ pub enum Processing {
     /// When [`done`](super::GroupRecord::done) is called on it, in any order. If a record is
     /// dropped without that, no later record of its partition is committed. It is read again after
     /// a seek, or by the partition's next consumer.
+    /// The next request for a record returns [`ClientError::RecordAbandoned`].
     Explicit,
 }
 

@@ -65,6 +65,7 @@ impl GroupConsumer {
         part.paused = paused;
         part.slot.set_paused(paused);
         let life = part.life;
+        core.may_have_abandoned |= !paused;
         if paused && let Some(current) = self.current.take_if(|current| current.life == life) {
             current.slot.put_back(current.records.into_batch());
         }

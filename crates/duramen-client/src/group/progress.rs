@@ -22,6 +22,8 @@ pub(super) struct Progress {
     unprocessed: usize,
     /// The first record that was dropped without being processed. No later record is committed.
     given_up: Option<Offset>,
+    /// The last value of `given_up` that was returned as an error.
+    reported: Option<Offset>,
     committed: Option<Offset>,
 }
 
@@ -75,6 +77,12 @@ impl Progress {
         // Later records can never be committed, so forget those that are processed.
         self.out.retain(|at, out| !out.done || *at < first);
         true
+    }
+
+    /// Returns the first abandoned record, unless an earlier call has returned it.
+    pub(super) fn take_abandoned(&mut self) -> Option<Offset> {
+        let offset = self.given_up?;
+        (self.reported.replace(offset) != Some(offset)).then_some(offset)
     }
 
     /// The number of returned records that are not processed.

@@ -295,6 +295,7 @@ async fn records_processed_out_of_order_are_committed_up_to_the_first_gap() {
     // A dropped record is read again by another consumer, so no later record is committed.
     let (_, ticket) = records.remove(3).into_parts();
     drop(ticket);
+    assert!(matches!(consumer.next().await, Some(Err(ClientError::RecordAbandoned { .. }))));
     next(&mut consumer).await.done();
     tokio::time::sleep(seconds(2)).await;
     assert_eq!(fake.with_group(|group| group.committed_offset(0)), Some(3));

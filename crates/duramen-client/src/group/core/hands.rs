@@ -5,6 +5,7 @@ use std::sync::Arc;
 use duramen_types::{Offset, PartitionId, Term, TopicPartition};
 
 use super::Core;
+use crate::ClientError;
 use crate::group::event::GroupEvent;
 use crate::group::part::{Part, Stage};
 use crate::group::progress::Progress;
@@ -28,6 +29,8 @@ impl Core {
         life: u64,
         offset: Offset,
     ) -> bool {
+        self.may_have_abandoned = true;
+        self.waker.wake();
         let events = Arc::clone(&self.events);
         self.settle(key, life, |part| {
             let given_up = part.progress.give_up(offset);
@@ -36,6 +39,20 @@ impl Core {
             }
             given_up
         })
+    }
+
+    /// Returns the error for an unreported abandoned record of a partition that is being read.
+    pub(in crate::group) fn take_abandoned(&mut self) -> Option<ClientError> {
+        if !self.may_have_abandoned {
+            return None;
+        }
+        let error = self.parts.values_mut().filter(|part| part.gives()).find_map(|part| {
+            let offset = part.progress.take_abandoned()?;
+            let (topic, partition) = (Arc::clone(&part.name.topic), part.name.partition);
+            Some(ClientError::RecordAbandoned { topic, partition, offset })
+        });
+        self.may_have_abandoned = error.is_some();
+        error
     }
 
     fn settle(

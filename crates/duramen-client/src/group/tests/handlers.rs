@@ -38,3 +38,27 @@ async fn unfinished_record_times_out_while_further_records_are_requested() {
     assert_eq!(*offset, unfinished.offset);
     assert_eq!(next(&mut consumer).await.offset, unfinished.offset);
 }
+
+#[tokio::test(start_paused = true)]
+async fn dropped_record_is_reported_and_read_again_after_a_seek() {
+    let fake = fake(1, &[0]).await;
+    let mut consumer = consumer(&fake, GroupOptions::default().explicit()).await;
+    drop(next(&mut consumer).await);
+    let error = consumer.next().await.unwrap().unwrap_err();
+    assert!(error.to_string().starts_with("t-0 at 0 was dropped"), "{error}");
+    consumer.seek("t", P0, crate::Start::Offset(Offset::ZERO)).await.unwrap();
+    next(&mut consumer).await.done();
+    consumer.close().await.unwrap();
+    assert_eq!(fake.with_group(|group| group.committed_offset(0)), Some(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_record_of_a_paused_partition_is_reported_when_it_resumes() {
+    let fake = fake(1, &[0]).await;
+    let mut consumer = consumer(&fake, GroupOptions::default().explicit()).await;
+    drop(next(&mut consumer).await);
+    consumer.pause("t", P0).unwrap();
+    assert!(is_quiet(&mut consumer, MOMENT).await);
+    consumer.resume("t", P0).unwrap();
+    assert_eq!(consumer.next().await.unwrap().unwrap_err().kind(), ErrorKind::Invalid);
+}

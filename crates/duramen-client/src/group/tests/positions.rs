@@ -63,7 +63,12 @@ async fn records_read_before_a_reset_are_not_committed() {
     let of_p1 = u64::try_from(of_p1).unwrap();
     let committed = fake.with_group(|group| (group.committed_offset(0), group.committed_offset(1)));
     assert_eq!(committed, (Some(8), Some(of_p1)));
-    let places = take(&mut consumer, 2 + 10 - usize::try_from(of_p1).unwrap()).await;
+    let mut places = Vec::new();
+    for _ in 0..2 + 10 - of_p1 {
+        let record = next(&mut consumer).await;
+        places.push((record.partition.get(), record.offset.get()));
+        record.done();
+    }
     assert_eq!(offsets(&places, 0), [8, 9]);
     assert_eq!(offsets(&places, 1), (of_p1..10).collect::<Vec<_>>());
     let events = events(&consumer);
