@@ -130,6 +130,13 @@ pub enum ClientError {
         #[source]
         source: Option<Arc<ClientError>>,
     },
+    /// [`Producer::close_within`](crate::Producer::close_within) reached its time limit. The
+    /// deliveries say which records may be stored.
+    #[error("the producer was closed with {records} unacknowledged records")]
+    Unfinished {
+        /// The number of records without an outcome at the time limit.
+        records: u64,
+    },
     /// The operation did not succeed within the time limit.
     #[error("could not {what} within {}ms", after.as_millis())]
     Timeout {
@@ -232,7 +239,9 @@ impl ClientError {
                 ErrorKind::Fenced
             }
             Self::CorruptBatch { .. } | Self::Protocol { .. } => ErrorKind::Corrupt,
-            Self::SequenceLost { .. } | Self::UnknownOutcome { .. } => ErrorKind::UnknownOutcome,
+            Self::SequenceLost { .. } | Self::UnknownOutcome { .. } | Self::Unfinished { .. } => {
+                ErrorKind::UnknownOutcome
+            }
             Self::Timeout { maybe_done: true, .. } => ErrorKind::UnknownOutcome,
             Self::Timeout { .. } | Self::Connection { .. } | Self::ProcessingTimeout { .. } => {
                 ErrorKind::Retry

@@ -229,6 +229,27 @@ impl Producer {
         self.flush().await;
         self.shared.dead.get().map_or(Ok(()), |error| Err(error.clone()))
     }
+
+    /// Like [`close`](Self::close), but stops sending after `limit`. An unfinished delivery then
+    /// fails with [`ClientError::UnknownOutcome`] if its record may be stored, and with
+    /// [`ClientError::Closed`] otherwise.
+    ///
+    /// # Errors
+    /// [`ClientError::Unfinished`], or the error that has ended this producer earlier.
+    pub async fn close_within(self, limit: std::time::Duration) -> Result<(), ClientError> {
+        self.shared.closed.store(true, Ordering::Release);
+        let is_late = tokio::time::timeout(limit, self.flush()).await.is_err();
+        if let Some(error) = self.shared.dead.get() {
+            return Err(error.clone());
+        }
+        let records: u64 =
+            self.shared.cells.iter().map(|cell| cell.lock().unresolved_records()).sum();
+        if is_late && records > 0 {
+            self.shared.die(ClientError::Closed { what: "producer" });
+            return Err(ClientError::Unfinished { records });
+        }
+        Ok(())
+    }
 }
 
 impl Shared {

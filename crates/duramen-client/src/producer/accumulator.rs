@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_record::{BatchBuilder, HeaderRef, RecordRef};
@@ -109,6 +110,7 @@ impl Accumulator {
             timestamp: record.timestamp,
             waker: None,
         };
+        delivery.outcome.records.store(index + 1, Ordering::Relaxed);
         if index == 0 {
             self.batches += 1;
             self.forget_resolved();
@@ -166,6 +168,12 @@ impl Accumulator {
     pub(super) fn unresolved(&mut self) -> Vec<Arc<Outcome>> {
         self.forget_resolved();
         self.unresolved.iter().map(Arc::clone).collect()
+    }
+
+    /// Returns the number of records whose outcome is pending.
+    pub(super) fn unresolved_records(&self) -> u64 {
+        let pending = self.unresolved.iter().filter(|outcome| !outcome.is_resolved());
+        pending.map(|outcome| u64::from(outcome.records.load(Ordering::Relaxed))).sum()
     }
 
     fn forget_resolved(&mut self) {

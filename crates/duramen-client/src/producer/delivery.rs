@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -41,6 +42,8 @@ pub(super) struct Outcome {
     result: OnceLock<Result<BatchAck, ClientError>>,
     wakers: Mutex<Vec<Waker>>,
     resolved: Notify,
+    /// The number of records in the batch. Written under the accumulator's lock.
+    pub(super) records: AtomicU32,
 }
 
 impl Outcome {
@@ -88,23 +91,33 @@ impl Outcome {
 }
 
 /// The owner of an outcome. Dropping it without a result fails the deliveries with
-/// [`ClientError::Closed`].
+/// [`ClientError::Closed`], or with [`ClientError::UnknownOutcome`] if the batch was sent.
 #[derive(Debug, Default)]
-pub(super) struct Completer(Arc<Outcome>);
+pub(super) struct Completer {
+    outcome: Arc<Outcome>,
+    pub(super) is_sent: bool,
+}
 
 impl Completer {
     pub(super) const fn outcome(&self) -> &Arc<Outcome> {
-        &self.0
+        &self.outcome
     }
 
     pub(super) fn complete(self, result: Result<BatchAck, ClientError>) {
-        self.0.resolve(result);
+        self.outcome.resolve(result);
     }
 }
 
 impl Drop for Completer {
     fn drop(&mut self) {
-        self.0.resolve(Err(ClientError::Closed { what: "producer" }));
+        if self.outcome.is_resolved() {
+            return;
+        }
+        let mut error = ClientError::Closed { what: "producer" };
+        if self.is_sent {
+            error = ClientError::UnknownOutcome { what: "deliver", source: Some(Arc::new(error)) };
+        }
+        self.outcome.resolve(Err(error));
     }
 }
 

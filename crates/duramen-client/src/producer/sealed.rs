@@ -134,6 +134,13 @@ impl Sealed {
         Ok(())
     }
 
+    /// Records that the batch is sent in this request. If the batch is dropped afterwards, its
+    /// outcome is unknown.
+    pub(super) fn mark_sent(&mut self, request: u64) {
+        self.request = Some(request);
+        self.completer.is_sent = true;
+    }
+
     /// Whether the batch may follow `first` in the same request.
     pub(super) fn may_follow(&self, first: &Self) -> bool {
         self.request == first.request && !self.alone && !first.alone

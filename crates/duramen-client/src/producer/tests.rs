@@ -1,5 +1,6 @@
 //! Tests the producer against a fake cluster: no record may be lost, repeated or reordered.
 
+mod closing;
 mod requests;
 
 use std::collections::BTreeSet;

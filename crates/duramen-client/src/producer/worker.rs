@@ -197,7 +197,7 @@ impl Worker {
         self.requests += 1;
         let is_alone = batches.len() == 1;
         for batch in &mut batches {
-            batch.request = Some(self.requests);
+            batch.mark_sent(self.requests);
             batch.alone |= is_alone;
         }
         let cluster = &self.shared.cluster;
