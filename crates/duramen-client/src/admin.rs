@@ -326,6 +326,9 @@ impl Admin {
     /// Asks the partitions' leaders for the offsets of these positions. Without any positions,
     /// returns the end of every partition.
     ///
+    /// The offset of a timestamp is not the end of a time range, because later records may have
+    /// earlier timestamps. Use [`ConsumerOptions::between`](crate::ConsumerOptions::between).
+    ///
     /// # Errors
     /// [`ClientError::UnknownTopic`], [`ClientError::UnknownPartition`].
     pub async fn list_offsets(

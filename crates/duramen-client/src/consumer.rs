@@ -22,7 +22,7 @@ use crate::{ClientError, Start};
 use fetcher::{Credit, Fetcher};
 use slot::{Ready, Slot};
 
-pub use options::{ConsumerOptions, End, OutOfRange};
+pub use options::{ConsumerOptions, End, OutOfRange, TimeRange};
 pub use record::{ConsumerBatch, ConsumerRecord, ConsumerRecords};
 
 /// A consumer of partitions of one topic. It is a [`Stream`] of records;
@@ -52,6 +52,7 @@ pub struct Consumer {
     cluster: Arc<Cluster>,
     topic: PinnedTopic,
     slots: Vec<Arc<Slot>>,
+    times: TimeRange,
     waker: Arc<futures::task::AtomicWaker>,
     /// Index of the slot that is read next.
     turn: usize,
@@ -92,7 +93,16 @@ impl Consumer {
             fetchers.push(cluster.env.tasks.critical("client-fetcher", fetcher.run()));
             slots.push(slot);
         }
-        Ok(Self { cluster, topic, slots, waker, turn: 0, current: None, _fetchers: fetchers })
+        Ok(Self {
+            cluster,
+            topic,
+            slots,
+            times: options.times,
+            waker,
+            turn: 0,
+            current: None,
+            _fetchers: fetchers,
+        })
     }
 
     /// Returns the topic's id, which does not change while the consumer exists.
@@ -130,10 +140,12 @@ impl Consumer {
             let Some(slot) = self.slots.get(place) else { continue };
             loop {
                 match slot.pop(&self.topic) {
-                    Ready::Batch(batch) if !batch.has_records() => {}
-                    Ready::Batch(batch) => {
-                        self.turn = place + 1;
-                        return Poll::Ready(Some(Ok(*batch)));
+                    Ready::Batch(mut batch) => {
+                        batch.times = self.times;
+                        if batch.has_records() {
+                            self.turn = place + 1;
+                            return Poll::Ready(Some(Ok(*batch)));
+                        }
                     }
                     Ready::Failed(error) => {
                         self.turn = place + 1;

@@ -72,6 +72,7 @@ pub use admin::{
 pub use client::Client;
 pub use consumer::{
     Consumer, ConsumerBatch, ConsumerOptions, ConsumerRecord, ConsumerRecords, End, OutOfRange,
+    TimeRange,
 };
 pub use duramen_proto::v1::{
     EndedCount, ErrorCode, Explanation, Job, JobAction, JobState, MessageEvent, MessageId,

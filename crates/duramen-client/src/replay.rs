@@ -5,30 +5,37 @@
 //! the partition has grown.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_proto::v1::ErrorCode;
-use duramen_types::{Offset, PartitionId};
+use duramen_types::{Offset, PartitionId, Timestamp, TopicId};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use crate::admin::groups::{GroupAdmin, GroupOffset, NamedPartition};
 use crate::cluster::Cluster;
 use crate::{
-    ClientError, Consumer, ConsumerOptions, ConsumerRecord, End, OutOfRange, Start, limits,
+    ClientError, Consumer, ConsumerOptions, ConsumerRecord, End, OutOfRange, Start, TimeRange,
+    limits,
 };
 
 /// Prefix of the end offset in the metadata of committed offsets.
 const END: &str = "replay-end=";
 
+/// Prefixes of the time range in that metadata. The range is saved because a relative time, such as
+/// an hour ago, has another value when the replay resumes.
+const SINCE: &str = "since=";
+const UNTIL: &str = "until=";
+
 /// The range and speed of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplayOptions {
-    /// Where to start.
+    /// Where to start. A timestamp also excludes later records with an earlier timestamp.
     pub from: Start,
     /// The position before which to stop. Default: the end of each partition when the replay is
-    /// first started.
+    /// first started. With a timestamp, the replay scans to that end for earlier timestamps.
     pub to: Start,
     /// The partitions; `None` = all.
     pub partitions: Option<Vec<PartitionId>>,
@@ -39,6 +46,16 @@ pub struct ReplayOptions {
 impl Default for ReplayOptions {
     fn default() -> Self {
         Self { from: Start::First, to: Start::Last(0), partitions: None, records_per_second: None }
+    }
+}
+
+impl ReplayOptions {
+    fn times(&self) -> TimeRange {
+        let time = |position: Start| match position {
+            Start::Timestamp(timestamp) => Some(timestamp),
+            _ => None,
+        };
+        TimeRange { since: time(self.from), until: time(self.to) }
     }
 }
 
@@ -62,6 +79,7 @@ pub struct ReplayJob {
     name: String,
     consumer: Consumer,
     ends: BTreeMap<PartitionId, Offset>,
+    times: TimeRange,
     /// Offsets to commit: the one after the last processed record of each partition.
     due: BTreeMap<PartitionId, NamedPartitionOffset>,
     last: Option<(PartitionId, Offset)>,
@@ -71,6 +89,9 @@ pub struct ReplayJob {
 }
 
 type NamedPartitionOffset = (NamedPartition, Offset);
+
+/// The next offset and the end offset of each partition.
+type Ranges = BTreeMap<PartitionId, (Offset, Offset)>;
 
 impl ReplayJob {
     pub(crate) async fn new(
@@ -87,30 +108,17 @@ impl ReplayJob {
         let pinned = cluster.pin_topic(topic).await?;
         let all = || (0..pinned.partitions).map(PartitionId::new).collect();
         let partitions: Vec<PartitionId> = options.partitions.clone().unwrap_or_else(all);
-        let mut ranges = BTreeMap::new();
-        match admin.describe(&name).await {
-            Ok(found) => {
-                for partition in found.partitions {
-                    let (Some(committed), true) =
-                        (partition.committed, partition.partition.topic_id == pinned.id)
-                    else {
-                        continue;
-                    };
-                    let end = committed.metadata.strip_prefix(END).and_then(|end| end.parse().ok());
-                    let end = end.map_or(committed.offset, Offset::new);
-                    ranges.insert(partition.partition.partition, (committed.offset, end));
-                }
-            }
-            Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => {}
-            Err(error) => return Err(error),
-        }
+        let (mut ranges, saved_times) = load(&admin, &name, pinned.id).await?;
+        let times = saved_times.unwrap_or_else(|| options.times());
         ranges.retain(|partition, _| partitions.contains(partition));
         let fresh: Vec<PartitionId> =
             partitions.into_iter().filter(|id| !ranges.contains_key(id)).collect();
         if !fresh.is_empty() {
             let ask = |start| fresh.iter().map(|id| (*id, start)).collect::<BTreeMap<_, _>>();
-            let from = cluster.list_offsets(&pinned, &ask(options.from)).await?;
-            let to = cluster.list_offsets(&pinned, &ask(options.to)).await?;
+            let from = times.since.map_or(options.from, Start::Timestamp);
+            let to = if times.until.is_some() { Start::Last(0) } else { options.to };
+            let from = cluster.list_offsets(&pinned, &ask(from)).await?;
+            let to = cluster.list_offsets(&pinned, &ask(to)).await?;
             let mut begin = Vec::new();
             for id in &fresh {
                 let (Some(from), Some(to)) = (from.get(id), to.get(id)) else { continue };
@@ -119,7 +127,7 @@ impl ReplayJob {
                 ranges.insert(*id, (from, end));
                 let (topic, topic_id) = (Arc::clone(&pinned.name), pinned.id);
                 let partition = NamedPartition { topic, topic_id, partition: *id };
-                begin.push(offset(partition, from, end));
+                begin.push(offset(partition, from, end, times));
             }
             let refused = admin.commit(&name, &begin, None).await?;
             if let Some(refused) = refused.into_iter().next() {
@@ -132,6 +140,7 @@ impl ReplayJob {
             partitions: Some(ranges.keys().copied().collect()),
             starts,
             end: End::Offsets(ends.clone()),
+            times,
             out_of_range: OutOfRange::First,
             ..ConsumerOptions::default()
         };
@@ -139,7 +148,18 @@ impl ReplayJob {
         let rate = options.records_per_second;
         let (due, last, now) = (BTreeMap::new(), None, Instant::now());
         let wait = rate.map(|rate| Duration::from_secs(1) / rate);
-        Ok(Self { admin, name, consumer, ends, due, last, committed_at: now, wait, next_at: now })
+        Ok(Self {
+            admin,
+            name,
+            consumer,
+            ends,
+            times,
+            due,
+            last,
+            committed_at: now,
+            wait,
+            next_at: now,
+        })
     }
 
     /// The group name under which the progress is committed. Delete this group after the replay.
@@ -182,8 +202,9 @@ impl ReplayJob {
         }
         let end = |id: &PartitionId| self.ends.get(id).copied().unwrap_or_default();
         let due = self.due.iter();
-        let offsets: Vec<GroupOffset> =
-            due.map(|(id, (partition, at))| offset(partition.clone(), *at, end(id))).collect();
+        let offsets: Vec<GroupOffset> = due
+            .map(|(id, (partition, at))| offset(partition.clone(), *at, end(id), self.times))
+            .collect();
         let refused = self.admin.commit(&self.name, &offsets, None).await?;
         self.due.clear();
         match refused.into_iter().next() {
@@ -203,6 +224,36 @@ impl ReplayJob {
     }
 }
 
-fn offset(partition: NamedPartition, at: Offset, end: Offset) -> GroupOffset {
-    GroupOffset { metadata: format!("{END}{end}"), ..GroupOffset::new(partition, at) }
+/// Returns the remaining offsets and the time range of an earlier run, if there was one.
+async fn load(
+    admin: &GroupAdmin,
+    name: &str,
+    topic: TopicId,
+) -> Result<(Ranges, Option<TimeRange>), ClientError> {
+    let partitions = match admin.describe(name).await {
+        Ok(found) => found.partitions,
+        Err(error) if error.code() == Some(ErrorCode::UnknownGroup) => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let (mut ranges, mut times) = (Ranges::new(), None);
+    for found in partitions.into_iter().filter(|found| found.partition.topic_id == topic) {
+        let Some(committed) = found.committed else { continue };
+        let end = field(&committed.metadata, END).map_or(committed.offset, Offset::new);
+        ranges.insert(found.partition.partition, (committed.offset, end));
+        let time = |prefix: &str| field(&committed.metadata, prefix).map(Timestamp::from_millis);
+        times = Some(TimeRange { since: time(SINCE), until: time(UNTIL) });
+    }
+    Ok((ranges, times))
+}
+
+/// Parses the word with this prefix in the metadata of a committed offset.
+fn field<T: FromStr>(metadata: &str, prefix: &str) -> Option<T> {
+    metadata.split(' ').find_map(|word| word.strip_prefix(prefix))?.parse().ok()
+}
+
+fn offset(partition: NamedPartition, at: Offset, end: Offset, times: TimeRange) -> GroupOffset {
+    let mut words = vec![format!("{END}{end}")];
+    words.extend(times.since.map(|since| format!("{SINCE}{}", since.as_millis())));
+    words.extend(times.until.map(|until| format!("{UNTIL}{}", until.as_millis())));
+    GroupOffset { metadata: words.join(" "), ..GroupOffset::new(partition, at) }
 }

@@ -1,8 +1,9 @@
 //! Options of a consumer.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use duramen_types::{Offset, PartitionId};
+use duramen_types::{Offset, PartitionId, Timestamp};
 
 use crate::{ClientError, Start, limits};
 
@@ -30,6 +31,30 @@ pub enum OutOfRange {
     Last,
 }
 
+/// A half-open range of timestamps. The default contains all timestamps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TimeRange {
+    /// The first timestamp in the range; `None` means no limit.
+    pub since: Option<Timestamp>,
+    /// The first timestamp after the range; `None` means no limit.
+    pub until: Option<Timestamp>,
+}
+
+impl TimeRange {
+    /// Whether the range contains a timestamp.
+    #[must_use]
+    pub fn contains(&self, timestamp: Timestamp) -> bool {
+        self.since.is_none_or(|since| timestamp >= since)
+            && self.until.is_none_or(|until| timestamp < until)
+    }
+}
+
+impl From<Range<Timestamp>> for TimeRange {
+    fn from(range: Range<Timestamp>) -> Self {
+        Self { since: Some(range.start), until: Some(range.end) }
+    }
+}
+
 /// Options of a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerOptions {
@@ -41,6 +66,8 @@ pub struct ConsumerOptions {
     pub starts: BTreeMap<PartitionId, Start>,
     /// Where to end. By default, the consumer never ends.
     pub end: End,
+    /// Records with other timestamps are skipped. See [`between`](Self::between).
+    pub times: TimeRange,
     /// Size of the buffer for all partitions, in bytes. Each partition can always buffer 64 KiB and
     /// its current batch. The default is 32 MiB.
     pub buffer_bytes: usize,
@@ -55,6 +82,7 @@ impl Default for ConsumerOptions {
             start: Start::Last(0),
             starts: BTreeMap::new(),
             end: End::Never,
+            times: TimeRange::default(),
             buffer_bytes: limits::BUFFER_BYTES,
             out_of_range: OutOfRange::Error,
         }
@@ -85,6 +113,15 @@ impl ConsumerOptions {
     #[must_use]
     pub fn until_high_watermark(self) -> Self {
         Self { end: End::HighWatermark, ..self }
+    }
+
+    /// Reads the existing records with timestamps in this range. Timestamps may be out of order, so
+    /// the consumer scans from the start of the range to the high watermark.
+    #[must_use]
+    pub fn between(self, range: impl Into<TimeRange>) -> Self {
+        let times: TimeRange = range.into();
+        let start = times.since.map_or(Start::First, Start::Timestamp);
+        Self { start, end: End::HighWatermark, times, ..self }
     }
 
     /// Ends one partition before this offset.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duramen_record::{Batch, BatchError, RecordView, Records};
 use duramen_types::{Offset, PartitionId, Timestamp};
 
-use crate::{RecordHeader, limits};
+use crate::{RecordHeader, TimeRange, limits};
 
 /// A stored record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,6 +37,8 @@ pub struct ConsumerBatch {
     payload: Bytes,
     from: Offset,
     until: Offset,
+    /// Records with other timestamps are skipped.
+    pub(super) times: TimeRange,
 }
 
 impl ConsumerBatch {
@@ -50,7 +52,15 @@ impl ConsumerBatch {
         let payload = batch.payload(limits::DECOMPRESSED_BYTES)?;
         batch.records(&payload).check()?;
         let topic = Arc::clone(topic);
-        Ok(Self { topic, partition, batch, payload, from: range.0, until: range.1 })
+        Ok(Self {
+            topic,
+            partition,
+            batch,
+            payload,
+            from: range.0,
+            until: range.1,
+            times: TimeRange::default(),
+        })
     }
 
     /// The topic.
@@ -84,7 +94,7 @@ impl ConsumerBatch {
         self.until.min(self.batch.header().next_offset())
     }
 
-    /// The number of records. In a compacted topic, this is an upper bound.
+    /// The number of records. In a compacted topic or with a time range, this is an upper bound.
     #[must_use]
     pub fn record_count(&self) -> u64 {
         let given = self.next_offset().distance_from(self.first_offset());
@@ -97,6 +107,7 @@ impl ConsumerBatch {
         self.records_raw()
             .filter_map(Result::ok)
             .filter(move |record| record.offset >= from && record.offset < until)
+            .filter(move |record| self.times.contains(record.timestamp))
     }
 
     pub(crate) fn has_records(&self) -> bool {
@@ -158,6 +169,7 @@ impl Iterator for ConsumerRecords {
                 None | Some(Err(_)) => break None,
                 Some(Ok(record)) if record.offset < batch.from => {}
                 Some(Ok(record)) if record.offset >= batch.until => break None,
+                Some(Ok(record)) if !batch.times.contains(record.timestamp) => {}
                 Some(Ok(record)) => break Some(own(batch, &record)),
             }
         };

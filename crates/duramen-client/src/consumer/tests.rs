@@ -423,3 +423,40 @@ async fn recreating_the_topic_ends_the_consumer() {
     assert!(matches!(outcome, ClientError::TopicRecreated { .. }), "{outcome:?}");
     assert!(consumer.next().await.is_none());
 }
+
+/// Creates a partition whose records at offsets 1 and 4 have timestamps in `100..200`.
+async fn unordered_timestamps() -> (Fake, [crate::Timestamp; 2]) {
+    let fake = Fake::in_memory(3, 1).await;
+    let client = fake.client().await;
+    let producer = client.producer("t", crate::ProducerOptions::default()).await.unwrap();
+    for millis in [0_i64, 100, 500, 50, 150, 200] {
+        let mut record = crate::ProducerRecord::new(millis.to_string());
+        record.timestamp = Some(crate::Timestamp::from_millis(millis));
+        drop(producer.send(record).await.unwrap());
+    }
+    producer.close().await.unwrap();
+    (fake, [100, 200].map(crate::Timestamp::from_millis))
+}
+
+#[tokio::test(start_paused = true)]
+async fn replay_finds_unordered_timestamps_and_resumes_with_its_first_range() {
+    let (fake, times) = unordered_timestamps().await;
+    let client = fake.client().await;
+    let [from, to] = times.map(Start::Timestamp);
+    let options = crate::ReplayOptions { from, to, ..crate::ReplayOptions::default() };
+    let mut replay = client.replay("g", "x", "t", options).await.unwrap();
+    assert_eq!(value(&replay.next().await.unwrap().unwrap()), "100");
+    replay.close().await.unwrap();
+    let mut replay = client.replay("g", "x", "t", crate::ReplayOptions::default()).await.unwrap();
+    assert_eq!(value(&replay.next().await.unwrap().unwrap()), "150");
+    assert!(replay.next().await.is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn time_range_applies_to_records_and_batches() {
+    let (fake, [since, until]) = unordered_timestamps().await;
+    let options = ConsumerOptions::default().between(since..until);
+    assert_eq!(drain(&mut consumer(&fake, options.clone()).await).await, ["100", "150"]);
+    let batch = consumer(&fake, options).await.next_batch().await.unwrap().unwrap();
+    assert_eq!(batch.views().map(|view| view.offset.get()).collect::<Vec<_>>(), [1, 4]);
+}

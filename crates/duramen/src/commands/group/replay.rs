@@ -31,10 +31,10 @@ pub(crate) struct ReplayArgs {
     /// Stop before this offset in each partition
     #[arg(long, value_name = "N", conflicts_with = "until")]
     to_offset: Option<u64>,
-    /// Start at the first record with this timestamp or a later one
+    /// Read only records with this timestamp or a later one
     #[arg(long, value_name = "TIME", value_parser = TimeSpec::parse)]
     since: Option<TimeSpec>,
-    /// Stop before the first record with this timestamp or a later one
+    /// Read only records with a timestamp before this one
     #[arg(long, value_name = "TIME", value_parser = TimeSpec::parse)]
     until: Option<TimeSpec>,
     /// Maximum number of records per second

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use duramen_client::{Client, Offset, PartitionId, Start, Timestamp, TopicDescription};
+use duramen_client::{Client, Offset, PartitionId, Start, TimeRange, Timestamp, TopicDescription};
 use serde::{Deserialize, Serialize};
 
 use super::state::Selection;
@@ -57,11 +57,12 @@ impl Plan {
         Ok(Self { ranges, since_ms, until_ms })
     }
 
-    /// Whether to read a record with this timestamp.
-    pub(super) fn takes(&self, timestamp: Timestamp) -> bool {
-        let millis = timestamp.as_millis();
-        self.since_ms.is_none_or(|since| millis >= since)
-            && self.until_ms.is_none_or(|until| millis < until)
+    /// Returns the timestamps of the records to read.
+    pub(super) fn times(&self) -> TimeRange {
+        TimeRange {
+            since: self.since_ms.map(Timestamp::from_millis),
+            until: self.until_ms.map(Timestamp::from_millis),
+        }
     }
 }
 
@@ -117,7 +118,7 @@ mod tests {
     #[test]
     fn time_ranges_are_half_open() {
         let plan = Plan { since_ms: Some(10), until_ms: Some(20), ..Plan::default() };
-        let takes = |millis| plan.takes(Timestamp::from_millis(millis));
+        let takes = |millis| plan.times().contains(Timestamp::from_millis(millis));
         assert_eq!([9, 10, 19, 20].map(takes), [false, true, true, false]);
     }
 }

@@ -17,7 +17,6 @@ const BUFFER_BYTES: usize = 32 << 20;
 /// Reads the remaining records of a plan.
 #[derive(Debug)]
 pub(super) struct Source {
-    plan: Plan,
     lanes: Vec<Lane>,
 }
 
@@ -47,18 +46,17 @@ impl Source {
         let mut lanes = Vec::with_capacity(groups.len());
         for group in &groups {
             let options = options(group, BUFFER_BYTES / groups.len());
+            let options = ConsumerOptions { times: plan.times(), ..options };
             lanes.push(Lane { consumer: client.consumer(topic, options).await?, head: None });
         }
-        Ok(Self { plan: plan.clone(), lanes })
+        Ok(Self { lanes })
     }
 
     /// Returns the next record, or `None` at the end of all ranges. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Option<ConsumerRecord>, CliError> {
-        let plan = &self.plan;
         for lane in &mut self.lanes {
-            while lane.head.is_none() {
-                let Some(record) = lane.consumer.next().await else { break };
-                lane.head = Some(record?).filter(|record| plan.takes(record.timestamp));
+            if lane.head.is_none() {
+                lane.head = lane.consumer.next().await.transpose()?;
             }
         }
         self.lanes.retain(|lane| lane.head.is_some());
