@@ -11,7 +11,7 @@ use duramen_log::VerifyError;
 use crate::output;
 
 /// The exit code of a failed command.
-const FAILED: u8 = 1;
+pub(crate) const FAILED: u8 = 1;
 
 /// The exit code of a command with invalid arguments.
 const USAGE: u8 = 2;

@@ -125,9 +125,14 @@ pub(crate) const THREADS_MAX: usize = 1_024;
 /// How many windows of batches a benchmark's producer may have in flight.
 pub(crate) const WINDOWS_AHEAD: usize = 4;
 
-/// `produce` reports a delivery that takes this long. After a signal, it waits this long for the
-/// records in flight. A change of leader takes less.
+/// `produce` reports a delivery that takes this long. A change of leader takes less.
 pub(crate) const DELIVERY_SLOW: Duration = Duration::from_secs(5);
+
+/// Time for a client command to flush and commit after a signal: longer than a failover.
+pub(crate) const SIGNAL_GRACE: Duration = Duration::from_secs(5);
+
+/// Time for the last message before a forced exit, because stderr may be blocked.
+pub(crate) const LAST_NOTE_WAIT: Duration = Duration::from_millis(100);
 
 /// Default number of messages in a table.
 pub(crate) const PEEK_ROWS: usize = 100;

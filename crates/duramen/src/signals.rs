@@ -1,8 +1,10 @@
 //! Signals that ask the process to exit: SIGINT and SIGTERM.
 
+use duramen_env::Env;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::error::CliError;
+use crate::error::{CliError, FAILED};
+use crate::{limits, output};
 
 /// Receives these signals. Once created, they no longer kill the process.
 #[derive(Debug)]
@@ -18,6 +20,36 @@ impl Signals {
             interrupt: open(SignalKind::interrupt())?,
             terminate: open(SignalKind::terminate())?,
         })
+    }
+
+    /// Starts to handle the signals, and ends the process [`limits::SIGNAL_GRACE`] after the first
+    /// one or at the second, even if the command is blocked in a write. The command must tolerate
+    /// being killed.
+    pub(crate) fn with_forced_exit(env: &Env) -> Result<Self, CliError> {
+        let signals = Self::new()?;
+        env.tasks.critical("forced-exit", Self::new()?.force_exit(env.clone())).detach();
+        Ok(signals)
+    }
+
+    async fn force_exit(mut self, env: Env) {
+        self.next().await;
+        let _second = tokio::time::timeout(limits::SIGNAL_GRACE, self.next()).await;
+        let note = env.tasks.blocking("last-note", || {
+            output::note("error: interrupted; pending writes and commits did not finish in time");
+        });
+        let _printed = tokio::time::timeout(limits::LAST_NOTE_WAIT, note).await;
+        std::process::exit(FAILED.into());
+    }
+
+    /// Completes `work`, unless a signal arrives first.
+    pub(crate) async fn interruptible<T, E: Into<CliError>>(
+        &mut self,
+        work: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, CliError> {
+        tokio::select! {
+            done = work => done.map_err(Into::into),
+            () = self.next() => Err(CliError::Interrupted),
+        }
     }
 
     /// Waits for the next signal. Cancel safe.

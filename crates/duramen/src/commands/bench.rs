@@ -9,7 +9,6 @@ mod report;
 mod tally;
 mod usage;
 
-use std::future::Future;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -204,7 +203,7 @@ pub(crate) async fn run(command: BenchCommand, context: Context) -> Result<(), C
         true => {
             output::note(&format!("starting {} nodes", args.nodes));
             let starting = LocalCluster::start(&context, args.nodes, args.dir.as_deref());
-            Some(or_signal(&mut signals, starting).await?)
+            Some(signals.interruptible(starting).await?)
         }
         false => None,
     };
@@ -221,17 +220,6 @@ pub(crate) async fn run(command: BenchCommand, context: Context) -> Result<(), C
         cluster.stop().await?;
     }
     measured?.print(json)
-}
-
-/// Completes `work`, unless a signal arrives first.
-async fn or_signal<T>(
-    signals: &mut Signals,
-    work: impl Future<Output = Result<T, CliError>>,
-) -> Result<T, CliError> {
-    tokio::select! {
-        done = work => done,
-        () = signals.next() => Err(CliError::Interrupted),
-    }
 }
 
 fn spinner() -> ProgressBar {
@@ -251,22 +239,29 @@ impl Bench {
         command: &BenchCommand,
         signals: &mut Signals,
     ) -> Result<Report, CliError> {
-        let client = or_signal(signals, self.client()).await?;
+        let client = signals.interruptible(self.client()).await?;
         let topic = NewTopic::new(&self.topic)
             .partitions(self.args.partitions)
             .replication_factor(self.args.replicas);
         // Disable retention, so that no measured record is deleted.
-        client.admin().create_topic(topic.config("retention.ms", "-1")).await?;
-        let measured = or_signal(signals, self.load(command)).await;
+        signals
+            .interruptible(Box::pin(
+                client.admin().create_topic(topic.config("retention.ms", "-1")),
+            ))
+            .await?;
+        let measured = signals.interruptible(self.load(command)).await;
         // The data of a temporary cluster is removed as a whole.
-        let deleted = match self.args.keep || self.data.is_some() {
-            true => Ok(()),
-            false if matches!(command, BenchCommand::Queue(_)) => {
-                let deleted = client.queue(&self.topic).delete().await;
-                deleted.and(client.admin().delete_topic(&self.topic).await)
+        let deleting = async {
+            match self.args.keep || self.data.is_some() {
+                true => Ok(()),
+                false if matches!(command, BenchCommand::Queue(_)) => {
+                    let deleted = client.queue(&self.topic).delete().await;
+                    deleted.and(client.admin().delete_topic(&self.topic).await)
+                }
+                false => client.admin().delete_topic(&self.topic).await,
             }
-            false => client.admin().delete_topic(&self.topic).await,
         };
+        let deleted = signals.interruptible(Box::pin(deleting)).await;
         // Report the failure of the benchmark before that of the cleanup.
         let report = measured?;
         deleted?;

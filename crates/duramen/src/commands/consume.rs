@@ -103,9 +103,10 @@ pub(crate) async fn run(args: ConsumeArgs, context: Context) -> Result<(), CliEr
         buffer: Vec::with_capacity(limits::OUTPUT_BYTES),
     };
     let client = args.client.connect(&context).await?;
-    let mut signals = Signals::new()?;
-    let options = args.options(&client.admin(), topic, sink.since).await?;
-    let mut consumer = client.consumer(topic, options).await?;
+    let mut signals = Signals::with_forced_exit(&context.env)?;
+    let options =
+        signals.interruptible(Box::pin(args.options(&client.admin(), topic, sink.since))).await?;
+    let mut consumer = signals.interruptible(Box::pin(client.consumer(topic, options))).await?;
     let outcome = pump(&mut consumer, &mut sink, &mut signals).await;
     sink.flush()?;
     match outcome {

@@ -152,7 +152,7 @@ pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliEr
     let feeding = Box::pin(pump.feed(lines, deliveries, &mut signals));
     let stopped = async {
         stop.next().await;
-        tokio::time::sleep(limits::DELIVERY_SLOW).await;
+        let _second = tokio::time::timeout(limits::SIGNAL_GRACE, stop.next()).await;
     };
     let (fed, refused) = tokio::select! {
         ended = futures::future::join(feeding, tally(waiting, &mut acknowledged)) => ended,

@@ -68,7 +68,7 @@ pub(super) async fn run(
         None => GroupSubscription::topics(&args.topics),
     };
     let client = args.client.connect(context).await?;
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::with_forced_exit(&context.env)?;
     let mut reader = Reader {
         group,
         admin: client.admin(),
@@ -84,7 +84,7 @@ pub(super) async fn run(
         written: Vec::new(),
     };
     if !args.follow {
-        reader.ends.of_topics(&reader.admin, &args.topics).await?;
+        signals.interruptible(Box::pin(reader.ends.of_topics(&reader.admin, &args.topics))).await?;
     }
     let mut consumer = tokio::select! {
         () = signals.next() => return Ok(()),

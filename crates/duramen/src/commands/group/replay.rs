@@ -50,9 +50,11 @@ pub(crate) struct ReplayArgs {
 pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliError> {
     let renderer = args.render.renderer(context.json)?;
     let client = args.client.connect(context).await?;
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::with_forced_exit(&context.env)?;
     let options = args.options(context);
-    let mut job = client.replay(&args.group, &args.id, &args.topic, options).await?;
+    let mut job = signals
+        .interruptible(Box::pin(client.replay(&args.group, &args.id, &args.topic, options)))
+        .await?;
     let shadow = job.group().to_owned();
     let outcome = pump(&mut job, &renderer, &mut signals).await;
     if matches!(outcome, Err(CliError::OutputClosed)) {
