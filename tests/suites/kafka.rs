@@ -277,3 +277,22 @@ async fn versions_are_negotiated_and_other_frames_end_the_connection() {
     wire.call(MetadataRequest::default(), 12).await.unwrap();
     cluster.passed();
 }
+
+#[tokio::test]
+async fn topic_that_is_being_created_is_described_with_its_leaders() {
+    let (cluster, mut wire) = nodes(1).await;
+    let mut other = Wire::connect(&wire.address).await.unwrap();
+    let first_description = async {
+        loop {
+            let asked = tokio::time::Instant::now();
+            let all = other.call(MetadataRequest::default().with_topics(None), 9).await.unwrap();
+            if let Some(topic) = all.topics.into_iter().next() {
+                return (topic, asked.elapsed());
+            }
+        }
+    };
+    let ((), (topic, waited)) = tokio::join!(wire.create(TOPIC, 4), first_description);
+    let has_leaders = topic.partitions.iter().all(|partition| partition.error_code == 0);
+    assert!(has_leaders || waited >= duramen_broker::limits::FIRST_LEADER_WAIT, "{topic:?}");
+    cluster.passed();
+}

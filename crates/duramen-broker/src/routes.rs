@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_metadata::{Node, Topic};
-use duramen_types::{ClusterId, NodeId, PartitionId, Term, TopicId, TopicPartition};
+use duramen_types::{ClusterId, MetadataIndex, NodeId, PartitionId, Term, TopicId, TopicPartition};
 
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::groups::bounds::find_leaders;
+use crate::limits;
 use crate::local_node::{LocalNode, ResolvedPartition};
+use crate::topics::wait_formed;
 
 /// The nodes of the cluster, as known to one of them.
 #[derive(Clone, Debug)]
@@ -103,6 +105,20 @@ impl Broker {
             local = Some(admitted);
         }
         let Some(local) = local else { return Ok(found.into_iter().map(no_routes).collect()) };
+        // Clients cache a partition without a leader, and Kafka's new topics have leaders at once.
+        let now = local.host.time().now();
+        let is_new = |topic: &&mut Arc<Topic>| {
+            u128::from(now.millis_since(topic.created_at)) < limits::FORM_WAIT.as_millis()
+        };
+        let forming = async {
+            for topic in found.iter_mut().flatten().filter(is_new) {
+                wait_formed(local, topic.id, MetadataIndex::ZERO).await;
+                if let Ok(formed) = local.find_topic("", topic.id) {
+                    *topic = formed;
+                }
+            }
+        };
+        let _formed = tokio::time::timeout(limits::FIRST_LEADER_WAIT, forming).await;
         let elsewhere = find_remote_leaders(local, found.iter().flatten()).await;
         let routes = |topic: Arc<Topic>| routes(local, &topic, &elsewhere);
         Ok(found.into_iter().map(|topic| topic.map(routes)).collect())
