@@ -112,10 +112,7 @@ impl Broker {
         };
         let forming = async {
             for topic in found.iter_mut().flatten().filter(is_new) {
-                wait_formed(local, topic.id, MetadataIndex::ZERO).await;
-                if let Ok(formed) = local.find_topic("", topic.id) {
-                    *topic = formed;
-                }
+                wait_for_leaders(local, topic).await;
             }
         };
         let _formed = tokio::time::timeout(limits::FIRST_LEADER_WAIT, forming).await;
@@ -132,6 +129,20 @@ fn no_routes(topic: Result<Arc<Topic>, BrokerError>) -> Result<TopicRoutes, Brok
         id: topic.id,
         partitions: Vec::new(),
     })
+}
+
+/// Waits until this node knows the leaders of all partitions, and updates the topic. A follower may
+/// hear from its leader only after the topic is formed.
+async fn wait_for_leaders(local: &Arc<LocalNode>, topic: &mut Arc<Topic>) {
+    wait_formed(local, topic.id, MetadataIndex::ZERO).await;
+    while let Ok(current) = local.find_topic("", topic.id) {
+        *topic = current;
+        let elsewhere = find_remote_leaders(local, std::iter::once(&*topic)).await;
+        if routes(local, topic, &elsewhere).partitions.iter().all(|it| it.leader.is_some()) {
+            return;
+        }
+        tokio::time::sleep(limits::FORWARD_RETRY).await;
+    }
 }
 
 /// Finds the leaders of partitions without a replica on this node.
