@@ -213,7 +213,8 @@ impl<T> TaskHandle<T> {
         self.join.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
-    /// Waits for the task and returns its result, or `None` if it was cancelled.
+    /// Waits for the task and returns its result, or `None` if it was cancelled. Dropping the
+    /// future cancels the task.
     ///
     /// # Panics
     /// If the task panicked.
@@ -221,12 +222,13 @@ impl<T> TaskHandle<T> {
         self.finished().await.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Waits for the task and returns its result, or `None` if it was cancelled.
+    /// Waits for the task and returns its result, or `None` if it was cancelled. Dropping the
+    /// future cancels the task.
     ///
     /// # Errors
     /// Returns the panic if the task panicked.
     pub async fn finished(mut self) -> std::thread::Result<Option<T>> {
-        let Some(join) = self.join.take() else { return Ok(None) };
+        let Some(join) = self.join.as_mut() else { return Ok(None) };
         match join.await {
             Ok(value) => Ok(Some(value)),
             Err(error) if error.is_panic() => Err(error.into_panic()),
@@ -234,7 +236,8 @@ impl<T> TaskHandle<T> {
         }
     }
 
-    /// Lets the task run without an owner. Use it only for tasks that run as long as the process.
+    /// Lets the task run without an owner. Use it only for tasks that run as long as the process
+    /// or have their own time limit.
     pub fn detach(mut self) {
         drop(self.join.take());
     }
@@ -282,5 +285,17 @@ mod tests {
         assert!(waited.is_err() && !done.load(Ordering::SeqCst));
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         assert!(done.load(Ordering::SeqCst));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn task_is_cancelled_when_its_owner_stops_waiting() {
+        let second = std::time::Duration::from_secs(1);
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let task = Tasks::real().request("slow", async move {
+            pause(2 * second).await;
+            sender.send(())
+        });
+        tokio::time::timeout(second, task.join()).await.unwrap_err();
+        receiver.await.unwrap_err();
     }
 }
