@@ -17,7 +17,6 @@ use duramen_net::Channel;
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_types::{FeatureLevel, NodeId, PartitionId, Timestamp};
-use futures::StreamExt as _;
 use turmoil::Sim;
 
 use crate::simulation::{EPOCH, SimError};

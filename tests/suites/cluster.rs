@@ -7,6 +7,8 @@
 
 #[path = "cluster/addresses.rs"]
 mod addresses;
+#[path = "cluster/backup.rs"]
+mod backup;
 #[path = "cluster/bench.rs"]
 mod bench;
 #[path = "cluster/command_line.rs"]
@@ -19,6 +21,8 @@ mod deployment;
 mod dev;
 #[path = "cluster/down.rs"]
 mod down;
+#[path = "cluster/examples.rs"]
+mod examples;
 #[path = "cluster/failover.rs"]
 mod failover;
 #[path = "cluster/faults.rs"]

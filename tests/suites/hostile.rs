@@ -12,7 +12,6 @@ use duramen_client::{
 use duramen_proto::v1;
 use duramen_tests::hostile::{HostileOptions, PausedConsumer, hostile};
 use duramen_tests::processes::{Cluster, Node, Outcome, free_addresses, say, size};
-use futures::StreamExt as _;
 use tokio::task::JoinSet;
 
 /// The program under test.

@@ -15,8 +15,9 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  check  check format, tidy, clippy, tests, documentation and licenses, without changing files
+  check  check format, tidy, generated code, clippy, tests, docs and licenses; changes no files
   fix    format the code and apply clippy's suggestions
+  proto  regenerate the committed code after a change in proto/
   tidy   check the project's own rules; fast
 
 Long test programs. All support --help and --json, and print their results at the end:
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
     let passed = match command.as_str() {
         "check" => steps::run(&root, &steps::CHECK),
         "fix" => steps::run(&root, &steps::FIX),
+        "proto" => steps::run(&root, &steps::PROTO),
         "tidy" => steps::run(&root, &steps::TIDY),
         _ => {
             say(USAGE);

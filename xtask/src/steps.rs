@@ -18,6 +18,10 @@ enum Work {
     Cargo(&'static [&'static str], &'static [(&'static str, &'static str)]),
     /// The same, if this cargo subcommand is installed.
     IfInstalled(&'static str, &'static [&'static str]),
+    /// Runs clippy on one package, without the features that the rest of the workspace enables.
+    Alone(&'static str),
+    /// Runs the generator of the protobuf code with these arguments.
+    Proto(&'static [&'static str]),
     /// Checks the project's own rules.
     Tidy,
 }
@@ -26,9 +30,10 @@ const STEP_TIDY: Step = Step { name: "tidy", work: Work::Tidy };
 
 /// The steps of `cargo xtask check`, starting with the fast ones. `--locked` leaves Cargo.lock
 /// unchanged.
-pub(crate) const CHECK: [Step; 6] = [
+pub(crate) const CHECK: [Step; 9] = [
     Step { name: "format", work: Work::Cargo(&["fmt", "--all", "--check"], &[]) },
     STEP_TIDY,
+    Step { name: "generated code", work: Work::Proto(&["--check"]) },
     Step {
         name: "clippy",
         work: Work::Cargo(
@@ -36,6 +41,8 @@ pub(crate) const CHECK: [Step; 6] = [
             &[],
         ),
     },
+    Step { name: "SDK with default features", work: Work::Alone("duramen-client") },
+    Step { name: "batches without codecs", work: Work::Alone("duramen-record") },
     Step { name: "tests", work: Work::Cargo(&["test", "--locked", "--workspace"], &[]) },
     Step {
         name: "documentation",
@@ -61,6 +68,9 @@ pub(crate) const FIX: [Step; 2] = [
     },
     Step { name: "format", work: Work::Cargo(&["fmt", "--all"], &[]) },
 ];
+
+/// The steps of `cargo xtask proto`.
+pub(crate) const PROTO: [Step; 1] = [Step { name: "generate", work: Work::Proto(&[]) }];
 
 /// The steps of `cargo xtask tidy`.
 pub(crate) const TIDY: [Step; 1] = [STEP_TIDY];
@@ -103,6 +113,16 @@ impl Work {
                 } else {
                     Result::Skipped(format!("cargo-{name} is not installed"))
                 }
+            }
+            Self::Alone(package) => {
+                let clippy =
+                    ["clippy", "--locked", "--profile=tool", "-p", package, "--", "-Dwarnings"];
+                cargo(root, &clippy, &[])
+            }
+            Self::Proto(arguments) => {
+                let run = ["run", "--locked", "--profile=tool", "--package=xtask"];
+                let generator = ["--features=proto", "--bin=proto", "--"];
+                cargo(root, &[&run[..], &generator, arguments].concat(), &[])
             }
             Self::Tidy => match tidy::run(root) {
                 Ok(findings) if findings.is_empty() => Result::Passed,

@@ -54,7 +54,10 @@ impl File {
 pub(crate) fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
     let mut files = Vec::new();
     collect(root, root, &mut files)?;
-    let mut findings = packages::check(&metadata(root)?);
+    let metadata = cargo_output(root, "metadata --no-deps --format-version 1")?;
+    let mut findings = packages::check(&serde_json::from_str(&metadata)?);
+    let sdk = cargo_output(root, "tree --locked -p duramen-client --edges no-dev --prefix none")?;
+    findings.extend(packages::check_sdk(&sdk));
     findings.extend(limits::check(&files));
     for file in &files {
         findings.extend(source::check_text(file));
@@ -72,14 +75,18 @@ pub(crate) fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
     Ok(findings)
 }
 
-/// Reads all text files below a directory, sorted by name. Skips build output and git's own files.
+/// Reads all text files below a directory, sorted by name. Skips build output, generated code and
+/// git's own files.
 fn collect(root: &Path, dir: &Path, files: &mut Vec<File>) -> std::io::Result<()> {
     let mut entries = fs::read_dir(dir)?.collect::<std::io::Result<Vec<_>>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         let path = entry.path();
         let kind = entry.file_type()?;
-        if ["target", ".git", "node_modules"].iter().any(|name| entry.file_name() == *name) {
+        if ["target", ".git", "node_modules", "generated"]
+            .iter()
+            .any(|name| entry.file_name() == *name)
+        {
             continue;
         }
         if kind.is_dir() {
@@ -95,12 +102,11 @@ fn collect(root: &Path, dir: &Path, files: &mut Vec<File>) -> std::io::Result<()
     Ok(())
 }
 
-/// Returns cargo's metadata of the workspace.
-fn metadata(root: &Path) -> Result<serde_json::Value, Box<dyn Error>> {
-    let mut cargo = cargo_command(root);
-    let output = cargo.args(["metadata", "--no-deps", "--format-version", "1"]).output()?;
+/// Runs cargo with arguments that are separated by spaces, and returns its output.
+fn cargo_output(root: &Path, arguments: &str) -> Result<String, Box<dyn Error>> {
+    let output = cargo_command(root).args(arguments.split(' ')).output()?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).into());
     }
-    Ok(serde_json::from_slice(&output.stdout)?)
+    Ok(String::from_utf8(output.stdout)?)
 }

@@ -12,6 +12,7 @@ mod describe;
 mod due;
 pub(crate) mod metrics;
 mod pauses;
+mod plan;
 mod resolve;
 mod session;
 pub(crate) mod shard;

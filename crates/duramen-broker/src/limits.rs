@@ -279,6 +279,13 @@ pub const COORDINATOR_PAUSE: Duration = Duration::from_secs(1);
 /// and members can reconnect.
 pub const COORDINATOR_PAUSE_GRACE: Duration = Duration::from_secs(2);
 
+/// Pauses that may postpone one removal. The coordinator could read heartbeats after each of them.
+pub const COORDINATOR_PAUSES_MAX: usize = 3;
+
+/// Plans that a coordinator computes at once, and likewise descriptions of large groups. Each uses
+/// a thread and may keep a copy of its group.
+pub const GROUP_COMPUTATIONS_MAX: usize = 4;
+
 /// How often a coordinator checks for unused groups.
 pub const GROUP_RETIRE_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -5,8 +5,7 @@
 
 use std::error::Error;
 
-use duramen_client::{Client, ClientOptions, ConsumerOptions, Start};
-use futures::StreamExt;
+use duramen_client::{Bytes, Client, ClientOptions, ConsumerOptions};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -16,7 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let follow = arguments.next().as_deref() == Some("-f");
 
     let client = Client::connect(ClientOptions::new(servers.split(','))).await?;
-    let mut options = ConsumerOptions::default().start(Start::First);
+    let mut options = ConsumerOptions::default();
     if !follow {
         options = options.until_high_watermark();
     }
@@ -26,7 +25,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let text = |field: &Option<_>| {
             field.as_ref().map_or_else(
                 || "null".into(),
-                |bytes: &bytes::Bytes| String::from_utf8_lossy(bytes).into_owned(),
+                |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned(),
             )
         };
         let (key, value) = (text(&record.key), text(&record.value));

@@ -6,7 +6,7 @@
 
 use std::error::Error;
 
-use duramen_client::{Client, ClientOptions, ErrorCode, NewTopic, ProducerOptions, ProducerRecord};
+use duramen_client::{Client, ClientOptions, NewTopic, ProducerOptions, ProducerRecord};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -15,10 +15,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let topic = arguments.next().ok_or("usage: produce TOPIC LINE…")?;
 
     let client = Client::connect(ClientOptions::new(servers.split(','))).await?;
-    match client.admin().create_topic(NewTopic::new(&topic).partitions(3)).await {
-        Err(error) if error.code() != Some(ErrorCode::TopicExists) => return Err(error.into()),
-        _ => {}
-    }
+    client.admin().ensure_topic(NewTopic::new(&topic).partitions(3)).await?;
 
     let producer = client.producer(&topic, ProducerOptions::default()).await?;
     let mut deliveries = Vec::new();

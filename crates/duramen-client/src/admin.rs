@@ -179,6 +179,27 @@ impl Admin {
         }
     }
 
+    /// Returns the topic with this name, and creates it if it does not exist. Several processes
+    /// may do so at once. An existing topic keeps its partitions and configuration.
+    ///
+    /// # Errors
+    /// The same as [`create_topic`](Self::create_topic).
+    pub async fn ensure_topic(&self, topic: NewTopic) -> Result<TopicDescription, ClientError> {
+        let name = topic.name.clone();
+        match self.create_topic(topic).await {
+            Err(error) if error.code() == Some(ErrorCode::TopicExists) => {
+                self.look_up(&name, |_| true).await.ok_or(error)
+            }
+            // Using an existing topic needs neither the right nor enough nodes to create it.
+            Err(error)
+                if matches!(error.code(), Some(ErrorCode::Denied | ErrorCode::NotEnoughNodes)) =>
+            {
+                self.describe_topic(&name).await.or(Err(error))
+            }
+            result => result,
+        }
+    }
+
     /// Changes a topic's configuration: sets the keys in `set`, and resets those in `unset` to
     /// their defaults.
     ///
@@ -302,17 +323,26 @@ impl Admin {
     /// [`ClientError::Timeout`].
     pub async fn list_topics(&self) -> Result<Vec<TopicDescription>, ClientError> {
         let cluster = &self.cluster;
-        let answer = cluster
-            .call_any("list topics", |node| async move {
-                let metadata_index = cluster.metadata_index();
-                node.admin().list_topics(v1::ListTopicsRequest { metadata_index }).await
-            })
-            .await?;
-        cluster.saw_metadata_index(answer.metadata_index);
-        let mut topics =
-            answer.topics.into_iter().map(describe).collect::<Result<Vec<_>, ClientError>>()?;
-        topics.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(topics)
+        let mut topics: Vec<TopicDescription> = Vec::new();
+        loop {
+            let after = topics.last().map_or("", |topic| topic.name.as_str());
+            let page = cluster
+                .call_any("list topics", |node| async move {
+                    let (metadata_index, after) = (cluster.metadata_index(), after.to_owned());
+                    node.admin().list_topics(v1::ListTopicsRequest { metadata_index, after }).await
+                })
+                .await?;
+            cluster.saw_metadata_index(page.metadata_index);
+            if page.more && page.topics.last().is_none_or(|last| last.name.as_str() <= after) {
+                return Err(ClientError::Protocol { what: "a page without further topics" });
+            }
+            for topic in page.topics {
+                topics.push(describe(topic)?);
+            }
+            if !page.more {
+                return Ok(topics);
+            }
+        }
     }
 
     /// Describes a topic.

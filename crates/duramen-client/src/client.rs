@@ -9,12 +9,13 @@ use duramen_types::{ClusterId, ProducerId};
 use crate::admin::Admin;
 use crate::admin::groups::{GroupAdmin, GroupSubscription};
 use crate::cluster::Cluster;
+use crate::copy::CopyJob;
 use crate::group::{GroupConsumer, GroupOptions};
 use crate::queue::{self, Queue, QueueDefinition, Reply};
 use crate::replay::{ReplayJob, ReplayOptions};
 use crate::{
-    ClientError, ClientOptions, Consumer, ConsumerOptions, Producer, ProducerOptions,
-    ProducerRecord,
+    ClientError, ClientMetrics, ClientOptions, ConnectionEvents, Consumer, ConsumerOptions,
+    Producer, ProducerOptions, ProducerRecord, TimeRange,
 };
 
 /// A client of one cluster. Clones share their connections and metadata.
@@ -58,6 +59,18 @@ impl Client {
     #[must_use]
     pub const fn cluster_id(&self) -> ClusterId {
         self.cluster_id
+    }
+
+    /// Returns the client's current totals.
+    #[must_use]
+    pub fn metrics(&self) -> ClientMetrics {
+        self.cluster.monitor.metrics()
+    }
+
+    /// Subscribes to future connection events. [`ClientMetrics::nodes`] has the current state.
+    #[must_use]
+    pub fn connection_events(&self) -> ConnectionEvents {
+        self.cluster.monitor.subscribe()
     }
 
     /// Returns the interface for administering topics and the cluster.
@@ -147,6 +160,29 @@ impl Client {
         timeout: Duration,
     ) -> Result<Reply, ClientError> {
         queue::request(&self.cluster, topic, record, timeout).await
+    }
+
+    /// Copies the existing records of a time range to a topic with the same number of partitions.
+    /// Records keep their partition, order, key, value, [headers](crate::RecordHeader) and
+    /// timestamp. Returns the number of records that all calls with this `id` have copied.
+    ///
+    /// After an error, a cancellation or a crash, call this again with the same `id`: each record
+    /// is stored exactly once. The range of the first call applies. The progress is kept in the
+    /// group `copy.ID`, until that group is deleted or expires.
+    ///
+    /// # Errors
+    /// [`ClientError::GroupChanged`] if another call with this `id` has taken over;
+    /// [`ClientError::CopyProgressLost`]; [`ClientError::InvalidOption`]; the errors of consumers
+    /// and producers.
+    pub async fn copy(
+        &self,
+        id: &str,
+        from: &str,
+        to: &str,
+        range: impl Into<TimeRange>,
+    ) -> Result<u64, ClientError> {
+        let job = Box::pin(CopyJob::new(Arc::clone(&self.cluster), id, (from, to))).await?;
+        Box::pin(job.run(range.into())).await
     }
 
     /// Starts a replay of a range of a topic with the name `GROUP.replay.ID`, or resumes it if it

@@ -2,6 +2,7 @@
 
 mod coordinator;
 mod node;
+mod pool;
 mod produce_stream;
 
 use std::collections::BTreeMap;
@@ -20,6 +21,7 @@ use crate::ClientError;
 use crate::failure::Failure;
 use crate::limits;
 use crate::metadata::Metadata;
+use crate::monitor::Monitor;
 use crate::options::{ClientOptions, PartitionOffsets, Start};
 use crate::retry::Attempts;
 
@@ -69,6 +71,7 @@ impl PinnedTopic {
 pub(crate) struct Cluster {
     pub(crate) env: Env,
     pub(crate) options: ClientOptions,
+    pub(crate) monitor: Arc<Monitor>,
     metadata: Mutex<Metadata>,
     /// The newest metadata index in any response. Later calls request at least this state.
     metadata_index: AtomicU64,
@@ -93,6 +96,7 @@ impl Cluster {
         Self {
             env,
             options,
+            monitor: Arc::default(),
             metadata: Mutex::default(),
             metadata_index: AtomicU64::new(0),
             nodes: Mutex::default(),
@@ -122,7 +126,7 @@ impl Cluster {
         if let Some(node) = nodes.get(address) {
             return Arc::clone(node);
         }
-        let node = Arc::new(Node::new(&self.env, address, &self.options.client_id));
+        let node = Arc::new(Node::new(&self.env, address, &self.options.client_id, &self.monitor));
         nodes.insert(Arc::clone(address), Arc::clone(&node));
         node
     }
@@ -432,13 +436,20 @@ impl Cluster {
     }
 }
 
-/// Makes one call to one node, with a timeout.
-fn attempt<T>(
+/// Makes one call to one node, with a timeout. Logs a warning if the attempts take long.
+async fn attempt<T>(
     attempts: &Attempts,
     node: &Node,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
-) -> impl Future<Output = Result<T, Failure>> {
-    attempt_until(attempts.attempt_deadline(), node, call)
+) -> Result<T, Failure> {
+    let mut call = Box::pin(attempt_until(attempts.attempt_deadline(), node, call));
+    if Instant::now() < attempts.slow_at()
+        && let Ok(result) = tokio::time::timeout_at(attempts.slow_at(), &mut call).await
+    {
+        return result;
+    }
+    node.warn_slow(attempts.what());
+    call.await
 }
 
 /// Makes one call to one node, with a deadline.
@@ -449,7 +460,7 @@ pub(crate) async fn attempt_until<T>(
 ) -> Result<T, Failure> {
     match tokio::time::timeout_at(deadline, call).await {
         Ok(Ok(answer)) => Ok(answer.into_inner()),
-        Ok(Err(status)) => Err(Failure::from_status(&status, node.address())),
+        Ok(Err(status)) => Err(node.failure(&status)),
         Err(_elapsed) => Err(Failure::Lost(node.no_answer())),
     }
 }

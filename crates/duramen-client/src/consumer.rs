@@ -36,7 +36,6 @@ pub use record::{ConsumerBatch, ConsumerRecord, ConsumerRecords};
 /// ```no_run
 /// # async fn example(client: duramen_client::Client) -> Result<(), duramen_client::ClientError> {
 /// use duramen_client::{ConsumerOptions, Start};
-/// use futures::StreamExt;
 ///
 /// let options = ConsumerOptions::default().start(Start::Last(10));
 /// let mut consumer = client.consumer("orders", options).await?;
@@ -51,6 +50,7 @@ pub use record::{ConsumerBatch, ConsumerRecord, ConsumerRecords};
 pub struct Consumer {
     cluster: Arc<Cluster>,
     topic: PinnedTopic,
+    /// Sorted by partition.
     slots: Vec<Arc<Slot>>,
     times: TimeRange,
     waker: Arc<futures::task::AtomicWaker>,
@@ -114,6 +114,19 @@ impl Consumer {
     /// Returns the partitions that it reads.
     pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         self.slots.iter().map(|slot| slot.partition())
+    }
+
+    /// Returns the next record, or `None` when every partition has ended or failed. Cancel safe.
+    pub async fn next(&mut self) -> Option<Result<ConsumerRecord, ClientError>> {
+        futures::StreamExt::next(self).await
+    }
+
+    /// Stops fetching, as dropping the consumer does.
+    ///
+    /// # Errors
+    /// Never fails. It has the signature of [`GroupConsumer::close`](crate::GroupConsumer::close).
+    pub async fn close(self) -> Result<(), ClientError> {
+        Ok(())
     }
 
     /// Returns the next batch with at least one record, or `None` when every partition has ended or
@@ -222,7 +235,8 @@ impl Consumer {
     }
 
     fn slot(&self, partition: PartitionId) -> Result<&Arc<Slot>, ClientError> {
-        self.slots.iter().find(|slot| slot.partition() == partition).ok_or_else(|| {
+        let place = self.slots.binary_search_by_key(&partition, |slot| slot.partition());
+        place.ok().and_then(|place| self.slots.get(place)).ok_or_else(|| {
             ClientError::UnknownPartition { topic: Arc::clone(&self.topic.name), partition }
         })
     }

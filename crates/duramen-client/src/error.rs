@@ -27,7 +27,7 @@ pub enum ErrorKind {
 }
 
 /// The reason why a call, a delivery or a read failed. Cheap to clone, because one cause may fail
-/// many records.
+/// many records. Its text includes its causes.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -93,11 +93,26 @@ pub enum ClientError {
         /// The limit.
         limit: usize,
     },
+    /// [`Producer::try_send`](crate::Producer::try_send) found no room. The record was not sent.
+    #[error("the producer's buffer is full")]
+    BufferFull,
+    /// A [copy](crate::Client::copy) cannot resume without a risk of duplicates or gaps, for
+    /// example because retention has removed the records that it stored last.
+    #[error("cannot determine which records an earlier run has copied to {topic}-{partition}")]
+    CopyProgressLost {
+        /// The target topic.
+        topic: Arc<str>,
+        /// The partition.
+        partition: PartitionId,
+    },
     /// The record cannot be added to a batch.
-    #[error("could not build a batch")]
+    #[error("could not build a batch: {0}")]
     Build(#[from] BuildError),
+    /// A fetched batch uses a codec whose feature is disabled.
+    #[error(transparent)]
+    CodecDisabled(BatchError),
     /// A fetched batch has a wrong checksum or invalid contents.
-    #[error("batch of {topic}-{partition} at {offset} is damaged")]
+    #[error("batch of {topic}-{partition} at {offset} is damaged: {source}")]
     CorruptBatch {
         /// The topic.
         topic: Arc<str>,
@@ -111,7 +126,10 @@ pub enum ClientError {
     },
     /// The server has lost the producer's sequence number for this partition. The batch was sent
     /// before, so it may or may not be stored.
-    #[error("producer state of {topic}-{partition} was lost on the server")]
+    #[error(
+        "producer state of {topic}-{partition} was lost on the server ({})",
+        code.as_str_name()
+    )]
     SequenceLost {
         /// The topic.
         topic: Arc<str>,
@@ -122,7 +140,7 @@ pub enum ClientError {
     },
     /// The outcome is unknown, because the node said so or the connection broke, and the call
     /// cannot be repeated safely.
-    #[error("outcome of {what} is unknown")]
+    #[error("outcome of {what} is unknown{}", cause(source.as_deref()))]
     UnknownOutcome {
         /// The operation.
         what: &'static str,
@@ -138,7 +156,7 @@ pub enum ClientError {
         records: u64,
     },
     /// The operation did not succeed within the time limit.
-    #[error("could not {what} within {}ms", after.as_millis())]
+    #[error("could not {what} within {}ms{}", after.as_millis(), cause(last.as_deref()))]
     Timeout {
         /// The operation.
         what: &'static str,
@@ -234,18 +252,21 @@ impl ClientError {
             | Self::RecordTooLarge { .. }
             | Self::NotAssigned { .. }
             | Self::RecordAbandoned { .. }
+            | Self::CodecDisabled(_)
             | Self::Build(_) => ErrorKind::Invalid,
             Self::TopicRecreated { .. } | Self::GroupFenced { .. } | Self::GroupChanged { .. } => {
                 ErrorKind::Fenced
             }
             Self::CorruptBatch { .. } | Self::Protocol { .. } => ErrorKind::Corrupt,
-            Self::SequenceLost { .. } | Self::UnknownOutcome { .. } | Self::Unfinished { .. } => {
-                ErrorKind::UnknownOutcome
-            }
+            Self::SequenceLost { .. }
+            | Self::UnknownOutcome { .. }
+            | Self::Unfinished { .. }
+            | Self::CopyProgressLost { .. } => ErrorKind::UnknownOutcome,
             Self::Timeout { maybe_done: true, .. } => ErrorKind::UnknownOutcome,
-            Self::Timeout { .. } | Self::Connection { .. } | Self::ProcessingTimeout { .. } => {
-                ErrorKind::Retry
-            }
+            Self::Timeout { .. }
+            | Self::Connection { .. }
+            | Self::BufferFull
+            | Self::ProcessingTimeout { .. } => ErrorKind::Retry,
             Self::Closed { .. } => ErrorKind::Closed,
         }
     }
@@ -265,6 +286,11 @@ impl ClientError {
             _ => None,
         }
     }
+}
+
+/// Returns the end of an error's text.
+fn cause(error: Option<&ClientError>) -> String {
+    error.map_or_else(String::new, |error| format!(": {error}"))
 }
 
 const fn refused_kind(code: ErrorCode) -> ErrorKind {
@@ -305,5 +331,21 @@ const fn refused_kind(code: ErrorCode) -> ErrorKind {
         | ErrorCode::UnknownQueue
         | ErrorCode::QueueExists
         | ErrorCode::JobRunning => ErrorKind::Invalid,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_includes_each_cause_once() {
+        let last = Some(Arc::new(ClientError::Closed { what: "stream" }));
+        let late =
+            ClientError::Timeout { what: "send", after: Duration::ZERO, maybe_done: true, last };
+        let error = ClientError::UnknownOutcome { what: "x", source: Some(Arc::new(late)) };
+        let text = "outcome of x is unknown: could not send within 0ms: the stream is closed";
+        assert_eq!(error.to_string(), text);
+        assert_eq!(crate::handler::error_text(&error), text);
     }
 }

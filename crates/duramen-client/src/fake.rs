@@ -62,7 +62,7 @@ pub(crate) enum FetchFault {
 
 /// The state of a producer.
 #[derive(Clone, Debug, Default)]
-struct ProducerState {
+pub(crate) struct ProducerState {
     epoch: u16,
     /// The first and last sequence number and the base offset of the last five requests.
     runs: VecDeque<(u32, u32, u64)>,
@@ -75,7 +75,7 @@ pub(crate) struct FakePartition {
     pub(crate) log_start: u64,
     pub(crate) next: u64,
     pub(crate) batches: Vec<Batch>,
-    producers: BTreeMap<u64, ProducerState>,
+    pub(crate) producers: BTreeMap<u64, ProducerState>,
 }
 
 #[derive(Debug)]

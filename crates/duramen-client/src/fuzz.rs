@@ -188,7 +188,7 @@ fn topic_answer() -> v1::Topic {
 
 fn topics_answer() -> Vec<u8> {
     let topics = vec![topic_answer(), topic_answer()];
-    v1::ListTopicsResponse { topics, metadata_index: 5 }.encode_to_vec()
+    v1::ListTopicsResponse { topics, metadata_index: 5, more: true }.encode_to_vec()
 }
 
 fn produce_answer() -> Vec<u8> {

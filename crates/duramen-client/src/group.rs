@@ -1,7 +1,9 @@
 //! The group consumer. The members of a group share the partitions of their topics.
 
+mod close;
 mod core;
 mod event;
+mod keyed;
 mod lease;
 mod member;
 mod options;
@@ -15,6 +17,7 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -39,6 +42,7 @@ use part::Terms;
 use shared::Shared;
 
 pub use event::{GroupEvent, GroupEvents, RebalanceListener};
+pub use keyed::{KeyedOptions, KeyedRecord};
 pub use options::{CommitMode, GroupOptions, Processing};
 pub use record::{GroupRecord, Ticket};
 
@@ -64,8 +68,8 @@ pub struct CommitOutcome {
 ///   coordinator has confirmed the session.
 /// - If the session has expired, the consumer discards all positions and joins again.
 ///
-/// Dropping the consumer does not leave the group: its partitions stay assigned until the session
-/// expires. Use [`close`](Self::close).
+/// A dropped consumer commits and leaves in the background, as long as the runtime exists. A static
+/// member keeps its partitions. Use [`close`](Self::close) before the program ends.
 ///
 /// ```no_run
 /// # async fn example(client: duramen_client::Client) -> Result<(), duramen_client::ClientError> {
@@ -89,6 +93,8 @@ pub struct GroupConsumer {
     turn: Option<TopicPartition>,
     /// The batch that records are currently returned from.
     current: Option<Current>,
+    /// The open batches of partitions that have reached their limit of unprocessed records.
+    interrupted: BTreeMap<TopicPartition, Current>,
     /// The last returned record, if requesting the next one marks it as processed.
     last: Option<(TopicPartition, u64, Offset)>,
     member: Option<TaskHandle<()>>,
@@ -148,6 +154,7 @@ impl GroupConsumer {
             events: GroupEvents(events),
             turn: None,
             current: None,
+            interrupted: BTreeMap::new(),
             last: None,
             member: Some(member),
             listener: None,
@@ -177,9 +184,16 @@ impl GroupConsumer {
                 joined.await;
             }
         };
-        let late =
-            ClientError::Timeout { what: "join the group", after, maybe_done: true, last: None };
-        tokio::time::timeout(after, joined).await.unwrap_or(Err(late))
+        if let Ok(result) = tokio::time::timeout(after, joined).await {
+            return result;
+        }
+        let causes =
+            std::iter::from_fn(|| self.events.try_next()).filter_map(|event| match event {
+                GroupEvent::Disconnected(error) => Some(Arc::new(error)),
+                _ => None,
+            });
+        let last = causes.last();
+        Err(ClientError::Timeout { what: "join the group", after, maybe_done: true, last })
     }
 
     /// Returns the next record, or `None` after the consumer was closed or failed. Cancel safe.
@@ -242,6 +256,11 @@ impl GroupConsumer {
             return HandOut::Open(candidates(&core, self.turn));
         };
         let (key, life) = (current.key, current.life);
+        if core.parts.get(&key).is_some_and(|part| !core.has_room(part)) {
+            self.interrupted.retain(|key, _| core.parts.contains_key(key));
+            self.interrupted.insert(key, current);
+            return HandOut::Open(candidates(&core, self.turn));
+        }
         let Some(part) = core.parts.get_mut(&key).filter(|part| part.life == life) else {
             return HandOut::Open(candidates(&core, self.turn));
         };
@@ -270,6 +289,10 @@ impl GroupConsumer {
     /// Opens the next batch of the first partition that has one. Returns `None` if there is none.
     fn open(&mut self, candidates: Vec<Candidate>) -> Option<Result<(), ClientError>> {
         for Candidate { key, life, slot, topic } in candidates {
+            if let Some(current) = self.interrupted.remove(&key).filter(|open| open.life == life) {
+                (self.turn, self.current) = (Some(key), Some(current));
+                return Some(Ok(()));
+            }
             loop {
                 let ready = slot.pop(&topic);
                 if let Some((from, to)) = slot.take_jump() {
@@ -369,48 +392,6 @@ impl GroupConsumer {
         self.shared.changed.notify_one();
         Ok(())
     }
-
-    /// Stops returning records, commits the processed ones and leaves the group, so that other
-    /// members take over at once. The last returned record counts as processed only if
-    /// [`done`](GroupRecord::done) was called on it.
-    ///
-    /// # Errors
-    /// [`ClientError::Timeout`] after [`GroupOptions::close_timeout`]. The session then expires on
-    /// its own.
-    pub async fn close(self) -> Result<(), ClientError> {
-        self.leave(false).await
-    }
-
-    /// Like [`close`](Self::close), for a static member that will restart: its partitions stay
-    /// assigned to it until the session expires.
-    ///
-    /// # Errors
-    /// The same as [`close`](Self::close).
-    pub async fn close_for_restart(self) -> Result<(), ClientError> {
-        self.leave(true).await
-    }
-
-    async fn leave(mut self, returns: bool) -> Result<(), ClientError> {
-        let after = {
-            let mut core = self.shared.lock();
-            core.close(returns);
-            core.options.close_timeout
-        };
-        self.shared.changed.notify_one();
-        let Some(member) = self.member.take() else { return Ok(()) };
-        let left = tokio::time::timeout(after, member.join()).await;
-        self.shared.abandon();
-        if let Some(listener) = self.listener.take() {
-            // The listener only has to handle the queued events.
-            drop(tokio::time::timeout(after, listener.finished()).await);
-        }
-        left.map(drop).map_err(|_elapsed| ClientError::Timeout {
-            what: "leave the group",
-            after,
-            maybe_done: true,
-            last: None,
-        })
-    }
 }
 
 impl Stream for GroupConsumer {
@@ -418,13 +399,6 @@ impl Stream for GroupConsumer {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.poll_record(context)
-    }
-}
-
-impl Drop for GroupConsumer {
-    fn drop(&mut self) {
-        self.member = None;
-        self.shared.abandon();
     }
 }
 
@@ -445,7 +419,7 @@ fn candidates(core: &Core, turn: Option<TopicPartition>) -> Vec<Candidate> {
     let later = |key: &TopicPartition| turn.is_some_and(|turn| *key > turn);
     let behind = core.parts.iter().filter(|(key, _)| later(key));
     let others = core.parts.iter().filter(|(key, _)| !later(key));
-    let all = behind.chain(others).filter(|(_, part)| part.gives());
+    let all = behind.chain(others).filter(|(_, part)| part.gives() && core.has_room(part));
     all.map(|(key, part)| Candidate {
         key: *key,
         life: part.life,

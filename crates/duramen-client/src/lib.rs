@@ -1,30 +1,9 @@
 //! The Rust client of Duramen: [`Producer`], [`Consumer`], [`GroupConsumer`], [`Queue`], [`Admin`]
 //! and [`GroupAdmin`] over one [`Client`].
 //!
-//! ```no_run
-//! use duramen_client::{Client, ClientOptions, ConsumerOptions, NewTopic, ProducerOptions};
-//! use duramen_client::{ProducerRecord, Start};
-//! use futures::StreamExt;
+#![doc = include_str!("../README.md")]
 //!
-//! # async fn example() -> Result<(), duramen_client::ClientError> {
-//! let client = Client::connect(ClientOptions::new(["127.0.0.1:7650"])).await?;
-//! client.admin().create_topic(NewTopic::new("orders").partitions(3)).await?;
-//!
-//! let producer = client.producer("orders", ProducerOptions::default()).await?;
-//! let delivery = producer.send(ProducerRecord::new("a value").key("a key")).await?;
-//! let metadata = delivery.await?;
-//! println!("{}-{}", metadata.partition, metadata.offset);
-//!
-//! let options = ConsumerOptions::default().start(Start::First).until_high_watermark();
-//! let mut consumer = client.consumer("orders", options).await?;
-//! while let Some(record) = consumer.next().await {
-//!     println!("{:?}", record?.value);
-//! }
-//! # Ok(())
-//! # }
-//! ```
-//!
-//! Guarantees:
+//! # Guarantees
 //! - A record whose delivery returns `Ok` is stored exactly once on a majority of disks. Records of
 //!   a partition are stored in the order of their `send` calls. This requires idempotence, which is
 //!   the default.
@@ -38,19 +17,34 @@
 //!   the two topics.
 //!
 //! All operations have a time limit, either [`ClientOptions::request_timeout`] or
-//! [`ProducerOptions::delivery_timeout`], except for consumers and workers that wait for records.
+//! [`ProducerOptions::delivery_timeout`], except that consumers, workers and copies wait for
+//! records.
+//!
+//! # Features
+//! By default, the client reads every codec and builds without a C compiler.
+//!
+//! | feature | default | effect |
+//! |---|---|---|
+//! | `gzip`, `lz4`, `snappy` | yes | reads and writes the codec |
+//! | `zstd-read` | yes | reads zstd |
+//! | `zstd` | no | writes zstd and reads it faster; needs a C compiler |
+
+#![warn(unnameable_types)]
 
 mod admin;
 mod client;
 mod cluster;
 mod consumer;
+mod copy;
 mod error;
 mod failure;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod group;
+mod handler;
 mod limits;
 mod metadata;
+mod monitor;
 mod options;
 mod producer;
 mod queue;
@@ -69,17 +63,22 @@ pub use admin::{
     Admin, ClusterDescription, ConfigEntry, Finalized, NewTopic, NodeDescription,
     PartitionDescription, ReplacementDescription, ReplicaMove, TopicDescription,
 };
+pub use bytes::Bytes;
 pub use client::Client;
 pub use consumer::{
     Consumer, ConsumerBatch, ConsumerOptions, ConsumerRecord, ConsumerRecords, End, OutOfRange,
     TimeRange,
 };
+pub use duramen_env::Env;
 pub use duramen_proto::v1::{
-    EndedCount, ErrorCode, Explanation, Job, JobAction, JobState, MessageEvent, MessageId,
-    MessageState, QueuePartition, QueueTopic, ReplacementState, ResetQueueResponse as QueueReset,
-    StartJobResponse as StartedJob,
+    EndedCount, Error as ServerError, ErrorCode, Explanation, Job, JobAction, JobState,
+    MessageEvent, MessageId, MessageState, QueuePartition, QueueTopic, ReplacementState,
+    ResetQueueResponse as QueueReset, StartJobResponse as StartedJob,
 };
-pub use duramen_record::Compression;
+pub use duramen_record::{
+    Attributes, Batch, BatchError, BatchHeader, BuildError, Compression, HeaderRef, Headers,
+    ProducerStamp, RecordView, UnknownCompression,
+};
 pub use duramen_types::{
     ClusterId, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Term, Timestamp,
     TopicId,
@@ -87,15 +86,17 @@ pub use duramen_types::{
 pub use error::{ClientError, ErrorKind};
 pub use group::{
     CommitMode, CommitOutcome, GroupConsumer, GroupEvent, GroupEvents, GroupOptions, GroupRecord,
-    Processing, RebalanceListener, Ticket,
+    KeyedOptions, KeyedRecord, Processing, RebalanceListener, Ticket,
 };
+pub use handler::HandlerError;
+pub use monitor::{ClientMetrics, ConnectionEvent, ConnectionEvents};
 pub use options::{ClientOptions, PartitionOffsets, RecordHeader, Start};
 pub use producer::{
     Delivery, Producer, ProducerOptions, ProducerPosition, ProducerRecord, RecordMetadata,
 };
 pub use queue::{
-    HandlerError, JobOptions, Message, PeekOptions, PeekPage, PeekedMessage, Queue, QueueChange,
-    QueueDefinition, QueueDescription, QueueStart, Receipt, ReceiveOptions, Reply, SettleResult,
-    Settled, Settlement, WorkCounts, WorkOptions, Worker,
+    JobOptions, Message, PeekOptions, PeekPage, PeekedMessage, Queue, QueueChange, QueueDefinition,
+    QueueDescription, QueueStart, Receipt, ReceiveOptions, Reply, SettleResult, Settled,
+    Settlement, WorkCounts, WorkOptions, Worker,
 };
 pub use replay::{ReplayJob, ReplayOptions};

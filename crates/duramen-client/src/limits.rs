@@ -211,3 +211,25 @@ pub(crate) const HANDLER_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Replaces longer time limits, which could overflow the clock.
 pub(crate) const FOREVER: Duration = Duration::from_hours(365 * 24);
+
+/// A call that takes this long is logged as a warning. Most changes of leader take less.
+pub(crate) const SLOW_CALL: Duration = Duration::from_secs(2);
+
+/// Minimum interval between such warnings about one node, because an outage delays many calls.
+pub(crate) const SLOW_CALL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Default number of handlers of `run_keyed`: about the size of a pool of database connections.
+pub(crate) const KEYED_CONCURRENCY: usize = 16;
+
+/// Default delay before a failed handler runs again. It limits the load on a failing service.
+pub(crate) const KEYED_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How often `run_keyed` looks for revoked and lost partitions: a tenth of the shortest session.
+pub(crate) const KEYED_CHECK: Duration = Duration::from_millis(100);
+
+/// Partitions that a copy transfers at once. They share the default buffer sizes.
+pub(crate) const COPY_PARTITIONS: usize = 8;
+
+/// Attempts to copy a partition. Each late request of an earlier run can fail one attempt, and so
+/// can a forgotten producer.
+pub(crate) const COPY_ATTEMPTS: usize = REQUESTS_IN_FLIGHT + 2;

@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use duramen_env::TaskHandle;
 use duramen_record::{HeaderRef, RecordRef, partition_for_key, record_bytes};
 use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId};
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
@@ -31,7 +32,7 @@ pub use delivery::{Delivery, RecordMetadata};
 pub use options::{ProducerOptions, ProducerPosition, ProducerRecord};
 
 /// A producer for one topic. Clones share their state. Dropping the last one abandons undelivered
-/// records, so call [`flush`](Self::flush) or [`close`](Self::close) first.
+/// records and logs a warning, so call [`flush`](Self::flush) or [`close`](Self::close) first.
 ///
 /// The partition of a record is chosen by the caller, or by the hash of its key, as in Kafka.
 /// Records without a key use one partition per batch.
@@ -55,7 +56,25 @@ pub use options::{ProducerOptions, ProducerPosition, ProducerRecord};
 #[derive(Clone, Debug)]
 pub struct Producer {
     shared: Arc<Shared>,
-    workers: Arc<Mutex<Vec<TaskHandle<()>>>>,
+    workers: Arc<Workers>,
+}
+
+/// The tasks of a producer. They end with its last clone.
+#[derive(Debug)]
+struct Workers {
+    shared: Arc<Shared>,
+    tasks: Mutex<Vec<TaskHandle<()>>>,
+    /// Lets threads outside the runtime start a worker.
+    runtime: Handle,
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        let (topic, records) = (&self.shared.topic.name, self.shared.unresolved_records());
+        if records > 0 {
+            tracing::warn!(%topic, records, "producer dropped; unacknowledged records may be lost");
+        }
+    }
 }
 
 /// The state shared by the producer and its workers.
@@ -109,8 +128,12 @@ impl Producer {
         let topic = cluster.pin_topic(topic).await?;
         let draws_id = options.idempotent && options.position.is_none();
         let identity = if draws_id { Some(cluster.init_producer().await?) } else { None };
+        let cell = |_| Cell {
+            accumulator: Mutex::new(Accumulator::new(&cluster.monitor)),
+            ..Cell::default()
+        };
         let shared = Shared {
-            cells: (0..topic.partitions).map(|_| Cell::default()).collect(),
+            cells: (0..topic.partitions).map(cell).collect(),
             room: Arc::new(Semaphore::new(options.in_flight_bytes)),
             cluster,
             topic,
@@ -121,7 +144,9 @@ impl Producer {
             dead: OnceLock::new(),
             flushes: AtomicU64::new(0),
         };
-        Ok(Self { shared: Arc::new(shared), workers: Arc::default() })
+        let (shared, runtime) = (Arc::new(shared), Handle::current());
+        let workers = Workers { shared: Arc::clone(&shared), tasks: Mutex::default(), runtime };
+        Ok(Self { shared, workers: Arc::new(workers) })
     }
 
     /// The topic's id, which was looked up when the producer was created.
@@ -153,16 +178,36 @@ impl Producer {
     /// or the error that has ended this producer ([`ErrorKind::Fenced`](crate::ErrorKind::Fenced)).
     pub async fn send(&self, record: ProducerRecord) -> Result<Delivery, ClientError> {
         let shared = &*self.shared;
-        shared.check_open()?;
-        let bytes = record_bytes(record.key.as_deref(), record.value.as_deref(), headers(&record));
-        let limit = shared.options.record_bytes_max;
-        if bytes > limit {
-            return Err(ClientError::RecordTooLarge { bytes, limit });
-        }
+        let bytes = shared.check(&record)?;
         let taken = Taken::take(&shared.room, bytes.min(shared.options.in_flight_bytes)).await;
         // The producer may have been closed during the wait.
         shared.check_open()?;
         self.append(&record, bytes, taken)
+    }
+
+    /// Sends a record without lingering, and waits until it is stored. Concurrent calls share
+    /// batches. If the call is cancelled, the record may still be stored.
+    ///
+    /// # Errors
+    /// The errors of [`send`](Self::send) and of its delivery.
+    pub async fn send_now(&self, record: ProducerRecord) -> Result<RecordMetadata, ClientError> {
+        let delivery = self.send(record).await?;
+        if let Some(cell) = self.shared.cells.get(delivery.partition.get() as usize) {
+            cell.lock().end_linger();
+            cell.wake.notify_one();
+        }
+        delivery.await
+    }
+
+    /// Like [`send`](Self::send), but never waits. It can be called from any thread.
+    ///
+    /// # Errors
+    /// [`ClientError::BufferFull`] where `send` would wait, and the errors of `send`.
+    pub fn try_send(&self, record: &ProducerRecord) -> Result<Delivery, ClientError> {
+        let shared = &*self.shared;
+        let bytes = shared.check(record)?;
+        let taken = Taken::try_take(&shared.room, bytes.min(shared.options.in_flight_bytes));
+        self.append(record, bytes, taken.ok_or(ClientError::BufferFull)?)
     }
 
     fn append(
@@ -198,9 +243,10 @@ impl Producer {
         if cell.started.swap(true, Ordering::AcqRel) {
             return;
         }
+        let _runtime = self.workers.runtime.enter();
         let worker = Worker::new(Arc::clone(&self.shared), partition);
         let task = self.shared.cluster.env.tasks.critical("client-producer", worker.run());
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner).push(task);
+        self.workers.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task);
     }
 
     /// Sends all accepted records without lingering, and waits until the outcome of each is known,
@@ -242,8 +288,7 @@ impl Producer {
         if let Some(error) = self.shared.dead.get() {
             return Err(error.clone());
         }
-        let records: u64 =
-            self.shared.cells.iter().map(|cell| cell.lock().unresolved_records()).sum();
+        let records = self.shared.unresolved_records();
         if is_late && records > 0 {
             self.shared.die(ClientError::Closed { what: "producer" });
             return Err(ClientError::Unfinished { records });
@@ -253,6 +298,18 @@ impl Producer {
 }
 
 impl Shared {
+    /// Checks that a record may be sent. Returns its size.
+    fn check(&self, record: &ProducerRecord) -> Result<usize, ClientError> {
+        self.check_open()?;
+        let bytes = record_bytes(record.key.as_deref(), record.value.as_deref(), headers(record));
+        let limit = self.options.record_bytes_max;
+        if bytes > limit { Err(ClientError::RecordTooLarge { bytes, limit }) } else { Ok(bytes) }
+    }
+
+    fn unresolved_records(&self) -> u64 {
+        self.cells.iter().map(|cell| cell.lock().unresolved_records()).sum()
+    }
+
     fn check_open(&self) -> Result<(), ClientError> {
         if let Some(error) = self.dead.get() {
             return Err(error.clone());

@@ -26,7 +26,7 @@ pub use message::{Message, Receipt, SettleResult, Settled, Settlement};
 pub use options::{JobOptions, PeekOptions, QueueChange, QueueStart, ReceiveOptions, WorkOptions};
 pub use request::Reply;
 pub(crate) use request::request;
-pub use worker::{HandlerError, Worker};
+pub use worker::Worker;
 
 /// A queue, which shares the records of its topics among workers. Clones share their rotation
 /// through the partitions.

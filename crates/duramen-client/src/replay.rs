@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use duramen_proto::v1::ErrorCode;
 use duramen_types::{Offset, PartitionId, Timestamp, TopicId};
-use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use crate::admin::groups::{GroupAdmin, GroupOffset, NamedPartition};
@@ -80,15 +79,12 @@ pub struct ReplayJob {
     consumer: Consumer,
     ends: BTreeMap<PartitionId, Offset>,
     times: TimeRange,
-    /// Offsets to commit: the one after the last processed record of each partition.
-    due: BTreeMap<PartitionId, NamedPartitionOffset>,
-    last: Option<(PartitionId, Offset)>,
+    /// The offsets of the last commit.
+    committed: BTreeMap<PartitionId, Offset>,
     committed_at: Instant,
     wait: Option<Duration>,
     next_at: Instant,
 }
-
-type NamedPartitionOffset = (NamedPartition, Offset);
 
 /// The next offset and the end offset of each partition.
 type Ranges = BTreeMap<PartitionId, (Offset, Offset)>;
@@ -146,7 +142,8 @@ impl ReplayJob {
         };
         let consumer = Consumer::new(cluster, topic, consumer_options).await?;
         let rate = options.records_per_second;
-        let (due, last, now) = (BTreeMap::new(), None, Instant::now());
+        let committed = ranges.iter().map(|(id, (from, _))| (*id, *from)).collect();
+        let now = Instant::now();
         let wait = rate.map(|rate| Duration::from_secs(1) / rate);
         Ok(Self {
             admin,
@@ -154,8 +151,7 @@ impl ReplayJob {
             consumer,
             ends,
             times,
-            due,
-            last,
+            committed,
             committed_at: now,
             wait,
             next_at: now,
@@ -171,7 +167,6 @@ impl ReplayJob {
     /// Returns the next record, or `None` at the end of all partitions. The previous record then
     /// counts as processed. Cancel safe: no record is skipped or repeated.
     pub async fn next(&mut self) -> Option<Result<ConsumerRecord, ClientError>> {
-        self.settle();
         if self.committed_at.elapsed() >= limits::COMMIT_INTERVAL
             && let Err(error) = self.commit().await
         {
@@ -181,32 +176,30 @@ impl ReplayJob {
             tokio::time::sleep_until(self.next_at).await;
         }
         let record = self.consumer.next().await?;
-        if let (Ok(record), wait) = (&record, self.wait.unwrap_or_default()) {
+        if record.is_ok()
+            && let Some(wait) = self.wait
+        {
             self.next_at = Instant::now().max(self.next_at) + wait;
-            self.last = Some((record.partition, record.offset));
         }
         Some(record)
     }
 
-    fn settle(&mut self) {
-        let Some((id, at)) = self.last.take() else { return };
-        let topic_id = self.consumer.topic_id();
-        let partition = NamedPartition { topic: Arc::from(""), topic_id, partition: id };
-        self.due.insert(id, (partition, at.next()));
-    }
-
+    /// Commits the consumer's positions, which follow all returned and skipped records.
     async fn commit(&mut self) -> Result<(), ClientError> {
         self.committed_at = Instant::now();
-        if self.due.is_empty() {
+        let (topic_id, mut offsets) = (self.consumer.topic_id(), Vec::new());
+        for (&id, &end) in &self.ends {
+            let position = self.consumer.position(id)?;
+            if self.committed.get(&id) != Some(&position) {
+                let partition = NamedPartition { topic: Arc::from(""), topic_id, partition: id };
+                offsets.push(offset(partition, position, end, self.times));
+            }
+        }
+        if offsets.is_empty() {
             return Ok(());
         }
-        let end = |id: &PartitionId| self.ends.get(id).copied().unwrap_or_default();
-        let due = self.due.iter();
-        let offsets: Vec<GroupOffset> = due
-            .map(|(id, (partition, at))| offset(partition.clone(), *at, end(id), self.times))
-            .collect();
         let refused = self.admin.commit(&self.name, &offsets, None).await?;
-        self.due.clear();
+        self.committed.extend(offsets.iter().map(|it| (it.partition.partition, it.offset)));
         match refused.into_iter().next() {
             Some(refused) => Err(refused.error),
             None => Ok(()),
@@ -219,7 +212,6 @@ impl ReplayJob {
     /// # Errors
     /// The same as [`GroupAdmin::commit`].
     pub async fn close(mut self) -> Result<(), ClientError> {
-        self.settle();
         self.commit().await
     }
 }
@@ -240,20 +232,30 @@ async fn load(
         let Some(committed) = found.committed else { continue };
         let end = field(&committed.metadata, END).map_or(committed.offset, Offset::new);
         ranges.insert(found.partition.partition, (committed.offset, end));
-        let time = |prefix: &str| field(&committed.metadata, prefix).map(Timestamp::from_millis);
-        times = Some(TimeRange { since: time(SINCE), until: time(UNTIL) });
+        times = Some(parse_times(&committed.metadata));
     }
     Ok((ranges, times))
 }
 
 /// Parses the word with this prefix in the metadata of a committed offset.
-fn field<T: FromStr>(metadata: &str, prefix: &str) -> Option<T> {
+pub(crate) fn field<T: FromStr>(metadata: &str, prefix: &str) -> Option<T> {
     metadata.split(' ').find_map(|word| word.strip_prefix(prefix))?.parse().ok()
 }
 
 fn offset(partition: NamedPartition, at: Offset, end: Offset, times: TimeRange) -> GroupOffset {
-    let mut words = vec![format!("{END}{end}")];
-    words.extend(times.since.map(|since| format!("{SINCE}{}", since.as_millis())));
-    words.extend(times.until.map(|until| format!("{UNTIL}{}", until.as_millis())));
-    GroupOffset { metadata: words.join(" "), ..GroupOffset::new(partition, at) }
+    let metadata = format!("{END}{end}{}", times_words(times));
+    GroupOffset { metadata, ..GroupOffset::new(partition, at) }
+}
+
+/// Returns the words for a time range in the metadata of an offset, each after a space.
+pub(crate) fn times_words(times: TimeRange) -> String {
+    let word = |prefix, time: Option<Timestamp>| {
+        time.map_or_else(String::new, |time| format!(" {prefix}{}", time.as_millis()))
+    };
+    word(SINCE, times.since) + &word(UNTIL, times.until)
+}
+
+pub(crate) fn parse_times(metadata: &str) -> TimeRange {
+    let time = |prefix| field(metadata, prefix).map(Timestamp::from_millis);
+    TimeRange { since: time(SINCE), until: time(UNTIL) }
 }

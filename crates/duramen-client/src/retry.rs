@@ -74,6 +74,16 @@ impl Attempts {
         self
     }
 
+    /// What the call does, such as "list offsets".
+    pub(crate) const fn what(&self) -> &'static str {
+        self.what
+    }
+
+    /// The time from which the call counts as slow.
+    pub(crate) fn slow_at(&self) -> Instant {
+        self.deadline - self.allowed + limits::SLOW_CALL
+    }
+
     /// The deadline of the whole call.
     pub(crate) const fn deadline(&self) -> Instant {
         self.deadline

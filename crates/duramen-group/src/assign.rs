@@ -4,6 +4,7 @@
 //! command only checks it. Therefore, different versions of Duramen may assign differently, and
 //! additional inputs such as racks need no replication.
 
+mod classes;
 mod deal;
 mod flow;
 mod range;
@@ -38,8 +39,22 @@ pub struct MemberInput<'a> {
     pub instance: Option<&'a InstanceId>,
     /// The member's rack; empty if unknown.
     pub rack: &'a str,
-    /// The topics that the member reads. All of them exist.
-    pub topics: Arc<BTreeSet<TopicId>>,
+    /// The existing topics that the member reads by name.
+    pub named: BTreeSet<TopicId>,
+    /// The member's pattern and the topics that it matches.
+    pub pattern: Option<(&'a str, &'a BTreeSet<TopicId>)>,
+}
+
+impl MemberInput<'_> {
+    /// Whether the member subscribes to a topic.
+    #[must_use]
+    pub fn reads(&self, topic: TopicId) -> bool {
+        self.named.contains(&topic) || self.matches(topic)
+    }
+
+    fn matches(&self, topic: TopicId) -> bool {
+        self.pattern.is_some_and(|(_, topics)| topics.contains(&topic))
+    }
 }
 
 /// The racks of each partition's replicas, if known.
@@ -86,25 +101,13 @@ impl AssignInput<'_> {
     #[must_use]
     pub fn owner(&self, partition: TopicPartition) -> Option<&MemberId> {
         let owner = self.current.get(&partition)?;
-        let reads = self.members.get(owner)?.topics.contains(&partition.topic);
+        let reads = self.members.get(owner)?.reads(partition.topic);
         reads.then_some(owner)
-    }
-
-    /// Returns all subscribed topics. Each has the indexes of its subscribers in `members`.
-    pub(crate) fn readers(&self) -> BTreeMap<TopicId, Vec<usize>> {
-        let mut readers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
-        for (place, member) in self.members.values().enumerate() {
-            for topic in member.topics.iter() {
-                readers.entry(*topic).or_default().push(place);
-            }
-        }
-        readers
     }
 
     /// Returns the partitions of a topic.
     pub(crate) fn partitions_of(&self, topic: TopicId) -> impl Iterator<Item = TopicPartition> {
-        let count = self.partitions.get(&topic).copied().unwrap_or(0);
-        (0..count).map(move |at| TopicPartition { topic, partition: PartitionId::new(at) })
+        partitions(topic, self.partitions.get(&topic).copied().unwrap_or(0))
     }
 
     /// Returns the index of each member in `members`.
@@ -117,6 +120,11 @@ impl AssignInput<'_> {
         given.iter_mut().for_each(|partitions| partitions.sort_unstable());
         self.members.keys().map(|id| (*id).clone()).zip(given).collect()
     }
+}
+
+/// Returns the first `count` partitions of a topic.
+pub(crate) fn partitions(topic: TopicId, count: u32) -> impl Iterator<Item = TopicPartition> {
+    (0..count).map(move |at| TopicPartition { topic, partition: PartitionId::new(at) })
 }
 
 #[cfg(test)]

@@ -6,9 +6,12 @@ use std::time::Duration;
 
 use duramen_types::{Offset, Timestamp, TopicId, TopicPartition};
 
+use crate::assign::partitions;
 use crate::group::Group;
 use crate::holdings::Holding;
+use crate::limits::STALLED_AFTER_MS;
 use crate::name::{GroupName, MemberId};
+use crate::outcome::Bound;
 use crate::sessions::Sessions;
 use crate::state::State;
 
@@ -19,6 +22,8 @@ pub struct PartitionBounds {
     pub log_start: Offset,
     /// The offset after the last readable record.
     pub high_watermark: Offset,
+    /// The append time of the first uncommitted record, if it is known.
+    pub appended_at: Option<Timestamp>,
 }
 
 /// The reason why there is no progress, or that there is no problem. Times are in milliseconds.
@@ -33,6 +38,13 @@ pub enum Reason {
     },
     /// A subscription has not been resolved yet.
     NotResolved,
+    /// A member does not get all of its topics, because the group would exceed a limit.
+    OverLimit {
+        /// The member.
+        member: MemberId,
+        /// The limit.
+        bound: Bound,
+    },
     /// No existing topic matches a subscription.
     NothingMatches,
     /// No member has subscribed to the topic.
@@ -95,6 +107,19 @@ pub enum Reason {
         partition: TopicPartition,
         /// The member.
         holder: MemberId,
+    },
+    /// A live member has not committed for a long time although records are waiting.
+    Stalled {
+        /// The partition.
+        partition: TopicPartition,
+        /// The member.
+        holder: MemberId,
+        /// The committed offset.
+        committed: Offset,
+        /// The number of uncommitted records.
+        lag: u64,
+        /// How long records have waited without a commit.
+        for_ms: u64,
     },
     /// The next record to read was deleted.
     BelowLogStart {
@@ -170,10 +195,12 @@ impl fmt::Display for Named<'_> {
             R::UnknownGroup => write!(f, "there is no group of this name"),
             R::NoMembers { for_ms } => write!(f, "no member for {}", Span(*for_ms)),
             R::NotResolved => write!(f, "a subscription has not been resolved yet"),
+            R::OverLimit { member, bound } => {
+                write!(f, "{member} does not get all of its topics: too many {bound}")
+            }
             R::NothingMatches => write!(f, "no subscription matches an existing topic"),
             R::NotSubscribed { topic } => {
-                let topic = self.topic(*topic);
-                write!(f, "no member subscribes to topic {topic}")
+                write!(f, "no member subscribes to topic {}", self.topic(*topic))
             }
             R::UnknownPartition { count } => write!(f, "the topic has {count} partitions"),
             R::TargetDue => write!(f, "the coordinator has not assigned the partitions yet"),
@@ -182,9 +209,8 @@ impl fmt::Display for Named<'_> {
                 write!(f, "{partition} waits for {holder} to release it")?;
                 waiting_ms.iter().try_for_each(|ms| write!(f, ", for {} now", Span(*ms)))?;
                 next.iter().try_for_each(|next| write!(f, ", then {next} gets it"))?;
-                removed_in_ms.iter().try_for_each(|ms| {
-                    write!(f, "; {holder} is removed in {} otherwise", Span(*ms))
-                })
+                let Some(ms) = removed_in_ms else { return Ok(()) };
+                write!(f, "; {holder} is removed in {} otherwise", Span(*ms))
             }
             R::Silent { member, silent_ms, expires_in_ms } => write!(
                 f,
@@ -202,31 +228,31 @@ impl fmt::Display for Named<'_> {
                 let ago = Span(*ago_ms);
                 write!(f, "{member} is no longer a member but sent a request {ago} ago")
             }
-            R::Idle { members } => {
-                write!(
-                    f,
-                    "{members} members have no partition, because there are too few partitions"
-                )
-            }
+            R::Idle { members } => write!(
+                f,
+                "{members} members have no partition, because there are too few partitions"
+            ),
             R::NeverCommitted { partition, holder } => {
-                let partition = self.partition(*partition);
-                write!(f, "{holder} reads {partition} but has never committed")
+                write!(f, "{holder} reads {} but has never committed", self.partition(*partition))
             }
+            R::Stalled { partition, holder, committed, lag, for_ms } => write!(
+                f,
+                "{holder} holds {}, which has stayed at {committed} for {}, {lag} records behind",
+                self.partition(*partition),
+                Span(*for_ms)
+            ),
             R::BelowLogStart { partition, committed, log_start } => write!(
                 f,
                 "{} is committed up to {committed}, but starts at {log_start} now",
                 self.partition(*partition)
             ),
-            R::PastEnd { partition, committed, high_watermark } => {
-                let partition = self.partition(*partition);
-                write!(
-                    f,
-                    "{partition} is committed up to {committed}, but ends at {high_watermark}"
-                )
-            }
+            R::PastEnd { partition, committed, high_watermark } => write!(
+                f,
+                "{} is committed up to {committed}, but ends at {high_watermark}",
+                self.partition(*partition)
+            ),
             R::AtEnd { partition, committed } => {
-                let partition = self.partition(*partition);
-                write!(f, "{partition} is read to its end at {committed}")
+                write!(f, "{} is read to its end at {committed}", self.partition(*partition))
             }
             R::Reading { partition, holder, lag, committed_ago_ms } => {
                 let (partition, ago) = (self.partition(*partition), Span(*committed_ago_ms));
@@ -276,7 +302,9 @@ impl Explainer<'_> {
     #[must_use]
     pub fn group(&self, name: &GroupName) -> Vec<Reason> {
         let Some(group) = self.state.group(name) else { return vec![Reason::UnknownGroup] };
-        let mut reasons: Vec<Reason> = self.whole(group).into_iter().collect();
+        let mut reasons: Vec<Reason> = self.over_limit(name, group).collect();
+        let is_limited = !reasons.is_empty();
+        reasons.extend(self.whole(group).filter(|it| !is_limited || *it != Reason::NotResolved));
         reasons.extend(self.fenced(name));
         if group.members.is_empty() {
             return reasons;
@@ -312,7 +340,7 @@ impl Explainer<'_> {
         let is_read = group.resolution.partitions.get(&partition.topic);
         match is_read {
             None if group.is_resolved() => Reason::NotSubscribed { topic: partition.topic },
-            None => Reason::NotResolved,
+            None => self.over_limit(name, group).next().unwrap_or(Reason::NotResolved),
             Some(count) if partition.partition.get() >= *count => {
                 Reason::UnknownPartition { count: *count }
             }
@@ -339,6 +367,12 @@ impl Explainer<'_> {
         } else {
             None
         }
+    }
+
+    fn over_limit(&self, name: &GroupName, group: &Group) -> impl Iterator<Item = Reason> {
+        let excess = self.sessions.and_then(|(sessions, _)| sessions.excess().get(name));
+        let present = excess.into_iter().flatten().filter(|(id, _)| group.member(id).is_some());
+        present.map(|(id, bound)| Reason::OverLimit { member: id.clone(), bound: *bound })
     }
 
     fn fenced(&self, name: &GroupName) -> Option<Reason> {
@@ -402,6 +436,8 @@ impl Explainer<'_> {
             return Reason::NeverCommitted { partition, holder };
         };
         let committed = found.offset;
+        let appended_at = bounds.and_then(|bounds| bounds.appended_at).unwrap_or(found.at);
+        let for_ms = self.now.millis_since(found.at.max(appended_at));
         match bounds {
             Some(PartitionBounds { log_start, .. }) if committed < log_start => {
                 Reason::BelowLogStart { partition, committed, log_start }
@@ -411,6 +447,10 @@ impl Explainer<'_> {
             }
             Some(PartitionBounds { high_watermark, .. }) if committed == high_watermark => {
                 Reason::AtEnd { partition, committed }
+            }
+            Some(bounds) if for_ms >= STALLED_AFTER_MS => {
+                let lag = bounds.high_watermark.distance_from(committed);
+                Reason::Stalled { partition, holder, committed, lag, for_ms }
             }
             _ => Reason::Reading {
                 partition,
@@ -425,9 +465,8 @@ impl Explainer<'_> {
     #[must_use]
     pub fn partitions(&self, name: &GroupName) -> BTreeMap<TopicPartition, Reason> {
         let Some(group) = self.state.group(name) else { return BTreeMap::new() };
-        let input = group.assign_input();
-        let topics = group.resolution.partitions.keys();
-        let all = topics.flat_map(|topic| input.partitions_of(*topic));
+        let topics = group.resolution.partitions.iter();
+        let all = topics.flat_map(|(topic, count)| partitions(*topic, *count));
         all.map(|partition| (partition, self.partition(name, partition))).collect()
     }
 }

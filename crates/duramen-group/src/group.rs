@@ -3,23 +3,26 @@
 mod commit;
 mod generation;
 mod membership;
+mod plan;
 mod query;
 mod target;
 
 use std::collections::BTreeMap;
 
-use duramen_types::Timestamp;
+use duramen_types::{Timestamp, TopicPartition};
 
 use crate::command::{Action, Committer};
 use crate::epoch::{GroupEpoch, MemberEpoch};
 use crate::holdings::{Holdings, Target};
+use crate::limits::SMALL_WORK_ITEMS;
 use crate::member::Member;
 use crate::name::{GroupName, InstanceId, MemberId};
 use crate::offsets::Offsets;
 use crate::outcome::{Effect, Outcome, Refusal};
-use crate::subscription::Resolution;
+use crate::subscription::{Resolution, Subscribers};
 
 pub(crate) use generation::Classic;
+pub use plan::{Excess, ResolutionPlan};
 pub use query::{MemberAssignment, Phase};
 
 /// A consumer group.
@@ -28,6 +31,8 @@ pub use query::{MemberAssignment, Phase};
 /// - `target_epoch` ≤ `epoch`. The epochs of the members and holdings are ≤ `fence`.
 /// - The target assignment and the holdings contain only current members. The maps allow at most
 ///   one target and one holder per partition. A granted partition matches its target.
+/// - Every partition of the target has a holder.
+/// - The resolution contains only selectors of `subscribers`.
 /// - `instances` contains each static member exactly once.
 /// - A group without members has no target assignment and no holdings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -37,6 +42,8 @@ pub struct Group {
     pub(crate) fence: MemberEpoch,
     pub(crate) members: BTreeMap<MemberId, Member>,
     pub(crate) instances: BTreeMap<InstanceId, MemberId>,
+    /// The selectors of the members; empty in a classic group.
+    pub(crate) subscribers: Subscribers,
     pub(crate) resolution: Resolution,
     pub(crate) target: Target,
     pub(crate) holdings: Holdings,
@@ -182,16 +189,53 @@ impl Group {
         }
     }
 
+    /// Whether copying or visiting the whole group takes too long for a lock or an async thread.
+    pub(crate) fn is_large(&self) -> bool {
+        let Size { members, offsets, partitions, .. } = self.size();
+        // A name has about 16 bytes.
+        members + offsets + partitions + self.member_text_bytes / 16 > SMALL_WORK_ITEMS
+    }
+
+    /// Whether an action visits many partitions.
+    pub(crate) fn is_slow(&self, action: &Action) -> bool {
+        let holds_many = |id| self.holdings.of_member(id).len() > SMALL_WORK_ITEMS;
+        let is_slow_to_remove =
+            |id| holds_many(id) || self.holdings.revoked().nth(SMALL_WORK_ITEMS).is_some();
+        match action {
+            Action::Join(join) => {
+                let replaced = join.instance.as_ref().and_then(|it| self.instances.get(it));
+                replaced.is_some_and(is_slow_to_remove)
+            }
+            Action::Leave { member, .. } | Action::Expire { member, .. } => {
+                is_slow_to_remove(member)
+            }
+            Action::Acknowledge { member, .. } => holds_many(member),
+            Action::Resolve(_)
+            | Action::Assign { .. }
+            | Action::SetGeneration(_)
+            | Action::MoveMembers(_)
+            | Action::Delete
+            | Action::Retire { .. } => self.is_large(),
+            Action::Subscribe { .. }
+            | Action::SetAssignor(_)
+            | Action::ClearOffsets { .. }
+            | Action::Commit { .. }
+            | Action::Reset { .. }
+            | Action::DeleteOffsets { .. } => false,
+        }
+    }
+
     /// Starts the next member epoch and returns it.
     fn tick(&mut self) -> MemberEpoch {
         self.fence = self.fence.next();
         self.fence
     }
 
-    /// Moves the holdings as close to the target assignment as currently possible.
-    pub(crate) fn settle(&mut self, context: &mut Context<'_>) {
+    /// Moves the holdings as close to the target assignment as currently possible. The caller names
+    /// all partitions that were released or whose target has changed.
+    fn settle(&mut self, partitions: &[TopicPartition], context: &mut Context<'_>) {
         let epoch = self.fence.next();
-        let changed = self.holdings.reconcile(&self.target, epoch);
+        let changed = self.holdings.reconcile(partitions, &self.target, epoch);
         if !changed.is_empty() {
             self.fence = epoch;
         }

@@ -13,8 +13,9 @@
 //! the revocation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
-use duramen_types::{TopicId, TopicPartition};
+use duramen_types::{PartitionId, TopicId, TopicPartition};
 
 use crate::epoch::MemberEpoch;
 use crate::name::MemberId;
@@ -34,72 +35,122 @@ pub struct Holding {
 
 /// The partitions that members hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Holdings(BTreeMap<TopicPartition, Holding>);
+pub(crate) struct Holdings {
+    all: BTreeMap<TopicPartition, Holding>,
+    /// The keys of `all` by member.
+    held: Index,
+    /// The revoked ones among them.
+    revoked: Index,
+}
 
 /// The target assignment.
 pub(crate) type Target = BTreeMap<TopicPartition, MemberId>;
 
 impl Holdings {
     pub(crate) fn get(&self, partition: TopicPartition) -> Option<&Holding> {
-        self.0.get(&partition)
+        self.all.get(&partition)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (TopicPartition, &Holding)> {
-        self.0.iter().map(|(partition, holding)| (*partition, holding))
+        self.all.iter().map(|(partition, holding)| (*partition, holding))
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.all.len()
     }
 
-    /// Restores a holding from a snapshot. Returns `false` if the partition is in the snapshot
-    /// twice.
-    pub(crate) fn restore(&mut self, partition: TopicPartition, holding: Holding) -> bool {
-        self.0.insert(partition, holding).is_none()
-    }
-
-    /// Revokes misplaced partitions and assigns free ones. Returns the members whose assignment has
-    /// changed; their epoch is now `epoch`.
-    pub(crate) fn reconcile(&mut self, target: &Target, epoch: MemberEpoch) -> BTreeSet<MemberId> {
-        let mut changed = BTreeSet::new();
-        for (partition, holding) in &mut self.0 {
-            if holding.revoked.is_none() && target.get(partition) != Some(&holding.member) {
-                holding.revoked = Some(epoch);
-                changed.insert(holding.member.clone());
-            }
+    /// Adds a holding. Returns `false` if the partition had one, as in a damaged snapshot.
+    pub(crate) fn insert(&mut self, partition: TopicPartition, holding: Holding) -> bool {
+        self.held.insert(&holding.member, partition);
+        if holding.revoked.is_some() {
+            self.revoked.insert(&holding.member, partition);
         }
-        for (partition, member) in target {
-            if !self.0.contains_key(partition) {
-                let granted = Holding { member: member.clone(), since: epoch, revoked: None };
-                self.0.insert(*partition, granted);
-                changed.insert(member.clone());
+        self.all.insert(partition, holding).is_none()
+    }
+
+    /// Returns the granted and revoked partitions of a member.
+    pub(crate) fn of_member(&self, member: &MemberId) -> &BTreeSet<TopicPartition> {
+        self.held.get(member)
+    }
+
+    /// Returns the revoked partitions with their holders.
+    pub(crate) fn revoked(&self) -> impl Iterator<Item = (TopicPartition, &MemberId)> {
+        self.revoked.0.iter().flat_map(|(member, all)| all.iter().map(move |at| (*at, member)))
+    }
+
+    pub(crate) fn has_topic(&self, topic: TopicId) -> bool {
+        self.all.range(topic_range(topic)).next().is_some()
+    }
+
+    /// Revokes the misplaced ones of `partitions` and assigns the free ones. Returns the members
+    /// whose assignment has changed; their epoch is now `epoch`.
+    pub(crate) fn reconcile(
+        &mut self,
+        partitions: &[TopicPartition],
+        target: &Target,
+        epoch: MemberEpoch,
+    ) -> BTreeSet<MemberId> {
+        let mut changed = BTreeSet::new();
+        for partition in partitions {
+            match (self.all.get_mut(partition), target.get(partition)) {
+                (Some(holding), next)
+                    if holding.revoked.is_none() && next != Some(&holding.member) =>
+                {
+                    holding.revoked = Some(epoch);
+                    self.revoked.insert(&holding.member, *partition);
+                    changed.insert(holding.member.clone());
+                }
+                (None, Some(member)) => {
+                    self.insert(
+                        *partition,
+                        Holding { member: member.clone(), since: epoch, revoked: None },
+                    );
+                    changed.insert(member.clone());
+                }
+                _ => {}
             }
         }
         changed
     }
 
-    /// Releases the partitions that were revoked from a member at `epoch` or earlier. Returns their
-    /// number.
-    pub(crate) fn acknowledge(&mut self, member: &MemberId, epoch: MemberEpoch) -> usize {
-        let before = self.0.len();
-        self.0.retain(|_, holding| {
-            holding.member != *member || holding.revoked.is_none_or(|revoked| revoked > epoch)
-        });
-        before - self.0.len()
-    }
-
-    /// Releases all partitions of a member.
-    pub(crate) fn release(&mut self, member: &MemberId) {
-        self.0.retain(|_, holding| holding.member != *member);
-    }
-
-    /// Transfers the granted partitions of `old` to `new` and releases the revoked ones.
-    pub(crate) fn take_over(&mut self, old: &MemberId, new: &MemberId, epoch: MemberEpoch) {
-        self.0.retain(|_, holding| holding.member != *old || holding.revoked.is_none());
-        for holding in self.0.values_mut().filter(|holding| holding.member == *old) {
-            holding.member = new.clone();
-            holding.since = epoch;
+    /// Releases and returns the partitions that were revoked from a member at `epoch` or earlier.
+    pub(crate) fn acknowledge(
+        &mut self,
+        member: &MemberId,
+        epoch: MemberEpoch,
+    ) -> Vec<TopicPartition> {
+        let known = self.revocations(member).filter(|(_, revoked)| *revoked <= epoch);
+        let freed: Vec<_> = known.map(|(partition, _)| partition).collect();
+        for partition in &freed {
+            self.all.remove(partition);
+            self.held.remove(member, *partition);
+            self.revoked.remove(member, *partition);
         }
+        freed
+    }
+
+    /// Releases and returns all partitions of a member.
+    pub(crate) fn release(&mut self, member: &MemberId) -> Vec<TopicPartition> {
+        self.revoked.0.remove(member);
+        let freed = Vec::from_iter(self.held.0.remove(member).unwrap_or_default());
+        for partition in &freed {
+            self.all.remove(partition);
+        }
+        freed
+    }
+
+    /// Transfers the granted partitions of `old` to `new`. Releases and returns the revoked ones.
+    pub(crate) fn take_over(
+        &mut self,
+        old: &MemberId,
+        new: &MemberId,
+        epoch: MemberEpoch,
+    ) -> Vec<TopicPartition> {
+        let freed = self.acknowledge(old, epoch);
+        for partition in self.release(old) {
+            self.insert(partition, Holding { member: new.clone(), since: epoch, revoked: None });
+        }
+        freed
     }
 
     /// Requires the holder of a partition to read its committed offset again: commits with an epoch
@@ -109,7 +160,7 @@ impl Holdings {
         partition: TopicPartition,
         epoch: MemberEpoch,
     ) -> Option<MemberId> {
-        let holding = self.0.get_mut(&partition)?;
+        let holding = self.all.get_mut(&partition)?;
         if holding.revoked.is_some() {
             // A member that releases the partition does not learn of the reset, so its last commit
             // is rejected.
@@ -122,19 +173,42 @@ impl Holdings {
 
     /// Rejects all further commits for a deleted topic.
     pub(crate) fn void(&mut self, topic: TopicId) {
-        let of_topic = self.0.iter_mut().filter(|(partition, _)| partition.topic == topic);
+        let of_topic = self.all.range_mut(topic_range(topic));
         of_topic.for_each(|(_, holding)| holding.since = MemberEpoch::NEVER);
     }
 
-    /// Returns each member with revoked partitions, and the epoch of its oldest revocation.
-    pub(crate) fn oldest_revocations(&self) -> BTreeMap<MemberId, MemberEpoch> {
-        let mut oldest: BTreeMap<MemberId, MemberEpoch> = BTreeMap::new();
-        for holding in self.0.values() {
-            if let Some(revoked) = holding.revoked {
-                let entry = oldest.entry(holding.member.clone()).or_insert(revoked);
-                *entry = revoked.min(*entry);
-            }
-        }
-        oldest
+    /// Returns the revoked partitions of a member, each with the epoch of its revocation.
+    pub(crate) fn revocations(
+        &self,
+        member: &MemberId,
+    ) -> impl Iterator<Item = (TopicPartition, MemberEpoch)> {
+        self.revoked.get(member).iter().filter_map(|at| Some((*at, self.all.get(at)?.revoked?)))
     }
+}
+
+/// Partitions by member. No set is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Index(BTreeMap<MemberId, BTreeSet<TopicPartition>>);
+
+impl Index {
+    fn get(&self, member: &MemberId) -> &BTreeSet<TopicPartition> {
+        static NONE: BTreeSet<TopicPartition> = BTreeSet::new();
+        self.0.get(member).unwrap_or(&NONE)
+    }
+
+    fn insert(&mut self, member: &MemberId, partition: TopicPartition) {
+        self.0.entry(member.clone()).or_default().insert(partition);
+    }
+
+    fn remove(&mut self, member: &MemberId, partition: TopicPartition) {
+        if self.0.get_mut(member).is_some_and(|all| all.remove(&partition) && all.is_empty()) {
+            self.0.remove(member);
+        }
+    }
+}
+
+/// Returns the range of all possible partitions of a topic.
+pub(crate) fn topic_range(topic: TopicId) -> RangeInclusive<TopicPartition> {
+    let at = |number| TopicPartition { topic, partition: PartitionId::new(number) };
+    at(0)..=at(u32::MAX)
 }

@@ -45,7 +45,7 @@ pub use command::{Action, Change, Command, Committer, ExpiryCause, Join, OffsetC
 pub use epoch::{GroupEpoch, MemberEpoch};
 pub use error::DecodeError;
 pub use explain::{Explainer, PartitionBounds, Reason};
-pub use group::{Group, MemberAssignment, Phase};
+pub use group::{Excess, Group, MemberAssignment, Phase, ResolutionPlan};
 pub use holdings::Holding;
 pub use limits::{
     GROUP_MEMBERS_MAX, GROUP_NAMES_MAX, GROUP_OFFSETS_MAX, GROUP_PARTITIONS_MAX, GROUP_TOPICS_MAX,
@@ -59,4 +59,4 @@ pub use offsets::CommittedOffset;
 pub use outcome::{Applied, Bound, Effect, Outcome, Refusal, Removal, Text};
 pub use sessions::{Proposal, Sessions};
 pub use state::State;
-pub use subscription::{Resolution, Subscription};
+pub use subscription::{Resolution, Selector, Subscription};

@@ -67,3 +67,19 @@ pub const REVOCATION_MS_MAX: u32 = 60 * 60 * 1_000;
 /// How long a new member of a classic group may take to join with the id that it was given. Clients
 /// do this at once.
 pub(crate) const INVITATION_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
+
+/// Visiting this many partitions, offsets or names takes a few milliseconds at most. Larger work
+/// runs on a copy of the state.
+pub(crate) const SMALL_WORK_ITEMS: usize = 10_000;
+
+/// Pairs of a member and a class of topics that the uniform assignor considers completely, about
+/// 30 MiB. With more, it considers a sample of each pattern's members.
+pub(crate) const ASSIGN_EDGES_MAX: usize = 400_000;
+
+/// Steps of the search for an optimal assignment, a fraction of a second. After that, the uniform
+/// assignor only moves partitions directly between two members.
+pub(crate) const ASSIGN_STEPS_MAX: usize = 20_000_000;
+
+/// A partition is reported as stalled if a record has waited this many milliseconds without any
+/// commit. Kafka's clients commit every five seconds by default.
+pub(crate) const STALLED_AFTER_MS: u64 = 30_000;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::command::{Action, ExpiryCause};
 use crate::epoch::MemberEpoch;
-use crate::group::Group;
+use crate::group::{Excess, Group};
 use crate::member::Member;
 use crate::name::{GroupName, MemberId};
 use crate::outcome::{Effect, Refusal};
@@ -35,6 +35,8 @@ pub struct Sessions {
     /// When to check each session: when it expires or earlier.
     queue: BTreeSet<(Duration, GroupName, MemberId)>,
     fenced: BTreeMap<GroupName, (MemberId, Duration)>,
+    /// The groups whose last planned resolution was incomplete.
+    excess: BTreeMap<GroupName, Excess>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -69,8 +71,8 @@ impl Sessions {
         for (name, group) in state.groups().filter(|(_, group)| group.generation().is_none()) {
             for (id, member) in group.members() {
                 sessions.open(name, id, member, now);
+                sessions.time_revocation(name, group, id, now);
             }
-            sessions.time_revocations(name, group, now);
         }
         sessions
     }
@@ -142,6 +144,7 @@ impl Sessions {
                     if let Some(found) = state.group(group).and_then(|g| g.member(member)) {
                         self.close(group, member);
                         self.open(group, member, found, now);
+                        moved.insert((group, member));
                     }
                 }
                 Effect::MemberRemoved { group, member, .. } => {
@@ -149,18 +152,19 @@ impl Sessions {
                         self.close(group, member);
                     }
                 }
-                Effect::AssignmentChanged { group, .. } => {
-                    moved.insert(group);
+                Effect::AssignmentChanged { group, member } => {
+                    moved.insert((group, member));
                 }
                 Effect::GroupRemoved { group } => {
                     self.fenced.remove(group);
+                    self.excess.remove(group);
                 }
                 Effect::ResolutionDue { .. } | Effect::TargetDue { .. } => {}
             }
         }
-        for name in moved {
+        for (name, member) in moved {
             if let Some(group) = state.group(name) {
-                self.time_revocations(name, group, now);
+                self.time_revocation(name, group, member, now);
             }
         }
     }
@@ -222,6 +226,36 @@ impl Sessions {
         self.fenced.get(group).map(|(member, when)| (member, *when))
     }
 
+    /// Records the members whose subscriptions exceed a limit.
+    pub fn set_excess(&mut self, group: &GroupName, excess: Excess) {
+        if excess.is_empty() {
+            self.excess.remove(group);
+        } else {
+            self.excess.insert(group.clone(), excess);
+        }
+    }
+
+    /// Returns the groups with subscriptions that exceed a limit.
+    #[must_use]
+    pub fn excess(&self) -> &BTreeMap<GroupName, Excess> {
+        &self.excess
+    }
+
+    /// Copies the information about one group, for reading it without a lock.
+    #[must_use]
+    pub fn view(&self, state: &State, name: &GroupName) -> Self {
+        let first = state.group(name).and_then(|group| group.members().next());
+        let following =
+            first.into_iter().flat_map(|(id, _)| self.sessions.range((name.clone(), id.clone())..));
+        let sessions = following.take_while(|((group, _), _)| group == name);
+        Self {
+            sessions: sessions.map(|(key, session)| (key.clone(), *session)).collect(),
+            queue: BTreeSet::new(),
+            fenced: BTreeMap::from_iter(self.fenced.get(name).map(|it| (name.clone(), it.clone()))),
+            excess: BTreeMap::from_iter(self.excess.get(name).map(|it| (name.clone(), it.clone()))),
+        }
+    }
+
     fn open(&mut self, group: &GroupName, id: &MemberId, member: &Member, now: Duration) {
         let length = Duration::from_millis(u64::from(member.session_ms));
         let queued = now.saturating_add(length);
@@ -237,17 +271,15 @@ impl Sessions {
         }
     }
 
-    /// Starts, resumes or cancels each member's revocation timer. The timer restarts when the
+    /// Starts, resumes or cancels a member's revocation timer. The timer restarts when the
     /// oldest revoked partition is released.
-    fn time_revocations(&mut self, name: &GroupName, group: &Group, now: Duration) {
-        let oldest = group.holdings.oldest_revocations();
-        for (id, member) in group.members() {
-            let key = (name.clone(), id.clone());
-            let Some(session) = self.sessions.get_mut(&key) else { continue };
-            let revoked = oldest.get(id).copied();
-            if session.revocation.map(|(epoch, _)| epoch) == revoked {
-                continue;
-            }
+    fn time_revocation(&mut self, name: &GroupName, group: &Group, id: &MemberId, now: Duration) {
+        let key = (name.clone(), id.clone());
+        let (Some(session), Some(member)) = (self.sessions.get_mut(&key), group.member(id)) else {
+            return;
+        };
+        let revoked = group.holdings.revocations(id).map(|(_, epoch)| epoch).min();
+        if session.revocation.map(|(epoch, _)| epoch) != revoked {
             let length = Duration::from_millis(u64::from(member.revocation_ms));
             session.revocation = revoked.map(|epoch| (epoch, now.saturating_add(length)));
             let due = session.due();

@@ -11,7 +11,7 @@ use crate::epoch::{GroupEpoch, MemberEpoch};
 use crate::group::{Context, Group, Size};
 use crate::limits::{
     GROUP_NAMES_MAX, GROUP_TOPICS_MAX, GROUPS_MAX, SHARD_MEMBERS_MAX, SHARD_OFFSETS_MAX,
-    SHARD_PARTITIONS_MAX, SHARD_TEXT_BYTES_MAX,
+    SHARD_PARTITIONS_MAX, SHARD_TEXT_BYTES_MAX, SMALL_WORK_ITEMS,
 };
 use crate::name::{GroupName, InstanceId, MemberId};
 use crate::outcome::{Applied, Bound, Effect, Outcome, Refusal};
@@ -173,10 +173,45 @@ impl State {
             }
             _ => return Ok(()),
         };
-        if added > 0 && self.size.partitions + added > SHARD_PARTITIONS_MAX {
+        if added > self.partition_room() {
             return Err(Refusal::TooMany { what: Bound::ShardPartitions });
         }
         Ok(())
+    }
+
+    /// Returns how many more topics, targets and holdings the groups may have.
+    #[must_use]
+    pub fn partition_room(&self) -> usize {
+        SHARD_PARTITIONS_MAX.saturating_sub(self.size.partitions)
+    }
+
+    /// Whether applying a change may take long, because it visits many partitions or copies a large
+    /// group that is shared. The caller should then apply it to a clone, without a lock.
+    #[must_use]
+    pub fn is_slow(&self, change: &Change) -> bool {
+        let Change::Group { group, action } = change else {
+            return self.size.partitions + self.size.offsets > SMALL_WORK_ITEMS;
+        };
+        let items = match action {
+            Action::Assign { target, .. } => 2 * target.values().map(Vec::len).sum::<usize>(),
+            Action::Resolve(part) => part.names.len() + 2 * part.partitions.len(),
+            Action::SetGeneration(next) | Action::MoveMembers(next) => {
+                next.members.values().map(|it| it.topics.len() + 2 * it.partitions.len()).sum()
+            }
+            _ => 0,
+        };
+        let is_slow = |group: &Arc<Group>| {
+            group.is_slow(action) || (Arc::strong_count(group) > 1 && group.is_large())
+        };
+        items > SMALL_WORK_ITEMS || self.groups.get(group).is_some_and(is_slow)
+    }
+
+    /// Returns a view that shares one group with this state, for reading it without a lock. The
+    /// view has the remaining room of the whole shard.
+    #[must_use]
+    pub fn view(&self, name: &GroupName) -> Self {
+        let group = self.groups.get(name).map(|group| (name.clone(), Arc::clone(group)));
+        Self { groups: group.into_iter().collect(), ..*self }
     }
 
     /// The latest time of any command.

@@ -1,5 +1,6 @@
 //! Subscriptions of members, and their resolution to topics.
 
+use std::collections::btree_map::Keys;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -39,9 +40,57 @@ impl Subscription {
             && self.pattern.iter().all(is_pattern)
     }
 
+    /// Returns its names and its pattern.
+    pub(crate) fn selectors(&self) -> impl Iterator<Item = Selector> {
+        self.names
+            .iter()
+            .cloned()
+            .map(Selector::Name)
+            .chain(self.pattern.clone().map(Selector::Pattern))
+    }
+
     /// Total length of its strings in bytes.
     pub(crate) fn text_bytes(&self) -> usize {
         self.names.iter().chain(&self.pattern).map(|text| text.len()).sum()
+    }
+}
+
+/// One name or the pattern of a subscription.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Selector {
+    /// The name of a topic.
+    Name(Arc<str>),
+    /// A regular expression.
+    Pattern(Arc<str>),
+}
+
+/// The number of members that use each selector. No number is zero.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Subscribers(BTreeMap<Selector, u32>);
+
+impl Subscribers {
+    pub(crate) fn add(&mut self, subscription: &Subscription) {
+        subscription.selectors().for_each(|selector| *self.0.entry(selector).or_default() += 1);
+    }
+
+    /// Removes a subscription. Returns the selectors that are now unused.
+    pub(crate) fn remove(&mut self, subscription: &Subscription) -> Vec<Selector> {
+        let mut unused = Vec::new();
+        for selector in subscription.selectors() {
+            match self.0.get_mut(&selector) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => {
+                    self.0.remove(&selector);
+                    unused.push(selector);
+                }
+            }
+        }
+        unused
+    }
+
+    /// Returns the selectors, names first.
+    pub(crate) fn selectors(&self) -> Keys<'_, Selector, u32> {
+        self.0.keys()
     }
 }
 
@@ -65,21 +114,6 @@ pub struct Resolution {
 }
 
 impl Resolution {
-    /// Whether all names and patterns of a subscription have been looked up.
-    #[must_use]
-    pub fn covers(&self, subscription: &Subscription) -> bool {
-        subscription.names.iter().all(|name| self.names.contains_key(name))
-            && subscription.pattern.iter().all(|text| self.patterns.contains_key(text))
-    }
-
-    /// Returns the existing topics of a subscription.
-    #[must_use]
-    pub fn topics_of(&self, subscription: &Subscription) -> BTreeSet<TopicId> {
-        let named = subscription.names.iter().filter_map(|name| *self.names.get(name)?);
-        let patterns = subscription.pattern.iter().filter_map(|text| self.patterns.get(text));
-        named.chain(patterns.flatten().copied()).collect()
-    }
-
     /// Returns the total number of partitions.
     #[must_use]
     pub fn partition_count(&self) -> u64 {
@@ -169,14 +203,35 @@ impl Resolution {
     }
 
     /// Removes names and patterns without a subscription.
-    pub(crate) fn prune<'a>(&mut self, subscriptions: impl Iterator<Item = &'a Subscription>) {
-        let (mut names, mut patterns) = (BTreeSet::new(), BTreeSet::new());
-        for subscription in subscriptions {
-            names.extend(&subscription.names);
-            patterns.extend(&subscription.pattern);
+    pub(crate) fn prune(&mut self, used: &Subscribers) {
+        self.names.retain(|name, _| used.0.contains_key(&Selector::Name(Arc::clone(name))));
+        self.patterns.retain(|text, _| used.0.contains_key(&Selector::Pattern(Arc::clone(text))));
+        self.prune_topics();
+    }
+
+    /// Removes names and patterns, and the topics that only they select.
+    pub(crate) fn remove(&mut self, unused: &[Selector]) {
+        let mut had_topics = false;
+        for selector in unused {
+            had_topics |= match selector {
+                Selector::Name(name) => self.names.remove(name).flatten().is_some(),
+                Selector::Pattern(text) => self.patterns.remove(text).is_some(),
+            };
         }
-        self.names.retain(|name, _| names.contains(name));
-        self.patterns.retain(|text, _| patterns.contains(text));
+        if had_topics {
+            self.prune_topics();
+        }
+    }
+
+    /// Returns the topics of a selector, or `None` if it is not resolved.
+    pub(crate) fn get(&self, selector: &Selector) -> Option<BTreeSet<TopicId>> {
+        match selector {
+            Selector::Name(name) => Some(self.names.get(name)?.iter().copied().collect()),
+            Selector::Pattern(text) => self.patterns.get(text).cloned(),
+        }
+    }
+
+    fn prune_topics(&mut self) {
         let matched = self.patterns.values().flatten();
         let topics: BTreeSet<TopicId> =
             self.names.values().flatten().chain(matched).copied().collect();

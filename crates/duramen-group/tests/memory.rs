@@ -1,16 +1,20 @@
 //! Measures the memory usage of groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 use duramen_group::{
-    Action, Change, Command, Committer, GroupName, Join, MemberId, OffsetCommit, Outcome, Racks,
-    Resolution, State, Subscription, UniformSticky,
+    Action, AssignInput, Assignor as _, Change, Command, Committer, GroupName, Join, MemberId,
+    MemberInput, OffsetCommit, Outcome, Racks, Resolution, State, Subscription, UniformSticky,
 };
 use duramen_types::{MetadataIndex, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
 use peak_alloc::PeakAlloc;
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
+
+/// The tests run one at a time, because the allocator counts all threads.
+static TURN: Mutex<()> = Mutex::new(());
 
 const MIB: usize = 1 << 20;
 
@@ -34,9 +38,9 @@ fn offsets(topic: u8, count: u32) -> Vec<OffsetCommit> {
     (0..count).map(offset).collect()
 }
 
-/// There is only one test, because the allocator counts all threads.
 #[test]
 fn ten_thousand_groups_use_at_most_thirty_mebibytes() {
+    let _turn = TURN.lock();
     let idle = measure("10,000 groups without members, 10 offsets each", |state| {
         for number in 0..10_000 {
             let group = GroupName::new(&format!("group-{number:06}")).expect("a name");
@@ -53,6 +57,32 @@ fn ten_thousand_groups_use_at_most_thirty_mebibytes() {
             }
         });
     assert!(active <= 60 * MIB, "{active} bytes");
+}
+
+#[test]
+fn target_for_a_million_subscribed_topics_needs_little_memory() {
+    let _turn = TURN.lock();
+    let topics: BTreeSet<_> =
+        (0..1_000_u128).map(|at| TopicId::from_bytes(at.to_be_bytes())).collect();
+    let ids: Vec<_> = (0..2_000).map(|at| MemberId::new(&format!("{at}")).unwrap()).collect();
+    // Half of the members read one topic each, so no two topics have the same subscribers.
+    let mut single = topics.iter().copied();
+    let members = ids.iter().map(|id| {
+        let named = BTreeSet::from_iter(single.next());
+        let pattern = named.is_empty().then_some((".*", &topics));
+        (id, MemberInput { instance: None, rack: "", named, pattern })
+    });
+    let partitions = topics.iter().map(|topic| (*topic, 4)).collect();
+    let input = AssignInput {
+        members: members.collect(),
+        partitions: &partitions,
+        current: &BTreeMap::new(),
+    };
+    MEMORY.reset_peak_usage();
+    let target = UniformSticky.assign(&input, &Racks::new());
+    assert!(MEMORY.peak_usage() < 10 * MIB, "{} bytes", MEMORY.peak_usage());
+    assert!(target.values().all(|partitions| (1..=3).contains(&partitions.len())));
+    assert_eq!(target.values().flatten().collect::<BTreeSet<_>>().len(), 4_000);
 }
 
 fn active(state: &mut State, group: &GroupName, number: u32) {

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, MoveRequest};
+use duramen_broker::{Broker, MoveRequest, TopicDescription};
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_server::AdminService;
 use duramen_types::{MetadataIndex, NodeId, PartitionId};
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::service::{answered, caller};
-use crate::translate;
+use crate::{limits, translate};
 
 /// The admin service of a node.
 pub(crate) struct AdminApi {
@@ -65,12 +66,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::ListTopicsRequest>,
     ) -> Result<Response<v1::ListTopicsResponse>, Status> {
-        let index = MetadataIndex::new(request.into_inner().metadata_index);
+        let request = request.into_inner();
+        let index = MetadataIndex::new(request.metadata_index);
         let listed = self.broker.list_topics(&caller(), index).await;
-        answered(listed.map(|(topics, index)| v1::ListTopicsResponse {
-            topics: topics.into_iter().map(translate::topic).collect(),
-            metadata_index: index.get(),
-        }))
+        answered(listed.map(|(topics, index)| topic_page(topics, &request.after, index)))
     }
 
     async fn describe_topic(
@@ -128,5 +127,54 @@ impl AdminService for AdminApi {
         let node = NodeId::new(request.into_inner().node_id);
         let removed = self.broker.remove_node(&caller(), node).await;
         answered(removed.map(|index| v1::RemoveNodeResponse { metadata_index: index.get() }))
+    }
+}
+
+/// Returns the first topics with names after `after` that fit into a response, and at least one.
+fn topic_page(
+    mut topics: Vec<TopicDescription>,
+    after: &str,
+    index: MetadataIndex,
+) -> v1::ListTopicsResponse {
+    topics.retain(|topic| topic.name.as_str() > after);
+    topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
+    let mut page = v1::ListTopicsResponse { metadata_index: index.get(), ..Default::default() };
+    let mut bytes = 0;
+    for topic in topics.into_iter().map(translate::topic) {
+        bytes += topic.encoded_len();
+        if bytes > limits::TOPIC_PAGE_BYTES && !page.topics.is_empty() {
+            page.more = true;
+            break;
+        }
+        page.topics.push(topic);
+    }
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_of_topics_fit_the_default_limit_of_grpc_clients() {
+        let names: Vec<String> = (0..20_000).map(|number| format!("{number:0249}")).collect();
+        let topic = |name: &String| TopicDescription {
+            name: name.clone(),
+            id: duramen_types::TopicId::NIL,
+            replication_factor: 1,
+            partitions: vec![],
+            config: vec![],
+            inert_settings: [].into(),
+        };
+        let mut listed: Vec<String> = Vec::new();
+        for more in [true, true, false] {
+            let after = listed.last().map_or("", String::as_str);
+            let page =
+                topic_page(names.iter().rev().map(topic).collect(), after, MetadataIndex::ZERO);
+            assert!(page.encoded_len() < 4 << 20);
+            assert_eq!(page.more, more);
+            listed.extend(page.topics.into_iter().map(|topic| topic.name));
+        }
+        assert!(listed == names);
     }
 }

@@ -86,7 +86,8 @@ impl GroupApi {
         let after = request.after.map(|after| partition_from_wire(&self.broker, &after));
         let after = after.transpose()?;
         let (described, own) = self.broker.describe_group(&caller(), &group).await?;
-        Ok(translate::description(&described, own.as_ref().map(node), after))
+        let response = move || translate::description(&described, own.as_ref().map(node), after);
+        Ok(self.env.tasks.compute("group-description", response).await)
     }
 
     async fn reset(

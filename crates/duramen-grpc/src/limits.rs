@@ -40,6 +40,9 @@ pub(crate) const MEMBER_ANSWERS_WAITING: usize = 4;
 /// reject responses of more than 4 MiB by default.
 pub(crate) const GROUP_RESPONSE_BYTES: usize = 2 << 20;
 
+/// Size at which a list of topics is cut, well below the 4 MiB that gRPC clients accept.
+pub(crate) const TOPIC_PAGE_BYTES: usize = 2 << 20;
+
 /// Names of subscribed topics in the description of a group. The members of a group can have
 /// hundreds of megabytes of them.
 pub(crate) const SUBSCRIPTIONS_BYTES: usize = 1 << 20;

@@ -6,11 +6,15 @@
 
 mod channel;
 pub mod grpc;
+#[cfg(feature = "server")]
 mod incoming;
 pub mod limits;
+#[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a server counts calls"))]
 mod memory;
+#[cfg(feature = "server")]
 mod server;
 
 pub use channel::{Channel, ChannelError};
 pub use memory::{Account, Charge, ClientMemory, charged};
+#[cfg(feature = "server")]
 pub use server::{ServerOptions, serve};

@@ -1,5 +1,8 @@
-//! The generated gRPC code: the public API ([`v1`]) and the protocol between nodes ([`internal`]).
+//! The generated gRPC code: the public API ([`v1`]) and the protocol between nodes (`internal`).
 //! All messages are documented in `proto/`.
+//!
+//! The public messages and clients are committed: run `cargo xtask proto` after changing them. The
+//! feature `server` generates everything else during the build.
 //!
 //! One message is handwritten: [`RecordList`]. A record of two bytes on the wire can occupy more
 //! than a hundred bytes in memory, so the decoder stops at [`limits::RECORD_ITEMS_MAX`].
@@ -20,11 +23,14 @@ pub use record_list::RecordList;
     reason = "generated code"
 )]
 pub mod v1 {
+    include!("generated/duramen.v1.rs");
+    #[cfg(feature = "server")]
     tonic::include_proto!("duramen.v1");
 
     pub use crate::RecordList;
 
     /// The encoded file descriptors of the public API, for the reflection service.
+    #[cfg(feature = "server")]
     pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));
 
     /// Name of the trailer that carries an encoded [`Error`] when a unary call fails.
@@ -42,6 +48,7 @@ pub mod v1 {
     unreachable_pub,
     reason = "generated code"
 )]
+#[cfg(feature = "server")]
 pub mod internal {
     tonic::include_proto!("duramen.internal.v1");
 }

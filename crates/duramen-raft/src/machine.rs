@@ -42,7 +42,7 @@ impl Machine {
     /// the heartbeats of all groups on an async thread.
     async fn execute(&self, index: MetadataIndex, command: &Bytes) -> Bytes {
         let Some(machine) = &self.replica.machine else { return Bytes::new() };
-        if command.len() <= limits::APPLIED_IN_PLACE_BYTES {
+        if command.len() <= limits::APPLIED_IN_PLACE_BYTES && !lock(machine).is_slow(command) {
             return lock(machine).apply(index, command);
         }
         let (replica, command) = (Arc::clone(&self.replica), command.clone());

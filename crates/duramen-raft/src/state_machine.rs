@@ -14,6 +14,12 @@ pub trait StateMachine: Send + 'static {
     /// a clock or on randomness. An unreadable command has an outcome, too.
     fn apply(&mut self, index: MetadataIndex, command: &[u8]) -> Bytes;
 
+    /// Whether a small command takes long to apply. It is then applied outside the async threads,
+    /// like every large command.
+    fn is_slow(&self, _command: &[u8]) -> bool {
+        false
+    }
+
     /// Returns the current state. This must be fast, because commands wait for it.
     fn snapshot(&self) -> StateImage;
 

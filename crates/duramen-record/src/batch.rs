@@ -3,12 +3,14 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
+#[cfg(feature = "server")]
 use duramen_types::Timestamp;
 
-use crate::contents::Opened;
 use crate::limits::HEADER_BYTES;
 use crate::records::Records;
-use crate::{BatchError, BatchHeader, Compression, Decoders, compression, contents, format};
+use crate::{BatchError, BatchHeader, Compression, compression, format};
+#[cfg(feature = "server")]
+use crate::{Decoders, Opened, contents};
 
 /// A borrowed batch. Its header is parsed, but nothing else has been checked.
 #[derive(Clone, Debug)]
@@ -112,6 +114,7 @@ impl<'a> BatchView<'a> {
     /// # Errors
     /// The first error found. [`BatchError::Forbidden`] for transactional batches, control
     /// batches and batches with a server's time.
+    #[cfg(feature = "server")]
     pub fn validate_produced(
         &self,
         decoders: &mut Decoders,
@@ -156,7 +159,8 @@ impl<'a> BatchView<'a> {
     /// compressed.
     ///
     /// # Errors
-    /// [`BatchError::TooLargeDecompressed`], `Decompress` or `UnsupportedCompression`.
+    /// [`BatchError::TooLargeDecompressed`], `Decompress`, `CodecDisabled` or
+    /// `UnsupportedCompression`.
     pub fn payload(&self, limit: usize) -> Result<Cow<'a, [u8]>, BatchError> {
         let compression = self.header.attributes.compression()?;
         compression::decompress(compression, self.raw_payload(), limit)

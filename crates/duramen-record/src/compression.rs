@@ -1,8 +1,15 @@
 //! The codecs for batch payloads. The size of decompressed data is always limited.
 
+#![cfg_attr(not(feature = "server"), allow(dead_code, reason = "helpers of disabled features"))]
+
+#[cfg(feature = "server")]
 mod decoders;
+#[cfg(feature = "lz4")]
 pub(crate) mod lz4;
+#[cfg(feature = "snappy")]
 mod snappy;
+#[cfg(any(test, all(feature = "zstd-read", not(feature = "zstd"))))]
+mod zstd_read;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -13,6 +20,7 @@ use thiserror::Error;
 
 use crate::BatchError;
 
+#[cfg(feature = "server")]
 pub use decoders::Decoders;
 
 /// The compression of a payload.
@@ -62,6 +70,18 @@ impl Compression {
         }
     }
 
+    /// Returns whether this build can compress with the codec, which needs the feature of its name.
+    #[must_use]
+    pub const fn is_writable(self) -> bool {
+        match self {
+            Self::None => true,
+            Self::Gzip => cfg!(feature = "gzip"),
+            Self::Snappy => cfg!(feature = "snappy"),
+            Self::Lz4 => cfg!(feature = "lz4"),
+            Self::Zstd => cfg!(feature = "zstd"),
+        }
+    }
+
     /// The name in configurations.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -102,20 +122,26 @@ pub(crate) fn compress(
 ) -> io::Result<()> {
     match compression {
         Compression::None => output.write_all(payload),
+        #[cfg(feature = "gzip")]
         Compression::Gzip => {
             let level = flate2::Compression::default();
             let mut encoder = flate2::write::GzEncoder::new(output, level);
             encoder.write_all(payload)?;
             encoder.finish().map(drop)
         }
+        #[cfg(feature = "snappy")]
         Compression::Snappy => snappy::compress(payload, output),
+        #[cfg(feature = "lz4")]
         Compression::Lz4 => lz4::compress(payload, output),
+        #[cfg(feature = "zstd")]
         Compression::Zstd => {
             let mut encoder = zstd::stream::write::Encoder::new(output, ZSTD_LEVEL)?;
             encoder.set_pledged_src_size(Some(payload.len() as u64))?;
             encoder.write_all(payload)?;
             encoder.finish().map(drop)
         }
+        #[allow(unreachable_patterns, reason = "reachable if a codec is disabled")]
+        _ => Err(io::ErrorKind::Unsupported.into()),
     }
 }
 
@@ -127,16 +153,22 @@ pub(crate) fn decompress(
     limit: usize,
 ) -> Result<Cow<'_, [u8]>, BatchError> {
     let output = match compression {
-        Compression::None if payload.len() > limit => {
-            return Err(BatchError::TooLargeDecompressed { limit });
-        }
+        Compression::None if payload.len() > limit => Err(Failure::Limit),
         Compression::None => return Ok(Cow::Borrowed(payload)),
+        #[cfg(feature = "gzip")]
         Compression::Gzip => read_capped(flate2::bufread::MultiGzDecoder::new(payload), limit),
+        #[cfg(feature = "snappy")]
         Compression::Snappy => snappy::decompress(payload, limit),
+        #[cfg(feature = "lz4")]
         Compression::Lz4 => lz4::decompress(payload, limit),
+        #[cfg(feature = "zstd")]
         Compression::Zstd => zstd_decoder(payload, limit)
             .map_err(Failure::from)
             .and_then(|decoder| read_capped(decoder, limit)),
+        #[cfg(all(feature = "zstd-read", not(feature = "zstd")))]
+        Compression::Zstd => zstd_read::decompress(payload, limit),
+        #[allow(unreachable_patterns, reason = "reachable if a codec is disabled")]
+        _ => return Err(BatchError::CodecDisabled { compression }),
     };
     output.map(Cow::Owned).map_err(|failure| match failure {
         Failure::Limit => BatchError::TooLargeDecompressed { limit },
@@ -152,14 +184,19 @@ const ZSTD_WINDOW_LOG_MIN: u32 = 23;
 /// The largest window that the decoder accepts: 128 MiB.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
+/// Returns the binary logarithm of the largest accepted window for an output of `limit` bytes.
+fn zstd_window_log(limit: usize) -> u32 {
+    (usize::BITS - limit.leading_zeros()).clamp(ZSTD_WINDOW_LOG_MIN, ZSTD_WINDOW_LOG_MAX)
+}
+
 /// Creates a decoder that accepts no larger window than the output may have.
+#[cfg(feature = "zstd")]
 fn zstd_decoder(
     payload: &[u8],
     limit: usize,
 ) -> io::Result<zstd::stream::read::Decoder<'static, &[u8]>> {
     let mut decoder = zstd::stream::read::Decoder::with_buffer(payload)?;
-    let window = usize::BITS - limit.leading_zeros();
-    decoder.window_log_max(window.clamp(ZSTD_WINDOW_LOG_MIN, ZSTD_WINDOW_LOG_MAX))?;
+    decoder.window_log_max(zstd_window_log(limit))?;
     Ok(decoder)
 }
 

@@ -60,6 +60,12 @@ pub enum BatchError {
         /// Bits 0 to 2 of the attributes.
         codec: u8,
     },
+    /// The program was built without the codec.
+    #[error("reading {compression} batches needs the feature `{compression}` of duramen-client")]
+    CodecDisabled {
+        /// The codec.
+        compression: Compression,
+    },
     /// The payload cannot be decompressed.
     #[error("could not decompress the {compression} payload")]
     Decompress {
@@ -134,7 +140,7 @@ pub enum BuildError {
         /// Its value.
         value: u64,
     },
-    /// Compression failed. This only happens when memory runs out.
+    /// Compression failed. Memory ran out, or the codec is not [writable](Compression::is_writable).
     #[error("could not compress with {compression}")]
     Compress {
         /// The codec.

@@ -16,6 +16,7 @@
 mod batch;
 mod builder;
 mod compression;
+#[cfg(feature = "server")]
 mod contents;
 mod error;
 mod format;
@@ -29,7 +30,10 @@ mod varint;
 
 pub use batch::{Batch, BatchView, SplitBatches, split_batches};
 pub use builder::{BatchBuilder, RecordRef, record_bytes};
-pub use compression::{Compression, Decoders, UnknownCompression};
+#[cfg(feature = "server")]
+pub use compression::Decoders;
+pub use compression::{Compression, UnknownCompression};
+#[cfg(feature = "server")]
 pub use contents::Opened;
 pub use error::{BatchError, BuildError};
 pub use format::{Attributes, BatchHeader, ProducerStamp, restamp_producer, stamp};

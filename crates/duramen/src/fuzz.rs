@@ -70,7 +70,8 @@ log = "info"
 log_format = "json"
 "#;
 
-const LINES: [&str; 2] = [
+const LINES: [&str; 3] = [
+    r#"{"partition":1,"timestamp":5,"key":"k","headers":[["a","/w==","base64"]],"value":null}"#,
     r#"{"id":"uw61","time":1517363399650,"in":{"k":"deep"}}"#,
     r#" {"id":7,"time":"2018-01-31T01:49:59.650Z","in":{"k":null}} "#,
 ];

@@ -4,7 +4,6 @@ mod cli;
 mod commands;
 mod connect;
 mod context;
-mod copy_options;
 mod direct;
 mod error;
 mod faults;

@@ -75,6 +75,9 @@ pub(crate) const DELIVERIES: usize = 64 << 10;
 /// Maximum size of a record's value from an input.
 pub(crate) const RECORD_BYTES_MAX: usize = 16 << 20;
 
+/// How many times larger a record can be as JSON, where a control character takes six bytes.
+pub(crate) const JSON_GROWTH: usize = 7;
+
 /// Size of the output buffer.
 pub(crate) const OUTPUT_BYTES: usize = 64 << 10;
 
@@ -125,11 +128,18 @@ pub(crate) const THREADS_MAX: usize = 1_024;
 /// How many windows of batches a benchmark's producer may have in flight.
 pub(crate) const WINDOWS_AHEAD: usize = 4;
 
-/// `produce` reports a delivery that takes this long. A change of leader takes less.
-pub(crate) const DELIVERY_SLOW: Duration = Duration::from_secs(5);
+/// `produce` reports a delivery that takes this long. Most changes of leader take less.
+pub(crate) const DELIVERY_SLOW: Duration = Duration::from_secs(2);
 
-/// Time for a client command to flush and commit after a signal: longer than a failover.
-pub(crate) const SIGNAL_GRACE: Duration = Duration::from_secs(5);
+/// Time for a client command to flush and commit after SIGINT. A person is waiting, and a healthy
+/// cluster needs milliseconds.
+pub(crate) const INTERRUPT_GRACE: Duration = Duration::from_secs(1);
+
+/// The same time after SIGTERM, which a service manager sends: longer than a failover.
+pub(crate) const TERMINATE_GRACE: Duration = Duration::from_secs(5);
+
+/// Extra time for `queue work`, whose last call for messages waits this long in an empty queue.
+pub(crate) const WORK_GRACE: Duration = Duration::from_secs(1);
 
 /// Time for the last message before a forced exit, because stderr may be blocked.
 pub(crate) const LAST_NOTE_WAIT: Duration = Duration::from_millis(100);

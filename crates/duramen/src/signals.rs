@@ -1,5 +1,7 @@
 //! Signals that ask the process to exit: SIGINT and SIGTERM.
 
+use std::time::Duration;
+
 use duramen_env::Env;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -11,6 +13,8 @@ use crate::{limits, output};
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
+    /// The time for cleaning up that the last signal allows; `None` before the first signal.
+    grace: Option<Duration>,
 }
 
 impl Signals {
@@ -19,12 +23,12 @@ impl Signals {
         Ok(Self {
             interrupt: open(SignalKind::interrupt())?,
             terminate: open(SignalKind::terminate())?,
+            grace: None,
         })
     }
 
-    /// Starts to handle the signals, and ends the process [`limits::SIGNAL_GRACE`] after the first
-    /// one or at the second, even if the command is blocked in a write. The command must tolerate
-    /// being killed.
+    /// Starts to handle the signals, and ends the process when it is [`overdue`](Self::overdue),
+    /// even if the command is blocked in a write. The command must tolerate being killed.
     pub(crate) fn with_forced_exit(env: &Env) -> Result<Self, CliError> {
         let signals = Self::new()?;
         env.tasks.critical("forced-exit", Self::new()?.force_exit(env.clone())).detach();
@@ -32,8 +36,7 @@ impl Signals {
     }
 
     async fn force_exit(mut self, env: Env) {
-        self.next().await;
-        let _second = tokio::time::timeout(limits::SIGNAL_GRACE, self.next()).await;
+        self.overdue().await;
         let note = env.tasks.blocking("last-note", || {
             output::note("error: interrupted; pending writes and commits did not finish in time");
         });
@@ -54,10 +57,23 @@ impl Signals {
 
     /// Waits for the next signal. Cancel safe.
     pub(crate) async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
+        self.grace = tokio::select! {
+            _ = self.interrupt.recv() => Some(limits::INTERRUPT_GRACE),
+            _ = self.terminate.recv() => Some(limits::TERMINATE_GRACE),
+        };
+    }
+
+    /// Returns the time for cleaning up, if a signal has arrived.
+    pub(crate) const fn grace(&self) -> Option<Duration> {
+        self.grace
+    }
+
+    /// Waits for a signal unless one has arrived, then for its grace period or a second signal.
+    pub(crate) async fn overdue(&mut self) {
+        if self.grace.is_none() {
+            self.next().await;
         }
+        let _second = tokio::time::timeout(self.grace.unwrap_or_default(), self.next()).await;
     }
 }
 

@@ -247,7 +247,7 @@ async fn run_consumer(shared: &Shared, nodes: &[String], life: Duration, crashes
     if read.is_ok() && crashes && !shared.over.load(Ordering::Relaxed) {
         Shared::add(&shared.crashes, 1);
         let id = consumer.member_id();
-        drop(consumer);
+        consumer.abort();
         follow(shared, &events, &mut tenure);
         Shared::add(&shared.uncommitted, uncommitted(&client, &id, &tenure).await);
         return Ok(());

@@ -87,6 +87,8 @@ impl Runner {
                     leaves = &mut ended => {
                         if leaves.unwrap_or(false) {
                             consumer.close().await?;
+                        } else {
+                            consumer.abort();
                         }
                         return Ok(());
                     }

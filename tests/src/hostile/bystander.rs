@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use duramen_client::{Client, ConsumerOptions, NewTopic, ProducerOptions, ProducerRecord, Start};
-use futures::StreamExt as _;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 

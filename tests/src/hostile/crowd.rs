@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use duramen_client::{
     Client, ClientOptions, ConsumerOptions, NewTopic, PartitionId, ProducerOptions, ProducerRecord,
+    Start,
 };
-use futures::StreamExt as _;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -167,7 +167,7 @@ async fn one_client(address: String, number: u64, time: Duration) -> Outcome<(u6
     let client = Client::connect(ClientOptions::new([address])).await?;
     let partition = PartitionId::new(u32::try_from(number % u64::from(PARTITIONS))?);
     let producer = client.producer(TOPIC, ProducerOptions::default()).await?;
-    let options = ConsumerOptions::default().partitions([partition]);
+    let options = ConsumerOptions::default().start(Start::Last(0)).partitions([partition]);
     let mut consumer = client.consumer(TOPIC, options).await?;
     let end = Instant::now() + time;
     let (mut records, mut slowest) = (0, Duration::ZERO);

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use duramen_client::{Client, ConsumerOptions, RecordHeader, Start, Timestamp};
 use duramen_tests::processes::{Cluster, Outcome, eventually};
 use duramen_types::FeatureLevel;
-use futures::StreamExt as _;
 use serde_json::Value;
 
 use crate::program;

@@ -13,7 +13,6 @@ use duramen_tests::processes::{
     Cluster, Load, LoadOptions, Outcome, Wire, append_garbage, eventually, flip_bit, segments,
 };
 use duramen_tests::workload::Recorder;
-use futures::StreamExt as _;
 
 use crate::{check_histories, cluster_with, small_segments, verify_all};
 

@@ -7,7 +7,6 @@ use duramen_client::{
     Client, ConsumerOptions, NewTopic, PartitionId, ProducerOptions, ProducerRecord, Start,
 };
 use duramen_tests::processes::{Cluster, Load, LoadOptions, Outcome, say, size};
-use futures::StreamExt as _;
 
 use crate::{check_histories, cluster_with, verify_all};
 

@@ -8,7 +8,6 @@ use duramen_metadata::NAME_BYTES_MAX;
 use duramen_proto::v1;
 use duramen_record::{BatchBuilder, Compression, HEADER_BYTES, RecordRef};
 use duramen_tests::processes::{Cluster, Outcome};
-use futures::StreamExt as _;
 
 use crate::{check_histories, cluster_with, verify_all};
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use duramen_client::{Client, ConsumerOptions, NewTopic, ProducerOptions, ProducerRecord, Start};
 use duramen_env::{Random as _, SeededRandom};
 use duramen_tests::processes::{Cluster, Load, LoadOptions, Outcome, Tool, say, size};
-use futures::StreamExt as _;
 
 use crate::program;
 

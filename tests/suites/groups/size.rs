@@ -274,5 +274,9 @@ async fn group_with_all_its_offsets_is_described_completely() {
     let committed = described.partitions.iter().filter_map(|found| found.committed.as_ref());
     let metadata: usize = committed.map(|committed| committed.metadata.len()).sum();
     assert_eq!(metadata, 200 * METADATA_BYTES);
+    let first_page = eventually("the coordinator responds", async || {
+        Ok(describe(&cluster, &groups[0]).await?.map_err(|error| error.message)?)
+    });
+    assert!(first_page.await.unwrap().partitions.len() < described.partitions.len());
     cluster.passed();
 }

@@ -1,4 +1,4 @@
-//! Tests subscriptions whose topics change while a member runs.
+//! Tests subscriptions whose topics change during the life of a group.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use duramen_proto::v1;
 use duramen_proto::v1::member_request::Request;
 use duramen_tests::processes::Member;
 
-use crate::{cluster_with, produce};
+use crate::{cluster_with, commit, produce};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topic_created_after_the_subscription_is_read_from_its_start() {
@@ -37,5 +37,28 @@ async fn change_to_an_invalid_pattern_is_rejected() {
     member.send(Request::Subscribe(v1::Subscribe { epoch: member.told.epoch, subscription }));
     let error = member.revoked().await.unwrap_err();
     assert!(error.to_string().contains("pattern"), "{error}");
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn topic_created_while_the_group_is_down_is_read_from_its_start() {
+    let (cluster, client) = cluster_with("orders-eu", 1).await.unwrap();
+    produce(&cluster, "orders-eu", 0, 1).await.unwrap();
+    // One group ends without offsets. The member of the other is removed after the creation.
+    let member = Member::join_matching(&cluster, "left", "m", "orders-.*").await.unwrap();
+    member.leave(false).await.unwrap();
+    commit(&cluster, "crashed", "orders-eu", 1).await.unwrap();
+    let _member =
+        Member::join_for(&cluster, "crashed", ("m", 60_000), &["orders-eu"]).await.unwrap();
+    client.admin().create_topic(NewTopic::new("orders-us").partitions(1)).await.unwrap();
+    produce(&cluster, "orders-us", 0, 1).await.unwrap();
+    client.groups().remove_member("crashed", "m").await.unwrap();
+    for (group, expected) in [("left", "orders-us\n"), ("crashed", "orders-us\n"), ("new", "")] {
+        let line = format!(
+            "consume --pattern orders-.* --group {group} --offset last --template {{topic}}"
+        );
+        let read = cluster.tool().succeed(&line.split(' ').collect::<Vec<_>>()).await.unwrap();
+        assert_eq!(read.stdout, expected, "{group}");
+    }
     cluster.passed();
 }

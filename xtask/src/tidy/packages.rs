@@ -15,6 +15,18 @@ const RUNTIME_PACKAGES: [&str; 2] = ["duramen-env", "duramen-net"];
 /// Packages that may use the Raft library: its adapter and the tests.
 const RAFT_PACKAGES: [&str; 2] = ["duramen-raft", "duramen-tests"];
 
+/// Packages that indicate a C build, a code generator or a part of a server.
+const NOT_IN_SDK: [&str; 7] =
+    ["axum", "cc", "httpdate", "memmap2", "metrics", "prost-build", "protox"];
+
+/// Checks the SDK's default dependencies. `tree` has a line for each, which starts with its name.
+pub(super) fn check_sdk(tree: &str) -> impl Iterator<Item = Finding> {
+    NOT_IN_SDK
+        .into_iter()
+        .filter(|name| tree.lines().any(|line| line.split(' ').next() == Some(name)))
+        .map(|name| Finding::new("duramen-client", 0, format!("cannot need {name} by default")))
+}
+
 /// Checks the layers and the dependencies of all packages.
 pub(super) fn check(metadata: &Value) -> Vec<Finding> {
     let layers = layers(metadata);
@@ -190,5 +202,15 @@ mod tests {
         let off = "[profile.release]\noverflow-checks = true\n[profile.release.package.a]\n\
                    overflow-checks = false\n";
         assert_eq!(broken(off).as_deref(), Some("Cargo.toml:4: overflow checks must stay enabled"));
+    }
+
+    #[test]
+    fn library_must_not_limit_the_log_level() {
+        let tracing = json!({ "name": "tracing", "features": ["release_max_level_info"] });
+        for (name, findings) in [("duramen-client", 1), ("duramen", 0)] {
+            let packages = json!([{ "name": name, "dependencies": [tracing] }]);
+            let metadata = json!({ "packages": packages, "metadata": { "layers": { name: 3 } } });
+            assert_eq!(check(&metadata).len(), findings, "{name}");
+        }
     }
 }

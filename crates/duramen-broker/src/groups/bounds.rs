@@ -35,6 +35,7 @@ pub(super) async fn ask(local: &Arc<LocalNode>, questions: &Questions) -> Answer
     let mut found = BTreeMap::new();
     let mut open: BTreeMap<NodeId, Questions> = BTreeMap::new();
     for (partition, offset) in questions {
+        tokio::task::coop::consume_budget().await;
         if let Some(bounds) = here(local, *partition, *offset).await {
             found.insert((*partition, *offset), bounds);
         } else if let Some(node) = likely_leader(local, *partition) {

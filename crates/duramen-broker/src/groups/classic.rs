@@ -17,6 +17,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::sync::oneshot;
 
+use super::pauses::Pauses;
 use super::shard::Shard;
 use crate::error::BrokerError;
 use crate::limits;
@@ -32,6 +33,7 @@ pub(super) struct ClassicGroups {
     queue: BTreeSet<(Duration, GroupName)>,
     /// Approximate memory of all groups in bytes.
     bytes: usize,
+    pauses: Pauses,
     last_call: u64,
     calls: BTreeMap<u64, oneshot::Sender<Answer>>,
     /// Generations to replicate, in order.
@@ -57,6 +59,7 @@ impl ClassicGroups {
             groups: BTreeMap::new(),
             queue: BTreeSet::new(),
             bytes: 0,
+            pauses: Pauses::default(),
             last_call: 0,
             calls: BTreeMap::new(),
             stores: VecDeque::new(),
@@ -95,6 +98,7 @@ impl ClassicGroups {
             let rebalance = Rebalance::adopt(stored.unwrap_or(&new), self.timing, now);
             Coordinated { rebalance, queued: None, bytes: 0 }
         });
+        group.rebalance.set_horizon(self.pauses.horizon(now));
         let (result, effects) = change(&mut group.rebalance);
         let before = std::mem::replace(&mut group.bytes, group.rebalance.bytes());
         self.bytes = self.bytes - before + group.bytes;
@@ -175,14 +179,20 @@ impl ClassicGroups {
         Ok((self.last_call, receiver))
     }
 
+    /// Returns when [`Self::settle`] must be called.
+    fn next_run(&mut self, now: Duration) -> Option<Duration> {
+        self.pauses.next_run(now, self.queue.first().map(|first| first.0))
+    }
+
     /// Settles all groups that are due.
     fn settle(&mut self, state: &State, now: Duration) {
         let is_member = |group: &GroupName, member: &MemberId| {
             state.group(group).is_some_and(|found| found.member(member).is_some())
         };
         self.moved.retain(|(group, member), _| is_member(group, member));
+        let horizon = self.pauses.horizon(now);
         // The caller holds the shard's lock, so this must end even if a group is due again at once.
-        let due = self.queue.iter().take_while(|(due, _)| *due <= now).count();
+        let due = self.queue.iter().take_while(|(due, _)| *due <= horizon).count();
         for _ in 0..due {
             let Some((_, name)) = self.queue.pop_first() else { return };
             if let Some(group) = self.groups.get_mut(&name) {
@@ -268,7 +278,7 @@ pub(super) async fn run(shard: &Shard, term: Term) {
             });
         }
         let now = shard.now();
-        let due = shard.with_lead(term, |_, lead| lead.classic.queue.first().map(|first| first.0));
+        let due = shard.with_lead(term, |_, lead| lead.classic.next_run(now));
         let Some(due) = due else { return };
         let wait = due.unwrap_or(Duration::MAX).saturating_sub(now);
         tokio::select! {
@@ -346,8 +356,8 @@ mod tests {
         assert!(groups.bytes < 1 << 20, "{} bytes without members", groups.bytes);
     }
 
-    #[test]
-    fn heartbeat_visits_only_its_own_member() {
+    /// Returns a state with one member, whose session lasts ten seconds.
+    fn one_member() -> (State, GroupName, MemberId) {
         let (name, member) = (GroupName::new("group").unwrap(), MemberId::new("member").unwrap());
         let stored = GenerationMember { session_ms: 10_000, ..GenerationMember::default() };
         let members = BTreeMap::from([(member.clone(), stored)]);
@@ -356,6 +366,27 @@ mod tests {
         let change = Change::Group { group: name.clone(), action };
         let mut state = State::default();
         state.apply(&Command { at: Timestamp::EPOCH, change });
+        (state, name, member)
+    }
+
+    #[test]
+    fn classic_members_are_not_removed_directly_after_a_pause() {
+        let (state, name, _) = one_member();
+        let (mut now, timing) = (Duration::from_secs(60), Timing { initial_delay: Duration::ZERO });
+        let mut groups = ClassicGroups::adopt(&state, timing, Duration::ZERO);
+        groups.next_run(Duration::ZERO);
+        // A waiting request of another client settles the group before the timer does.
+        groups.change(&state, &name, now, |group| ((), group.settle(now))).unwrap();
+        while groups.find(&name).unwrap().members().count() == 1 {
+            now = groups.next_run(now).unwrap();
+            groups.settle(&state, now);
+        }
+        assert_eq!(now, Duration::from_secs(60) + limits::COORDINATOR_PAUSE_GRACE);
+    }
+
+    #[test]
+    fn heartbeat_visits_only_its_own_member() {
+        let (state, name, member) = one_member();
         let (at, timing) = (Duration::from_secs, Timing { initial_delay: Duration::ZERO });
         let mut groups = ClassicGroups::adopt(&state, timing, at(0));
         // A visit of all members would correct this size, and find a later due time.

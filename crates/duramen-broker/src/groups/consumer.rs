@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use duramen_group::classic::ClassicError;
 use duramen_group::{
-    Action, GroupEpoch, GroupName, Join, Member as GroupMember, MemberAssignment, MemberEpoch,
-    MemberId, Phase, Refusal, Subscription,
+    Action, Group, GroupEpoch, GroupName, Join, Member as GroupMember, MemberAssignment,
+    MemberEpoch, MemberId, Phase, Refusal, Subscription,
 };
 use duramen_types::{Term, TopicPartition};
 
@@ -124,9 +124,16 @@ impl Broker {
         group: &GroupName,
     ) -> Result<ConsumerDescription, BrokerError> {
         let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
-        let state = shard.state();
-        let found = state.group(group).filter(|found| found.generation().is_none());
-        let found = found.ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
+        let assignor = local.options.group_assignor.name();
+        shard.inspect(group, move |found, _, _| ConsumerDescription::of(found, assignor)).await?
+    }
+}
+
+impl ConsumerDescription {
+    fn of(found: &Group, default_assignor: &str) -> Result<Self, BrokerError> {
+        if found.generation().is_some() {
+            return Err(BrokerError::Group(Refusal::UnknownGroup));
+        }
         let mut targets: BTreeMap<MemberId, BTreeSet<TopicPartition>> = BTreeMap::new();
         for (partition, member) in found.targets() {
             targets.entry(member.clone()).or_default().insert(partition);
@@ -138,8 +145,8 @@ impl Broker {
             (id.clone(), member.clone(), [granted.unwrap_or_default(), target])
         });
         let members = members.collect();
-        let assignor = found.assignor().unwrap_or(local.options.group_assignor.name()).to_owned();
-        Ok(ConsumerDescription { phase: found.phase(), epoch: found.epoch(), assignor, members })
+        let assignor = found.assignor().unwrap_or(default_assignor).to_owned();
+        Ok(Self { phase: found.phase(), epoch: found.epoch(), assignor, members })
     }
 }
 

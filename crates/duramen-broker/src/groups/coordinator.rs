@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::TaskHandle;
-use duramen_group::{Action, Assignor, Change, Effect, GroupName, Phase};
+use duramen_group::{Action, Assignor, Change, Effect, Group, GroupName};
 use duramen_raft::limits::APPEND_TIME_AHEAD_MAX;
 use duramen_types::{FeatureLevel, MetadataIndex, Term, TopicId};
 use futures::future::BoxFuture;
@@ -20,7 +20,8 @@ use tokio::sync::watch;
 use super::classic;
 use super::due::Due;
 use super::pauses::Pauses;
-use super::resolve::{Patterns, Topics, racks};
+use super::plan::{Plan, Planner};
+use super::resolve::{Topics, racks};
 use super::shard::{Effects, Shard, is_stale};
 use crate::error::BrokerError;
 use crate::limits;
@@ -104,14 +105,13 @@ struct LookedUp {
 struct Coordinator<'a> {
     shard: &'a Shard,
     metadata: &'a MetadataCopy,
-    assignor: &'static dyn Assignor,
     term: Term,
-    patterns: Patterns,
-    topics: Topics,
-    /// Notifies about metadata changes since `topics` was read.
+    planner: Planner,
+    /// Notifies about metadata changes since the planner's topics were read.
     changes: watch::Receiver<MetadataIndex>,
     due: Due,
     pauses: Pauses,
+    plans: FuturesUnordered<BoxFuture<'a, (GroupName, Plan)>>,
     pending: FuturesUnordered<BoxFuture<'static, Answer>>,
 }
 
@@ -129,13 +129,16 @@ impl<'a> Coordinator<'a> {
         Self {
             shard,
             metadata,
-            assignor,
             term,
-            patterns: Patterns::default(),
-            topics: Topics::of(&metadata.state()),
+            planner: Planner {
+                assignor,
+                topics: Arc::new(Topics::of(&metadata.state())),
+                patterns: Arc::default(),
+            },
             changes,
             due,
             pauses: Pauses::default(),
+            plans: FuturesUnordered::new(),
             pending: FuturesUnordered::new(),
         }
     }
@@ -149,9 +152,10 @@ impl<'a> Coordinator<'a> {
         }
         loop {
             let status = self.shard.group.status();
-            if self.shard.group.serving_term() != Some(self.term) || self.work().await.is_err() {
+            if self.shard.group.serving_term() != Some(self.term) {
                 return;
             }
+            self.start_plans();
             let wait = self.next_session().saturating_sub(self.shard.now());
             // At the limit, further work waits for the next response, which wakes up this loop.
             let has_room = self.room() > 0;
@@ -165,9 +169,19 @@ impl<'a> Coordinator<'a> {
                         return;
                     }
                 }
-                _ = retire.tick(), if has_room => if self.retire().await.is_err() { return },
+                _ = retire.tick(), if has_room => {
+                    self.retry_excess();
+                    if self.retire().await.is_err() {
+                        return;
+                    }
+                }
                 () = tokio::time::sleep(wait), if has_room => {
                     if self.expire().await.is_err() {
+                        return;
+                    }
+                }
+                Some((name, plan)) = self.plans.next(), if self.room() > 1 => {
+                    if self.propose_plan(name, plan).await.is_err() {
                         return;
                     }
                 }
@@ -205,6 +219,10 @@ impl<'a> Coordinator<'a> {
                         lead.may_own.remove(&(group.clone(), member.clone()));
                         lead.tell(group, member);
                     }
+                    // A change of the group may have made room for the remaining subscriptions.
+                    Effect::TargetDue { group } if lead.sessions.excess().contains_key(group) => {
+                        self.due.resolve.insert(group.clone());
+                    }
                     Effect::ResolutionDue { .. }
                     | Effect::TargetDue { .. }
                     | Effect::GroupRemoved { .. } => {}
@@ -220,44 +238,51 @@ impl<'a> Coordinator<'a> {
         }
     }
 
-    /// Proposes pending work up to the limit.
-    async fn work(&mut self) -> Result<(), BrokerError> {
-        while self.pending.len() < limits::GROUP_PLANS_MAX {
-            if let Some(name) = self.due.resolve.pop_first() {
-                if let Some((action, looked_up)) = self.plan_resolve(&name) {
-                    self.propose(name, action, Some(looked_up)).await?;
-                }
-            } else if let Some(name) = self.due.assign.pop_first() {
-                if let Some(action) = self.plan_assign(&name) {
-                    self.propose(name, action, None).await?;
-                }
-            } else {
-                break;
+    /// Starts to plan pending work up to the limits. A plan results in up to two proposals.
+    fn start_plans(&mut self) {
+        while self.plans.len() < limits::GROUP_COMPUTATIONS_MAX
+            && self.pending.len() + 2 * (self.plans.len() + 1) <= limits::GROUP_PLANS_MAX
+            && let Some((name, work)) = self.due.take()
+        {
+            let state = self.shard.state().view(&name);
+            // A pattern is compared with all topics of the cluster.
+            let is_slow =
+                state.group(&name).is_some_and(|it| it.has_patterns() || it.is_slow_to_read());
+            let (planner, metadata) = (self.planner.clone(), Arc::clone(&self.shard.metadata));
+            let plan = move || {
+                let plan = planner.plan(&state, &name, work, |group| racks(&metadata, group));
+                (name, plan)
+            };
+            let tasks = &self.shard.env.tasks;
+            self.plans.push(Box::pin(async move {
+                tokio::task::coop::consume_budget().await;
+                if is_slow { tasks.compute("group-plan", plan).await } else { plan() }
+            }));
+        }
+    }
+
+    async fn propose_plan(&mut self, name: GroupName, plan: Plan) -> Result<(), BrokerError> {
+        self.due.planning.remove(&name);
+        if let Some(excess) = plan.excess {
+            self.shard.with_lead(self.term, |_, lead| {
+if let Some((member, limit)) = excess.first_key_value() && !lead.sessions.excess().contains_key(&name) {
+tracing::warn!(group = %name, %member, %limit, "a subscription exceeds a limit");
+}
+lead.sessions.set_excess(&name, excess);
+});
+        }
+        if let Some((part, is_whole)) = plan.resolution {
+            let looked_up = LookedUp { at: part.index, is_whole };
+            self.propose(name.clone(), Action::Resolve(part), Some(looked_up)).await?;
+        }
+        // If the group has changed during the computation, an effect requests another target.
+        let current = self.shard.state().group(&name).map(Group::epoch);
+        match plan.target {
+            Some(target @ Action::Assign { epoch, .. }) if Some(epoch) == current => {
+                self.propose(name, target, None).await
             }
+            _ => Ok(()),
         }
-        Ok(())
-    }
-
-    /// Plans the next part of the resolution that a group does not have yet.
-    fn plan_resolve(&mut self, name: &GroupName) -> Option<(Action, LookedUp)> {
-        let state = self.shard.state();
-        let group = state.group(name).filter(|group| group.phase() != Phase::Empty)?;
-        // In a classic group, a member computes the assignment.
-        if group.generation().is_some() {
-            return None;
-        }
-        let resolution = self.patterns.resolve(&self.topics, group);
-        let (part, is_whole) = resolution.unknown_part(group.resolution());
-        let looked_up = LookedUp { at: part.index, is_whole };
-        (!part.is_empty()).then_some((Action::Resolve(part), looked_up))
-    }
-
-    fn plan_assign(&self, name: &GroupName) -> Option<Action> {
-        let state = self.shard.state();
-        // A group with unresolved subscriptions will need another target assignment anyway.
-        let group = state.group(name).filter(|group| group.is_resolved())?;
-        let racks = racks(&self.metadata.state(), group);
-        state.plan_assign(name, self.assignor, &racks)
     }
 
     async fn propose(
@@ -272,6 +297,9 @@ impl<'a> Coordinator<'a> {
             // Only this group is affected. The others continue.
             Err(error @ (BrokerError::Group(_) | BrokerError::EntryTooLarge { .. })) => {
                 tracing::warn!(%group, %error, "could not propose a change of a group");
+                if matches!(error, BrokerError::Group(_)) {
+                    self.answered(Answer { group, looked_up, result: Err(error) });
+                }
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -309,15 +337,16 @@ impl<'a> Coordinator<'a> {
             if refused.is_none() && !is_whole {
                 self.due.resolve.insert(group.clone());
             }
-            self.due.looked_up(group, at, self.topics.index(), refused);
+            self.due.looked_up(group, at, self.planner.topics.index(), refused);
         }
     }
 
     /// Handles a metadata change, which may affect subscriptions.
     async fn follow_metadata(&mut self) -> Result<(), BrokerError> {
-        let before = std::mem::replace(&mut self.topics, Topics::of(&self.metadata.state()));
+        let topics = Arc::new(Topics::of(&self.metadata.state()));
+        let before = std::mem::replace(&mut self.planner.topics, topics);
         self.due.follow();
-        if before.is_same_as(&self.topics) {
+        if before.is_same_as(&self.planner.topics) {
             return Ok(());
         }
         self.due.resolve_all(&self.shard.state());
@@ -346,12 +375,9 @@ impl<'a> Coordinator<'a> {
 
     /// Removes members with an expired session or revocation timeout.
     async fn expire(&mut self) -> Result<(), BrokerError> {
-        let (now, room) = (self.shard.now(), self.room());
-        if !self.pauses.may_expire(now) {
-            return Ok(());
-        }
+        let (horizon, room) = (self.pauses.horizon(self.shard.now()), self.room());
         let due =
-            self.shard.with_lead(self.term, |state, lead| lead.sessions.due(state, now, room));
+            self.shard.with_lead(self.term, |state, lead| lead.sessions.due(state, horizon, room));
         for proposal in due.unwrap_or_default() {
             if let Action::Expire { member, cause, .. } = &proposal.action {
                 tracing::info!(group = %proposal.group, %member, ?cause, "removing a member");
@@ -359,6 +385,13 @@ impl<'a> Coordinator<'a> {
             self.propose(proposal.group, proposal.action, None).await?;
         }
         Ok(())
+    }
+
+    /// Resolves subscriptions that exceeded a limit again, because the shard may have room now.
+    fn retry_excess(&mut self) {
+        self.shard.with_lead(self.term, |_, lead| {
+            self.due.resolve.extend(lead.sessions.excess().keys().cloned())
+        });
     }
 
     /// Deletes groups that have not been used for a long time, unless this node's clock may be

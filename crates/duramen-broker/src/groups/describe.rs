@@ -103,50 +103,41 @@ impl GroupDescription {
 /// Describes a group of a shard that this node coordinates.
 pub(super) async fn describe(
     local: &Arc<LocalNode>,
-    shard: &Shard,
+    shard: &Arc<Shard>,
     name: &GroupName,
 ) -> Result<GroupDescription, BrokerError> {
-    let questions = {
-        let state = shard.state();
-        let unknown = BrokerError::Group(duramen_group::Refusal::UnknownGroup);
-        questions(state.group(name).ok_or(unknown)?)
-    };
+    let questions = shard.inspect(name, |group, _, _| questions(group)).await?;
     let answers = bounds::ask(local, &questions).await;
-    let term = shard.term().ok_or(BrokerError::NoLeader)?;
-    let described = shard.with_lead(term, |state, lead| {
-        let group = state.group(name)?;
+    let owned = (Arc::clone(local), Arc::clone(shard), name.clone());
+    let described = shard.inspect(name, move |group, state, sessions| {
+        let (local, shard, name) = &owned;
         let bounds = current_bounds(&answers, |partition| next(group, partition));
         let now = shard.now();
         let known = |partition: TopicPartition| {
-            let Bounds { log_start, high_watermark, .. } = *bounds.get(&partition)?;
-            Some(PartitionBounds { log_start, high_watermark })
+            let Bounds { log_start, high_watermark, appended_at, .. } = *bounds.get(&partition)?;
+            Some(PartitionBounds { log_start, high_watermark, appended_at })
         };
-        let explainer = Explainer {
-            state,
-            sessions: Some((&lead.sessions, now)),
-            now: shard.wall(),
-            bounds: &known,
-        };
+        let explainer =
+            Explainer { state, sessions: Some((sessions, now)), now: shard.wall(), bounds: &known };
         let partitions = partitions(group).into_iter().map(|partition| {
             let bounds = bounds.get(&partition);
             describe_partition(shard, &explainer, (name, group), partition, bounds)
         });
         let partitions: Vec<GroupPartition> = partitions.collect();
         let topics = partitions.iter().map(|partition| partition.partition.topic);
-        Some(GroupDescription {
+        GroupDescription {
             group: name.clone(),
             phase: group.phase(),
             epoch: group.epoch(),
             fence: group.fence(),
             shard: shard.id,
-            members: members(name, group, &lead.sessions, now),
+            members: members(name, group, sessions, now),
             names: local.topic_names(topics),
             reasons: explainer.group(name),
             partitions,
-        })
+        }
     });
-    let described = described.ok_or(BrokerError::NoLeader)?;
-    described.ok_or(BrokerError::Group(duramen_group::Refusal::UnknownGroup))
+    described.await
 }
 
 /// Returns the committed offset of each of the group's partitions.

@@ -5,6 +5,7 @@
 //! because changes of the metadata have no effects.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use duramen_group::{GroupName, Phase, Refusal, State};
 use duramen_types::MetadataIndex;
@@ -19,9 +20,48 @@ pub(super) struct Due {
     /// Groups with newer metadata than this node. They are resolved again when this node has caught
     /// up.
     ahead: BTreeSet<GroupName>,
+    /// Groups whose resolution was rejected because of a limit.
+    rejected: BTreeSet<GroupName>,
+    /// Groups whose plans are being computed.
+    pub(super) planning: BTreeSet<GroupName>,
+    /// The group that was taken last.
+    last: Option<GroupName>,
+}
+
+/// The work for one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Work {
+    Resolve,
+    Assign,
+    Both,
+    /// Assigns the known topics, because the resolution was rejected.
+    AssignUnresolved,
 }
 
 impl Due {
+    /// Takes the work of a group and adds the group to `planning`. The groups take turns.
+    pub(super) fn take(&mut self) -> Option<(GroupName, Work)> {
+        let first = |start: Bound<&GroupName>| {
+            let firsts = [&self.resolve, &self.assign, &self.rejected].map(|due| {
+                due.range((start, Bound::Unbounded)).find(|name| !self.planning.contains(*name))
+            });
+            firsts.into_iter().flatten().min().cloned()
+        };
+        let next = self.last.as_ref().and_then(|last| first(Bound::Excluded(last)));
+        let name = next.or_else(|| first(Bound::Unbounded))?;
+        self.planning.insert(name.clone());
+        self.last = Some(name.clone());
+        if self.rejected.remove(&name) {
+            return Some((name, Work::AssignUnresolved));
+        }
+        let work = match (self.resolve.remove(&name), self.assign.remove(&name)) {
+            (true, true) => Work::Both,
+            (true, false) => Work::Resolve,
+            (false, _) => Work::Assign,
+        };
+        Some((name, work))
+    }
+
     /// Adds all groups that may need work, according to the state.
     pub(super) fn add_all(&mut self, state: &State) {
         self.resolve_all(state);
@@ -54,6 +94,7 @@ impl Due {
             }
             // This node received the required metadata before the rejection.
             Some(Refusal::StaleMetadata { .. }) => drop(self.resolve.insert(group)),
+            Some(Refusal::TooMany { .. }) => drop(self.rejected.insert(group)),
             // Changes since then were compared with the group's earlier resolution.
             None if at < now => drop(self.resolve.insert(group)),
             _ => {}
@@ -103,5 +144,22 @@ mod tests {
     fn invalid_resolutions_are_not_retried() {
         assert!(looked_up(5, 7, Some(Refusal::BadResolution)).resolve.is_empty());
         assert!(looked_up(5, 7, Some(Refusal::UnknownGroup)).resolve.is_empty());
+    }
+
+    #[test]
+    fn groups_take_turns_and_have_one_plan_at_a_time() {
+        let [a, b] = ["a", "b"].map(|name| GroupName::new(name).unwrap());
+        let mut due = Due::default();
+        due.resolve.extend([a.clone(), b.clone()]);
+        assert_eq!(due.take(), Some((a.clone(), Work::Resolve)));
+        due.planning.clear();
+        due.assign.extend([a.clone(), b.clone()]);
+        assert_eq!(due.take(), Some((b.clone(), Work::Both)));
+        assert_eq!(due.take(), Some((a, Work::Assign)));
+        let refusal = Refusal::TooMany { what: duramen_group::Bound::Topics };
+        due.looked_up(b.clone(), MetadataIndex::ZERO, MetadataIndex::ZERO, Some(refusal));
+        assert_eq!(due.take(), None);
+        due.planning.clear();
+        assert_eq!(due.take(), Some((b, Work::AssignUnresolved)));
     }
 }

@@ -29,7 +29,7 @@ async fn report(local: &Arc<LocalNode>) {
     let answers = bounds::ask(local, &all).await;
     let topics = local.topic_names(all.iter().map(|(partition, _)| partition.topic));
     for (shard, name, questions) in asked {
-        let state = shard.state();
+        let state = shard.state().view(&name);
         let Some(group) = state.group(&name) else { continue };
         for (partition, bounds) in by_partition(&questions, &answers) {
             let Some(topic) = topics.get(&partition.topic) else { continue };

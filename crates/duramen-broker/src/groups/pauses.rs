@@ -1,16 +1,21 @@
 //! Detects pauses of the coordinator, during which it could not read heartbeats.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::limits::{COORDINATOR_PAUSE, COORDINATOR_PAUSE_GRACE};
+use crate::limits::{COORDINATOR_PAUSE, COORDINATOR_PAUSE_GRACE, COORDINATOR_PAUSES_MAX};
 
 /// Delays the removal of members after a pause. Times are from the monotonic clock.
 #[derive(Debug, Default)]
 pub(super) struct Pauses {
     /// When the coordinator last ran; `None` while there are no sessions.
     last_run: Option<Duration>,
-    /// No member is removed before this time.
+    /// The end of the grace period after the last pause.
     grace_until: Duration,
+    /// When the latest pauses ended.
+    resumed: VecDeque<Duration>,
+    /// The end of the pause before those. Deadlines up to this time get no further grace.
+    overdue: Duration,
 }
 
 impl Pauses {
@@ -18,18 +23,25 @@ impl Pauses {
     pub(super) fn next_run(&mut self, now: Duration, due: Option<Duration>) -> Option<Duration> {
         self.observe(now);
         self.last_run = due.and(Some(now));
-        Some(due?.max(self.grace_until).min(now + COORDINATOR_PAUSE / 2))
+        let due = due.map(|due| if due <= self.overdue { due } else { due.max(self.grace_until) });
+        Some(due?.min(now + COORDINATOR_PAUSE / 2))
     }
 
-    /// Whether members may be removed now.
-    pub(super) fn may_expire(&mut self, now: Duration) -> bool {
+    /// Returns the latest deadline for which a member may be removed now.
+    pub(super) fn horizon(&mut self, now: Duration) -> Duration {
         self.observe(now);
-        now >= self.grace_until
+        if now >= self.grace_until { now } else { self.overdue }
     }
 
     fn observe(&mut self, now: Duration) {
-        if self.last_run.replace(now).is_some_and(|last| now > last + COORDINATOR_PAUSE) {
+        let Some(last) = self.last_run else { return };
+        self.last_run = Some(now.max(last));
+        if now > last + COORDINATOR_PAUSE {
             self.grace_until = now + COORDINATOR_PAUSE_GRACE;
+            self.resumed.push_back(now);
+            if self.resumed.len() > COORDINATOR_PAUSES_MAX {
+                self.overdue = self.resumed.pop_front().unwrap_or_default();
+            }
         }
     }
 }
@@ -44,7 +56,7 @@ mod tests {
     fn expiry(mut now: Duration) -> Duration {
         let mut pauses = Pauses::default();
         pauses.next_run(Duration::ZERO, Some(DUE));
-        while !pauses.may_expire(now) || now < DUE {
+        while pauses.horizon(now) < DUE {
             now = pauses.next_run(now, Some(DUE)).unwrap();
         }
         now
@@ -62,6 +74,17 @@ mod tests {
     fn time_without_sessions_is_not_a_pause() {
         let mut pauses = Pauses::default();
         assert_eq!(pauses.next_run(Duration::ZERO, None), None);
-        assert!(pauses.may_expire(DUE));
+        assert_eq!(pauses.horizon(DUE), DUE);
+    }
+
+    #[test]
+    fn repeated_pauses_postpone_a_removal_only_three_times() {
+        let mut pauses = Pauses::default();
+        pauses.next_run(Duration::ZERO, Some(DUE));
+        for pause in 1..=3 {
+            assert!(pauses.horizon(DUE * pause) < DUE);
+        }
+        assert_eq!(pauses.next_run(DUE * 4, Some(DUE)), Some(DUE));
+        assert_eq!(pauses.horizon(DUE * 4), DUE, "later deadlines still get their grace");
     }
 }

@@ -1,14 +1,16 @@
 //! Resolves subscriptions to topics.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 
-use duramen_group::{Group, Racks, Resolution};
+use duramen_env::panics::lock;
+use duramen_group::{Group, Racks, Selector};
 use duramen_metadata::State;
 use duramen_types::{MetadataIndex, TopicId, TopicPartition};
 use regex::{Regex, RegexBuilder};
 
 use crate::limits;
+use crate::metadata::MetadataCopy;
 
 /// Compiles a pattern, which must match the whole name.
 ///
@@ -26,7 +28,7 @@ pub(super) fn compile(pattern: &str) -> Result<Regex, String> {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Topics {
     index: MetadataIndex,
-    topics: BTreeMap<Arc<str>, (TopicId, u32)>,
+    pub(super) topics: BTreeMap<Arc<str>, (TopicId, u32)>,
 }
 
 impl Topics {
@@ -44,6 +46,19 @@ impl Topics {
         self.index
     }
 
+    /// Returns the topics of a name or pattern, with their numbers of partitions.
+    pub(super) fn find(&self, selector: &Selector, patterns: &Patterns) -> BTreeMap<TopicId, u32> {
+        match selector {
+            Selector::Name(name) => self.topics.get(name).copied().into_iter().collect(),
+            Selector::Pattern(text) => {
+                // An invalid pattern was accepted by another version. It matches nothing.
+                let Some(regex) = patterns.get(text) else { return BTreeMap::new() };
+                let matching = self.topics.iter().filter(|(name, _)| regex.is_match(name));
+                matching.map(|(_, topic)| *topic).collect()
+            }
+        }
+    }
+
     /// Whether both contain the same topics, regardless of the index.
     pub(super) fn is_same_as(&self, other: &Self) -> bool {
         self.topics == other.topics
@@ -53,52 +68,33 @@ impl Topics {
 /// The compiled patterns that are in use.
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
-    compiled: BTreeMap<Arc<str>, Option<Regex>>,
+    compiled: Mutex<BTreeMap<Arc<str>, Option<Arc<Regex>>>>,
 }
 
 impl Patterns {
-    /// Resolves the subscriptions of a group.
-    pub(super) fn resolve(&mut self, topics: &Topics, group: &Group) -> Resolution {
-        let (names, patterns) = group.subscriptions();
-        let mut resolution = Resolution { index: topics.index, ..Resolution::default() };
-        for name in names {
-            let found = topics.topics.get(&name);
-            if let Some((topic, partitions)) = found {
-                resolution.partitions.insert(*topic, *partitions);
-            }
-            resolution.names.insert(name, found.map(|(topic, _)| *topic));
+    fn get(&self, pattern: &Arc<str>) -> Option<Arc<Regex>> {
+        if let Some(known) = lock(&self.compiled).get(pattern) {
+            return known.clone();
         }
-        for pattern in patterns {
-            // An invalid pattern was accepted by another version. It matches nothing.
-            let regex = self
-                .compiled
-                .entry(Arc::clone(&pattern))
-                .or_insert_with_key(|text| compile(text).ok());
-            let matched: BTreeSet<TopicId> = topics
-                .topics
-                .iter()
-                .filter(|(name, _)| regex.as_ref().is_some_and(|regex| regex.is_match(name)))
-                .map(|(_, (topic, partitions))| {
-                    resolution.partitions.insert(*topic, *partitions);
-                    *topic
-                })
-                .collect();
-            resolution.patterns.insert(pattern, matched);
+        let regex = compile(pattern).ok().map(Arc::new);
+        let mut compiled = lock(&self.compiled);
+        if compiled.len() >= limits::PATTERNS_COMPILED_MAX {
+            compiled.clear();
         }
-        if self.compiled.len() > limits::PATTERNS_COMPILED_MAX {
-            self.compiled.clear();
-        }
-        resolution
+        compiled.insert(Arc::clone(pattern), regex.clone());
+        regex
     }
 }
 
 /// Returns the racks of a group's partitions, if any member of the group has a rack.
-pub(super) fn racks(state: &State, group: &Group) -> Racks {
+pub(super) fn racks(metadata: &MetadataCopy, group: &Group) -> Racks {
     if group.members().all(|(_, member)| member.rack.is_empty()) {
         return Racks::new();
     }
     let mut racks = Racks::new();
     for topic in group.resolution().partitions.keys() {
+        // Changes of the metadata wait for one topic at most.
+        let state = metadata.state();
         let Some(topic) = state.topic_by_id(*topic) else { continue };
         for (partition, placement) in topic.partitions() {
             let nodes = placement.replicas.iter().filter_map(|replica| state.node(replica.node));

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_group::{
-    Action, Change, CommittedOffset, Committer, GroupName, Join, MemberEpoch, MemberId,
+    Action, Change, CommittedOffset, Committer, Group, GroupName, Join, MemberEpoch, MemberId,
     OffsetCommit, Outcome, Refusal, Subscription,
 };
 use duramen_types::{Term, Timestamp, TopicId, TopicPartition};
@@ -34,6 +34,8 @@ pub struct Assignment {
     pub revocation_ms: u32,
     /// The cluster's time when the member's stream was opened.
     pub opened_at: Timestamp,
+    /// When the group was active before that. Newer topics may have appeared during a downtime.
+    pub group_active_at: Option<Timestamp>,
 }
 
 /// A partition that a member reads.
@@ -92,6 +94,7 @@ pub struct GroupSession {
     at: (GroupName, MemberId),
     stream: u64,
     opened_at: Timestamp,
+    group_active_at: Option<Timestamp>,
     changes: watch::Receiver<u64>,
     /// Whether the assignment may have changed since it was last sent.
     due: bool,
@@ -122,7 +125,19 @@ impl GroupSession {
         let (stream, changes) = opened.ok_or(BrokerError::NoLeader)?;
         let local = Arc::clone(local);
         let opened_at = shard.wall();
-        Ok(Self { local, shard, term, at, stream, opened_at, changes, due: true, told: None })
+        let group_active_at = shard.state().group(&at.0).map(active_at);
+        Ok(Self {
+            local,
+            shard,
+            term,
+            at,
+            stream,
+            opened_at,
+            group_active_at,
+            changes,
+            due: true,
+            told: None,
+        })
     }
 
     /// Waits for a new assignment. The first call returns immediately.
@@ -175,7 +190,16 @@ impl GroupSession {
         let names = self.local.topic_names(topics.map(|partition| partition.topic));
         let (session_ms, revocation_ms) = (member.session_ms, member.revocation_ms);
         let (epoch, opened_at) = (found.epoch, self.opened_at);
-        Ok(Assignment { epoch, granted, revoked, names, session_ms, revocation_ms, opened_at })
+        Ok(Assignment {
+            epoch,
+            granted,
+            revoked,
+            names,
+            session_ms,
+            revocation_ms,
+            opened_at,
+            group_active_at: self.group_active_at,
+        })
     }
 
     fn created_at(&self, topic: TopicId) -> Option<Timestamp> {
@@ -239,4 +263,11 @@ async fn done(submitted: Submitted) -> Result<Done, BrokerError> {
         Outcome::Left => Done::Left,
         _ => Done::Changed,
     })
+}
+
+/// Returns a time at which the group was active. Crashed members are removed only when their
+/// sessions expire, but every commit precedes the crash, so any one commit is early enough.
+fn active_at(group: &Group) -> Timestamp {
+    let idle_since = group.idle_since();
+    group.offsets().next().map_or(idle_since, |(_, committed)| committed.at.min(idle_since))
 }

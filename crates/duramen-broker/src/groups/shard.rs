@@ -10,8 +10,8 @@ use duramen_env::Env;
 use duramen_env::panics::{lock, poisoned};
 use duramen_group::classic::Timing;
 use duramen_group::{
-    Action, Change, Command, Effect, GroupName, MemberEpoch, MemberId, Outcome, Refusal, Sessions,
-    State,
+    Action, Applied, Change, Command, Effect, Group, GroupName, MemberEpoch, MemberId, Outcome,
+    Refusal, Sessions, State,
 };
 use duramen_raft::{
     FailStop, Proposal, Proposed, RaftGroup, RestoreError, StateImage, StateMachine,
@@ -20,6 +20,7 @@ use duramen_types::{FeatureLevel, MetadataIndex, PartitionId, Term, Timestamp, T
 use tokio::sync::{Notify, watch};
 
 use super::classic::ClassicGroups;
+use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::metadata::{MetadataCopy, MetadataWriter};
@@ -74,6 +75,30 @@ struct Machine {
     fail_stop: FailStop,
 }
 
+impl Machine {
+    /// Applies a command. Readers do not wait for a slow one, because it is applied to a clone.
+    /// Only this machine changes the state, so the clone misses no change.
+    fn execute(&mut self, command: &Command) -> Applied {
+        let mut state = self.copy.state.write().unwrap_or_else(poisoned);
+        if !state.is_slow(&command.change) {
+            return state.apply(command);
+        }
+        drop(state);
+        let mut next = self.copy.state().clone();
+        let applied = next.apply(command);
+        self.replace(next);
+        applied
+    }
+
+    fn replace(&mut self, state: State) {
+        let mut current = self.copy.state.write().unwrap_or_else(poisoned);
+        let before = std::mem::replace(&mut *current, state);
+        drop(current);
+        // Freeing a full shard takes time, so this happens without the lock.
+        drop(before);
+    }
+}
+
 fn decode(state: &[u8]) -> Result<State, RestoreError> {
     State::decode(state).map_err(|source| RestoreError { source: source.into() })
 }
@@ -89,10 +114,7 @@ impl StateMachine for Machine {
                 return Bytes::new();
             }
         };
-        let applied = {
-            let mut state = self.copy.state.write().unwrap_or_else(poisoned);
-            state.apply(&command)
-        };
+        let applied = self.execute(&command);
         if !applied.effects.is_empty()
             && let Some(effects) = lock(&self.copy.effects).as_mut()
         {
@@ -106,6 +128,10 @@ impl StateMachine for Machine {
         applied.outcome.encode().into()
     }
 
+    fn is_slow(&self, command: &[u8]) -> bool {
+        Command::decode(command).is_ok_and(|command| self.copy.state().is_slow(&command.change))
+    }
+
     fn snapshot(&self) -> StateImage {
         let state = self.copy.state().clone();
         StateImage::new(move |to| state.encode_to(to))
@@ -116,12 +142,7 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self, state: &[u8]) -> Result<(), RestoreError> {
-        let state = decode(state)?;
-        let mut current = self.copy.state.write().unwrap_or_else(poisoned);
-        let before = std::mem::replace(&mut *current, state);
-        drop(current);
-        // Freeing a full shard takes time, so this happens without the lock.
-        drop(before);
+        self.replace(decode(state)?);
         Ok(())
     }
 
@@ -152,6 +173,8 @@ pub(crate) struct Shard {
     pub(super) copy: Arc<ShardCopy>,
     lead: Mutex<Option<Lead>>,
     streams_made: AtomicU64,
+    /// Limits the threads that read large groups.
+    readers: ComputeSlots,
     timing: Timing,
     /// How long a group without members and commits is kept.
     pub(super) retention: Duration,
@@ -196,6 +219,7 @@ impl Shard {
             copy,
             lead: Mutex::new(None),
             streams_made: AtomicU64::new(0),
+            readers: ComputeSlots::new(writer.env.tasks.clone(), limits::GROUP_COMPUTATIONS_MAX),
             timing: Timing { initial_delay: options.group_initial_delay },
             retention: options.group_retention,
             metadata: Arc::clone(&writer.copy),
@@ -312,6 +336,29 @@ impl Shard {
         let mut lead = lock(&self.lead);
         let lead = lead.as_mut().filter(|lead| lead.term == term)?;
         Some(look(&state, lead))
+    }
+
+    /// Reads a view of one group and its sessions without a lock, and outside the async threads if
+    /// the group is large.
+    pub(super) async fn inspect<T: Send + 'static>(
+        &self,
+        name: &GroupName,
+        read: impl FnOnce(&Group, &State, &Sessions) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        let is_slow = self.state().group(name).is_some_and(Group::is_slow_to_read);
+        let slot = if is_slow { Some(self.readers.reserve().await) } else { None };
+        let term = self.term().ok_or(BrokerError::NoLeader)?;
+        let views =
+            self.with_lead(term, |state, lead| (state.view(name), lead.sessions.view(state, name)));
+        let ((state, sessions), name) = (views.ok_or(BrokerError::NoLeader)?, name.clone());
+        let work = move || {
+            let group = state.group(&name).ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
+            Ok(read(group, &state, &sessions))
+        };
+        match slot {
+            Some(slot) => slot.run("group-inspect", work).await,
+            None => work(),
+        }
     }
 
     /// Registers a member's stream and replaces an earlier one.

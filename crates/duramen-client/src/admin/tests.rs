@@ -133,3 +133,24 @@ async fn offsets_are_requested_from_all_leaders() {
     let error = client.admin().list_offsets("t", &asked).await.unwrap_err();
     assert!(matches!(error, ClientError::UnknownPartition { .. }), "{error:?}");
 }
+
+#[tokio::test]
+async fn all_pages_of_topics_are_listed() {
+    let fake = Fake::start(1).await;
+    let names = ["a", "b", "c", "d", "e"];
+    for name in names {
+        fake.lock().create(name, 1);
+    }
+    let topics = fake.client().await.admin().list_topics().await.unwrap();
+    assert_eq!(topics.iter().map(|topic| topic.name.as_str()).collect::<Vec<_>>(), names);
+}
+
+#[tokio::test]
+async fn ensure_topic_creates_a_topic_once() {
+    let fake = Fake::start(1).await;
+    let admin = fake.client().await.admin();
+    let created = admin.ensure_topic(NewTopic::new("t").partitions(2)).await.unwrap();
+    assert_eq!(admin.ensure_topic(NewTopic::new("t").partitions(5)).await.unwrap(), created);
+    fake.lock().admin_faults.push_back(Fault::Refuse(ErrorCode::Denied));
+    assert_eq!(admin.ensure_topic(NewTopic::new("t")).await.unwrap(), created);
+}

@@ -1,6 +1,6 @@
 //! The connections to one node and their generated clients.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use duramen_env::Env;
@@ -12,12 +12,18 @@ use duramen_proto::v1::group_service_client::GroupServiceClient;
 use duramen_proto::v1::log_service_client::LogServiceClient;
 use duramen_proto::v1::queue_service_client::QueueServiceClient;
 use futures::Stream;
+use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue, Request};
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tower_service::Service;
 
+use super::pool::Pool;
 use crate::ClientError;
+use crate::failure::Failure;
+use crate::limits::SLOW_CALL_LOG_INTERVAL;
+use crate::monitor::Monitor;
 
 /// Header that contains [`ClientOptions::client_id`](crate::ClientOptions::client_id) in every
 /// call.
@@ -26,37 +32,78 @@ const CLIENT_ID: HeaderName = HeaderName::from_static("duramen-client-id");
 /// A node with four connections: one for calls and produce streams, one for fetch streams, so that
 /// unread data never delays acknowledgements, one for groups, so that producing and fetching
 /// never delay heartbeats, and one for the messages of queues, whose leases must not wait either.
+/// Fetch streams get further connections when theirs is full.
 #[derive(Debug)]
 pub(crate) struct Node {
     address: Arc<str>,
     calls: Named,
-    fetches: Named,
+    fetches: Pool<Named>,
     groups: Named,
     messages: Named,
+    /// When a slow call was last logged.
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Node {
     /// Creates the clients. Each connection is opened by its first call.
-    pub(crate) fn new(env: &Env, address: &Arc<str>, client_id: &str) -> Self {
+    pub(crate) fn new(
+        env: &Env,
+        address: &Arc<str>,
+        client_id: &str,
+        monitor: &Arc<Monitor>,
+    ) -> Self {
         let client_id = HeaderValue::from_str(client_id).ok();
-        let named = || Named { channel: Channel::new(env, address), client_id: client_id.clone() };
-        let (calls, fetches, groups, messages) = (named(), named(), named(), named());
-        Self { address: Arc::clone(address), calls, fetches, groups, messages }
+        let (env, target, monitor) = (env.clone(), Arc::clone(address), Arc::clone(monitor));
+        let named = move || Named {
+            channel: Channel::new(&env, &target),
+            client_id: client_id.clone(),
+            address: Arc::clone(&target),
+            monitor: Arc::clone(&monitor),
+        };
+        let (calls, groups, messages) = (named(), named(), named());
+        let (fetches, warned_at) = (Pool::new(named), Mutex::default());
+        Self { address: Arc::clone(address), calls, fetches, groups, messages, warned_at }
     }
 
     pub(crate) fn address(&self) -> &Arc<str> {
         &self.address
     }
 
-    /// Returns the error for a node that does not respond in time.
-    pub(crate) fn no_answer(&self) -> ClientError {
-        ClientError::Connection { address: Arc::clone(&self.address), reason: "no answer".into() }
+    /// Logs that a slow call waits for this node, unless such a call was logged recently.
+    pub(crate) fn warn_slow(&self, what: &str) {
+        let mut warned_at = self.warned_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned_at.is_none_or(|at| at.elapsed() >= SLOW_CALL_LOG_INTERVAL) {
+            *warned_at = Some(Instant::now());
+            drop(warned_at);
+            tracing::warn!(node = %self.address, "still trying to {what}");
+        }
     }
 
-    /// Returns the error for a stream that ended.
+    /// Converts a status to a failure. Reports a failed connection to the monitor.
+    pub(crate) fn failure(&self, status: &Status) -> Failure {
+        let failure = Failure::from_status(status, &self.address);
+        if let Failure::NotSent(error) | Failure::Lost(error) = &failure {
+            self.calls.monitor.report(&self.address, Err(error));
+        }
+        failure
+    }
+
+    /// Reports and returns the error for a node that does not respond in time.
+    pub(crate) fn no_answer(&self) -> ClientError {
+        self.disconnected("no answer")
+    }
+
+    /// Reports and returns the error for a stream that ended.
     pub(crate) fn stream_ended(&self) -> ClientError {
-        let reason = "the node ended the stream".into();
-        ClientError::Connection { address: Arc::clone(&self.address), reason }
+        self.disconnected("the node ended the stream")
+    }
+
+    /// Reports and returns the error for a failed connection.
+    pub(crate) fn disconnected(&self, reason: &str) -> ClientError {
+        let error =
+            ClientError::Connection { address: Arc::clone(&self.address), reason: reason.into() };
+        self.calls.monitor.report(&self.address, Err(&error));
+        error
     }
 
     pub(crate) fn admin(&self) -> AdminServiceClient<Named> {
@@ -80,15 +127,9 @@ impl Node {
         call(&mut self.calls.clone(), "/duramen.v1.LogService/ProduceStream", requests).await
     }
 
-    /// Opens a fetch stream.
-    pub(crate) async fn fetch_stream<S>(
-        &self,
-        requests: S,
-    ) -> Result<Messages<v1::FetchResponse>, Status>
-    where
-        S: Stream<Item = v1::FetchStreamRequest> + Send + Unpin + 'static,
-    {
-        call(&mut self.fetches.clone(), "/duramen.v1.LogService/FetchStream", requests).await
+    /// Returns a connection for one fetch stream. The caller keeps it until the stream ends.
+    pub(crate) fn fetch_connection(&self) -> Arc<Named> {
+        self.fetches.reserve()
     }
 
     pub(crate) fn queue(&self) -> QueueServiceClient<Named> {
@@ -108,17 +149,32 @@ impl Node {
     }
 }
 
-/// A channel that adds the client id to every call.
+/// A channel that adds the client id to every call, and reports responses to the monitor.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     channel: Channel,
     client_id: Option<HeaderValue>,
+    address: Arc<str>,
+    monitor: Arc<Monitor>,
+}
+
+impl Named {
+    /// Opens a fetch stream.
+    pub(crate) async fn fetch_stream<S>(
+        &self,
+        requests: S,
+    ) -> Result<Messages<v1::FetchResponse>, Status>
+    where
+        S: Stream<Item = v1::FetchStreamRequest> + Send + Unpin + 'static,
+    {
+        call(&mut self.clone(), "/duramen.v1.LogService/FetchStream", requests).await
+    }
 }
 
 impl Service<Request<Body>> for Named {
     type Response = <Channel as Service<Request<Body>>>::Response;
     type Error = <Channel as Service<Request<Body>>>::Error;
-    type Future = <Channel as Service<Request<Body>>>::Future;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         self.channel.poll_ready(context)
@@ -128,6 +184,8 @@ impl Service<Request<Body>> for Named {
         if let Some(client_id) = &self.client_id {
             request.headers_mut().insert(CLIENT_ID, client_id.clone());
         }
-        self.channel.call(request)
+        let (address, monitor) = (Arc::clone(&self.address), Arc::clone(&self.monitor));
+        let response = self.channel.call(request);
+        Box::pin(async move { response.await.inspect(|_| monitor.report(&address, Ok(()))) })
     }
 }

@@ -148,14 +148,14 @@ async fn read(
     pending: Arc<Pending>,
 ) {
     let failure = match node.produce_stream(ReceiverStream::new(requests)).await {
-        Err(status) => Failure::from_status(&status, node.address()),
+        Err(status) => node.failure(&status),
         Ok(mut answers) => loop {
             match answers.message().await {
                 Ok(Some(answer)) => pending.complete(answer),
                 Ok(None) => break Failure::Lost(node.stream_ended()),
                 Err(status) => {
                     // Requests may have been processed before the error, whatever its status is.
-                    let failure = Failure::from_status(&status, node.address());
+                    let failure = node.failure(&status);
                     break Failure::Lost(failure.into_error());
                 }
             }

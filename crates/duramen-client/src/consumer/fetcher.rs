@@ -13,6 +13,7 @@ use duramen_proto::v1::{self, ErrorCode, fetch_response};
 use duramen_record::{BatchError, split_batches};
 use duramen_types::Offset;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::options::OutOfRange;
@@ -98,6 +99,8 @@ struct Progress {
     /// Whether this session has queued any data.
     begun: bool,
     failures: u32,
+    /// The time of the first failure since the last successful response.
+    failing_since: Option<Instant>,
     redirects: u32,
     unknown_topic: u32,
     damaged: u32,
@@ -119,6 +122,7 @@ impl Fetcher {
             next: session.begin,
             begun: false,
             failures: 0,
+            failing_since: None,
             redirects: 0,
             unknown_topic: 0,
             damaged: 0,
@@ -129,6 +133,7 @@ impl Fetcher {
                 Stop::Other => return,
                 Stop::End => return self.slot.finish(session, None),
                 Stop::Failed(failure) => {
+                    progress.failing_since.get_or_insert_with(Instant::now);
                     let recovered = tokio::select! {
                         recovered = self.recover(&mut progress, failure) => recovered,
                         () = self.replaced(session) => return,
@@ -164,6 +169,9 @@ impl Fetcher {
         let partition = self.slot.partition();
         let address = self.cluster.route(&self.topic, partition, progress.failures);
         let node = self.cluster.node(&address);
+        if progress.failing_since.is_some_and(|since| since.elapsed() >= limits::SLOW_CALL) {
+            node.warn_slow(&format!("read {}-{partition}", self.topic.name));
+        }
         tracing::debug!(
             topic = %self.topic.name, %partition, %address, next = %progress.next, "fetching"
         );
@@ -175,7 +183,8 @@ impl Fetcher {
         if sender.try_send(start).is_err() {
             return Stop::Other;
         }
-        let opening = node.fetch_stream(ReceiverStream::new(receiver));
+        let connection = node.fetch_connection();
+        let opening = connection.fetch_stream(ReceiverStream::new(receiver));
         let timeout = self.cluster.options.request_timeout / limits::ATTEMPTS_PER_CALL;
         let opened = tokio::select! {
             opened = tokio::time::timeout(timeout, opening) => opened,
@@ -186,7 +195,7 @@ impl Fetcher {
                 let grants = Grants { sender, whole, due: 0 };
                 self.read(progress, &node, answers, grants).await
             }
-            Ok(Err(status)) => Stop::Failed(Failure::from_status(&status, node.address())),
+            Ok(Err(status)) => Stop::Failed(node.failure(&status)),
             Err(_elapsed) => Stop::Failed(Failure::Lost(node.no_answer())),
         }
     }
@@ -224,12 +233,15 @@ impl Fetcher {
             };
             match answer {
                 Ok(Some(answer)) => match self.accept(progress, answer) {
-                    Ok(wasted) => grants.due += wasted,
+                    Ok(wasted) => {
+                        grants.due += wasted;
+                        progress.failing_since = None;
+                    }
                     Err(stop) => return stop,
                 },
                 Ok(None) => return Stop::Failed(Failure::Lost(node.stream_ended())),
                 Err(status) => {
-                    return Stop::Failed(Failure::from_status(&status, node.address()));
+                    return Stop::Failed(node.failure(&status));
                 }
             }
         }
@@ -261,6 +273,8 @@ impl Fetcher {
                     });
                     let batch =
                         batch.map_err(|source| fail(self.corrupt(progress.next, source)))?;
+                    self.cluster.monitor.records_fetched.add(batch.header().record_count.into());
+                    self.cluster.monitor.bytes_fetched.add(batch.bytes().len() as u64);
                     let next = batch.header().next_offset();
                     if next <= progress.next {
                         wasted += batch.bytes().len() as u64;

@@ -60,7 +60,7 @@ impl From<Range<Timestamp>> for TimeRange {
 pub struct ConsumerOptions {
     /// The partitions to read; `None` means all.
     pub partitions: Option<Vec<PartitionId>>,
-    /// Where to start. By default, only new records are read.
+    /// Where to start. Default: the first retained record, as in a group.
     pub start: Start,
     /// Different start positions for some partitions, which are also read.
     pub starts: BTreeMap<PartitionId, Start>,
@@ -79,7 +79,7 @@ impl Default for ConsumerOptions {
     fn default() -> Self {
         Self {
             partitions: None,
-            start: Start::Last(0),
+            start: Start::First,
             starts: BTreeMap::new(),
             end: End::Never,
             times: TimeRange::default(),

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use duramen_record::Batch;
+use duramen_record::{Batch, BatchError};
 use duramen_types::{Offset, PartitionId};
 use futures::task::AtomicWaker;
 use tokio::sync::Notify;
@@ -169,7 +169,10 @@ impl Slot {
                 self.changed.notify_one();
                 let topic = Arc::clone(&topic.name);
                 let partition = self.partition;
-                Ready::Failed(ClientError::CorruptBatch { topic, partition, offset: from, source })
+                Ready::Failed(match source {
+                    BatchError::CodecDisabled { .. } => ClientError::CodecDisabled(source),
+                    _ => ClientError::CorruptBatch { topic, partition, offset: from, source },
+                })
             }
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duramen_env::SeededRandom;
 use duramen_proto::v1::ErrorCode;
-use futures::{FutureExt, StreamExt};
+use futures::FutureExt;
 
 use super::*;
 use crate::fake::{Fake, FetchFault, draw};
@@ -175,7 +175,7 @@ async fn consumer_stops_at_an_end_within_a_batch() {
 #[tokio::test]
 async fn consumer_waits_for_new_records() {
     let fake = Fake::with_topic(1, 1).await;
-    let mut consumer = consumer(&fake, ConsumerOptions::default()).await;
+    let mut consumer = consumer(&fake, ConsumerOptions::default().start(Start::Last(0))).await;
     assert!(consumer.next().now_or_never().is_none());
     fake.store(0, &["a"], Compression::None);
     assert_eq!(take(&mut consumer, 1).await, ["a"]);
@@ -459,4 +459,33 @@ async fn time_range_applies_to_records_and_batches() {
     assert_eq!(drain(&mut consumer(&fake, options.clone()).await).await, ["100", "150"]);
     let batch = consumer(&fake, options).await.next_batch().await.unwrap().unwrap();
     assert_eq!(batch.views().map(|view| view.offset.get()).collect::<Vec<_>>(), [1, 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn replay_commits_its_end_after_skipped_records() {
+    let (fake, [_, until]) = unordered_timestamps().await;
+    let options = crate::ReplayOptions { to: Start::Timestamp(until), ..Default::default() };
+    let mut replay = fake.client().await.replay("g", "x", "t", options).await.unwrap();
+    while replay.next().await.transpose().unwrap().is_some() {}
+    replay.close().await.unwrap();
+    assert_eq!(fake.lock().group("g.replay.x").committed_offset(0), Some(6));
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_follows_more_partitions_than_a_connection_has_streams() {
+    let partitions = duramen_net::limits::CONCURRENT_STREAMS_MAX + 10;
+    let fake = Fake::in_memory(1, partitions).await;
+    (0..partitions).for_each(|partition| fake.store(partition, &["a"], Compression::None));
+    let mut consumer = consumer(&fake, from_first()).await;
+    let all = take(&mut consumer, partitions as usize);
+    tokio::time::timeout(Duration::from_secs(5), all).await.expect("every partition is read");
+}
+
+#[tokio::test(start_paused = true)]
+async fn consumer_starts_at_the_first_record_by_default() {
+    let fake = Fake::in_memory(1, 1).await;
+    fake.store(0, &["old"], Compression::None);
+    let mut consumer = consumer(&fake, ConsumerOptions::default().until_high_watermark()).await;
+    assert_eq!(drain(&mut consumer).await, ["old"]);
+    consumer.close().await.unwrap();
 }

@@ -61,6 +61,8 @@ pub(crate) struct FakeGroup {
     pub(crate) silent: bool,
     /// The number of joins to reject.
     pub(crate) joins_refused: u32,
+    /// The number of reconnections of members to reject.
+    pub(crate) resumes_refused: u32,
     pub(crate) unsure_ms: u32,
     pub(crate) ids: Vec<String>,
 }
@@ -77,6 +79,7 @@ impl FakeGroup {
             commit_faults: VecDeque::new(),
             silent: false,
             joins_refused: 0,
+            resumes_refused: 0,
             unsure_ms: 0,
             ids: Vec::new(),
         }
@@ -156,6 +159,7 @@ impl State {
             revocation_ms: 60_000,
             heartbeat_ms: SESSION_MS / 3,
             stream_opened_at: None,
+            group_active_at: None,
         };
         if let Some(answers) = &member.answers {
             send(answers, member_response::Response::Assignment(assignment));
@@ -174,6 +178,10 @@ impl State {
             return Err(self.not_coordinator(coordinator));
         }
         let group = self.group(&join.group);
+        if join.epoch != 0 && group.resumes_refused > 0 {
+            group.resumes_refused -= 1;
+            return Err(error(ErrorCode::Unavailable));
+        }
         if join.epoch == 0 {
             if let Some(left) = group.joins_refused.checked_sub(1) {
                 group.joins_refused = left;

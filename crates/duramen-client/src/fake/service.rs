@@ -268,11 +268,14 @@ impl AdminService for FakeNode {
 
     async fn list_topics(
         &self,
-        _request: Request<v1::ListTopicsRequest>,
+        request: Request<v1::ListTopicsRequest>,
     ) -> Reply<v1::ListTopicsResponse> {
         self.admin(|state| {
-            let topics = state.topics.keys().filter_map(|name| state.describe(name)).collect();
-            Ok(v1::ListTopicsResponse { topics, metadata_index: state.metadata_index })
+            // Each page has at most two topics.
+            let mut names = state.topics.keys().filter(|name| **name > request.get_ref().after);
+            let topics = names.by_ref().take(2).filter_map(|name| state.describe(name)).collect();
+            let more = names.next().is_some();
+            Ok(v1::ListTopicsResponse { topics, more, metadata_index: state.metadata_index })
         })
     }
 

@@ -112,6 +112,8 @@ pub(super) struct Core {
     subscription_version: u64,
     /// When the subscription began: the local time, and the cluster's time in milliseconds.
     subscribed_at: Option<(Instant, i64)>,
+    /// When the group was active before this consumer first joined, by the cluster's time.
+    group_active_at: Option<i64>,
     /// The time and subscription version of this membership's first join request. A repeated join
     /// changes neither the session nor the subscription.
     first_join: Option<(Moment, u64)>,
@@ -122,6 +124,8 @@ pub(super) struct Core {
     /// Returned records that are unprocessed or wait for an earlier unprocessed one, in all
     /// partitions.
     pub(super) held: usize,
+    /// Whether each partition may use only a part of `unprocessed_max`.
+    pub(super) limits_partitions: bool,
     /// Whether a partition may have an abandoned record to report. Avoids a scan for each record.
     pub(super) may_have_abandoned: bool,
     /// The error to return from the next call.
@@ -162,12 +166,14 @@ impl Core {
             subscription: new.subscription,
             subscription_version: 0,
             subscribed_at: None,
+            group_active_at: None,
             first_join: None,
             commits: Commits::new(Instant::now()),
             intent: Intent::Run,
             link: None,
             lives: 0,
             held: 0,
+            limits_partitions: false,
             may_have_abandoned: false,
             failure: None,
             rejoin: false,

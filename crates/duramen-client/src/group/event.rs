@@ -53,6 +53,15 @@ pub enum GroupEvent {
         /// The record.
         offset: Offset,
     },
+    /// A handler of [`run_keyed`](crate::GroupConsumer::run_keyed) failed and will be retried.
+    HandlerFailed {
+        /// The partition.
+        partition: NamedPartition,
+        /// The record.
+        offset: Offset,
+        /// The text of the error, panic or timeout.
+        reason: String,
+    },
     /// A commit failed and will be retried.
     CommitFailed(ClientError),
     /// The coordinator is unreachable; the consumer keeps retrying. It returns no records once the

@@ -42,10 +42,23 @@ pub(super) fn random_id(random: &dyn Random) -> String {
 }
 
 impl Member {
-    /// Runs until the consumer has left the group or was dropped.
+    /// Runs until the consumer has left the group, or until `close_timeout` after it was dropped.
     pub(super) async fn run(mut self) {
-        while self.is_wanted().await {
-            self.run_once().await;
+        let shared = Arc::clone(&self.shared);
+        let limit = shared.lock().options.close_timeout;
+        let expired = async {
+            shared.dropped.notified().await;
+            tokio::time::sleep(limit).await;
+        };
+        let membership = async {
+            while self.is_wanted().await {
+                self.run_once().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = expired => {}
+            () = membership => {}
         }
         self.shared.abandon();
         self.shared.joined.notify_waiters();
@@ -161,10 +174,11 @@ impl Member {
         self.pause(wait).await;
     }
 
-    /// Waits for the given time, or until the consumer should stop.
+    /// Waits for the given time, or until the consumer's intent changes.
     async fn pause(&self, wait: std::time::Duration) {
         let until = Instant::now() + wait;
-        while self.shared.lock().intent == Intent::Run {
+        let intent = self.shared.lock().intent;
+        while intent != Intent::Ended && self.shared.lock().intent == intent {
             tokio::select! {
                 () = tokio::time::sleep_until(until) => return,
                 () = self.shared.changed.notified() => {}
@@ -185,7 +199,7 @@ impl Member {
         let opening = client.member(ReceiverStream::new(receiver));
         match tokio::time::timeout(timeout, opening).await {
             Ok(Ok(response)) => self.talk(node, response.into_inner(), requests).await,
-            Ok(Err(status)) => Stop::Failed(Failure::from_status(&status, node.address())),
+            Ok(Err(status)) => Stop::Failed(node.failure(&status)),
             Err(_elapsed) => Stop::Failed(Failure::Lost(node.no_answer())),
         }
     }
@@ -227,7 +241,7 @@ impl Member {
                     }
                 }
                 Ok(None) => return Stop::Failed(Failure::Lost(node.stream_ended())),
-                Err(status) => return Stop::Failed(Failure::from_status(&status, node.address())),
+                Err(status) => return Stop::Failed(node.failure(&status)),
             }
         }
     }

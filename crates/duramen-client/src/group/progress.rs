@@ -79,6 +79,12 @@ impl Progress {
         true
     }
 
+    /// Forgets all records that cannot be committed yet. No record may be returned afterwards.
+    pub(super) fn discard_unprocessed(&mut self) {
+        self.out.clear();
+        self.unprocessed = 0;
+    }
+
     /// Returns the first abandoned record, unless an earlier call has returned it.
     pub(super) fn take_abandoned(&mut self) -> Option<Offset> {
         let offset = self.given_up?;

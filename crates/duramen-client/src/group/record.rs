@@ -86,6 +86,12 @@ impl Ticket {
         }
     }
 
+    /// Returns the partition and its life. The caller becomes responsible for settling the record.
+    pub(super) fn into_grant(mut self) -> (TopicPartition, u64) {
+        self.explicit = false;
+        (self.key, self.life)
+    }
+
     /// The same as [`GroupRecord::is_current`].
     #[must_use]
     pub fn is_current(&self) -> bool {

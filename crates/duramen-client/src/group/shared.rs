@@ -23,6 +23,8 @@ pub(super) struct Shared {
     pub(super) changed: Notify,
     /// Notifies the caller that waits for the first assignment.
     pub(super) joined: Notify,
+    /// Starts the time limit of the member's task after the consumer was dropped.
+    pub(super) dropped: Notify,
     /// Limits the number of callers that wait for a commit.
     pub(super) commit_turns: Semaphore,
 }
@@ -35,6 +37,7 @@ impl Shared {
             waker,
             changed: Notify::new(),
             joined: Notify::new(),
+            dropped: Notify::new(),
             commit_turns: Semaphore::new(limits::COMMIT_WAITERS),
         }
     }

@@ -12,8 +12,10 @@ use crate::fake::Fake;
 use crate::fake::groups::{CommitFault, Seen};
 use crate::{Compression, ErrorKind, OutOfRange};
 
+mod closing;
 mod faults;
 mod handlers;
+mod keyed;
 mod positions;
 
 const P0: PartitionId = PartitionId::new(0);
@@ -407,11 +409,11 @@ async fn replaced_static_member_waits_before_it_joins_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn dropped_consumer_sends_nothing() {
+async fn aborted_consumer_sends_nothing() {
     let fake = fake(1, &[0]).await;
     let mut consumer = consumer(&fake, GroupOptions::default().explicit()).await;
     let record = next(&mut consumer).await;
-    drop(consumer);
+    consumer.abort();
     record.done();
     assert!(!record.is_current());
     tokio::time::sleep(MOMENT).await;

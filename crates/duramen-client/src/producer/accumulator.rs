@@ -14,6 +14,7 @@ use super::end_of;
 use super::options::ProducerOptions;
 use super::sealed::{Permits, Taken};
 use crate::ClientError;
+use crate::monitor::Monitor;
 
 /// A batch that is being filled or is full.
 #[derive(Debug)]
@@ -27,10 +28,10 @@ pub(super) struct Open {
 
 impl Open {
     /// Creates an empty batch with capacity for `bytes`.
-    fn new(options: &ProducerOptions, bytes: usize) -> Self {
+    fn new(options: &ProducerOptions, bytes: usize, monitor: &Arc<Monitor>) -> Self {
         Self {
             builder: BatchBuilder::with_capacity(options.compression, bytes),
-            completer: Completer::default(),
+            completer: Completer::new(monitor),
             permits: Permits::default(),
             since: Instant::now(),
         }
@@ -69,9 +70,21 @@ pub(super) struct Accumulator {
     batches: u64,
     /// Size of the last closed batch. The next batch starts with this capacity.
     last_bytes: usize,
+    /// The number of the last batch that must not linger.
+    urgent: Option<u64>,
+    monitor: Arc<Monitor>,
 }
 
 impl Accumulator {
+    pub(super) fn new(monitor: &Arc<Monitor>) -> Self {
+        Self { monitor: Arc::clone(monitor), ..Self::default() }
+    }
+
+    /// Makes the open batch due. It accepts further records until the worker takes it.
+    pub(super) fn end_linger(&mut self) {
+        self.urgent = Some(self.batches);
+    }
+
     /// Appends a record of at most `bytes` to the open batch, or to a new one if it does not fit.
     pub(super) fn append<'h>(
         &mut self,
@@ -89,13 +102,14 @@ impl Accumulator {
         if self.open.is_none() {
             wake = true;
         }
-        let open = self.open.get_or_insert_with(|| Open::new(options, self.last_bytes));
+        let open =
+            self.open.get_or_insert_with(|| Open::new(options, self.last_bytes, &self.monitor));
         let index = match open.builder.append(record, headers.clone()) {
             Ok(index) => index,
             // The timestamp is too far from the batch's first one, so start a new batch.
             Err(_) if !open.builder.is_empty() => {
                 self.last_bytes = open.builder.size_bytes();
-                let fresh = Open::new(options, self.last_bytes);
+                let fresh = Open::new(options, self.last_bytes, &self.monitor);
                 self.full.push_back(std::mem::replace(open, fresh));
                 wake = true;
                 open.builder.append(record, headers)?
@@ -103,6 +117,7 @@ impl Accumulator {
             Err(error) => return Err(error.into()),
         };
         open.permits.absorb(taken);
+        self.monitor.records_sent.add(1);
         let delivery = Delivery {
             outcome: Arc::clone(open.completer.outcome()),
             partition,
@@ -134,7 +149,7 @@ impl Accumulator {
             return NextBatch::Nothing;
         };
         let at = end_of(since, linger);
-        if at > now {
+        if at > now && self.urgent != Some(self.batches) {
             return NextBatch::At(at);
         }
         self.close_if(|_| true).map_or(NextBatch::Nothing, |open| NextBatch::Batch(Box::new(open)))

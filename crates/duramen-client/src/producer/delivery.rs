@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -10,6 +10,7 @@ use duramen_types::{Offset, PartitionId, Term, Timestamp};
 use tokio::sync::Notify;
 
 use crate::ClientError;
+use crate::monitor::Monitor;
 
 /// Where a record was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,14 +97,26 @@ impl Outcome {
 pub(super) struct Completer {
     outcome: Arc<Outcome>,
     pub(super) is_sent: bool,
+    monitor: Arc<Monitor>,
 }
 
 impl Completer {
+    pub(super) fn new(monitor: &Arc<Monitor>) -> Self {
+        Self { outcome: Arc::default(), is_sent: false, monitor: Arc::clone(monitor) }
+    }
+
     pub(super) const fn outcome(&self) -> &Arc<Outcome> {
         &self.outcome
     }
 
     pub(super) fn complete(self, result: Result<BatchAck, ClientError>) {
+        self.resolve(result);
+    }
+
+    fn resolve(&self, result: Result<BatchAck, ClientError>) {
+        let Monitor { records_delivered, records_failed, .. } = &*self.monitor;
+        let counter = if result.is_ok() { records_delivered } else { records_failed };
+        counter.add(self.outcome.records.load(Ordering::Relaxed).into());
         self.outcome.resolve(result);
     }
 }
@@ -117,7 +130,7 @@ impl Drop for Completer {
         if self.is_sent {
             error = ClientError::UnknownOutcome { what: "deliver", source: Some(Arc::new(error)) };
         }
-        self.outcome.resolve(Err(error));
+        self.resolve(Err(error));
     }
 }
 

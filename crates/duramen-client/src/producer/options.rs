@@ -7,7 +7,7 @@ use bytes::Bytes;
 use duramen_record::Compression;
 use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-use crate::{ClientError, RecordHeader, limits};
+use crate::{ClientError, RecordHeader, TopicDescription, limits};
 
 /// Options of a [`Producer`](super::Producer).
 #[derive(Clone, Debug)]
@@ -21,7 +21,7 @@ pub struct ProducerOptions {
     /// Maximum size of a record. A record that is larger than `batch_bytes` is sent alone. The
     /// topic's `max.message.bytes` must allow it, too. Default 1 MiB, at most 16 MiB.
     pub record_bytes_max: usize,
-    /// Compression of batches. Default: none.
+    /// Compression of batches. Default: none. Zstd needs the feature `zstd`.
     pub compression: Compression,
     /// Maximum size of undelivered records. Beyond that, `send` waits. Default 32 MiB.
     pub in_flight_bytes: usize,
@@ -69,10 +69,25 @@ impl Default for ProducerOptions {
 }
 
 impl ProducerOptions {
+    /// Returns options for copying records of any size into a topic. Batches are small enough for
+    /// the topic, so that only a single record can be too large.
+    #[must_use]
+    pub fn for_copy(target: &TopicDescription) -> Self {
+        let limit = target.config.iter().find(|entry| entry.name == "max.message.bytes");
+        let limit = limit.and_then(|entry| entry.value.parse().ok()).unwrap_or(usize::MAX);
+        Self {
+            batch_bytes: limits::BATCH_BYTES.min(limit),
+            record_bytes_max: limits::BATCH_BYTES_LIMIT,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn validate(&self) -> Result<(), ClientError> {
         let check = |ok: bool, option, rule| {
             if ok { Ok(()) } else { Err(ClientError::InvalidOption { option, rule }) }
         };
+        let rule = "needs the codec's feature of duramen-client: `gzip`, `lz4`, `snappy` or `zstd`";
+        check(self.compression.is_writable(), "compression", rule)?;
         let sizes = 1..=limits::BATCH_BYTES_LIMIT;
         check(sizes.contains(&self.batch_bytes), "batch_bytes", "from 1 to 16 MiB")?;
         check(sizes.contains(&self.record_bytes_max), "record_bytes_max", "from 1 to 16 MiB")?;

@@ -20,6 +20,12 @@ pub(super) struct Taken<'a> {
 }
 
 impl<'a> Taken<'a> {
+    /// Returns `None` if there is not enough capacity.
+    pub(super) fn try_take(room: &'a Arc<Semaphore>, bytes: usize) -> Option<Self> {
+        room.try_acquire_many(u32::try_from(bytes).ok()?).ok()?.forget();
+        Some(Self { room, bytes })
+    }
+
     /// Waits until there is enough capacity.
     pub(super) async fn take(room: &'a Arc<Semaphore>, bytes: usize) -> Self {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);

@@ -2,6 +2,7 @@
 
 mod closing;
 mod requests;
+mod sending;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

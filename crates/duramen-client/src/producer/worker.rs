@@ -195,8 +195,11 @@ impl Worker {
             return;
         }
         self.requests += 1;
+        let monitor = &self.shared.cluster.monitor;
+        monitor.produce_retries.add(first.request.is_some().into());
         let is_alone = batches.len() == 1;
         for batch in &mut batches {
+            monitor.bytes_sent.add(batch.bytes.len() as u64);
             batch.mark_sent(self.requests);
             batch.alone |= is_alone;
         }
@@ -263,6 +266,7 @@ impl Worker {
     /// waiting. If another node has become the leader, the old one may be frozen, so the producer
     /// switches.
     async fn on_silence(&mut self) {
+        // Without a stream, the window has only expired requests, which `run` handles first.
         let Some(stream) = self.stream.clone() else { return };
         let cluster = Arc::clone(&self.shared.cluster);
         let asking = cluster.is_led_elsewhere(&self.shared.topic, self.partition, stream.address());
@@ -272,9 +276,8 @@ impl Worker {
             tracing::debug!(partition = %self.partition, ?asked, "no answer; waiting on");
             return;
         }
-        let address = Arc::clone(stream.address());
-        let reason: Arc<str> = "no answer, and another node leads now".into();
-        let failure = Failure::Lost(ClientError::Connection { address, reason });
+        let node = cluster.node(stream.address());
+        let failure = Failure::Lost(node.disconnected("no answer, and another node leads now"));
         let mut failed = Vec::with_capacity(self.window.len());
         while let Some(mut next) = self.window.pop_front() {
             match next.answer.try_recv() {
@@ -478,7 +481,10 @@ fn payload(batches: &[Sealed]) -> Bytes {
 async fn front_answer(window: &mut VecDeque<InFlight>) -> Answer {
     let Some(front) = window.front_mut() else { return std::future::pending().await };
     let lost = |reason: &str| {
-        Err(Failure::Lost(ClientError::Connection { address: "".into(), reason: reason.into() }))
+        Err(Failure::Lost(ClientError::Connection {
+            address: "the leader".into(),
+            reason: reason.into(),
+        }))
     };
     match tokio::time::timeout_at(front.until, &mut front.answer).await {
         Ok(Ok(answer)) => answer,

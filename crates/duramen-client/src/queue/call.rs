@@ -127,6 +127,9 @@ impl Queue {
             if now >= deadline {
                 patience *= 2;
             }
+            if failures > 0 && now >= attempts.slow_at() {
+                node.warn_slow(attempts.what());
+            }
             failures += 1;
             self.cluster.prefer_other_than(node.address());
             attempts.again(failure, self.cluster.random()).await?;

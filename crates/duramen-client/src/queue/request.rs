@@ -58,6 +58,9 @@ pub(crate) async fn request(
             let source = Some(Arc::new(failure.into_error()));
             return Err(ClientError::UnknownOutcome { what: "the request", source });
         }
+        if Instant::now() >= attempts.slow_at() {
+            node.warn_slow(attempts.what());
+        }
         attempts.again(failure, cluster.random()).await?;
     }
 }

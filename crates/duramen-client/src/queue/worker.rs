@@ -1,7 +1,5 @@
 //! A worker: the task that makes the calls and runs the handlers that `Held` decides on.
 
-use std::any::Any;
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +15,8 @@ use super::call::Answer;
 use super::held::{Held, Run};
 use super::unsent::{Kind, LaneId};
 use super::{Message, Queue, ReceiveOptions, SettleResult, Settled, WorkCounts, WorkOptions};
+use crate::handler::{HandlerError, error_text, panic_text};
 use crate::{ClientError, limits};
-
-/// The error of a handler. The message is retried, and keeps the error's text.
-pub type HandlerError = Box<dyn Error + Send + Sync>;
 
 /// A running worker. Dropping it cancels its handlers and leaves its messages leased, as a crash
 /// does. Call [`stop`](Self::stop) instead.
@@ -299,16 +295,4 @@ async fn settle(queue: Queue, lane: LaneId, settlements: Vec<v1::Settlement>) ->
             }
         }
     }
-}
-
-/// Describes an error and its causes on one line.
-fn error_text(error: &(dyn Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |&error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-}
-
-fn panic_text(panic: &(dyn Any + Send)) -> String {
-    let formatted = panic.downcast_ref::<String>().map(String::as_str);
-    let text = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("the handler panicked: {}", text.unwrap_or("no message"))
 }

@@ -161,6 +161,12 @@ impl DiskFile for RealFile {
         self.0.set_len(len)
     }
 
+    #[cfg(not(feature = "server"))]
+    fn map(&self, _: u64) -> io::Result<Bytes> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "memory maps need the feature `server`"))
+    }
+
+    #[cfg(feature = "server")]
     fn map(&self, len: u64) -> io::Result<Bytes> {
         if self.len()? < len {
             return Err(io::Error::from(io::ErrorKind::InvalidInput));

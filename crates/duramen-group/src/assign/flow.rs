@@ -10,8 +10,15 @@
 //! while this balances the loads, and after that between loads that differ by one while this saves
 //! moves. A cheapest path between two members leaves no cycle that saves moves (successive shortest
 //! paths). At the end, no improving cycle exists, so the flow has minimum cost (Klein 1967).
+//!
+//! If the search uses up its steps, direct moves between two subscribers finish the balancing.
+//! A topic here stands for all topics with the same subscribers.
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
+
+/// Passes of direct moves over all topics. Later passes would move very little.
+const LEVEL_PASSES: usize = 32;
 
 /// The edge between a topic and one of its subscribers.
 #[derive(Clone, Copy, Debug)]
@@ -50,6 +57,8 @@ pub(super) struct Flow {
     /// The number of partitions that were taken from their previous owner. While it is zero, no
     /// step can save a move.
     taken: usize,
+    /// The remaining steps of the search.
+    steps: usize,
     search: Search,
 }
 
@@ -75,7 +84,7 @@ enum Aim {
 }
 
 impl Flow {
-    pub(super) fn new(members: usize) -> Self {
+    pub(super) fn new(members: usize, steps: usize) -> Self {
         Self {
             arcs: Vec::new(),
             of_topic: Vec::new(),
@@ -83,6 +92,7 @@ impl Flow {
             load: vec![0; members],
             unowned: Vec::new(),
             taken: 0,
+            steps,
             search: Search::default(),
         }
     }
@@ -120,7 +130,13 @@ impl Flow {
     pub(super) fn solve(&mut self) {
         self.place_unowned();
         self.improve(Aim::Even);
-        if self.taken > 0 {
+        if self.steps == 0 {
+            for _ in 0..LEVEL_PASSES {
+                if (0..self.of_topic.len()).map(|topic| self.level(topic)).sum::<usize>() == 0 {
+                    break;
+                }
+            }
+        } else if self.taken > 0 {
             self.improve(Aim::Stay);
         }
     }
@@ -130,14 +146,40 @@ impl Flow {
         let mut order: Vec<usize> = (0..self.of_topic.len()).collect();
         order.sort_by_key(|topic| self.of_topic.get(*topic).map(Vec::len));
         for topic in order {
+            let mut takers: BinaryHeap<_> = self.loads(topic).map(Reverse).collect();
             for _ in 0..self.unowned.get(topic).copied().unwrap_or(0) {
-                let arcs = self.of_topic.get(topic).into_iter().flatten().copied();
-                let load = |arc: &usize| Some(*self.load.get(self.arcs.get(*arc)?.member)?);
-                if let Some(arc) = arcs.min_by_key(load) {
-                    self.shift(arc, 1);
-                }
+                let Some(Reverse((load, arc))) = takers.pop() else { break };
+                self.shift(arc, 1);
+                takers.push(Reverse((load + 1, arc)));
             }
         }
+    }
+
+    /// Returns the load and the edge of each subscriber of a topic.
+    fn loads(&self, topic: usize) -> impl Iterator<Item = (usize, usize)> {
+        let arcs = self.of_topic.get(topic).into_iter().flatten();
+        arcs.filter_map(|arc| Some((*self.load.get(self.arcs.get(*arc)?.member)?, *arc)))
+    }
+
+    /// Moves partitions of a topic from the highest to the lowest loads. Returns their number.
+    fn level(&mut self, topic: usize) -> usize {
+        let mut givers: BinaryHeap<_> = self.loads(topic).collect();
+        let mut takers: BinaryHeap<_> = givers.iter().copied().map(Reverse).collect();
+        let mut moved = 0;
+        // A member's entry in the other heap becomes outdated, but the loop ends before using it.
+        while let (Some((high, give)), Some(&Reverse((low, take)))) = (givers.pop(), takers.peek())
+            && high >= low + 2
+        {
+            if self.arcs.get(give).is_some_and(|arc| arc.now > 0) {
+                self.shift(give, -1);
+                self.shift(take, 1);
+                givers.push((high - 1, give));
+                takers.pop();
+                takers.push(Reverse((low + 1, take)));
+                moved += 1;
+            }
+        }
+        moved
     }
 
     /// Moves partitions until no path serves the goal. This terminates, because each path reduces
@@ -147,13 +189,13 @@ impl Flow {
         while improved {
             improved = false;
             let mut order: Vec<usize> = (0..self.load.len()).collect();
-            order.sort_by_key(|member| std::cmp::Reverse(self.load.get(*member).copied()));
+            order.sort_by_key(|member| Reverse(self.load.get(*member).copied()));
             let mut hopeless = vec![false; order.len()];
             for from in order {
                 if hopeless.get(from) == Some(&true) {
                     continue;
                 }
-                while self.improve_from(from, aim) {
+                while self.steps > 0 && self.improve_from(from, aim) {
                     improved = true;
                 }
                 if aim == Aim::Even {
@@ -201,13 +243,15 @@ impl Flow {
     /// path to any such member can exist.
     fn search_from(&mut self, from: usize, low: usize) {
         let cheapest = self.cheapest_from(from);
-        let Self { arcs, of_topic, of_member, load, search, .. } = self;
+        let Self { arcs, of_topic, of_member, load, search, steps, .. } = self;
+        *steps = steps.saturating_sub(of_member.len() + of_topic.len());
         search.reset(of_member.len(), of_topic.len());
         search.from = Some(from);
         search.reach(from, 0, usize::MAX);
         while let Some(member) = search.queue.pop_front() {
             let Some(cost) = search.leave(member) else { continue };
             for give in of_member.get(member).into_iter().flatten() {
+                *steps = steps.saturating_sub(1);
                 let Some(arc) = arcs.get(*give).filter(|arc| arc.now > 0) else { continue };
                 let cost = cost + arc.cost_of_giving();
                 let (Some(known), Some(given)) =
@@ -220,6 +264,7 @@ impl Flow {
                 }
                 (*known, *given) = (Some(cost), *give);
                 for take in of_topic.get(arc.topic).into_iter().flatten() {
+                    *steps = steps.saturating_sub(1);
                     let Some(arc) = arcs.get(*take) else { continue };
                     search.reach(arc.member, cost + arc.cost_of_taking(), *take);
                     let is_low = load.get(arc.member).is_some_and(|load| *load <= low);
@@ -312,5 +357,22 @@ impl Search {
             *queued = true;
             self.queue.push_back(member);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loads_are_balanced_after_the_search_has_used_its_steps() {
+        let mut flow = Flow::new(4, 1);
+        flow.add_topic([(0, 30), (1, 0), (2, 0)].into_iter(), 0);
+        flow.add_topic([(0, 10), (3, 0)].into_iter(), 0);
+        flow.improve(Aim::Even);
+        assert_eq!(flow.load[0], 39, "one search moves one partition");
+        flow.solve();
+        assert!(flow.load.iter().all(|load| (9..=11).contains(load)), "{:?}", flow.load);
+        assert_eq!([0, 1].map(|topic| flow.counts(topic).sum::<usize>()), [30, 10]);
     }
 }

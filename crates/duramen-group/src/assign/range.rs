@@ -1,5 +1,6 @@
 //! Assigns ranges of adjacent partitions, with the same numbers in all topics for each member.
 
+use super::classes::classes;
 use super::{AssignInput, Assignment, Assignor, Racks};
 
 /// Assigns a range of a topic's partitions to each subscriber, ordered by instance id and member
@@ -29,15 +30,19 @@ impl Assignor for Range {
                 *rank = at;
             }
         }
-        for (topic, mut readers) in input.readers() {
-            readers.sort_unstable_by_key(|place| ranks.get(*place).copied());
-            let mut partitions = input.partitions_of(topic);
-            let count = input.partitions.get(&topic).copied().unwrap_or(0) as usize;
-            let (base, rest) = (count / readers.len().max(1), count % readers.len().max(1));
-            for (at, place) in readers.iter().enumerate() {
-                let size = base + usize::from(at < rest);
-                if let Some(given) = given.get_mut(*place) {
-                    given.extend(partitions.by_ref().take(size));
+        let (classes, mut patterns) = classes(input);
+        for (readers, topics) in classes {
+            let mut readers = patterns.sample(&readers, usize::MAX);
+            readers.sort_by_key(|place| ranks.get(*place).copied());
+            for topic in topics {
+                let mut partitions = input.partitions_of(topic);
+                let count = input.partitions.get(&topic).copied().unwrap_or(0) as usize;
+                let (base, rest) = (count / readers.len().max(1), count % readers.len().max(1));
+                for (at, place) in readers.iter().enumerate().take(count) {
+                    let size = base + usize::from(at < rest);
+                    if let Some(given) = given.get_mut(*place) {
+                        given.extend(partitions.by_ref().take(size));
+                    }
                 }
             }
         }

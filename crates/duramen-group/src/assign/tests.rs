@@ -39,13 +39,19 @@ impl Case {
     fn with<T>(&self, run: impl FnOnce(&AssignInput<'_>) -> T) -> T {
         let ids: Vec<MemberId> = (0..self.members.len()).map(id).collect();
         let racks: Vec<String> = (0..3).map(|rack| format!("r{rack}")).collect();
+        // Members in rack 0 use names, those in rack 1 a pattern, and the others both.
+        let sets = self.members.iter().map(|(topics, rack)| {
+            (format!("{topics:?}"), topics.iter().copied().map(topic).collect(), *rack)
+        });
+        let sets: Vec<(String, BTreeSet<TopicId>, u8)> = sets.collect();
         let members = ids
             .iter()
-            .zip(&self.members)
-            .map(|(id, (topics, rack))| {
-                let topics = Arc::new(topics.iter().map(|number| topic(*number)).collect());
+            .zip(&sets)
+            .map(|(id, (text, topics, rack))| {
+                let named = if *rack == 1 { BTreeSet::new() } else { topics.clone() };
+                let pattern = (*rack > 0).then_some((text.as_str(), topics));
                 let rack = &racks[usize::from(*rack)];
-                (id, MemberInput { instance: None, rack, topics })
+                (id, MemberInput { instance: None, rack, named, pattern })
             })
             .collect();
         let numbered = (0..).map(topic).zip(self.topics.iter().copied());

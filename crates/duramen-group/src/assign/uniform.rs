@@ -1,10 +1,12 @@
 //! The default assignor: optimizes balance first, then movement, then racks.
 
-use duramen_types::TopicPartition;
+use duramen_types::TopicId;
 
+use super::classes::{Classes, Patterns, classes};
 use super::deal::{deal, keep};
 use super::flow::Flow;
 use super::{AssignInput, Assignment, Assignor, Racks};
+use crate::limits::{ASSIGN_EDGES_MAX, ASSIGN_STEPS_MAX};
 
 /// Distributes all partitions evenly and moves as few as possible.
 ///
@@ -15,6 +17,9 @@ use super::{AssignInput, Assignment, Assignor, Racks};
 ///    them.
 /// 3. *Racks.* Each partition that has to move goes to a member in the same rack as a replica, if
 ///    one still needs partitions. No partition moves only because of racks.
+///
+/// Time and memory are limited, so the first two goals are only approximated in very large groups
+/// whose members read different topics.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UniformSticky;
 
@@ -24,12 +29,13 @@ impl Assignor for UniformSticky {
     }
 
     fn assign(&self, input: &AssignInput<'_>, racks: &Racks) -> Assignment {
-        let mut topics = input.members.values().map(|member| &member.topics);
-        let first = topics.next();
-        if first.is_none_or(|first| topics.all(|other| other == first)) {
-            assign_equals(input, racks)
+        let (classes, patterns) = classes(input);
+        if classes.keys().all(|readers| patterns.count(readers) == input.members.len()) {
+            let mut topics: Vec<_> = classes.into_values().flatten().collect();
+            topics.sort_unstable();
+            assign_equals(input, &topics, racks)
         } else {
-            assign_unequals(input, racks)
+            assign_unequals(input, &classes, patterns, racks)
         }
     }
 }
@@ -37,17 +43,15 @@ impl Assignor for UniformSticky {
 /// Handles groups in which all members read the same topics. All members get the same number of
 /// partitions. If there is a remainder, the members that already have most get one more. Each
 /// member then keeps as many partitions as possible.
-fn assign_equals(input: &AssignInput<'_>, racks: &Racks) -> Assignment {
+fn assign_equals(input: &AssignInput<'_>, topics: &[TopicId], racks: &Racks) -> Assignment {
     let members = input.members.len();
     let places = input.places();
-    let topics = input.members.values().next().map(|member| &member.topics);
-    let all = topics.into_iter().flat_map(|topics| topics.iter());
     let mut has = vec![Vec::new(); members];
     let mut pool = Vec::new();
     let mut count = 0_usize;
-    for partition in all.flat_map(|topic| input.partitions_of(*topic)) {
+    for partition in topics.iter().flat_map(|topic| input.partitions_of(*topic)) {
         count += 1;
-        let owner = input.owner(partition).and_then(|owner| places.get(owner));
+        let owner = input.current.get(&partition).and_then(|owner| places.get(owner));
         match owner.and_then(|place| has.get_mut(*place)) {
             Some(has) => has.push(partition),
             None => pool.push(partition),
@@ -78,34 +82,39 @@ fn assign_equals(input: &AssignInput<'_>, racks: &Racks) -> Assignment {
 }
 
 /// Handles groups in which members read different topics. `Flow` computes how many partitions of
-/// each topic each member gets. The partitions are then chosen topic by topic, as above.
-fn assign_unequals(input: &AssignInput<'_>, racks: &Racks) -> Assignment {
+/// each class of topics each member gets. The partitions are then chosen class by class, as above.
+fn assign_unequals(
+    input: &AssignInput<'_>,
+    classes: &Classes,
+    mut patterns: Patterns,
+    racks: &Racks,
+) -> Assignment {
     let places = input.places();
-    let readers = input.readers();
-    let mut flow = Flow::new(input.members.len());
-    let mut owned: Vec<Vec<Vec<TopicPartition>>> = Vec::with_capacity(readers.len());
-    let mut pools = Vec::with_capacity(readers.len());
-    for (topic, members) in &readers {
-        let mut has = vec![Vec::new(); members.len()];
-        let mut pool = Vec::new();
-        for partition in input.partitions_of(*topic) {
-            let place = input.owner(partition).and_then(|owner| places.get(owner));
-            let at = place.and_then(|place| members.binary_search(place).ok());
-            match at.and_then(|at| has.get_mut(at)) {
-                Some(has) => has.push(partition),
-                None => pool.push(partition),
-            }
+    let edges: usize = classes.keys().map(|readers| patterns.count(readers)).sum();
+    let mut flow = Flow::new(input.members.len(), ASSIGN_STEPS_MAX);
+    let mut before = Vec::with_capacity(classes.len());
+    for (readers, topics) in classes {
+        let partitions = topics.iter().flat_map(|topic| input.partitions_of(*topic));
+        let owner = |partition| input.owner(partition).and_then(|owner| places.get(owner));
+        let owners: Vec<_> = partitions.map(|partition| (partition, owner(partition))).collect();
+        // Two candidates per partition leave enough choice to balance the loads.
+        let wanted = if edges > ASSIGN_EDGES_MAX { 2 * owners.len() } else { usize::MAX };
+        let mut members = patterns.sample(readers, wanted);
+        members.extend(owners.iter().filter_map(|(_, owner)| *owner));
+        members.sort_unstable();
+        members.dedup();
+        let (mut has, mut pool) = (vec![Vec::new(); members.len()], Vec::new());
+        for (partition, owner) in owners {
+            let at = owner.and_then(|place| members.binary_search(place).ok());
+            at.and_then(|at| has.get_mut(at)).unwrap_or(&mut pool).push(partition);
         }
-        let homes = has.iter().map(Vec::len);
-        flow.add_topic(members.iter().copied().zip(homes), pool.len());
-        owned.push(has);
-        pools.push(pool);
+        flow.add_topic(members.iter().copied().zip(has.iter().map(Vec::len)), pool.len());
+        before.push((members, has, pool));
     }
     flow.solve();
     let mut given = vec![Vec::new(); input.members.len()];
     let all_racks: Vec<&str> = input.members.values().map(|member| member.rack).collect();
-    let topics = readers.values().zip(owned).zip(pools).enumerate();
-    for (topic, ((members, owned), mut pool)) in topics {
+    for (topic, (members, owned, mut pool)) in before.into_iter().enumerate() {
         let (mut wants, mut kept_here, mut racks_here) = (Vec::new(), Vec::new(), Vec::new());
         for ((place, has), quota) in members.iter().zip(owned).zip(flow.counts(topic)) {
             let rack = all_racks.get(*place).copied().unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Handles requests to join a classic group.
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -175,6 +176,20 @@ impl Rebalance {
             ClassicPhase::Empty | ClassicPhase::Joining => {}
         }
         Ok(())
+    }
+
+    /// Chooses the assignor that most members prefer among those that all members support.
+    pub(super) fn choose_protocol(&self) -> Arc<str> {
+        let is_common = |name: &str| self.members.values().all(|it| it.protocol(name).is_some());
+        let mut votes: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
+        for member in self.members.values() {
+            let mut names = member.protocols.iter().map(|protocol| &protocol.name);
+            if let Some(name) = names.find(|name| is_common(name)) {
+                *votes.entry(name).or_default() += 1;
+            }
+        }
+        let chosen = votes.into_iter().max_by_key(|(_, votes)| *votes);
+        chosen.map(|(name, _)| Arc::clone(name)).unwrap_or_default()
     }
 }
 

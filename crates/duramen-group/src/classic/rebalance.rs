@@ -77,6 +77,8 @@ pub struct Rebalance {
     pub(super) is_moving: bool,
     /// Members that have not requested their assignment by this time are removed.
     sync_until: Duration,
+    /// Later deadlines remove no members; see [`Self::set_horizon`].
+    horizon: Duration,
     stores: Stores,
     /// The store request with the assignments for which members are waiting.
     awaited_store: Option<u64>,
@@ -110,6 +112,7 @@ impl Rebalance {
             window: Window::default(),
             is_moving: false,
             sync_until: Duration::MAX,
+            horizon: Duration::MAX,
             stores: Stores::after(stored.number),
             awaited_store: None,
             held_answers: Vec::new(),
@@ -319,13 +322,19 @@ impl Rebalance {
         }
     }
 
+    /// Suspends the members' deadlines after this time, because their requests may be unread.
+    pub const fn set_horizon(&mut self, horizon: Duration) {
+        self.horizon = horizon;
+    }
+
     /// Removes expired members, and completes the join phase if it is over.
     #[must_use]
     pub fn settle(&mut self, now: Duration) -> Vec<Effect> {
-        self.invited.retain(|_, expires| *expires > now);
-        let is_late = self.phase == ClassicPhase::Syncing && now >= self.sync_until;
+        let horizon = now.min(self.horizon);
+        self.invited.retain(|_, expires| *expires > horizon);
+        let is_late = self.phase == ClassicPhase::Syncing && horizon >= self.sync_until;
         let gone = |member: &ClassicMember| {
-            !member.is_waiting() && (member.expires <= now || (is_late && !member.has_synced))
+            !member.is_waiting() && (member.expires <= horizon || (is_late && !member.has_synced))
         };
         let silent = self.members.iter().filter(|(_, member)| gone(member));
         for id in silent.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
@@ -367,7 +376,8 @@ impl Rebalance {
         }
         if !self.window.is_first {
             let have_joined = self.members.values().all(|member| member.joining.is_some());
-            return now >= self.window.until || (have_joined && self.invited.is_empty());
+            return now.min(self.horizon) >= self.window.until
+                || (have_joined && self.invited.is_empty());
         }
         if now < self.window.until {
             return false;
@@ -443,20 +453,6 @@ impl Rebalance {
             members: if is_leader { self.members.iter().map(member).collect() } else { vec![] },
             skips_assignment,
         }
-    }
-
-    /// Chooses the assignor that most members prefer among those that all members support.
-    pub(super) fn choose_protocol(&self) -> Arc<str> {
-        let is_common = |name: &str| self.members.values().all(|it| it.protocol(name).is_some());
-        let mut votes: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
-        for member in self.members.values() {
-            let mut names = member.protocols.iter().map(|protocol| &protocol.name);
-            if let Some(name) = names.find(|name| is_common(name)) {
-                *votes.entry(name).or_default() += 1;
-            }
-        }
-        let chosen = votes.into_iter().max_by_key(|(_, votes)| *votes);
-        chosen.map(|(name, _)| Arc::clone(name)).unwrap_or_default()
     }
 
     /// Asks the caller to replicate the current generation. Returns the number of the request.

@@ -20,7 +20,7 @@ struct Said {
 fn ask(log: &Log, sessions: Option<(&Sessions, Duration)>) -> Said {
     let bounds = |_| {
         let (log_start, high_watermark) = (Offset::new(10), Offset::new(20));
-        Some(PartitionBounds { log_start, high_watermark })
+        Some(PartitionBounds { log_start, high_watermark, appended_at: None })
     };
     let now = Timestamp::from_millis(1_000);
     let explainer = Explainer { state: &log.state, sessions, now, bounds: &bounds };
@@ -167,4 +167,34 @@ fn reasons_contain_the_names_of_topics() {
     assert_eq!(reason.named(&names).to_string(), said);
     let said = format!("{topic} reads {topic}-3 but has never committed");
     assert_eq!(reason.to_string(), said);
+}
+
+#[test]
+fn member_with_lag_and_without_commits_is_named() {
+    let mut log = one_reader();
+    let explain = |log: &Log, end, appended_ms| {
+        let appended_at = Some(Timestamp::from_millis(appended_ms));
+        let bounds = |_| {
+            Some(PartitionBounds {
+                log_start: Offset::ZERO,
+                high_watermark: Offset::new(end),
+                appended_at,
+            })
+        };
+        let now = Timestamp::from_millis(60_000);
+        let explainer = Explainer { state: &log.state, sessions: None, now, bounds: &bounds };
+        let stalled =
+            explainer.group(&name()).into_iter().find(|it| matches!(it, Reason::Stalled { .. }));
+        stalled.map(|it| it.named(&[(at(1, 0).topic, "t".to_owned())].into()).to_string())
+    };
+    log.commit("a", log.epoch("a"), 12);
+    assert_eq!(
+        explain(&log, 20, 30_000).unwrap(),
+        "a holds t-0, which has stayed at 12 for 30 s, 8 records behind"
+    );
+    assert_eq!(explain(&log, 12, 0), None, "no lag");
+    assert_eq!(explain(&log, 20, 30_001), None, "a new record after an idle time");
+    log.now = 30_001;
+    log.commit("a", log.epoch("a"), 13);
+    assert_eq!(explain(&log, 20, 0), None, "progress in old records");
 }

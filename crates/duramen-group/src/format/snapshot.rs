@@ -192,6 +192,7 @@ fn read_group(from: &mut Reader<'_>) -> Result<Group, DecodeError> {
             return bad("member");
         }
         group.member_text_bytes += member.text_bytes(&id);
+        group.subscribers.add(&member.subscription);
         if group.members.insert(id, member).is_some() {
             return bad("member");
         }
@@ -234,7 +235,7 @@ fn read_places(from: &mut Reader<'_>, group: &mut Group) -> Result<(), DecodeErr
             since: from.epoch()?,
             revoked: from.option(Reader::epoch)?,
         };
-        if !is_sound(group, partition, &holding) || !group.holdings.restore(partition, holding) {
+        if !is_sound(group, partition, &holding) || !group.holdings.insert(partition, holding) {
             return Err(DecodeError::Field { field: "holding" });
         }
     }

@@ -66,6 +66,7 @@ impl Group {
             if !member.subscription.is_valid() {
                 member.subscription = Subscription::default();
             }
+            self.subscribers.add(&member.subscription);
             let (group, member) = (context.group.clone(), id.clone());
             context.effects.push(Effect::MemberJoined { group, member });
         }
@@ -106,7 +107,7 @@ impl Group {
         self.holdings = Holdings::default();
         for (partition, member) in &self.target {
             let holding = Holding { member: member.clone(), since, revoked: None };
-            self.holdings.restore(*partition, holding);
+            self.holdings.insert(*partition, holding);
         }
         self.classic = Some(classic);
     }

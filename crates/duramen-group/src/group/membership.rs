@@ -1,5 +1,7 @@
 //! Members join, change their subscription, release partitions and leave.
 
+use duramen_types::TopicPartition;
+
 use crate::command::{ExpiryCause, Join};
 use crate::epoch::MemberEpoch;
 use crate::group::{Context, Group};
@@ -45,7 +47,6 @@ impl Group {
                 self.tick();
                 self.add(&join.member, member, context);
                 self.epoch = self.epoch.next();
-                self.settle(context);
             }
         }
         Ok(Outcome::Joined {
@@ -55,6 +56,7 @@ impl Group {
 
     fn add(&mut self, id: &MemberId, member: Member, context: &mut Context<'_>) {
         self.member_text_bytes += member.text_bytes(id);
+        self.subscribers.add(&member.subscription);
         if let Some(instance) = &member.instance {
             self.instances.insert(instance.clone(), id.clone());
         }
@@ -73,7 +75,8 @@ impl Group {
         context: &mut Context<'_>,
     ) {
         let epoch = self.tick();
-        if let Some(before) = self.members.remove(old) {
+        let before = self.members.remove(old);
+        if let Some(before) = &before {
             self.member_text_bytes -= before.text_bytes(old);
             if before.subscription != member.subscription {
                 self.epoch = self.epoch.next();
@@ -88,11 +91,13 @@ impl Group {
             context.effects.push(Effect::MemberRemoved { group, member, reason });
         }
         self.add(new, member, context);
-        self.target.values_mut().filter(|at| *at == old).for_each(|at| *at = new.clone());
-        self.holdings.take_over(old, new, epoch);
-        self.prune();
+        self.unsubscribe(&before.map(|before| before.subscription).unwrap_or_default());
+        for partition in self.targets_of(old) {
+            self.target.insert(partition, new.clone());
+        }
+        let freed = self.holdings.take_over(old, new, epoch);
         context.changed(new);
-        self.settle(context);
+        self.settle(&freed, context);
     }
 
     pub(super) fn subscribe(
@@ -119,11 +124,12 @@ impl Group {
         let epoch = self.tick();
         if let Some(member) = self.members.get_mut(id) {
             self.member_text_bytes -= member.text_bytes(id);
-            member.subscription = subscription.clone();
+            let before = std::mem::replace(&mut member.subscription, subscription.clone());
             member.epoch = epoch;
             self.member_text_bytes += member.text_bytes(id);
+            self.subscribers.add(subscription);
+            self.unsubscribe(&before);
         }
-        self.prune();
         self.epoch = self.epoch.next();
         context.changed(id);
         Ok(Outcome::Subscribed { epoch })
@@ -143,9 +149,9 @@ impl Group {
         if returns && member.instance.is_some() {
             member.away = true;
             let epoch = member.epoch;
-            self.holdings.acknowledge(id, epoch);
+            let freed = self.holdings.acknowledge(id, epoch);
             context.changed(id);
-            self.settle(context);
+            self.settle(&freed, context);
         } else {
             self.remove(id, Removal::Left, context);
         }
@@ -175,11 +181,11 @@ impl Group {
     ) -> Result<Outcome, Refusal> {
         self.check_member(id, epoch)?;
         let freed = self.holdings.acknowledge(id, epoch);
-        if freed > 0 {
+        if !freed.is_empty() {
             context.changed(id);
-            self.settle(context);
+            self.settle(&freed, context);
         }
-        Ok(Outcome::Acknowledged { freed: u32::try_from(freed).unwrap_or(u32::MAX) })
+        Ok(Outcome::Acknowledged { freed: u32::try_from(freed.len()).unwrap_or(u32::MAX) })
     }
 
     fn remove(&mut self, id: &MemberId, reason: Removal, context: &mut Context<'_>) {
@@ -188,9 +194,11 @@ impl Group {
         if let Some(instance) = &gone.instance {
             self.instances.remove(instance);
         }
-        self.target.retain(|_, member| member != id);
-        self.holdings.release(id);
-        self.prune();
+        for partition in self.targets_of(id) {
+            self.target.remove(&partition);
+        }
+        let freed = self.holdings.release(id);
+        self.unsubscribe(&gone.subscription);
         self.epoch = self.epoch.next();
         let (group, member) = (context.group.clone(), id.clone());
         context.effects.push(Effect::MemberRemoved { group, member, reason });
@@ -199,12 +207,20 @@ impl Group {
             self.assignor = None;
             self.target_epoch = self.epoch;
         }
-        self.settle(context);
+        self.settle(&freed, context);
     }
 
-    /// Removes information about topics without subscribers.
-    fn prune(&mut self) {
-        self.resolution.prune(self.members.values().map(|member| &member.subscription));
+    /// Removes a subscription, and the information about topics without subscribers.
+    fn unsubscribe(&mut self, subscription: &Subscription) {
+        self.resolution.remove(&self.subscribers.remove(subscription));
+    }
+
+    /// Returns a member's target. The member holds each of these partitions, or another member has
+    /// to release it.
+    fn targets_of(&self, id: &MemberId) -> Vec<TopicPartition> {
+        let awaited = self.holdings.revoked().filter(|(_, holder)| *holder != id).map(|(at, _)| at);
+        let candidates = self.holdings.of_member(id).iter().copied().chain(awaited);
+        candidates.filter(|partition| self.target.get(partition) == Some(id)).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Read access to a group.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use duramen_types::{MetadataIndex, Timestamp, TopicId, TopicPartition};
@@ -13,7 +13,7 @@ use crate::member::Member;
 use crate::name::{InstanceId, MemberId};
 use crate::offsets::CommittedOffset;
 use crate::outcome::Refusal;
-use crate::subscription::{Resolution, Subscription};
+use crate::subscription::Resolution;
 
 /// The phase of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,7 +61,7 @@ impl Group {
             Phase::Empty
         } else if self.target_epoch != self.epoch {
             Phase::Assigning
-        } else if self.holdings.iter().any(|(_, holding)| holding.revoked.is_some()) {
+        } else if self.holdings.revoked().next().is_some() {
             Phase::Reconciling
         } else {
             Phase::Stable
@@ -113,8 +113,8 @@ impl Group {
     /// Whether all subscriptions have been resolved.
     #[must_use]
     pub fn is_resolved(&self) -> bool {
-        let covers = |member: &Member| self.resolution.covers(&member.subscription);
-        self.classic.is_some() || self.members.values().all(covers)
+        let Resolution { names, patterns, .. } = &self.resolution;
+        names.len() + patterns.len() >= self.subscribers.selectors().len()
     }
 
     /// The names and patterns to resolve for the next [`Resolution`].
@@ -147,13 +147,13 @@ impl Group {
         self.target.iter().map(|(partition, member)| (*partition, member))
     }
 
-    /// Returns the assignment of a member, or `None` if there is no such member. This iterates over
-    /// all partitions of the group. For many members, use [`Self::assignments`].
+    /// Returns the assignment of a member, or `None` if there is no such member.
     #[must_use]
     pub fn assignment(&self, id: &MemberId) -> Option<MemberAssignment> {
         let mut assignment = MemberAssignment::empty(self.members.get(id)?.epoch);
-        let held = self.holdings.iter().filter(|(_, holding)| holding.member == *id);
-        held.for_each(|(partition, holding)| assignment.add(partition, holding));
+        for partition in self.holdings.of_member(id) {
+            assignment.add(*partition, self.holdings.get(*partition)?);
+        }
         Some(assignment)
     }
 
@@ -198,25 +198,22 @@ impl Group {
         }
     }
 
-    /// Creates the input for an assignor. Members with equal subscriptions share their set of
-    /// topics.
+    /// Creates the input for an assignor.
     #[must_use]
     pub fn assign_input(&self) -> AssignInput<'_> {
-        let mut known: Vec<(&Subscription, Arc<BTreeSet<TopicId>>)> = Vec::new();
-        let mut members = BTreeMap::new();
-        for (id, member) in &self.members {
-            let same = known.iter().rev().find(|(other, _)| **other == member.subscription);
-            let topics = match same {
-                Some((_, topics)) => Arc::clone(topics),
-                None => {
-                    let topics = Arc::new(self.resolution.topics_of(&member.subscription));
-                    known.push((&member.subscription, Arc::clone(&topics)));
-                    topics
-                }
-            };
-            let instance = member.instance.as_ref();
-            members.insert(id, MemberInput { instance, rack: &member.rack, topics });
-        }
+        let Resolution { names, patterns, .. } = &self.resolution;
+        // The order of this map is never used.
+        let names: HashMap<&str, TopicId> =
+            names.iter().filter_map(|(name, topic)| Some((&**name, (*topic)?))).collect();
+        let members = self.members.iter().map(|(id, member)| {
+            let Member { subscription, instance, rack, .. } = member;
+            let pattern =
+                subscription.pattern.as_deref().and_then(|it| Some((it, patterns.get(it)?)));
+            let named =
+                subscription.names.iter().filter_map(|name| names.get(&**name)).copied().collect();
+            (id, MemberInput { instance: instance.as_ref(), rack, named, pattern })
+        });
+        let members = members.collect();
         AssignInput { members, partitions: &self.resolution.partitions, current: &self.target }
     }
 }

@@ -6,7 +6,7 @@ use duramen_types::{MetadataIndex, TopicId, TopicPartition};
 
 use crate::epoch::GroupEpoch;
 use crate::group::{Context, Group};
-use crate::holdings::Target;
+use crate::holdings::{Target, topic_range};
 use crate::limits::{GROUP_PARTITIONS_MAX, GROUP_TOPICS_MAX};
 use crate::name::MemberId;
 use crate::outcome::{Bound, Outcome, Refusal};
@@ -22,7 +22,7 @@ impl Group {
         }
         let mut merged = self.resolution.clone();
         merged.merge(resolution);
-        merged.prune(self.members.values().map(|member| &member.subscription));
+        merged.prune(&self.subscribers);
         let matched: usize = merged.patterns.values().map(std::collections::BTreeSet::len).sum();
         if merged.partitions.len() > GROUP_TOPICS_MAX || matched > GROUP_PARTITIONS_MAX {
             return Err(Refusal::TooMany { what: Bound::Topics });
@@ -49,13 +49,14 @@ impl Group {
         if epoch != self.epoch {
             return Err(Refusal::StaleTarget { current: self.epoch });
         }
-        self.target = self.check_target(target)?;
-        self.target_epoch = epoch;
-        let is_elsewhere = |(partition, member): &(&TopicPartition, &MemberId)| {
-            self.holdings.get(**partition).is_some_and(|holding| holding.member != **member)
+        let target = self.check_target(target)?;
+        let changed = differences(&self.target, &target);
+        (self.target, self.target_epoch) = (target, epoch);
+        self.settle(&changed, context);
+        let is_moving = |(partition, holder): &(TopicPartition, &MemberId)| {
+            self.target.get(partition).is_some_and(|next| next != *holder)
         };
-        let moving = self.target.iter().filter(is_elsewhere).count();
-        self.settle(context);
+        let moving = self.holdings.revoked().filter(is_moving).count();
         Ok(Outcome::Assigned { moving: u32::try_from(moving).unwrap_or(u32::MAX) })
     }
 
@@ -81,31 +82,34 @@ impl Group {
         target: &BTreeMap<MemberId, Vec<TopicPartition>>,
     ) -> Result<Target, Refusal> {
         let input = self.assign_input();
-        let mut checked = Target::new();
+        let (mut entries, mut is_stale) = (Vec::new(), false);
         for (id, partitions) in target {
             // Another process has taken over the static member. This changes its id but not the
             // group epoch.
-            let member =
-                input.members.get(id).ok_or(Refusal::StaleTarget { current: self.epoch })?;
+            let Some(member) = input.members.get(id) else {
+                is_stale = true;
+                break;
+            };
             for partition in partitions {
                 let count = input.partitions.get(&partition.topic).copied().unwrap_or(0);
-                if partition.partition.get() >= count
-                    || !member.topics.contains(&partition.topic)
-                    || checked.insert(*partition, id.clone()).is_some()
-                {
+                if partition.partition.get() >= count || !member.reads(partition.topic) {
                     return Err(Refusal::BadTarget);
                 }
+                entries.push((*partition, id.clone()));
             }
         }
-        Ok(checked)
+        let (count, checked) = (entries.len(), Target::from_iter(entries));
+        if checked.len() < count {
+            return Err(Refusal::BadTarget);
+        }
+        if is_stale { Err(Refusal::StaleTarget { current: self.epoch }) } else { Ok(checked) }
     }
 
     /// Whether [`Self::forget_topic`] would change anything.
     pub(crate) fn has_topic(&self, topic: TopicId) -> bool {
-        let of_topic = |partition: TopicPartition| partition.topic == topic;
         self.resolution.partitions.contains_key(&topic)
-            || self.target.keys().any(|partition| of_topic(*partition))
-            || self.holdings.iter().any(|(partition, _)| of_topic(partition))
+            || self.target.range(topic_range(topic)).next().is_some()
+            || self.holdings.has_topic(topic)
             || self.offsets.has_topic(topic)
     }
 
@@ -117,19 +121,36 @@ impl Group {
         index: MetadataIndex,
         context: &mut Context<'_>,
     ) -> usize {
-        let of_topic = |partition: &TopicPartition| partition.topic == topic;
         if self.classic.is_some() {
             // The group's leader notices that the topic was deleted.
             return self.offsets.remove_topic(topic);
         }
-        if self.resolution.partitions.contains_key(&topic) || self.target.keys().any(of_topic) {
+        let assigned: Vec<_> = self.target.range(topic_range(topic)).map(|(at, _)| *at).collect();
+        if self.resolution.partitions.contains_key(&topic) || !assigned.is_empty() {
             self.resolution.forget(topic);
             self.resolution.index = self.resolution.index.max(index);
-            self.target.retain(|partition, _| !of_topic(partition));
+            for partition in &assigned {
+                self.target.remove(partition);
+            }
             self.epoch = self.epoch.next();
-            self.settle(context);
+            self.settle(&assigned, context);
         }
         self.holdings.void(topic);
         self.offsets.remove_topic(topic)
     }
+}
+
+/// Returns the partitions whose member differs between two targets.
+fn differences(old: &Target, new: &Target) -> Vec<TopicPartition> {
+    let (mut old, mut changed) = (old.iter().peekable(), Vec::new());
+    for (partition, member) in new {
+        while let Some((removed, _)) = old.next_if(|(at, _)| *at < partition) {
+            changed.push(*removed);
+        }
+        if old.next_if(|(at, _)| *at == partition).is_none_or(|(_, before)| before != member) {
+            changed.push(*partition);
+        }
+    }
+    changed.extend(old.map(|(removed, _)| *removed));
+    changed
 }

@@ -1,6 +1,7 @@
 //! Tests of sequences of commands.
 
 mod limits;
+mod scale;
 
 use std::collections::BTreeMap;
 

@@ -150,6 +150,7 @@ pub(super) fn assignment(assignment: &Assignment) -> v1::MemberAssignment {
         revocation_ms: assignment.revocation_ms,
         // The session survives two lost heartbeats.
         heartbeat_ms: assignment.session_ms / 3,
+        group_active_at: assignment.group_active_at.map(Timestamp::as_millis),
         stream_opened_at: Some(assignment.opened_at.as_millis()),
     }
 }
@@ -308,6 +309,8 @@ const fn code(reason: &Reason) -> &'static str {
         Reason::Fenced { .. } => "fenced",
         Reason::Idle { .. } => "idle",
         Reason::NeverCommitted { .. } => "never-committed",
+        Reason::Stalled { .. } => "stalled",
+        Reason::OverLimit { .. } => "over-limit",
         Reason::BelowLogStart { .. } => "below-log-start",
         Reason::PastEnd { .. } => "past-end",
         Reason::AtEnd { .. } => "at-end",

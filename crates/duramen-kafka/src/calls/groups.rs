@@ -123,8 +123,16 @@ async fn fetch_offsets(
     group_id: String,
     asked: Option<Vec<OffsetFetchRequestTopic>>,
 ) -> OffsetFetchResponseGroup {
+    let ids = asked.as_ref().map(|topics| {
+        let ids = topics.iter().flat_map(|topic| {
+            topic.partition_indexes.iter().filter_map(|index| find(context, &topic.name, *index))
+        });
+        ids.collect()
+    });
     let found = match GroupName::new(&group_id) {
-        Some(group) => context.broker.committed_offsets(&context.caller(), &group).await,
+        Some(group) => {
+            context.broker.committed_offsets(&context.caller(), &group, ids.as_ref()).await
+        }
         None => Ok(Vec::new()),
     };
     let (found, error_code) = match found {

@@ -261,7 +261,13 @@ impl Bench {
                 false => client.admin().delete_topic(&self.topic).await,
             }
         };
-        let deleted = signals.interruptible(Box::pin(deleting)).await;
+        let deleted = tokio::select! {
+            deleted = Box::pin(deleting) => deleted,
+            () = signals.overdue() => {
+                output::note(&format!("{} may still exist; delete it", self.topic));
+                return Err(CliError::Interrupted);
+            }
+        };
         // Report the failure of the benchmark before that of the cleanup.
         let report = measured?;
         deleted?;

@@ -96,16 +96,16 @@ pub(crate) async fn run(args: ConsumeArgs, context: Context) -> Result<(), CliEr
         return group::run(&args, &group, &context).await;
     }
     let topic = args.only_topic()?;
+    let since = args.since.map(|since| since.resolve(context.now()));
     let mut sink = Sink {
         renderer: args.render.renderer(context.json)?,
-        since: args.since.map(|since| since.resolve(context.now())),
         left: args.count.unwrap_or(u64::MAX),
         buffer: Vec::with_capacity(limits::OUTPUT_BYTES),
     };
     let client = args.client.connect(&context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let options =
-        signals.interruptible(Box::pin(args.options(&client.admin(), topic, sink.since))).await?;
+        signals.interruptible(Box::pin(args.options(&client.admin(), topic, since))).await?;
     let mut consumer = signals.interruptible(Box::pin(client.consumer(topic, options))).await?;
     let outcome = pump(&mut consumer, &mut sink, &mut signals).await;
     sink.flush()?;
@@ -144,6 +144,7 @@ impl ConsumeArgs {
     ) -> Result<ConsumerOptions, CliError> {
         let start = self.start(since);
         let mut options = ConsumerOptions::default().start(start);
+        options.times.since = since;
         if !self.partition.is_empty() {
             options = options.partitions(self.partition.iter().copied().map(PartitionId::new));
         }
@@ -211,7 +212,6 @@ async fn pump(
 /// Prints records to stdout, many at a time.
 struct Sink {
     renderer: Renderer,
-    since: Option<Timestamp>,
     left: u64,
     buffer: Vec<u8>,
 }
@@ -222,9 +222,6 @@ impl Sink {
         for record in batch.views() {
             if self.left == 0 {
                 break;
-            }
-            if self.since.is_some_and(|since| record.timestamp < since) {
-                continue;
             }
             self.renderer.render(&Shown::view(topic, partition, &record), &mut self.buffer);
             self.left -= 1;

@@ -72,7 +72,7 @@ struct Summary {
 /// Runs the command.
 pub(crate) async fn run(command: ImportCommand, context: Context) -> Result<(), CliError> {
     let ImportCommand::Kafka(args) = command;
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::with_forced_exit(&context.env)?;
     tokio::select! {
         done = import(&args, &context) => done,
         () = signals.next() => {

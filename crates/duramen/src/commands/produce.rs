@@ -2,6 +2,7 @@
 
 mod lines;
 mod parse;
+mod saved;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -34,10 +35,11 @@ Examples:
   seq 1000 | duramen produce numbers
   printf 'k1:v1\\nk2:v2\\n' | duramen produce pairs --key-separator :
   echo hello | duramen produce emails --delay 10m --ttl 1h
+  duramen produce quakes --file backup.ndjson --format records
 
-The value of a record is the whole unchanged line, even with --format json. Lines are sent as soon
-as they are read. The command exits when all records are acknowledged, that is, on a majority of
-disks.";
+The value of a record is the whole unchanged line, even with --format json. Only --format records
+differs: it restores the output of `consume --json`. Lines are sent as soon as they are read. The
+command exits when all records are acknowledged, that is, on a majority of disks.";
 
 /// Options of `duramen produce`.
 #[derive(Debug, Args)]
@@ -148,15 +150,12 @@ pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliEr
     let (deliveries, waiting) = mpsc::channel(limits::DELIVERIES);
     let (mut signals, mut stop) = (Signals::new()?, Signals::new()?);
     let mut acknowledged = 0;
-    let lines = Lines::new(input, limits::RECORD_BYTES_MAX);
+    let growth = if args.format == Some(LineFormat::Records) { limits::JSON_GROWTH } else { 1 };
+    let lines = Lines::new(input, growth * limits::RECORD_BYTES_MAX);
     let feeding = Box::pin(pump.feed(lines, deliveries, &mut signals));
-    let stopped = async {
-        stop.next().await;
-        let _second = tokio::time::timeout(limits::SIGNAL_GRACE, stop.next()).await;
-    };
     let (fed, refused) = tokio::select! {
         ended = futures::future::join(feeding, tally(waiting, &mut acknowledged)) => ended,
-        () = stopped => (Err(CliError::Interrupted), None),
+        () = stop.overdue() => (Err(CliError::Interrupted), None),
     };
     pump.bar.finish_and_clear();
     let took = context.env.clock.monotonic().saturating_sub(start);
@@ -181,12 +180,12 @@ impl ProduceArgs {
     fn parser(&self) -> Result<LineParser, CliError> {
         let has_fields = self.key_field.is_some() || self.timestamp_field.is_some();
         let format = match self.format {
-            Some(LineFormat::Lines) if has_fields => {
+            Some(LineFormat::Lines | LineFormat::Records) if has_fields => {
                 return Err(CliError::Usage(
                     "--key-field and --timestamp-field need --format json".into(),
                 ));
             }
-            Some(LineFormat::Json) if self.key_separator.is_some() => {
+            Some(LineFormat::Json | LineFormat::Records) if self.key_separator.is_some() => {
                 return Err(CliError::Usage("--key-separator needs --format lines".into()));
             }
             Some(format) => format,

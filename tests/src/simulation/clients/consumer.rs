@@ -54,7 +54,7 @@ pub(super) async fn run(world: Rc<World>, at: usize) {
 impl RandomReader {
     /// Returns the start position of the next consumer: that of the previous one, or a random one.
     fn begin(&self) -> ConsumerOptions {
-        let mut options = ConsumerOptions::default();
+        let mut options = ConsumerOptions::default().start(Start::Last(0));
         if self.positions.is_empty() {
             let start = if self.rng.percent(70) { Start::First } else { Start::Last(0) };
             options = options.start(start);

@@ -94,6 +94,8 @@ impl Reader {
         }
         if self.rng.percent(50) {
             consumer.close().await?;
+        } else {
+            consumer.abort();
         }
         Ok(false)
     }

@@ -1,6 +1,6 @@
 //! The calls of classic group members, and descriptions of groups for Kafka clients.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_group::classic::{
     Answer, ClassicError, ClassicPhase, GenerationMember, JoinCall, Joined, SyncCall, Synced,
@@ -176,7 +176,8 @@ impl Broker {
         }
     }
 
-    /// Returns the committed offsets of a group. A group that does not exist has none.
+    /// Returns the committed offsets of these partitions, or all offsets of the group.
+    /// A group that does not exist has none.
     ///
     /// # Errors
     /// [`BrokerError`].
@@ -184,11 +185,22 @@ impl Broker {
         &self,
         caller: &Caller,
         group: &GroupName,
+        partitions: Option<&BTreeSet<TopicPartition>>,
     ) -> Result<Vec<(TopicPartition, CommittedOffset)>, BrokerError> {
         let Led { shard, .. } = self.group_led(caller, Operation::Describe, group).await?;
-        let state = shard.state();
-        let offsets = state.group(group).into_iter().flat_map(|group| group.offsets());
-        Ok(offsets.map(|(id, committed)| (id, committed.clone())).collect())
+        if let Some(partitions) = partitions {
+            let state = shard.state();
+            let found = state.group(group);
+            let offset = |id: &TopicPartition| Some((*id, found?.committed(*id)?.clone()));
+            return Ok(partitions.iter().filter_map(offset).collect());
+        }
+        let all = shard.inspect(group, |group, _, _| {
+            group.offsets().map(|(id, committed)| (id, committed.clone())).collect()
+        });
+        match all.await {
+            Err(BrokerError::Group(Refusal::UnknownGroup)) => Ok(Vec::new()),
+            all => all,
+        }
     }
 
     /// Describes a group of any protocol in the terms of the classic one.
@@ -201,19 +213,18 @@ impl Broker {
         group: &GroupName,
     ) -> Result<ClassicDescription, BrokerError> {
         let Led { shard, term, .. } = self.group_led(caller, Operation::Describe, group).await?;
-        let described = shard.with_lead(term, |state, lead| {
-            if let Some(rebalance) = lead.classic.find(group) {
-                return Some(ClassicDescription {
-                    phase: rebalance.phase(),
-                    protocol_type: rebalance.protocol_type().to_owned(),
-                    protocol: rebalance.protocol().to_owned(),
-                    members: rebalance.describe_members(),
-                });
-            }
-            state.group(group).map(describe)
+        let active = shard.with_lead(term, |_, lead| {
+            lead.classic.find(group).map(|rebalance| ClassicDescription {
+                phase: rebalance.phase(),
+                protocol_type: rebalance.protocol_type().to_owned(),
+                protocol: rebalance.protocol().to_owned(),
+                members: rebalance.describe_members(),
+            })
         });
-        let unknown = BrokerError::Group(Refusal::UnknownGroup);
-        described.ok_or(BrokerError::NoLeader)?.ok_or(unknown)
+        match active.ok_or(BrokerError::NoLeader)? {
+            Some(described) => Ok(described),
+            None => shard.inspect(group, |group, _, _| describe(group)).await,
+        }
     }
 }
 

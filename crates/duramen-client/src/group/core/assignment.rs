@@ -42,6 +42,7 @@ impl Core {
         }
         self.take_times(&assignment);
         self.subscribed_at = self.subscribed_at.or(assignment.stream_opened_at.map(|at| (now, at)));
+        self.group_active_at = self.group_active_at.or(assignment.group_active_at);
         if first && fresh {
             // A join was replicated to a majority, so it confirms the lease. A resumed stream may
             // have been accepted by a deposed coordinator: only heartbeats confirm its lease.
@@ -129,10 +130,12 @@ impl Core {
     }
 
     /// Returns where to start without a committed offset. In a topic that is newer than the
-    /// subscription, all records are new.
+    /// subscription, all records are new. A consumer's first subscription continues the group's.
     fn initial_position(&self, topic_created_at: Option<i64>) -> Start {
-        match (self.options.start, topic_created_at, self.subscribed_at) {
-            (Start::Last(_), Some(created), Some((_, since))) if created >= since => Start::First,
+        let inherited = self.group_active_at.filter(|_| self.subscription_version == 0);
+        let since = self.subscribed_at.map(|(_, at)| at).into_iter().chain(inherited).min();
+        match (self.options.start, topic_created_at, since) {
+            (Start::Last(_), Some(created), Some(since)) if created >= since => Start::First,
             (start, ..) => start,
         }
     }

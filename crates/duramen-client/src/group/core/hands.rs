@@ -55,6 +55,27 @@ impl Core {
         error
     }
 
+    /// Whether a partition may return another record. A limited partition leaves as much room free
+    /// as it uses, so that a stuck partition does not stop the others.
+    pub(in crate::group) fn has_room(&self, part: &Part) -> bool {
+        let free = self.options.unprocessed_max.saturating_sub(self.held);
+        !self.limits_partitions || part.progress.held() < free
+    }
+
+    /// Whether a partition is revoked. Returns `None` if it was lost or its position was reset.
+    pub(in crate::group) fn is_revoked(&self, key: TopicPartition, life: u64) -> Option<bool> {
+        self.parts.get(&key).filter(|part| part.life == life && !part.void).map(|part| part.revoked)
+    }
+
+    /// Leaves the unprocessed records to the partition's next consumer. The partition must return
+    /// no further records. Returns whether the member's task has to inform the coordinator.
+    pub(in crate::group) fn discard_unprocessed(&mut self, key: TopicPartition, life: u64) -> bool {
+        self.settle(key, life, |part| {
+            part.progress.discard_unprocessed();
+            true
+        })
+    }
+
     fn settle(
         &mut self,
         key: TopicPartition,

@@ -1,7 +1,5 @@
 //! Producers that end before all outcomes are known.
 
-use futures::StreamExt as _;
-
 use super::*;
 use crate::{ConsumerOptions, Start};
 

@@ -93,6 +93,7 @@ impl World {
     /// Checks the invariants.
     pub(in crate::tests) fn judge(&self) {
         let Some(group) = self.here() else { return };
+        assert!(group.targets().all(|(partition, _)| group.holding(partition).is_some()));
         for (partition, reason) in self.explained() {
             let is_granted =
                 group.holding(partition).is_some_and(|holding| holding.revoked.is_none());
@@ -161,12 +162,12 @@ impl World {
             let held = group.assignment(id).unwrap().granted;
             loads.insert(*id, held.len());
             for partition in held.keys() {
-                assert!(member.topics.contains(&partition.topic));
+                assert!(member.reads(partition.topic));
                 assert!(partition.partition.get() < self.topics[&partition.topic]);
             }
         }
         for (topic, count) in &self.topics {
-            let of_topic = |member: &&crate::MemberInput<'_>| member.topics.contains(topic);
+            let of_topic = |member: &&crate::MemberInput<'_>| member.reads(*topic);
             if input.members.values().any(|member| of_topic(&member)) {
                 all += *count as usize;
             }
@@ -185,7 +186,7 @@ impl World {
         for (partition, at) in &readers {
             let load = loads[&self.clients[*at].id];
             for (id, member) in &input.members {
-                assert!(!member.topics.contains(&partition.topic) || load <= loads[id] + 1);
+                assert!(!member.reads(partition.topic) || load <= loads[id] + 1);
             }
         }
     }

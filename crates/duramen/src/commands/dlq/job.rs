@@ -72,7 +72,7 @@ async fn run(args: JobArgs, options: JobOptions, context: &Context) -> Result<()
         dry_run,
         ..options
     };
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::with_forced_exit(&context.env)?;
     let work = async {
         let started = queue.start_job(options).await?;
         check(name, args.message.as_ref(), started)?;

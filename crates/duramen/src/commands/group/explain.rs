@@ -1,5 +1,7 @@
 //! `duramen group explain`: explains why a group makes no progress, and suggests a remedy.
 
+use std::collections::BTreeMap;
+
 use duramen_client::{GroupDescription, GroupReason, NamedPartition};
 use serde::Serialize;
 
@@ -40,6 +42,9 @@ fn causes(
     let whole = group.reasons.iter().filter(|_| topic.is_none());
     let mut causes: Vec<Cause> =
         whole.map(|reason| Cause { reason: reason.clone(), partitions: Vec::new() }).collect();
+    let known = group.reasons.iter().zip(0..causes.len());
+    let mut places: BTreeMap<_, _> =
+        known.map(|(reason, at)| ((&reason.code, &reason.text), at)).collect();
     let mut found_any = false;
     for found in &group.partitions {
         let named = &found.partition;
@@ -54,7 +59,8 @@ fn causes(
         if topic.is_none() && is_fine(&reason.code) {
             continue;
         }
-        match causes.iter_mut().find(|cause| cause.reason == *reason) {
+        let place = *places.entry((&reason.code, &reason.text)).or_insert(causes.len());
+        match causes.get_mut(place) {
             Some(cause) => cause.partitions.push(named.clone()),
             None => causes.push(Cause { reason: reason.clone(), partitions: vec![named.clone()] }),
         }
@@ -104,12 +110,11 @@ fn hint(group: &GroupDescription, cause: &Cause) -> String {
         Some(named) => format!("--topic {topic} --partition {}", named.partition),
         None => format!("--topic {topic}"),
     };
-    let member = group
-        .members
-        .iter()
-        .find(|member| cause.reason.text.contains(&member.member_id))
-        .map_or("MEMBER", |member| &member.member_id);
-    advice(&cause.reason.code, &Names { name, topic: &topic, place: &place, member })
+    let member = || {
+        let named = group.members.iter().find(|it| cause.reason.text.contains(&it.member_id));
+        named.map_or("MEMBER", |member| &member.member_id).to_owned()
+    };
+    advice(&cause.reason.code, &Names { name, topic: &topic, place: &place, member: &member })
 }
 
 /// Names for use in suggestions.
@@ -118,7 +123,8 @@ struct Names<'a> {
     topic: &'a str,
     /// The options that select the partition.
     place: &'a str,
-    member: &'a str,
+    /// Finds the member in the reason. This is slow in a large group.
+    member: &'a dyn Fn() -> String,
 }
 
 fn advice(code: &str, Names { name, topic, place, member }: &Names<'_>) -> String {
@@ -150,20 +156,26 @@ fn advice(code: &str, Names { name, topic, place, member }: &Names<'_>) -> Strin
         "target-due" => "wait a moment; if the problem remains, check the coordinator's log".into(),
         "waits-for-revocation" => format!(
             "check why the member does not release it, for example because a record takes long; or \
-             remove the member: duramen group remove {name} {member}"
+             remove the member: duramen group remove {name} {}",
+            member()
         ),
         "silent" => format!(
             "check whether its process runs and can reach the cluster; if it will not return: \
-             duramen group remove {name} {member}"
+             duramen group remove {name} {}",
+            member()
         ),
         "away" => {
-            format!("restart that instance, or remove it: duramen group remove {name} {member}")
+            format!("restart that instance, or remove it: duramen group remove {name} {}", member())
         }
         "fenced" => "restart that consumer, because it has to join again".into(),
         "idle" => {
             "no records are lost; stop some members, or read topics with more partitions".into()
         }
         "never-committed" => "check the member's log: does it process and commit records?".into(),
+        "stalled" => {
+            "check whether the member's handler hangs at the record with this offset".into()
+        }
+        "over-limit" => "narrow the member's subscription, or use several groups".into(),
         "below-log-start" => format!(
             "these records were deleted; members continue at the first retained one, or: duramen \
              group reset {name} --to-earliest {place}; to retain records longer: duramen topic \
@@ -230,7 +242,7 @@ mod tests {
     use super::*;
 
     /// The codes of `Reason` in group.proto.
-    const CODES: [&str; 18] = [
+    const CODES: [&str; 20] = [
         "unknown-group",
         "no-members",
         "not-resolved",
@@ -249,6 +261,8 @@ mod tests {
         "at-end",
         "reading",
         "no-leader",
+        "stalled",
+        "over-limit",
     ];
 
     #[test]

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use duramen_client::{
     Client, ConsumerOptions, Delivery, ErrorCode, GroupOffset, NamedPartition, Offset, PartitionId,
-    Producer, ProducerRecord, RecordHeader, Start,
+    Producer, ProducerOptions, ProducerRecord, RecordHeader, Start,
 };
 use duramen_kafka::KafkaSource;
 use duramen_record::{Batch, RecordView};
@@ -22,7 +22,6 @@ use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use indicatif::ProgressBar;
 use tokio::time::Instant;
 
-use crate::copy_options::copy_options;
 use crate::error::CliError;
 use crate::limits;
 
@@ -73,7 +72,7 @@ impl TopicCopy {
         let group = format!("import.{}", source.cluster());
         let saved = saved(client, &group, name).await?;
         let ends = client.admin().list_offsets(name, &BTreeMap::new()).await?;
-        let options = copy_options(&client.admin().describe_topic(name).await?);
+        let options = ProducerOptions::for_copy(&client.admin().describe_topic(name).await?);
         let producer = client.producer(name, options).await?;
         let partitions = (0..u32::try_from(partitions).unwrap_or(u32::MAX)).map(PartitionId::new);
         let copies = partitions.map(|partition| {

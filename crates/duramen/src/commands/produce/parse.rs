@@ -1,10 +1,11 @@
-//! Converts a line to a record with key, timestamp and headers. The value is the whole line.
+//! Converts a line to a record with key, timestamp and headers.
 
 use bytes::Bytes;
 use clap::ValueEnum;
 use duramen_client::{PartitionId, ProducerRecord, RecordHeader, Timestamp};
 use serde_json::Value;
 
+use super::saved;
 use crate::time;
 
 /// The format of a line.
@@ -14,6 +15,8 @@ pub(crate) enum LineFormat {
     Lines,
     /// A JSON value; blank lines are skipped.
     Json,
+    /// A record as `consume --json` prints it; blank lines are skipped.
+    Records,
 }
 
 /// Why a line cannot be converted to a record.
@@ -21,6 +24,8 @@ pub(crate) enum LineFormat {
 pub(crate) enum LineError {
     #[error("not JSON: {0}")]
     NotJson(#[from] serde_json::Error),
+    #[error("not a record as `consume --json` prints it: {0}")]
+    NotRecord(serde_json::Error),
     #[error("there is no field {field:?}; use null for records without a value")]
     NoField { field: String },
     #[error("field {field:?} cannot be used as a key; it must be a string, number or null")]
@@ -58,10 +63,13 @@ impl LineParser {
                 record.key = key;
                 record.value = Some(value);
             }
+            _ if line.trim_ascii().is_empty() => return Ok(None),
+            LineFormat::Records => {
+                record = saved::parse(&line).map_err(LineError::NotRecord)?;
+                record.partition = self.partition.or(record.partition);
+                record.headers.extend_from_slice(&self.headers);
+            }
             LineFormat::Json => {
-                if line.trim_ascii().is_empty() {
-                    return Ok(None);
-                }
                 let json: Value = serde_json::from_slice(&line)?;
                 if let Some(field) = &self.key_field {
                     record.key = key(&json, field)?;
@@ -124,7 +132,8 @@ pub(crate) fn fuzz(line: &Bytes) -> bool {
     let fields = [None, Some("id"), Some("/in/k")];
     let parsers = fields
         .into_iter()
-        .flat_map(|field| [parser(LineFormat::Lines, field), parser(LineFormat::Json, field)]);
+        .flat_map(|field| [parser(LineFormat::Lines, field), parser(LineFormat::Json, field)])
+        .chain([parser(LineFormat::Records, None)]);
     parsers
         .map(|parser| parser.parse(line.clone()))
         .filter(|parsed| matches!(parsed, Ok(Some(_))))

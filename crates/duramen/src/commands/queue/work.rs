@@ -143,8 +143,13 @@ impl Handler {
         }
         let mut stopping = pin!(worker.stop(self.args.timeout));
         loop {
+            let grace = signals.grace().map(|grace| grace + limits::WORK_GRACE);
             tokio::select! {
                 counts = &mut stopping => return Ok(counts?),
+                () = idle(self.running.subscribe(), grace) => {
+                    output::note("no answer from the cluster; messages may be delivered again");
+                    return Err(CliError::Interrupted);
+                }
                 () = signals.next() => {}
             }
             if self.is_killed.send_replace(true) {

@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use duramen_client::{
     Client, Consumer, ConsumerOptions, ConsumerRecord, End, Offset, PartitionId, Start,
 };
-use futures::StreamExt;
 
 use super::plan::Plan;
 use crate::error::CliError;

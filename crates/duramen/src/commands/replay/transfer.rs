@@ -20,7 +20,6 @@ use super::source::Source;
 use super::state::{self, Selection, State};
 use super::tail;
 use crate::context::Context;
-use crate::copy_options::copy_options;
 use crate::error::CliError;
 use crate::signals::Signals;
 use crate::{limits, numbers, output};
@@ -118,8 +117,10 @@ impl Transfer {
         state.is_exact = false;
         self.save(state)?;
         let source = Source::open(&self.client, &self.source.name, &state.plan, self.merge).await?;
-        let options =
-            ProducerOptions { position: Some(state.position()), ..copy_options(&self.target) };
+        let options = ProducerOptions {
+            position: Some(state.position()),
+            ..ProducerOptions::for_copy(&self.target)
+        };
         let producer = self.client.producer(&self.target.name, options).await?;
         let stored = state.targets.iter().map(|(partition, target)| (*partition, target.stored));
         let mut feed = Feed {
