@@ -13,6 +13,7 @@
 mod clients;
 mod dumps;
 mod fault;
+mod group_book;
 mod injector;
 mod network;
 mod node;
@@ -39,7 +40,7 @@ use world::{Phase, World};
 pub use fault::{Count, FaultKind, Tally};
 pub use injector::Losses;
 pub use outcome::{Outcome, RunFigures};
-pub use plan::FAULTS_MIN;
+pub use plan::Load;
 pub use sweep::{Sweep, sweep};
 pub(crate) use world::EPOCH;
 
@@ -58,17 +59,12 @@ pub type SimError = Box<dyn std::error::Error>;
 
 /// Runs one seed with faults of these kinds only. `keep_trace` keeps its events.
 #[must_use]
-pub fn run(seed: u64, kinds: &[FaultKind], keep_trace: bool) -> Outcome {
-    run_plan(Plan::draw(seed, kinds), keep_trace)
-}
-
-/// Like [`run`], but the clients are the producer and the workers of a queue.
-#[must_use]
-pub fn run_queue(seed: u64, kinds: &[FaultKind], keep_trace: bool) -> Outcome {
-    run_plan(Plan::draw_queue(seed, kinds), keep_trace)
-}
-
-fn run_plan(plan: Plan, keep_trace: bool) -> Outcome {
+pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outcome {
+    let plan = match load {
+        Load::Records => Plan::draw(seed, kinds),
+        Load::Queue => Plan::draw_queue(seed, kinds),
+        Load::Group => Plan::draw_group(seed, kinds),
+    };
     duramen_raft::seed_elections(plan.seed);
     let world = World::new(plan, keep_trace);
     let hearing = Rc::clone(&world);
@@ -156,7 +152,7 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
     let figures = RunFigures {
         virtual_ms: millis(world.now()),
         faults_ms: millis(faults),
-        acknowledged: if world.plan.has_queue {
+        acknowledged: if world.plan.load == Load::Queue {
             world.acknowledged.get()
         } else {
             counts.acknowledged
@@ -170,6 +166,7 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
         converged_ms: world.converged_after.get().map_or(0, millis),
         leaders: witness.leaders,
         truncations: witness.truncations,
+        group: world.group.counts.take(),
     };
     let trace = world.trace.borrow();
     Outcome {

@@ -63,3 +63,28 @@ fn queue_keeps_its_rules_under_faults() {
 fn queue_keeps_its_rules_under_faults_and_wrong_clocks() {
     simulate_queue(3);
 }
+
+#[test]
+fn group_keeps_its_rules_while_members_topics_and_offsets_change() {
+    let mut missing = vec![
+        "pattern_joins",
+        "records_of_later_topics_by_pattern",
+        "static_restarts",
+        "static_joins_with_partitions",
+        "resets_back",
+        "resets_forward",
+        "resets_while_reading",
+        "topics_deleted",
+        "topics_recreated",
+        "records_of_recreated_topics",
+        "commits",
+        "grants_lost",
+    ];
+    // The faults of a seed may leave no time for some of the events.
+    let is_complete = (1..=6).any(|seed| {
+        let outcome: serde_json::Value = simulate(seed, &["--group", "--json"]).parse().unwrap();
+        missing.retain(|event| outcome["figures"]["group"][event].as_u64().unwrap_or(0) == 0);
+        missing.is_empty()
+    });
+    assert!(is_complete, "never happened: {missing:?}");
+}

@@ -37,6 +37,7 @@
 mod anomaly;
 mod check;
 mod event;
+mod group;
 mod history;
 pub mod queue;
 mod report;
@@ -44,6 +45,7 @@ mod report;
 pub use anomaly::Anomaly;
 pub use check::check;
 pub use event::{Commit, CommitAnswer, Entry, GroupEvent, Observation, ProducedBatch, ReplicaDump};
+pub use group::{GroupViolation, PartitionAudit};
 pub use history::{
     Call, Fate, History, Key, Mark, Micros, OpId, Outcome, Placed, Process, Record, Sent, Value,
 };

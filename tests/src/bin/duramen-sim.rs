@@ -8,7 +8,7 @@ use clap::{Args, Parser, Subcommand};
 use duramen_tests::campaign;
 use duramen_tests::different_nodes;
 use duramen_tests::guard;
-use duramen_tests::simulation::{self, FaultKind, Outcome, Sweep};
+use duramen_tests::simulation::{self, FaultKind, Load, Outcome, Sweep};
 use rustix::process::{Resource, Rlimit};
 use rustix::time::ClockId;
 
@@ -44,9 +44,8 @@ struct Run {
     /// node in turn is missing.
     #[arg(long, conflicts_with = "faults")]
     different_nodes: bool,
-    /// Use a queue with unreliable workers as the load.
-    #[arg(long, conflicts_with = "different_nodes")]
-    queue: bool,
+    #[command(flatten)]
+    load: LoadArguments,
     /// Print every event.
     #[arg(long, conflicts_with = "different_nodes")]
     trace: bool,
@@ -74,15 +73,34 @@ struct SweepArguments {
     /// node in turn is missing.
     #[arg(long, conflicts_with = "faults")]
     different_nodes: bool,
-    /// Use a queue with unreliable workers as the load.
-    #[arg(long, conflicts_with = "different_nodes")]
-    queue: bool,
+    #[command(flatten)]
+    load: LoadArguments,
     /// Number of parallel processes [default: number of cores].
     #[arg(long)]
     jobs: Option<usize>,
     /// Print the results as one JSON object.
     #[arg(long)]
     json: bool,
+}
+
+#[derive(Args)]
+struct LoadArguments {
+    /// Use a queue with unreliable workers as the load.
+    #[arg(long, conflicts_with = "different_nodes")]
+    queue: bool,
+    /// Use a consumer group with patterns, static members, resets and recreated topics as the load.
+    #[arg(long, conflicts_with_all = ["different_nodes", "queue"])]
+    group: bool,
+}
+
+impl LoadArguments {
+    const fn chosen(&self) -> Load {
+        match (self.queue, self.group) {
+            (true, _) => Load::Queue,
+            (_, true) => Load::Group,
+            _ => Load::Records,
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -127,10 +145,8 @@ fn run(arguments: &Run) -> Result<ExitCode, String> {
             Ok(figures) => Outcome { seed, figures, ..Outcome::default() },
             Err(error) => Outcome { seed, findings: vec![error.to_string()], ..Outcome::default() },
         }
-    } else if arguments.queue {
-        simulation::run_queue(seed, &kinds, arguments.trace)
     } else {
-        simulation::run(seed, &kinds, arguments.trace)
+        simulation::run(seed, arguments.load.chosen(), &kinds, arguments.trace)
     };
     let mut out = std::io::stdout().lock();
     let mut print = |line: &str| writeln!(out, "{line}").map_err(|error| error.to_string());
@@ -200,7 +216,7 @@ fn sweep(arguments: &SweepArguments) -> Result<ExitCode, String> {
         from: arguments.from,
         faults,
         different_nodes: arguments.different_nodes,
-        queue: arguments.queue,
+        load: arguments.load.chosen(),
         jobs: arguments.jobs.unwrap_or_else(cores),
     };
     let (figures, findings) = simulation::sweep(&sweep).map_err(|error| error.to_string())?;

@@ -1,6 +1,7 @@
 //! The clients of a simulation. They use the real SDK and record all responses.
 
 mod consumer;
+mod group;
 mod kafka;
 mod member;
 mod phases;
@@ -16,6 +17,7 @@ use duramen_client::{Client, ClientOptions, Producer};
 use duramen_env::{Env, SimDisk, TokioClock};
 
 use super::SimError;
+use super::plan::Load;
 use super::world::{EPOCH, World};
 use crate::workload::{Recorder, Writer};
 
@@ -42,6 +44,9 @@ pub(super) async fn run(world: Rc<World>, host: usize) -> Result<(), SimError> {
     }
     if host == 1 && world.plan.has_kafka {
         actors.push(Box::pin(kafka::run(Rc::clone(&world))));
+    }
+    if world.plan.load == Load::Group {
+        actors.push(Box::pin(group::run(Rc::clone(&world), host)));
     }
     if host == 0 {
         actors.push(Box::pin(phases::run(Rc::clone(&world))));

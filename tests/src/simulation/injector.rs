@@ -56,6 +56,7 @@ pub(super) struct Injector {
     rng: Rng,
     active: Vec<Active>,
     next_episode: usize,
+    isolation: Option<Episode>,
     began: Duration,
     pending_cut: Option<PendingCut>,
     watched: Vec<Watched>,
@@ -107,6 +108,7 @@ impl Injector {
             rng: Rng::new(world.plan.seed, 3),
             active: Vec::new(),
             next_episode: 0,
+            isolation: world.plan.isolation,
             began: Duration::ZERO,
             pending_cut: None,
             watched: Vec::new(),
@@ -153,6 +155,9 @@ impl Injector {
         while let Some(episode) = self.due(now) {
             self.next_episode += 1;
             self.start(sim, episode);
+        }
+        if let Some(episode) = self.isolation.take_if(|episode| self.began + episode.at <= now) {
+            self.isolate_clients(sim, episode);
         }
         if now >= self.began + self.world.plan.faults_for {
             self.heal(sim, now);

@@ -1,14 +1,12 @@
 //! The result of a run, for display and as JSON for the program that runs many seeds.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::fault::Tally;
 use super::injector::Losses;
-
-/// Minimum number of acknowledged records in a run.
-pub(super) const ACKNOWLEDGED_MIN: u64 = 1_000;
-/// Minimum number of effective kinds of faults in a run.
-const KINDS_MIN: usize = 5;
+use super::plan::Load;
 
 /// The result of a run.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +50,8 @@ pub struct RunFigures {
     pub leaders: u64,
     /// Number of truncations requested by Raft.
     pub truncations: u64,
+    /// How often each event happened in a changing group.
+    pub group: BTreeMap<String, u64>,
 }
 
 macro_rules! fields {
@@ -75,15 +75,16 @@ impl RunFigures {
     /// Returns why a run does not count: too little load or too few faults. This indicates a
     /// defect of the test itself.
     #[must_use]
-    pub fn lacks(&self, kinds_allowed: usize, faults_min_ms: u64) -> Option<String> {
-        if self.faults_ms < faults_min_ms {
+    pub fn lacks(&self, kinds_allowed: usize, load: Load) -> Option<String> {
+        if u128::from(self.faults_ms) < load.faults_min().as_millis() {
             return Some(format!("faults for only {} ms", self.faults_ms));
         }
-        if self.acknowledged < ACKNOWLEDGED_MIN {
+        if self.acknowledged < load.acknowledged_min() {
             return Some(format!("only {} acknowledgements", self.acknowledged));
         }
         let kinds = self.faults.kinds();
-        (kinds < KINDS_MIN.min(kinds_allowed)).then(|| format!("only {kinds} kinds of fault"))
+        (kinds < load.kinds_min().min(kinds_allowed))
+            .then(|| format!("only {kinds} kinds of fault"))
     }
 
     fn to_json(&self) -> Value {
@@ -92,6 +93,7 @@ impl RunFigures {
         }
         let mut value = fields!(object);
         value["faults"] = self.faults.to_json();
+        value["group"] = json!(self.group);
         value["losses"] = json!([
             self.losses.restarts,
             self.losses.stopped,
@@ -111,6 +113,7 @@ impl RunFigures {
         }
         let losses = |at: usize| number(&value["losses"][at]);
         Self {
+            group: serde_json::from_value(value["group"].clone()).unwrap_or_default(),
             faults: Tally::from_json(&value["faults"]),
             losses: Losses {
                 restarts: losses(0),
@@ -161,6 +164,7 @@ mod tests {
             virtual_ms: 90_000,
             acknowledged: 2_000,
             truncations: 3,
+            group: [("commits".to_owned(), 6)].into(),
             losses: Losses {
                 restarts: 4,
                 stopped: 3,

@@ -9,10 +9,59 @@ use super::rng::Rng;
 use crate::workload::queue::{JOBS, RESULTS};
 
 /// Minimum simulated time with faults.
-pub const FAULTS_MIN: Duration = Duration::from_secs(62);
+const FAULTS_MIN: Duration = Duration::from_secs(62);
+
+/// Simulated time with faults for [`Load::Group`].
+const GROUP_FAULTS: Duration = Duration::from_secs(25);
 
 /// Retention of a queue's topic. Many messages stay open for longer, and must be carried forward.
 pub(super) const QUEUE_RETENTION_MS: u64 = 3_000;
+
+/// What the clients of a run do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Load {
+    /// They write and read many records.
+    Records,
+    /// They use a queue on the first topic, with outputs to the second one.
+    Queue,
+    /// They read few records in a group whose members, topics and offsets change. The run is short.
+    Group,
+}
+
+impl Load {
+    /// Returns the minimum simulated time with faults.
+    pub(super) const fn faults_min(self) -> Duration {
+        match self {
+            Self::Records | Self::Queue => FAULTS_MIN,
+            Self::Group => GROUP_FAULTS,
+        }
+    }
+
+    /// Returns the minimum number of effective kinds of faults in a run.
+    pub(super) const fn kinds_min(self) -> usize {
+        match self {
+            Self::Records | Self::Queue => 5,
+            Self::Group => 1,
+        }
+    }
+
+    /// Returns the minimum number of acknowledged records in a run.
+    pub(super) const fn acknowledged_min(self) -> u64 {
+        match self {
+            Self::Records | Self::Queue => 1_000,
+            Self::Group => 30,
+        }
+    }
+
+    /// Returns the option that selects this load.
+    pub(super) const fn option(self) -> Option<&'static str> {
+        match self {
+            Self::Records => None,
+            Self::Queue => Some("--queue"),
+            Self::Group => Some("--group"),
+        }
+    }
+}
 
 /// The plan of one run.
 #[derive(Clone, Debug)]
@@ -27,8 +76,7 @@ pub(super) struct Plan {
     /// Whether the nodes have a Kafka listener with clients. This depends on the environment
     /// variable `DURAMEN_SIM_KAFKA`.
     pub(super) has_kafka: bool,
-    /// Whether the load is a queue on the first topic, with outputs to the second one.
-    pub(super) has_queue: bool,
+    pub(super) load: Load,
     /// Whether the clocks of the nodes differ and jump.
     pub(super) has_wrong_clocks: bool,
     /// Maximum latency of a packet in a healthy network, in milliseconds.
@@ -40,6 +88,8 @@ pub(super) struct Plan {
     pub(super) tick_ms: u64,
     pub(super) faults_for: Duration,
     pub(super) episodes: Vec<Episode>,
+    /// When one host of clients cannot reach any node, so that its sessions expire.
+    pub(super) isolation: Option<Episode>,
 }
 
 /// How a node differs from the others.
@@ -133,13 +183,14 @@ impl Plan {
             consumers,
             members,
             has_kafka: std::env::var_os("DURAMEN_SIM_KAFKA").is_some(),
-            has_queue: false,
+            load: Load::Records,
             has_wrong_clocks: true,
             latency_ms,
             snapshot_entries,
             tick_ms,
             faults_for,
             episodes,
+            isolation: None,
         }
     }
 
@@ -163,9 +214,44 @@ impl Plan {
             consumers: Vec::new(),
             members: Vec::new(),
             has_kafka: false,
-            has_queue: true,
+            load: Load::Queue,
             has_wrong_clocks,
             ..Self::draw(seed, &kinds)
+        }
+    }
+
+    /// Creates the plan of a seed for a changing group. Its clients create further topics.
+    pub(super) fn draw_group(seed: u64, kinds: &[FaultKind]) -> Self {
+        let rng = Rng::new(seed, 7);
+        let settings =
+            vec![("max.message.bytes", "60000".to_owned()), ("segment.bytes", "65536".to_owned())];
+        let topic =
+            TopicPlan { name: "topic-0".to_owned(), partitions: 2, replication: 3, settings };
+        let producer = ProducerPlan {
+            pause_ms: 200,
+            value_bytes: 400,
+            compression: Compression::None,
+            ..draw_producer(&rng, 1)
+        };
+        let isolation = Episode {
+            at: Duration::from_millis(rng.of(2_000..=18_000)),
+            lasts: Duration::from_millis(rng.of(3_000..=8_000)),
+            kind: rng.pick(&[FaultKind::CutMinority, FaultKind::Hold]),
+        };
+        Self {
+            // Replicas can move only if there is a spare node.
+            nodes: if rng.percent(10) { 5 } else { 3 },
+            topics: vec![topic],
+            producers: vec![producer],
+            consumers: Vec::new(),
+            members: Vec::new(),
+            has_kafka: false,
+            load: Load::Group,
+            tick_ms: 5,
+            isolation: kinds.contains(&isolation.kind).then_some(isolation),
+            faults_for: GROUP_FAULTS,
+            episodes: draw_episodes(seed, kinds, GROUP_FAULTS),
+            ..Self::draw(seed, kinds)
         }
     }
 
@@ -180,7 +266,7 @@ impl Plan {
             ahead_ms: if self.has_wrong_clocks { ahead_ms } else { 0 },
             disk_bytes: has_small_disk.then(|| rng.of(4..=12) << 20),
             // A node of an earlier version cannot join a cluster that was upgraded.
-            starts_old: number <= self.nodes && rng.percent(15) && !self.has_queue,
+            starts_old: number <= self.nodes && rng.percent(15) && self.load != Load::Queue,
         }
     }
 

@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::fault::{FaultKind, Tally};
 use super::outcome::Outcome;
-use super::plan::FAULTS_MIN;
+use super::plan::Load;
 use crate::campaign::{Figures, Finding, progress};
 
 /// Maximum duration of a process. The seed then counts as failed.
@@ -34,8 +34,8 @@ pub struct Sweep {
     pub faults: Vec<FaultKind>,
     /// Whether to run [`different_nodes`](crate::different_nodes) instead of random faults.
     pub different_nodes: bool,
-    /// Whether the load is a queue.
-    pub queue: bool,
+    /// What the clients do.
+    pub load: Load,
     /// Number of parallel processes.
     pub jobs: usize,
 }
@@ -52,8 +52,8 @@ impl Sweep {
 
     fn repeat(&self, seed: u64) -> String {
         let faults = self.faults_argument().map(|option| format!(" {option}"));
-        let queue = if self.queue { " --queue" } else { "" };
-        format!("cargo xtask sim --seeds 1 --from {seed}{queue}{}", faults.unwrap_or_default())
+        let load = self.load.option().map(|option| format!(" {option}")).unwrap_or_default();
+        format!("cargo xtask sim --seeds 1 --from {seed}{load}{}", faults.unwrap_or_default())
     }
 }
 
@@ -68,6 +68,7 @@ struct Sum {
     served_max_ms: u64,
     converged_max_ms: u64,
     faults: Tally,
+    group: std::collections::BTreeMap<String, u64>,
     findings: Vec<Finding>,
 }
 
@@ -103,7 +104,7 @@ pub fn sweep(sweep: &Sweep) -> std::io::Result<(Figures, Vec<Finding>)> {
 async fn run_one(sweep: &Sweep, seed: u64) -> Result<(Outcome, u64), String> {
     let mut command = tokio::process::Command::new(&sweep.program);
     command.args(["run", &seed.to_string(), "--json"]);
-    command.args(sweep.faults_argument()).args(sweep.queue.then_some("--queue"));
+    command.args(sweep.faults_argument()).args(sweep.load.option());
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = match tokio::time::timeout(WALL_MAX, command.output()).await {
         Ok(Ok(output)) => output,
@@ -148,9 +149,8 @@ impl Sum {
         let figures = outcome.figures;
         let mut problems = outcome.findings;
         let kinds = if sweep.faults.is_empty() { FaultKind::ALL.len() } else { sweep.faults.len() };
-        let faults_min = u64::try_from(FAULTS_MIN.as_millis()).unwrap_or(u64::MAX);
         if problems.is_empty() && !sweep.different_nodes {
-            let lacks = figures.lacks(kinds, faults_min);
+            let lacks = figures.lacks(kinds, sweep.load);
             problems.extend(
                 lacks.map(|lack| format!("the plan had too much or too little effect: {lack}")),
             );
@@ -177,6 +177,9 @@ impl Sum {
         self.served_max_ms = self.served_max_ms.max(figures.served_ms);
         self.converged_max_ms = self.converged_max_ms.max(figures.converged_ms);
         self.faults.add(&figures.faults);
+        for (event, count) in figures.group {
+            *self.group.entry(event).or_default() += count;
+        }
         problems
     }
 
@@ -203,6 +206,9 @@ impl Sum {
         figures.set("power_majority", of("power_majority")).set("power_all", of("power_all"));
         figures.set("replaced", of("replaced"));
         figures.set("faults_and_on_leader", json!(faults));
+        if !self.group.is_empty() {
+            figures.set("group", json!(self.group));
+        }
         figures.set("served_max_ms", self.served_max_ms);
         figures.set("converged_max_ms", self.converged_max_ms);
         figures.set("cpu_s", cpu_s).set("seeds_per_cpu_hour", per_hour);

@@ -15,7 +15,8 @@ use duramen_types::{NodeId, PartitionId, Timestamp, TopicId};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::fault::Tally;
-use super::plan::Plan;
+use super::group_book::GroupBook;
+use super::plan::{Load, Plan};
 use super::witness::Witness;
 use crate::workload::Recorder;
 
@@ -107,6 +108,7 @@ pub(super) struct World {
     pub(super) entered: Cell<Duration>,
     pub(super) trace: RefCell<Trace>,
     pub(super) recorder: Recorder,
+    pub(super) group: GroupBook,
     pub(super) witness: RefCell<Witness>,
     pub(super) tally: RefCell<Tally>,
     pub(super) keys: RefCell<Vec<KeyName>>,
@@ -141,15 +143,17 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(plan: Plan, keep_trace: bool) -> Rc<Self> {
         let trace = Trace { keep: keep_trace, lines: Vec::new(), hash: Xxh3::new() };
+        let operators = 1 + usize::from(plan.load == Load::Group);
         Rc::new(Self {
             producing: Cell::new(plan.producers.len() + usize::from(plan.has_kafka)),
-            consuming: Cell::new(plan.consumers.len() + plan.members.len() + 1),
+            consuming: Cell::new(plan.consumers.len() + plan.members.len() + operators),
             members: Cell::new(plan.nodes),
             plan,
             phase: Cell::new(Phase::Starting),
             entered: Cell::default(),
             trace: RefCell::new(trace),
             recorder: Recorder::default(),
+            group: GroupBook::default(),
             witness: RefCell::default(),
             tally: RefCell::default(),
             keys: RefCell::default(),

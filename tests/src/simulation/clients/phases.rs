@@ -12,7 +12,7 @@ use duramen_client::{
 use duramen_types::NodeId;
 
 use super::super::fault::FaultKind;
-use super::super::outcome::ACKNOWLEDGED_MIN;
+use super::super::plan::Load;
 use super::super::rng::Rng;
 use super::super::witness::METADATA;
 use super::super::world::{CONVERGE_WITHIN, KeyName, Phase, World};
@@ -28,7 +28,7 @@ pub(super) async fn run(world: Rc<World>) {
     if let Err(reason) = create_topics(&world, &client).await {
         return world.violated(format!("the run did not start: {reason}"));
     }
-    if world.plan.has_queue {
+    if world.plan.load == Load::Queue {
         if let Err(error) = Box::pin(super::queue::run(&world, &client)).await {
             return world.violated(error.to_string());
         }
@@ -87,7 +87,9 @@ async fn serve_again(world: &Rc<World>) {
 async fn extend_load(world: &World) {
     world.entered.set(world.now());
     let until = world.now() + LOAD_ON_WITHIN;
-    while world.acknowledged.get() < ACKNOWLEDGED_MIN && world.now() < until && !world.is_violated()
+    while world.acknowledged.get() < world.plan.load.acknowledged_min()
+        && world.now() < until
+        && !world.is_violated()
     {
         tokio::time::sleep(RETRY).await;
     }

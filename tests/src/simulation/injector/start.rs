@@ -58,6 +58,17 @@ impl Injector {
         self.active.push(Active { kind, until: sim.elapsed() + episode.lasts, undo });
     }
 
+    /// Separates one host of clients from all nodes.
+    pub(super) fn isolate_clients(&mut self, sim: &Sim<'_>, Episode { kind, lasts, .. }: Episode) {
+        let host = self.rng.pick(&CLIENT_HOSTS);
+        let link = if kind == FaultKind::Hold { Link::Held } else { Link::Cut };
+        let request =
+            self.network.request(sim, &pairs(&[host.to_owned()], &names(&self.nodes)), link);
+        self.world.group.count("isolations");
+        self.world.note(format_args!("{} of {host} for {} ms", kind.name(), lasts.as_millis()));
+        self.active.push(Active { kind, until: sim.elapsed() + lasts, undo: Undo::Link(request) });
+    }
+
     fn cut_minority(&mut self, sim: &Sim<'_>, episode: Episode) {
         let minority = (self.nodes.len() - 1) / 2;
         let count = 1 + self.rng.place(minority);
