@@ -26,6 +26,8 @@ class Cluster:
             if event["event"] == "node":
                 self.nodes[event["node"]] = event
             elif event["event"] == "ready":
+                # With --secure, it names the CA and the administrator's files.
+                self.ready = event
                 break
         else:
             raise RuntimeError(f"{program} ended before the cluster was ready")

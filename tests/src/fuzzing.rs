@@ -7,6 +7,7 @@
 //! - the decoder stays within its memory limit, whatever lengths the input contains;
 //! - it uses less than a second of CPU time.
 
+mod auth;
 mod corpus;
 mod drive;
 mod group;

@@ -40,6 +40,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> KafkaWire<S> {
         request.encode(&mut frame, version).map_err(invalid)?;
         self.stream.write_i32(i32::try_from(frame.len()).map_err(invalid)?).await?;
         self.stream.write_all(&frame).await?;
+        self.stream.flush().await?;
         Ok(self.sent)
     }
 

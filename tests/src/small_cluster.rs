@@ -194,6 +194,7 @@ fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
         level: FeatureLevel::NEWEST,
         disk_reserve_bytes,
         files_max: usize::MAX,
+        security: duramen_broker::SecurityOptions::default(),
         snapshot_entries: None,
         group_shards: None,
         group_assignor: &UniformSticky,

@@ -53,6 +53,10 @@ mod replay;
 mod requests;
 #[path = "cluster/retention.rs"]
 mod retention;
+#[path = "cluster/secure.rs"]
+mod secure;
+#[path = "cluster/secure_http.rs"]
+mod secure_http;
 #[path = "cluster/seeds.rs"]
 mod seeds;
 #[path = "cluster/stalled.rs"]

@@ -14,7 +14,8 @@ usage: cargo xtask compat [SUITE[,SUITE...] [ARGUMENT...]]
 Runs all suites by default. Arguments are passed to the suite's test runner. The environment
 variable DURAMEN names the program to test; without it, an optimized one is built.
 
-  python      kcat and three clients for Python, faults and imports; needs kcat
+  python      kcat and three clients for Python, faults, imports and security;
+              needs kcat, curl, openssl, and grpcurl or Go
   java        Kafka's own client; needs Maven
   go          franz-go, sarama and kafka-go
   node        kafkajs

@@ -1,112 +1,287 @@
-//! Authorization of all calls.
-//!
-//! Every operation checks its authorization here first, so a policy does not depend on the
-//! listeners. Without a policy, everything is allowed.
+//! The authorization point. Every operation is checked here first, so permissions do not depend on
+//! the listener.
 
-use std::fmt;
+mod audit;
+mod caller;
 
+use std::sync::Arc;
+
+use duramen_auth::limits::NAME_BYTES_MAX;
+use duramen_auth::{ANY, Access, Decision, Mode, Proof};
+pub use duramen_auth::{Operation, Resource, ResourceKind};
+use duramen_env::Clock;
+use tokio::sync::watch;
+
+use self::audit::AuditLog;
+pub(crate) use self::audit::Event;
+pub use self::caller::Caller;
+pub(crate) use self::caller::Origin;
+use self::caller::Scope;
 use crate::error::BrokerError;
+use crate::limits;
 
-/// The caller of an operation.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Caller {
-    /// The authenticated name; empty for an anonymous caller.
-    pub name: String,
+/// Decides what callers may do, and writes the audit log.
+#[derive(Debug)]
+pub(crate) struct Guard {
+    mode: Mode,
+    clock: Arc<dyn Clock>,
+    /// The users and permissions in this node's metadata. Reading them needs no metadata lock.
+    pub(crate) access: watch::Sender<Arc<Access>>,
+    pub(crate) log: AuditLog,
 }
 
-/// An operation that requires authorization.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Operation {
-    /// Append records.
-    Produce,
-    /// Read records and offsets.
-    Fetch,
-    /// Describe a topic or a group.
-    Describe,
-    /// Create a topic.
-    Create,
-    /// Change a topic, or the offsets and members of a group.
-    Alter,
-    /// Delete a topic, a group or its offsets.
-    Delete,
-    /// Move the topic's replicas between nodes.
-    Move,
-    /// Describe the cluster.
-    DescribeCluster,
-    /// Change the cluster as a whole.
-    AlterCluster,
-    /// Choose the leader of a partition.
-    Lead,
-    /// Join a group.
-    Join,
-    /// Commit offsets of a group.
-    Commit,
-    /// Receive, settle and see the messages of a queue.
-    Receive,
-}
+impl Guard {
+    pub(crate) fn new(mode: Mode, clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self { mode, clock, access: watch::Sender::default(), log: AuditLog::default() })
+    }
 
-impl Operation {
-    /// Returns a description for error messages.
-    #[must_use]
-    pub const fn words(self) -> &'static str {
-        match self {
-            Self::Produce => "produce to the topic",
-            Self::Fetch => "read the topic",
-            Self::Describe => "describe it",
-            Self::Create => "create it",
-            Self::Alter => "alter it",
-            Self::Delete => "delete it",
-            Self::Move => "move replicas of the topic",
-            Self::DescribeCluster => "describe the cluster",
-            Self::AlterCluster => "change the cluster",
-            Self::Lead => "transfer leadership",
-            Self::Receive => "receive messages of the queue",
-            Self::Join => "join the group",
-            Self::Commit => "commit offsets of the group",
+    pub(crate) fn is_off(&self) -> bool {
+        self.mode == Mode::Off
+    }
+
+    pub(crate) fn access(&self) -> Arc<Access> {
+        Arc::clone(&self.access.borrow())
+    }
+
+    /// Whether an operation would be authorized. This is for filters, and is not audited.
+    pub(crate) fn allows(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> bool {
+        self.mode != Mode::Enforce
+            || self.check_identity(caller).is_ok()
+                && self.is_permitted(caller, operation, resource, Scope::Name)
+    }
+
+    /// Checks that the caller has a valid identity.
+    pub(crate) fn authenticate(&self, caller: &Caller) -> Result<(), BrokerError> {
+        self.enforce(caller, || self.check_identity(caller))
+    }
+
+    /// Authorizes an operation on a resource.
+    pub(crate) fn authorize(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), BrokerError> {
+        use Operation::{Alter, AlterConfigs, Create, Delete, Read};
+        self.enforce(caller, || self.check(caller, operation, resource, Scope::Name))?;
+        match operation {
+            Read if self.mode == Mode::Enforce => caller.remember(operation, resource, Scope::Name),
+            Create | Delete | Alter | AlterConfigs => {
+                self.audit(caller, &format!("{operation} {resource}"))
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Authorizes an operation on all resources whose names start with `prefix`.
+    pub(crate) fn authorize_prefix(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        kind: ResourceKind,
+        prefix: &str,
+    ) -> Result<(), BrokerError> {
+        let prefix = Resource::new(kind, prefix);
+        self.enforce(caller, || self.check(caller, operation, prefix, Scope::Prefix))?;
+        if self.mode == Mode::Enforce {
+            caller.remember(operation, prefix, Scope::Prefix);
+        }
+        Ok(())
+    }
+
+    /// Authorizes an operation on at least one resource of a kind.
+    pub(crate) fn authorize_any(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        kind: ResourceKind,
+    ) -> Result<(), BrokerError> {
+        self.enforce(caller, || self.check(caller, operation, Resource::new(kind, ""), Scope::Any))
+    }
+
+    /// Authorizes reading or changing users, ACLs and quotas. A permissive node enforces this too,
+    /// because such a change would remain when the cluster is secured.
+    pub(crate) fn authorize_security(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+    ) -> Result<(), BrokerError> {
+        if self.is_off() {
+            return Err(BrokerError::SecurityDisabled);
+        }
+        let checked = self.check(caller, operation, Resource::Cluster, Scope::Name);
+        checked.inspect_err(|error| self.log.write(Event::Refused, caller, error))
+    }
+
+    /// Writes an administrative act to the audit log.
+    pub(crate) fn audit(&self, caller: &Caller, act: &str) {
+        if !self.is_off() {
+            self.log.write(Event::Allowed, caller, &act);
         }
     }
-}
 
-/// The object of an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resource<'a> {
-    /// A topic, by its name.
-    Topic(&'a str),
-    /// A consumer group, by its name.
-    Group(&'a str),
-    /// A queue, by its name.
-    Queue(&'a str),
-    /// The cluster as a whole.
-    Cluster,
-}
+    /// Waits until the caller loses its identity, or a permission that its call still uses.
+    pub(crate) async fn withdrawn(&self, caller: &Caller) -> BrokerError {
+        if self.is_off() || caller.is_anonymous() {
+            return std::future::pending().await;
+        }
+        let mut changes = self.access.subscribe();
+        let expires = caller.identity().proof.expires_at().is_some();
+        let mut has_changed = true;
+        loop {
+            // A call that changes its own caller's password has time to answer.
+            tokio::time::sleep(limits::RECHECK_INTERVAL).await;
+            has_changed |= changes.borrow_and_update().has_changed();
+            let mut checked = self.check_identity(caller);
+            if checked.is_ok() && has_changed {
+                checked = caller.recheck(|operation, resource, scope| {
+                    self.check(caller, operation, resource, scope)
+                });
+            }
+            if let Err(error) = checked {
+                self.log.write(Event::Refused, caller, &error);
+                return error;
+            }
+            has_changed = !expires && changes.changed().await.is_ok();
+        }
+    }
 
-/// An authorization policy.
-pub trait Authorizer: Send + Sync + fmt::Debug + 'static {
-    /// Whether the caller may perform the operation. This is called for every request and must not
-    /// block.
-    fn allows(&self, caller: &Caller, operation: Operation, resource: Resource<'_>) -> bool;
-}
+    /// Applies the node's mode to a check.
+    fn enforce(
+        &self,
+        caller: &Caller,
+        check: impl FnOnce() -> Result<(), BrokerError>,
+    ) -> Result<(), BrokerError> {
+        if self.is_off() {
+            return Ok(());
+        }
+        let Err(error) = check() else { return Ok(()) };
+        let is_missing =
+            caller.identity().proof == Proof::None || matches!(error, BrokerError::Denied { .. });
+        if self.mode == Mode::Permissive && is_missing {
+            self.log.write(Event::Tolerated, caller, &error);
+            return Ok(());
+        }
+        self.log.write(Event::Refused, caller, &error);
+        Err(error)
+    }
 
-/// A policy that allows everything. Authentication does not exist yet, so the server listens only
-/// on loopback addresses unless explicitly configured otherwise.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct AllowAll;
+    pub(crate) fn check_identity(&self, caller: &Caller) -> Result<(), BrokerError> {
+        let checked = self.access.borrow().check_identity(caller.identity(), self.clock.now());
+        checked.map_err(|reason| BrokerError::Unauthenticated { reason })
+    }
 
-impl Authorizer for AllowAll {
-    fn allows(&self, _caller: &Caller, _operation: Operation, _resource: Resource<'_>) -> bool {
-        true
+    fn check(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+        scope: Scope,
+    ) -> Result<(), BrokerError> {
+        self.check_identity(caller)?;
+        if self.is_permitted(caller, operation, resource, scope) {
+            return Ok(());
+        }
+        let (kind, name) = resource.parts();
+        let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
+        let name = [name, if scope == Scope::Name { "" } else { ANY }].concat();
+        Err(BrokerError::Denied { who: caller.name().to_owned(), operation, kind, name })
+    }
+
+    fn is_permitted(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+        scope: Scope,
+    ) -> bool {
+        let (access, user, host) = (self.access.borrow(), caller.name(), caller.address());
+        let by_acls = || match scope {
+            Scope::Name => access.decide(user, host, operation, resource).is_allowed(),
+            Scope::Prefix => access.allows_prefix(user, host, operation, resource),
+            Scope::Any => access.allows_any(user, host, operation, resource.parts().0),
+        };
+        access.decide_by_role(caller.identity()).map_or_else(by_acls, Decision::is_allowed)
     }
 }
 
-pub(crate) fn check(
-    authorizer: &dyn Authorizer,
-    caller: &Caller,
-    operation: Operation,
-    resource: Resource<'_>,
-) -> Result<(), BrokerError> {
-    if authorizer.allows(caller, operation, resource) {
-        return Ok(());
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use duramen_auth::{Acl, Change, Identity, Pattern, Permission};
+    use duramen_env::SimClock;
+    use duramen_types::Timestamp;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    const ORDERS: Resource<'_> = Resource::Topic("orders");
+
+    fn guard(mode: Mode) -> Arc<Guard> {
+        Guard::new(mode, Arc::new(SimClock::new(Timestamp::from_millis(1000))))
     }
-    let who = if caller.name.is_empty() { "an anonymous caller" } else { &caller.name };
-    Err(BrokerError::Denied { who: who.to_owned(), what: operation.words() })
+
+    fn alice(expires_at: i64) -> Caller {
+        let proof = Proof::Token(Timestamp::from_millis(expires_at));
+        Caller::new(Identity { name: "alice".into(), proof }, [10, 0, 0, 1].into())
+    }
+
+    fn add_read(guard: &Guard, permission: Permission, name: &str) {
+        let acl = Acl {
+            user: "alice".into(),
+            kind: ResourceKind::Topic,
+            name: name.into(),
+            pattern: Pattern::Literal,
+            operation: Operation::Read,
+            host: None,
+            permission,
+        };
+        let change = Change::AddAcls([acl].into());
+        guard.access.send_modify(|access| Arc::make_mut(access).apply(&change).unwrap());
+    }
+
+    #[test]
+    fn permissive_node_tolerates_only_missing_identities_and_permissions() {
+        let guard = guard(Mode::Permissive);
+        for caller in [Caller::default(), alice(2000)] {
+            guard.authorize(&caller, Operation::Read, ORDERS).unwrap();
+            guard.authorize_security(&caller, Operation::Alter).unwrap_err();
+        }
+        guard.authorize(&alice(1000), Operation::Read, ORDERS).unwrap_err();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_ends_only_when_a_permission_that_it_uses_is_withdrawn() {
+        let (guard, caller) = (guard(Mode::Enforce), alice(2000));
+        add_read(&guard, Permission::Allow, ANY);
+        guard.authorize(&caller, Operation::Read, ORDERS).unwrap();
+        let mut withdrawn = Box::pin(guard.withdrawn(&caller));
+        add_read(&guard, Permission::Deny, "other");
+        timeout(Duration::from_secs(60), &mut withdrawn).await.unwrap_err();
+        add_read(&guard, Permission::Deny, "orders");
+        let error = timeout(Duration::from_secs(2), withdrawn).await.unwrap();
+        assert!(matches!(error, BrokerError::Denied { name, .. } if name == "orders"));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_with_too_many_permissions_to_remember_is_ended() {
+        let (guard, caller) = (guard(Mode::Enforce), alice(2000));
+        add_read(&guard, Permission::Allow, ANY);
+        for number in 0..limits::REMEMBERED_GRANTS_MAX {
+            guard
+                .authorize(&caller, Operation::Read, Resource::Topic(&number.to_string()))
+                .unwrap();
+        }
+        timeout(Duration::from_secs(60), guard.withdrawn(&caller)).await.unwrap_err();
+        guard.authorize(&caller, Operation::Read, ORDERS).unwrap();
+        let error = timeout(Duration::from_secs(2), guard.withdrawn(&caller)).await.unwrap();
+        assert!(matches!(error, BrokerError::Overloaded));
+    }
 }

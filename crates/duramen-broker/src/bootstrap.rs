@@ -43,7 +43,7 @@ pub(crate) async fn run(
     env: &Env,
     options: &StartOptions,
     identity: &Arc<SharedIdentity>,
-    status: &dyn Fn(String),
+    status: &(dyn Fn(String) + Sync),
 ) -> Result<ClusterId, BrokerError> {
     let mut noticed: Option<(String, Instant)> = None;
     loop {

@@ -5,11 +5,12 @@
 //! forms or joins the cluster, and then manages replicas, retention and voters until the node is
 //! stopped.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use duramen_auth::Throttle;
 use duramen_env::{Env, Listener};
-use duramen_net::ClientMemory;
+use duramen_net::{ClientMemory, ServerOptions};
 use duramen_proto::internal::peer_service_server::PeerServiceServer;
 use duramen_proto::v1;
 use duramen_raft::{FailStop, GroupId, GroupSpec, NodeIdentity, RaftHost, release_spare};
@@ -17,13 +18,14 @@ use duramen_types::{ClusterId, MetadataIndex, NodeId, ReplicaId};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
-use crate::authorize::{self, AllowAll, Authorizer, Caller, Operation, Resource};
+use crate::authorize::{Caller, Guard, Operation, Resource};
 use crate::background;
 use crate::bootstrap::{self, FormServer};
 use crate::error::BrokerError;
 use crate::files;
 use crate::identity::{Founder, Phase};
 use crate::local_node::{LocalNode, metadata_log};
+use crate::logins::Logins;
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::node_error::NodeError;
 use crate::options::StartOptions;
@@ -37,7 +39,9 @@ pub struct Broker {
     pub(crate) env: Env,
     pub(crate) options: StartOptions,
     identity: Arc<SharedIdentity>,
-    authorizer: Arc<dyn Authorizer>,
+    pub(crate) guard: Arc<Guard>,
+    pub(crate) logins: Logins,
+    pub(crate) throttle: Mutex<Throttle>,
     fail_stop: FailStop,
     status: watch::Sender<String>,
     local: OnceLock<Arc<LocalNode>>,
@@ -61,17 +65,20 @@ impl Broker {
             tracing::warn!(%error, "could not determine the free disk space");
         }
         let identity = SharedIdentity::open(env, dir, options.node)?;
+        let client_memory = ClientMemory::with_limits(options.security.memory);
         Ok(Arc::new(Self {
             env: env.clone(),
+            guard: Guard::new(options.security.mode, Arc::clone(&env.clock)),
+            logins: Logins::new(env),
+            throttle: Mutex::default(),
             options,
             identity,
-            authorizer: Arc::new(AllowAll),
             fail_stop: FailStop::new(),
             status: watch::Sender::new("opening".to_owned()),
             local: OnceLock::new(),
             shutdown: watch::Sender::new(false),
             places: Arc::new(()),
-            client_memory: ClientMemory::new(duramen_net::limits::CLIENT_BYTES_MAX),
+            client_memory,
             _lock: lock,
         }))
     }
@@ -130,7 +137,15 @@ impl Broker {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<&Arc<LocalNode>, BrokerError> {
-        authorize::check(&*self.authorizer, caller, operation, resource)?;
+        // A starting node does not know the permissions, and clients do not retry a refusal.
+        let local = self.local()?;
+        self.guard.authorize(caller, operation, resource)?;
+        Ok(local)
+    }
+
+    /// Like [`Broker::admit`], for calls that every authenticated caller may make.
+    pub(crate) fn admit_user(&self, caller: &Caller) -> Result<&Arc<LocalNode>, BrokerError> {
+        self.guard.authenticate(caller)?;
         self.local()
     }
 
@@ -224,7 +239,7 @@ impl Broker {
                 local.host.peer_routes(Arc::new(peer_calls::Handler::new(Arc::clone(&local))));
             let mut stopping = self.shutdown.subscribe();
             let stopped = async move { drop(stopping.wait_for(|stop| *stop).await) };
-            let options = duramen_net::ServerOptions::default();
+            let options = self.peer_options();
             let tasks = self.env.tasks.clone();
             let serving = duramen_net::serve(tasks, peers, routes, options, stopped);
             self.env.tasks.critical("peer-listener", serving)
@@ -248,13 +263,17 @@ impl Broker {
         outcome
     }
 
+    fn peer_options(&self) -> ServerOptions {
+        ServerOptions { acceptor: self.options.security.peers.clone(), ..ServerOptions::default() }
+    }
+
     /// Serves requests of other founders while the cluster is being formed.
     async fn bootstrap(&self, peers: Arc<dyn Listener>) -> Result<ClusterId, NodeError> {
         let form = FormServer::new(Arc::clone(&self.identity));
         let (done, over) = tokio::sync::oneshot::channel::<()>();
         let routes = Routes::new(PeerServiceServer::new(form));
         let over = async move { drop(over.await) };
-        let (tasks, options) = (self.env.tasks.clone(), duramen_net::ServerOptions::default());
+        let (tasks, options) = (self.env.tasks.clone(), self.peer_options());
         let serving = duramen_net::serve(tasks, peers, routes, options, over);
         let serving = self.env.tasks.critical("form-listener", serving);
         let status = |reason| {
@@ -301,7 +320,11 @@ impl Broker {
         for founder in identity.founders().iter().filter(|founder| founder.node != 0) {
             host.set_node_address(NodeId::new(founder.node), &founder.peer_address);
         }
-        let copy = MetadataCopy::new(host.cluster_level().clone(), self.options.level);
+        let copy = MetadataCopy::new(
+            host.cluster_level().clone(),
+            self.options.level,
+            self.guard.access.clone(),
+        );
         let group = GroupId::Metadata;
         let was_member = matches!(identity.phase(), Phase::Member { .. });
         if !was_member {
@@ -339,6 +362,7 @@ impl Broker {
             host,
             writer,
             self.options.clone(),
+            Arc::clone(&self.guard),
             self.fail_stop.clone(),
         );
         Ok(Arc::clone(self.local.get_or_init(|| local)))

@@ -70,7 +70,7 @@ pub struct NodeDescription {
 }
 
 impl Broker {
-    /// Describes the cluster.
+    /// Describes the cluster. Every user may call this, because clients need the nodes.
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the node is not ready.
@@ -79,8 +79,8 @@ impl Broker {
         caller: &Caller,
         index: MetadataIndex,
     ) -> Result<ClusterDescription, BrokerError> {
-        let operation = Operation::DescribeCluster;
-        let local = self.admit_at(caller, operation, Resource::Cluster, index).await?;
+        let local = self.admit_user(caller)?;
+        local.metadata().wait_for(index).await?;
         let state = local.metadata().state().clone();
         let voters = local
             .host
@@ -130,7 +130,7 @@ impl Broker {
     /// # Errors
     /// [`BrokerError::Finalize`] if a node is too old or cannot be reached.
     pub async fn finalize_cluster(&self, caller: &Caller) -> Result<Finalized, BrokerError> {
-        let local = self.admit(caller, Operation::AlterCluster, Resource::Cluster)?;
+        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
         let state = local.metadata().state().clone();
         let (previous, metadata_index) = (state.level(), state.applied());
         let nodes = state.nodes().map(|node| node.id);
@@ -158,7 +158,7 @@ impl Broker {
         caller: &Caller,
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.admit(caller, Operation::AlterCluster, Resource::Cluster)?;
+        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
         let command = {
             let state = local.metadata().state();
             plan_remove_node(&state, node, &local.nodes_down(&state))?

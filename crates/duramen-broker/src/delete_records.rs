@@ -6,7 +6,7 @@
 use duramen_metadata::{Command, Outcome};
 use duramen_types::{Offset, TopicPartition};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::fetch::PartitionName;
@@ -24,10 +24,8 @@ impl Broker {
         name: &PartitionName,
         before: Option<Offset>,
     ) -> Result<Offset, BrokerError> {
-        let resource = Resource::Topic(&name.topic);
-        let index = name.metadata_index;
-        let local = self.admit_at(caller, Operation::Delete, resource, index).await?;
-        let reader = self.reader(caller, name).await?;
+        let reader = self.open_reader(caller, Operation::Delete, name).await?;
+        let local = self.local()?;
         reader.lease()?;
         let now = reader.progress();
         let first_offset = before.unwrap_or(now.high_watermark);

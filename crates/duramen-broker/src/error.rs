@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use duramen_auth::{Operation, Resource, ResourceKind};
 use duramen_group::Refusal as GroupRefusal;
 use duramen_group::classic::ClassicError;
 use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, RemoveError, ReplaceError};
@@ -243,13 +244,35 @@ pub enum BrokerError {
     #[error("the partition's leader sent an unexpected answer")]
     UnexpectedAnswer,
     /// The caller is not authorized.
-    #[error("{who} may not {what}")]
+    #[error("user {who:?} has no permission for {operation} on {}", Resource::new(*.kind, .name))]
     Denied {
         /// The caller.
         who: String,
         /// The operation.
-        what: &'static str,
+        operation: Operation,
+        /// The kind of the resource.
+        kind: ResourceKind,
+        /// The name of the resource.
+        name: String,
     },
+    /// The caller has no valid identity.
+    #[error("authentication failed: {reason}")]
+    Unauthenticated {
+        /// The reason.
+        reason: &'static str,
+    },
+    /// The node has no users, ACLs or quotas.
+    #[error("security is off on this node: start it with --tls-dir")]
+    SecurityDisabled,
+    /// The user has too many connections to this node.
+    #[error("the user has reached the limit of {most} connections to this node")]
+    TooManyConnections {
+        /// The limit.
+        most: usize,
+    },
+    /// The caller has exceeded a quota. The call had no effect.
+    #[error("the quota is exceeded: retry in {}ms", .0.as_millis())]
+    Throttled(Duration),
 }
 
 /// Formats an error and its causes.
@@ -284,6 +307,8 @@ impl BrokerError {
             | Self::TooManyProducers
             | Self::UnissuedProducer { .. }
             | Self::Overloaded
+            | Self::TooManyConnections { .. }
+            | Self::Throttled(_)
             | Self::DiskFull => ErrorKind::Retry,
             Self::TopicReplaced { .. }
             | Self::LeaderEpoch { .. }
@@ -309,6 +334,8 @@ impl BrokerError {
             | Self::Finalize(_)
             | Self::Remove(_)
             | Self::Refused(_)
+            | Self::Unauthenticated { .. }
+            | Self::SecurityDisabled
             | Self::Denied { .. } => ErrorKind::Invalid,
             Self::Group(refusal) => refusal.kind(),
             Self::Queue(error) => error.kind(),
@@ -324,7 +351,10 @@ impl BrokerError {
             | Self::NoLeader
             | Self::StreamReplaced
             | Self::MetadataUnavailable { .. } => limits::NO_LEADER_RETRY,
-            Self::DiskFull | Self::TooManyProducers => Duration::from_secs(1),
+            Self::Throttled(delay) => *delay,
+            Self::DiskFull | Self::TooManyProducers | Self::TooManyConnections { .. } => {
+                Duration::from_secs(1)
+            }
             _ => Duration::ZERO,
         }
     }

@@ -12,6 +12,7 @@ mod describe;
 mod due;
 pub(crate) mod metrics;
 mod pauses;
+mod permissions;
 mod plan;
 mod resolve;
 mod session;
@@ -99,7 +100,11 @@ impl Broker {
         caller: &Caller,
         group: &GroupName,
     ) -> Result<Coordinator, BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
+        let local = self.admit_user(caller)?;
+        // The name may be that of a share group, which is a queue.
+        if !local.guard.allows(caller, Operation::Describe, Resource::Queue(group.as_str())) {
+            self.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
+        }
         make_topic(local).await?;
         let shard = shard_of(local, group)?;
         let found = local.find(GROUPS_TOPIC, TopicId::NIL, shard)?;
@@ -120,7 +125,7 @@ impl Broker {
         node.map(|node| Coordinator { node, shard }).ok_or(BrokerError::NoLeader)
     }
 
-    /// Checks that this node is the coordinator for a name. The group does not have to exist.
+    /// Checks that this node is the coordinator for a queue, which does not have to exist.
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or this node is not the coordinator.
@@ -129,7 +134,9 @@ impl Broker {
         caller: &Caller,
         group: &GroupName,
     ) -> Result<(), BrokerError> {
-        self.group_led(caller, Operation::Describe, group).await.map(drop)
+        let local = self.admit(caller, Operation::Describe, Resource::Queue(group.as_str()))?;
+        make_topic(local).await?;
+        find(local, shard_of(local, group)?).map(drop)
     }
 
     /// Returns the queues for whose names this node is the coordinator.
@@ -137,13 +144,14 @@ impl Broker {
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied.
     pub fn coordinated_queues(&self, caller: &Caller) -> Result<Vec<GroupName>, BrokerError> {
-        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let local = self.admit_user(caller)?;
         let state = local.metadata().state();
         let mut names: Vec<_> =
             state.queues().iter().filter_map(|it| GroupName::new(&it.name)).collect();
         // The look-ups lock the metadata again.
         drop(state);
         names.retain(|name| shard_of(local, name).and_then(|shard| find(local, shard)).is_ok());
+        names.retain(|name| local.is_listed(caller, Resource::Queue(name.as_str())));
         Ok(names)
     }
 
@@ -156,11 +164,12 @@ impl Broker {
         caller: &Caller,
         request: JoinRequest,
     ) -> Result<GroupSession, BrokerError> {
-        let led = self.group_led(caller, Operation::Join, &request.group).await?;
+        let led = self.group_led(caller, Operation::Read, &request.group).await?;
+        permissions::authorize_subscription(&led.local, caller, &request.join.subscription)?;
         if let Some(pattern) = &request.join.subscription.pattern {
             check_pattern(pattern)?;
         }
-        GroupSession::open(&led.local, led.shard, request).await
+        GroupSession::open(&led.local, caller, led.shard, request).await
     }
 
     /// Returns the groups that this node coordinates.
@@ -168,7 +177,7 @@ impl Broker {
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied.
     pub fn list_groups(&self, caller: &Caller) -> Result<GroupList, BrokerError> {
-        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let local = self.admit_user(caller)?;
         let mut list = GroupList::default();
         if let Some(topic) = local.metadata().state().topic(GROUPS_TOPIC) {
             list.shard_count = topic.partitions.len();
@@ -199,6 +208,7 @@ impl Broker {
                 offsets: group.offsets().count(),
             }));
         }
+        list.groups.retain(|it| local.is_listed(caller, Resource::Group(it.group.as_str())));
         Ok(list)
     }
 
@@ -212,7 +222,8 @@ impl Broker {
         group: &GroupName,
     ) -> Result<(GroupDescription, Option<Node>), BrokerError> {
         let led = self.group_led(caller, Operation::Describe, group).await?;
-        let described = describe::describe(&led.local, &led.shard, group).await?;
+        let mut described = describe::describe(&led.local, &led.shard, group).await?;
+        described.retain_topics(|name| led.local.is_topic_visible(caller, name));
         let own = led.local.metadata().state().node(led.local.host.identity().node).cloned();
         Ok((described, own))
     }
@@ -229,7 +240,7 @@ impl Broker {
         fence: Option<MemberEpoch>,
     ) -> Result<Vec<(TopicPartition, Refusal)>, BrokerError> {
         let action = Action::Commit { committer: Committer::Standalone { fence }, offsets };
-        match self.act(caller, Operation::Commit, group, action).await? {
+        match self.act(caller, Operation::Read, group, action).await? {
             Outcome::Committed { refused } => Ok(refused),
             other => Err(unexpected(&other)),
         }
@@ -247,7 +258,7 @@ impl Broker {
         fence: Option<MemberEpoch>,
     ) -> Result<MemberEpoch, BrokerError> {
         let action = Action::Reset { fence, offsets };
-        match self.act(caller, Operation::Alter, group, action).await? {
+        match self.act(caller, Operation::Read, group, action).await? {
             Outcome::Reset { fence } => Ok(fence),
             other => Err(unexpected(&other)),
         }
@@ -292,7 +303,7 @@ impl Broker {
         group: &GroupName,
         member: MemberId,
     ) -> Result<(), BrokerError> {
-        let led = self.group_led(caller, Operation::Alter, group).await?;
+        let led = self.group_led(caller, Operation::Read, group).await?;
         let epoch = {
             let state = led.shard.state();
             let found = state.group(group).ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
@@ -305,22 +316,27 @@ impl Broker {
     /// Returns the id of a partition. With the nil id, the topic is looked up by its name.
     ///
     /// # Errors
-    /// Returns a [`BrokerError`] if the partition does not exist.
+    /// Returns a [`BrokerError`] if the partition does not exist, or the caller may not know it.
     pub fn group_partition(
         &self,
+        caller: &Caller,
         name: &str,
         id: TopicId,
         partition: PartitionId,
     ) -> Result<TopicPartition, BrokerError> {
-        let local = self.local()?;
+        let local = self.admit_user(caller)?;
         if id.is_nil() {
+            if !local.guard.allows(caller, Operation::Read, Resource::Topic(name)) {
+                self.admit(caller, Operation::Describe, Resource::Topic(name))?;
+            }
             return Ok(local.find_for_clients(name, id, partition)?.id);
         }
         // The topic may have been deleted while its offsets still exist.
         Ok(TopicPartition { topic: id, partition })
     }
 
-    /// Returns the names of existing topics.
+    /// Returns the names of existing topics. This checks no permission, so the ids must come from an
+    /// authorized call.
     #[must_use]
     pub fn topic_names(
         &self,
@@ -337,6 +353,14 @@ impl Broker {
         action: Action,
     ) -> Result<Outcome, BrokerError> {
         let led = self.group_led(caller, operation, group).await?;
+        let topics = match &action {
+            Action::Commit { offsets, .. } | Action::Reset { offsets, .. } => {
+                offsets.iter().map(|it| it.partition.topic).collect()
+            }
+            Action::DeleteOffsets { partitions } => partitions.iter().map(|it| it.topic).collect(),
+            _ => Vec::new(),
+        };
+        led.local.authorize_topics(caller, Operation::Read, topics)?;
         led.shard.propose(led.term, group, action).await
     }
 

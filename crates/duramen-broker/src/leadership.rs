@@ -21,8 +21,7 @@ impl Broker {
         caller: &Caller,
         partition: Option<(&str, PartitionId)>,
     ) -> Result<Vec<(TopicPartition, bool)>, BrokerError> {
-        let resource = partition.map_or(Resource::Cluster, |(topic, _)| Resource::Topic(topic));
-        let local = self.admit(caller, Operation::Lead, resource)?;
+        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
         let led = match partition {
             Some((topic, partition)) => {
                 let found = local.find(topic, TopicId::NIL, partition)?;
@@ -58,7 +57,7 @@ impl Broker {
         caller: &Caller,
         (topic, partition): (&str, PartitionId),
     ) -> Result<bool, BrokerError> {
-        let local = self.admit(caller, Operation::Lead, Resource::Topic(topic))?;
+        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
         let found = local.find(topic, TopicId::NIL, partition)?;
         let preferred = found.topic.partition(partition).and_then(|it| it.replicas.first());
         let preferred = preferred.ok_or(BrokerError::NoLeader)?.node;

@@ -24,6 +24,7 @@ mod leadership;
 pub mod limits;
 mod local_node;
 mod log_calls;
+mod logins;
 mod metadata;
 pub mod metrics;
 mod moves;
@@ -41,11 +42,12 @@ mod refresh;
 mod replicas;
 mod room;
 mod routes;
+mod security;
 mod shared_identity;
 mod sizes;
 mod topics;
 
-pub use authorize::{AllowAll, Authorizer, Caller, Operation, Resource};
+pub use authorize::{Caller, Operation, Resource, ResourceKind};
 pub use broker::Broker;
 pub use cluster::{ClusterDescription, Finalized, NodeDescription};
 pub use duramen_record::PlainRecord;
@@ -59,9 +61,10 @@ pub use groups::{
     GroupSession, JoinRequest, Lag, ListedGroup, MemberAction, MemberDescription,
 };
 pub use identity::{Founder, Identity, IdentityError, Phase};
+pub use log_calls::OffsetReader;
 pub use moves::{MoveRequest, ReplacementDescription, ReplacementState};
 pub use node_error::NodeError;
-pub use options::StartOptions;
+pub use options::{SecurityOptions, StartOptions};
 pub use partition::Produced;
 pub use produce::{ProducePayload, ProduceRequest, Queued};
 pub use queues::{
@@ -70,5 +73,6 @@ pub use queues::{
 };
 pub use record::PlainRecords;
 pub use routes::{ClusterRoutes, PartitionRoute, TopicRoutes};
+pub use security::{Credential, ScramLogin};
 pub use sizes::ReplicaSize;
 pub use topics::{ConfigValue, PartitionDescription, TopicDescription};

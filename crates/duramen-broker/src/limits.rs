@@ -359,6 +359,9 @@ pub const CONNECTIONS_MAX: usize = 10_000;
 /// How long a call at any node waits for its partition to have a leader: several elections.
 pub const LEADER_WAIT: Duration = Duration::from_secs(5);
 
+/// How long a change of permissions waits until the other nodes have applied it.
+pub const APPLIED_WAIT: Duration = Duration::from_secs(2);
+
 /// Pause before a call or a ledger entry is repeated because the partition has no leader.
 pub const FORWARD_RETRY: Duration = Duration::from_millis(25);
 
@@ -413,3 +416,28 @@ pub const FEW_OPEN_MESSAGES: usize = 100;
 
 /// Partitions that a waiting worker watches at the same time. It asks the others once a second.
 pub const PARTITIONS_WATCHED: usize = 1_024;
+
+/// How often a long call checks its caller's identity and permissions, if they may have changed.
+pub const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of permissions that one call remembers. A call with more is ended by a change of the
+/// permissions, and its client retries.
+pub const REMEMBERED_GRANTS_MAX: usize = 20_000;
+
+/// How long a password waits to be checked. It is below the time that a connection has to log in.
+pub const LOGIN_WAIT: Duration = Duration::from_secs(5);
+
+/// A proxy sends the calls of many users over one connection, which counts for this many of them.
+pub const USERS_COUNTED_PER_CONNECTION: usize = 16;
+
+/// The time to which the limits of the audit log apply. An identical event is written once in it.
+pub const AUDIT_WINDOW: Duration = Duration::from_secs(10);
+
+/// The number of audit events of one kind in a window, so that a flood cannot fill the disk.
+pub const AUDIT_EVENTS_MAX: usize = 1000;
+
+/// The share of one user at one address in those events.
+pub const AUDIT_CALLER_EVENTS_MAX: usize = 100;
+
+/// The length of an audit event's text, which contains names from requests.
+pub const AUDIT_TEXT_BYTES_MAX: usize = 1024;

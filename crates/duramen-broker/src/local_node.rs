@@ -3,6 +3,7 @@
 
 mod claim;
 mod peers;
+mod permissions;
 mod ready;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use duramen_types::{
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::authorize::Guard;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::files;
@@ -59,6 +61,7 @@ pub(crate) struct LocalNode {
     pub(crate) host: Arc<RaftHost>,
     pub(crate) writer: MetadataWriter,
     pub(crate) options: StartOptions,
+    pub(crate) guard: Arc<Guard>,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) fail_stop: FailStop,
     pub(crate) replicas: LocalReplicas,
@@ -116,6 +119,7 @@ impl LocalNode {
         host: Arc<RaftHost>,
         writer: MetadataWriter,
         options: StartOptions,
+        guard: Arc<Guard>,
         fail_stop: FailStop,
     ) -> Arc<Self> {
         Arc::new(Self {
@@ -131,6 +135,7 @@ impl LocalNode {
             producer_ids: ProducerIds::new(writer.clone()),
             writer,
             options,
+            guard,
             fail_stop,
             replicas: LocalReplicas::default(),
             swept: watch::Sender::new(MetadataIndex::ZERO),

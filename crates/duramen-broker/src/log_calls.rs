@@ -1,9 +1,11 @@
 //! Authorizes the calls that write and read the records of partitions which this node leads.
 
-use crate::authorize::{Caller, Operation, Resource};
+use duramen_types::{Offset, Term, TopicId};
+
+use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::fetch::{Fetched, PartitionName, Reader};
+use crate::fetch::{Fetched, ListedOffset, PartitionName, Position, Reader};
 use crate::partition::Produced;
 use crate::produce::{ProduceRequest, Queued, queue};
 use crate::record::{PlainRecords, plain_records};
@@ -32,11 +34,11 @@ impl Broker {
         request: ProduceRequest,
     ) -> Result<Queued, BrokerError> {
         let started = tokio::time::Instant::now();
-        let resource = Resource::Topic(&request.topic);
-        let local = self.admit(caller, Operation::Produce, resource)?;
+        let local = self.admit_user(caller)?;
         // Plain records need many times the memory of a batch, so they must not wait.
         let batches = request.payload.into_batches(local.host.time().now())?;
         local.metadata().wait_for(request.metadata_index).await?;
+        local.authorize_topic(caller, Operation::Write, &request.topic, request.topic_id)?;
         let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
         let queued =
             queue(local, &found, batches, found.batch_bytes_max(), request.refused_for).await?;
@@ -52,8 +54,30 @@ impl Broker {
         caller: &Caller,
         name: &PartitionName,
     ) -> Result<Reader, BrokerError> {
-        let resource = Resource::Topic(&name.topic);
-        let local = self.admit_at(caller, Operation::Fetch, resource, name.metadata_index).await?;
+        self.open_reader(caller, Operation::Read, name).await
+    }
+
+    /// Like [`Self::reader`], for a caller that needs only offsets.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the partition is unknown, or if this node does not lead it.
+    pub async fn offset_reader(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+    ) -> Result<OffsetReader, BrokerError> {
+        self.open_reader(caller, Operation::Describe, name).await.map(OffsetReader)
+    }
+
+    pub(crate) async fn open_reader(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        name: &PartitionName,
+    ) -> Result<Reader, BrokerError> {
+        let local = self.admit_user(caller)?;
+        local.metadata().wait_for(name.metadata_index).await?;
+        local.authorize_topic(caller, operation, &name.topic, name.topic_id)?;
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
         Reader::open(local, &found)
     }
@@ -67,5 +91,41 @@ impl Broker {
         let batches = fetched.batches.clone();
         let slot = self.local()?.opening_reads.reserve().await;
         slot.run("open-batches", move || plain_records(&batches, from, below)).await
+    }
+}
+
+/// A [`Reader`] that cannot read records.
+#[derive(Debug)]
+pub struct OffsetReader(Reader);
+
+impl OffsetReader {
+    /// Returns the topic's id.
+    #[must_use]
+    pub const fn topic_id(&self) -> TopicId {
+        self.0.topic_id()
+    }
+
+    /// Like [`Reader::locate`].
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn locate(&self, position: Position) -> Result<ListedOffset, BrokerError> {
+        self.0.locate(position).await
+    }
+
+    /// Like [`Reader::check_epoch`].
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub fn check_epoch(&self, known: Option<Term>) -> Result<(), BrokerError> {
+        self.0.check_epoch(known)
+    }
+
+    /// Like [`Reader::epoch_end`].
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn epoch_end(&self, epoch: Term) -> Result<Option<(Term, Offset)>, BrokerError> {
+        self.0.epoch_end(epoch).await
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_auth::Access;
 use duramen_env::panics::poisoned;
 use duramen_metadata::{Command, Outcome, Refusal, State};
 use duramen_net::Channel;
@@ -31,6 +32,8 @@ pub(crate) struct MetadataCopy {
     level: ClusterLevel,
     /// The newest feature level that this node supports.
     supported: FeatureLevel,
+    /// Set to the users and permissions of the state.
+    access: watch::Sender<Arc<Access>>,
 }
 
 /// Why a node cannot be part of a cluster with a newer feature level.
@@ -47,9 +50,13 @@ pub(crate) struct UnsupportedLevel {
 }
 
 impl MetadataCopy {
-    pub(crate) fn new(level: ClusterLevel, supported: FeatureLevel) -> Arc<Self> {
+    pub(crate) fn new(
+        level: ClusterLevel,
+        supported: FeatureLevel,
+        access: watch::Sender<Arc<Access>>,
+    ) -> Arc<Self> {
         let applied = watch::Sender::new(MetadataIndex::ZERO);
-        Arc::new(Self { state: RwLock::new(State::default()), applied, level, supported })
+        Arc::new(Self { state: RwLock::new(State::default()), applied, level, supported, access })
     }
 
     /// The cluster's feature level. Callers check it before they propose or write something new,
@@ -62,6 +69,14 @@ impl MetadataCopy {
     fn note_level(&self, level: FeatureLevel) -> Result<(), UnsupportedLevel> {
         self.level.raise(level);
         check_level(level, self.supported)
+    }
+
+    /// Publishes the users and permissions if they have changed.
+    fn note_access(&self) {
+        let new = Arc::clone(self.state().access());
+        if !Arc::ptr_eq(&self.access.borrow(), &new) {
+            self.access.send_replace(new);
+        }
     }
 
     /// The state. The guard must not be held across an await.
@@ -169,6 +184,7 @@ impl StateMachine for Machine {
         let noted = self.copy.note_level(state.level());
         noted.map_err(|source| RestoreError { source: source.into() })?;
         *self.copy.state.write().unwrap_or_else(poisoned) = state;
+        self.copy.note_access();
         Ok(())
     }
 
@@ -179,6 +195,7 @@ impl StateMachine for Machine {
                 state.advance(index);
             }
         }
+        self.copy.note_access();
         self.copy.applied.send_replace(index);
     }
 }
@@ -355,7 +372,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn producer_id_is_accepted_once_its_allocation_is_applied() {
-        let copy = MetadataCopy::new(ClusterLevel::default(), FeatureLevel::NEWEST);
+        let copy = MetadataCopy::new(
+            ClusterLevel::default(),
+            FeatureLevel::NEWEST,
+            watch::Sender::default(),
+        );
         let mut machine = copy.machine(FailStop::new());
         let formed = Command::FormCluster {
             cluster: ClusterId::from_bytes([1; 16]),

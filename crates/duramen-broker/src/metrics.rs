@@ -17,6 +17,10 @@ pub const PRODUCE_RECORDS: &str = "duramen_produce_records_total";
 pub const FETCH_BYTES: &str = "duramen_fetch_bytes_total";
 /// Bytes read from logs for fetches, including those read again after a wait for more.
 pub const READ_BYTES: &str = "duramen_read_bytes_total";
+/// Number of audit events by kind, including those that the audit log omits.
+pub const AUDIT_EVENTS: &str = "duramen_audit_events_total";
+/// Number of requests and responses that a quota has delayed, by the kind of quota.
+pub const THROTTLED: &str = "duramen_throttled_total";
 /// High watermark by topic and partition.
 pub const HIGH_WATERMARK: &str = "duramen_high_watermark";
 /// Log start offset by topic and partition.

@@ -86,8 +86,8 @@ impl Broker {
         request: &MoveRequest,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.topic.as_str();
-        let (resource, index) = (Resource::Topic(name), request.metadata_index);
-        let local = self.admit_at(caller, Operation::Move, resource, index).await?;
+        let index = request.metadata_index;
+        let local = self.admit_at(caller, Operation::Alter, Resource::Cluster, index).await?;
         local.find(name, TopicId::NIL, request.partition)?;
         let (place, nodes) = ((name, request.partition), (request.from, request.to));
         let command = {
@@ -104,7 +104,7 @@ impl Broker {
             index = replace(local, &command).await?;
         }
         let topic = local.find_topic(name, TopicId::NIL)?;
-        Ok((describe(local, &topic), index))
+        Ok((describe(local, caller, &topic), index))
     }
 
     /// Moves the replicas of a partition to exactly these nodes, in the background. `None` cancels
@@ -118,7 +118,7 @@ impl Broker {
         (topic, partition): (&str, PartitionId),
         nodes: Option<&[NodeId]>,
     ) -> Result<(), BrokerError> {
-        let local = self.admit(caller, Operation::Move, Resource::Topic(topic))?;
+        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
         let command = {
             let state = local.metadata().state();
             let mut random = || local.env.random.next_u64();

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use duramen_auth::{Mode, NameRules};
 use duramen_group::Assignor;
+use duramen_net::{Acceptor, MemoryLimits};
 use duramen_types::{FeatureLevel, NodeId};
 
 /// The options of a node.
@@ -45,4 +47,23 @@ pub struct StartOptions {
     pub group_shards: Option<u32>,
     /// Computes the assignments of the groups that this node coordinates.
     pub group_assignor: &'static dyn Assignor,
+    /// Encryption and authentication.
+    pub security: SecurityOptions,
+}
+
+/// How a node protects itself. The default is not at all.
+#[derive(Clone, Debug, Default)]
+pub struct SecurityOptions {
+    /// How strictly callers are checked.
+    pub mode: Mode,
+    /// Accepts the connections of clients.
+    pub clients: Acceptor,
+    /// Accepts the connections of other nodes.
+    pub peers: Acceptor,
+    /// Maps client certificates to user names.
+    pub name_rules: NameRules,
+    /// The number of connections of one user; 0 for no limit.
+    pub connections_per_user: usize,
+    /// The memory for the requests and responses of clients.
+    pub memory: MemoryLimits,
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use duramen_types::{PartitionId, TopicId};
 use tokio::time::Instant;
 
+use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::limits;
 
@@ -16,6 +17,7 @@ impl Broker {
     /// the room.
     pub async fn wait_for_room(
         &self,
+        caller: &Caller,
         (name, id, partition): (&str, TopicId, PartitionId),
         bytes: usize,
         deadline: Instant,
@@ -29,6 +31,14 @@ impl Broker {
             let Ok(Some(handle)) = found else { break };
             // The usable reserve grows with the duration of the wait.
             if handle.has_room(bytes, started.elapsed()) {
+                break;
+            }
+            // The duration must not tell other callers that the topic exists.
+            if self
+                .local()
+                .and_then(|local| local.authorize_topic(caller, Operation::Write, name, id))
+                .is_err()
+            {
                 break;
             }
             tokio::time::sleep(limits::OVERLOADED_RETRY).await;

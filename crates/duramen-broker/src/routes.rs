@@ -7,7 +7,7 @@ use std::sync::Arc;
 use duramen_metadata::{Node, Topic};
 use duramen_types::{ClusterId, MetadataIndex, NodeId, PartitionId, Term, TopicId, TopicPartition};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::groups::bounds::find_leaders;
@@ -58,7 +58,7 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub fn cluster_routes(&self, caller: &Caller) -> Result<ClusterRoutes, BrokerError> {
-        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let local = self.admit_user(caller)?;
         let (state, this_node) = (local.metadata().state(), local.host.identity().node);
         let is_up = |node: &&Node| node.id == this_node || local.host.is_node_up(node.id);
         Ok(ClusterRoutes {
@@ -69,14 +69,15 @@ impl Broker {
         })
     }
 
-    /// Returns the names and ids of all topics, except internal ones.
+    /// Returns the names and ids of the topics that the caller may describe, except internal ones.
     ///
     /// # Errors
     /// [`BrokerError`].
     pub fn topic_ids(&self, caller: &Caller) -> Result<Vec<(String, TopicId)>, BrokerError> {
-        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let local = self.admit_user(caller)?;
         let state = local.metadata().state();
         let topics = state.topics().filter(|topic| !topic.is_internal());
+        let topics = topics.filter(|topic| local.is_topic_visible(caller, &topic.name));
         Ok(topics.map(|topic| (topic.name.clone(), topic.id)).collect())
     }
 
@@ -90,21 +91,13 @@ impl Broker {
         topics: &[(String, TopicId)],
     ) -> Result<Vec<Result<TopicRoutes, BrokerError>>, BrokerError> {
         let mut found = Vec::with_capacity(topics.len());
-        let mut local = None;
+        let local = self.admit_user(caller)?;
         for (name, id) in topics {
-            let admitted = match self.admit(caller, Operation::Describe, Resource::Topic(name)) {
-                Err(error @ BrokerError::Denied { .. }) => {
-                    found.push(Err(error));
-                    continue;
-                }
-                admitted => admitted?,
-            };
             let unknown = || BrokerError::UnknownTopic { name: name.clone() };
-            let topic = admitted.find_topic(name, *id);
+            let allowed = local.authorize_topic(caller, Operation::Describe, name, *id);
+            let topic = allowed.and_then(|()| local.find_topic(name, *id));
             found.push(topic.and_then(|it| if it.is_internal() { Err(unknown()) } else { Ok(it) }));
-            local = Some(admitted);
         }
-        let Some(local) = local else { return Ok(found.into_iter().map(no_routes).collect()) };
         // Clients cache a partition without a leader, and Kafka's new topics have leaders at once.
         let now = local.host.time().now();
         let is_new = |topic: &&mut Arc<Topic>| {
@@ -120,15 +113,6 @@ impl Broker {
         let routes = |topic: Arc<Topic>| routes(local, &topic, &elsewhere);
         Ok(found.into_iter().map(|topic| topic.map(routes)).collect())
     }
-}
-
-/// Converts the result if no topic was admitted, so all items are errors.
-fn no_routes(topic: Result<Arc<Topic>, BrokerError>) -> Result<TopicRoutes, BrokerError> {
-    topic.map(|topic| TopicRoutes {
-        name: topic.name.clone(),
-        id: topic.id,
-        partitions: Vec::new(),
-    })
 }
 
 /// Waits until this node knows the leaders of all partitions, and updates the topic. A follower may

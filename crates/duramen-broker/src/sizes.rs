@@ -23,9 +23,10 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub fn replica_sizes(&self, caller: &Caller) -> Result<Vec<ReplicaSize>, BrokerError> {
-        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let local = self.admit(caller, Operation::Describe, Resource::Cluster)?;
         let replicas = local.replicas.all();
-        let names = local.topic_names(replicas.iter().map(|(id, _)| id.topic));
+        let mut names = local.topic_names(replicas.iter().map(|(id, _)| id.topic));
+        names.retain(|_, name| local.is_topic_visible(caller, name));
         let sizes = replicas.into_iter().filter(|(_, handle)| handle.shard().is_none());
         let mut sizes: Vec<ReplicaSize> = sizes
             .filter_map(|(id, handle)| {

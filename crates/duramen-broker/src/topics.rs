@@ -11,7 +11,7 @@ use duramen_metadata::{
 use duramen_types::{MetadataIndex, NodeId, Offset, PartitionId, ProducerId, Term, TopicId};
 use duramen_types::{ReplicaId, TopicPartition};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
@@ -29,7 +29,7 @@ pub struct TopicDescription {
     pub replication_factor: u32,
     /// The partitions, starting at 0.
     pub partitions: Vec<PartitionDescription>,
-    /// The values of all supported keys.
+    /// The values of all supported keys; empty if the caller may not see the settings.
     pub config: Vec<ConfigValue>,
     /// The explicit settings that have no effect.
     pub inert_settings: BTreeMap<String, String>,
@@ -90,7 +90,7 @@ impl Broker {
         }
         let local = self.local()?;
         let index = wait_formed(local, topic.id, index).await;
-        Ok((describe(local, &local.find_topic(&topic.name, topic.id)?), index))
+        Ok((describe(local, caller, &local.find_topic(&topic.name, topic.id)?), index))
     }
 
     /// Waits for a limited time until the partitions of a topic are formed, if the topic exists.
@@ -121,13 +121,13 @@ impl Broker {
         if validate_only {
             let Command::CreateTopic(new) = command else { return Err(unexpected(&command)) };
             let topic = Arc::new(Topic::from(new));
-            return Ok((describe(local, &topic), local.metadata().applied()));
+            return Ok((describe(local, caller, &topic), local.metadata().applied()));
         }
         let (index, outcome) = local.writer.propose(&command).await?;
         let Outcome::TopicCreated { topic } = outcome else { return Err(refused(outcome)) };
         local.metadata().wait_for(index).await?;
         let topic = local.find_topic(&name, topic)?;
-        Ok((describe(local, &topic), index))
+        Ok((describe(local, caller, &topic), index))
     }
 
     /// Changes a topic's configuration and its number of replicas. Replicas are added and removed
@@ -142,7 +142,13 @@ impl Broker {
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = edit.name.as_str();
-        let local = self.admit(caller, Operation::Alter, Resource::Topic(name))?;
+        let local = self.admit_user(caller)?;
+        if edit.replication_factor > 0 {
+            self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        }
+        if edit.replication_factor == 0 || !edit.set.is_empty() || !edit.unset.is_empty() {
+            self.admit(caller, Operation::AlterConfigs, Resource::Topic(name))?;
+        }
         let command = plan_alter_topic(&local.metadata().state(), edit)?;
         let mut index = local.metadata().applied();
         if !validate_only {
@@ -151,7 +157,7 @@ impl Broker {
             index = at;
         }
         let topic = local.find_topic(name, TopicId::NIL)?;
-        Ok((describe(local, &topic), index))
+        Ok((describe(local, caller, &topic), index))
     }
 
     /// Adds partitions to a topic, up to a total number. Then waits for a limited time until they
@@ -199,7 +205,7 @@ impl Broker {
         }
     }
 
-    /// Returns all topics, ordered by id.
+    /// Returns the topics that the caller may describe, ordered by id.
     ///
     /// # Errors
     /// [`BrokerError`].
@@ -208,10 +214,11 @@ impl Broker {
         caller: &Caller,
         index: MetadataIndex,
     ) -> Result<(Vec<TopicDescription>, MetadataIndex), BrokerError> {
-        let operation = Operation::DescribeCluster;
-        let local = self.admit_at(caller, operation, Resource::Cluster, index).await?;
-        let topics: Vec<_> = local.metadata().state().topics().cloned().collect();
-        let described = topics.iter().map(|topic| describe(local, topic)).collect();
+        let local = self.admit_user(caller)?;
+        local.metadata().wait_for(index).await?;
+        let mut topics: Vec<_> = local.metadata().state().topics().cloned().collect();
+        topics.retain(|topic| local.is_topic_visible(caller, &topic.name));
+        let described = topics.iter().map(|topic| describe(local, caller, topic)).collect();
         Ok((described, local.metadata().applied()))
     }
 
@@ -228,7 +235,21 @@ impl Broker {
         let resource = Resource::Topic(name);
         let local = self.admit_at(caller, Operation::Describe, resource, index).await?;
         let topic = local.find_topic(name, TopicId::NIL)?;
-        Ok((describe(local, &topic), local.metadata().applied()))
+        Ok((describe(local, caller, &topic), local.metadata().applied()))
+    }
+
+    /// Returns a topic with its settings, but without its partitions.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub fn topic_settings(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<TopicDescription, BrokerError> {
+        let local = self.admit(caller, Operation::DescribeConfigs, Resource::Topic(name))?;
+        let described = describe_all(local, &local.find_topic(name, TopicId::NIL)?);
+        Ok(TopicDescription { partitions: Vec::new(), ..described })
     }
 
     /// Returns an unused producer id.
@@ -236,7 +257,10 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
-        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let local = self.admit_user(caller)?;
+        if !local.guard.allows(caller, Operation::IdempotentWrite, Resource::Cluster) {
+            local.guard.authorize_any(caller, Operation::Write, ResourceKind::Topic)?;
+        }
         local.producer_ids.next().await
     }
 }
@@ -271,7 +295,20 @@ pub(crate) async fn wait_formed(
     }
 }
 
-pub(crate) fn describe(local: &LocalNode, topic: &Arc<Topic>) -> TopicDescription {
+/// Describes a topic without the settings and offsets that the caller may not see.
+pub(crate) fn describe(local: &LocalNode, caller: &Caller, topic: &Arc<Topic>) -> TopicDescription {
+    let mut described = describe_all(local, topic);
+    if !local.guard.allows(caller, Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
+        described.config.clear();
+        described.inert_settings.clear();
+    }
+    if !local.is_topic_visible(caller, &topic.name) {
+        described.partitions.iter_mut().for_each(|partition| partition.offsets = None);
+    }
+    described
+}
+
+fn describe_all(local: &LocalNode, topic: &Arc<Topic>) -> TopicDescription {
     let partitions = topic.partitions().map(|(id, partition)| {
         let found = ResolvedPartition {
             topic: Arc::clone(topic),

@@ -3,6 +3,7 @@
 pub(crate) mod groups;
 mod moves;
 mod nodes;
+pub(crate) mod security;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -326,14 +327,16 @@ impl Admin {
         let mut topics: Vec<TopicDescription> = Vec::new();
         loop {
             let after = topics.last().map_or("", |topic| topic.name.as_str());
-            let page = cluster
+            let mut page = cluster
                 .call_any("list topics", |node| async move {
                     let (metadata_index, after) = (cluster.metadata_index(), after.to_owned());
                     node.admin().list_topics(v1::ListTopicsRequest { metadata_index, after }).await
                 })
                 .await?;
             cluster.saw_metadata_index(page.metadata_index);
-            if page.more && page.topics.last().is_none_or(|last| last.name.as_str() <= after) {
+            // A node of an older version returns all topics.
+            page.topics.retain(|topic| topic.name.as_str() > after);
+            if page.more && page.topics.is_empty() {
                 return Err(ClientError::Protocol { what: "a page without further topics" });
             }
             for topic in page.topics {

@@ -8,6 +8,7 @@ use duramen_types::{ClusterId, ProducerId};
 
 use crate::admin::Admin;
 use crate::admin::groups::{GroupAdmin, GroupSubscription};
+use crate::admin::security::SecurityAdmin;
 use crate::cluster::Cluster;
 use crate::copy::CopyJob;
 use crate::group::{GroupConsumer, GroupOptions};
@@ -39,7 +40,8 @@ impl Client {
     /// Connects to a cluster through one of its seeds.
     ///
     /// # Errors
-    /// [`ClientError::InvalidOption`]; [`ClientError::Timeout`] if no seed responds in time.
+    /// [`ClientError::InvalidOption`], [`ClientError::Tls`], [`ClientError::Unauthenticated`];
+    /// [`ClientError::Timeout`] if no seed responds in time.
     pub async fn connect(options: ClientOptions) -> Result<Self, ClientError> {
         Self::with_env(Env::real(), options).await
     }
@@ -50,6 +52,10 @@ impl Client {
     /// The same as [`connect`](Self::connect).
     pub async fn with_env(env: Env, options: ClientOptions) -> Result<Self, ClientError> {
         options.validate()?;
+        let env = match &options.tls {
+            Some(tls) => tls.secure(env)?,
+            None => env,
+        };
         let cluster = Arc::new(Cluster::new(env, options));
         let answer = cluster.describe_cluster().await?;
         Ok(Self { cluster_id: Cluster::cluster_id(&answer), cluster })
@@ -77,6 +83,12 @@ impl Client {
     #[must_use]
     pub fn admin(&self) -> Admin {
         Admin::new(Arc::clone(&self.cluster))
+    }
+
+    /// Returns the interface for administering users, ACLs and quotas.
+    #[must_use]
+    pub fn security(&self) -> SecurityAdmin {
+        SecurityAdmin::new(Arc::clone(&self.cluster))
     }
 
     /// Creates a producer for one topic.
@@ -123,7 +135,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::InvalidOption`], a rejection by the coordinator ([`ClientError::Refused`]
-    /// with `INVALID_REQUEST`, `GROUP_LIMIT` or `DENIED`), or a timeout.
+    /// with `INVALID_REQUEST` or `GROUP_LIMIT`), [`ClientError::Denied`], or a timeout.
     pub async fn group_consumer(
         &self,
         group: &str,
@@ -181,7 +193,7 @@ impl Client {
         to: &str,
         range: impl Into<TimeRange>,
     ) -> Result<u64, ClientError> {
-        let job = Box::pin(CopyJob::new(Arc::clone(&self.cluster), id, (from, to))).await?;
+        let job = Box::pin(CopyJob::new(Arc::clone(&self.cluster), id, from, to)).await?;
         Box::pin(job.run(range.into())).await
     }
 

@@ -1,6 +1,7 @@
 //! Calls to the cluster: chooses the node and retries.
 
 mod coordinator;
+mod login;
 mod node;
 mod pool;
 mod produce_stream;
@@ -17,6 +18,7 @@ use duramen_types::{ClusterId, Offset, PartitionId, ProducerEpoch, ProducerId, T
 use tokio::time::Instant;
 use tonic::Status;
 
+use self::login::{FailedLogins, Login};
 use crate::ClientError;
 use crate::failure::Failure;
 use crate::limits;
@@ -81,6 +83,7 @@ pub(crate) struct Cluster {
     coordinators: Mutex<coordinator::Coordinators>,
     /// Index of the address that receives calls to any node. Incremented after a failure.
     preferred: AtomicUsize,
+    login: Mutex<Login>,
     /// Allows only one refresh at a time.
     refreshing: tokio::sync::Mutex<()>,
 }
@@ -103,6 +106,7 @@ impl Cluster {
             streams: Mutex::default(),
             coordinators: Mutex::default(),
             preferred: AtomicUsize::new(begin),
+            login: Mutex::default(),
             refreshing: tokio::sync::Mutex::default(),
         }
     }
@@ -126,7 +130,7 @@ impl Cluster {
         if let Some(node) = nodes.get(address) {
             return Arc::clone(node);
         }
-        let node = Arc::new(Node::new(&self.env, address, &self.options.client_id, &self.monitor));
+        let node = Arc::new(Node::new(&self.env, address, &self.options, &self.monitor));
         nodes.insert(Arc::clone(address), Arc::clone(&node));
         node
     }
@@ -143,8 +147,7 @@ impl Cluster {
         stream
     }
 
-    /// Returns an address that may work. Cycles through the seeds and all known nodes.
-    pub(crate) fn any_address(&self) -> Arc<str> {
+    fn addresses(&self) -> Vec<Arc<str>> {
         let metadata = lock(&self.metadata);
         let mut addresses: Vec<Arc<str>> = metadata.addresses().map(Arc::clone).collect();
         drop(metadata);
@@ -153,6 +156,12 @@ impl Cluster {
                 addresses.push(Arc::from(seed.as_str()));
             }
         }
+        addresses
+    }
+
+    /// Returns an address that may work. Cycles through the seeds and all known nodes.
+    pub(crate) fn any_address(&self) -> Arc<str> {
+        let addresses = self.addresses();
         let turn = self.preferred.load(Ordering::Relaxed);
         let turn = turn.checked_rem(addresses.len()).unwrap_or(0);
         addresses.get(turn).map_or_else(|| Arc::from(""), Arc::clone)
@@ -189,10 +198,21 @@ impl Cluster {
         C: Fn(Arc<Node>) -> F,
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
+        let mut logins = FailedLogins::default();
         loop {
             let node = self.node(&self.any_address());
             match attempt(attempts, &node, call(Arc::clone(&node))).await {
-                Ok(answer) => return Ok(answer),
+                Ok(answer) => {
+                    *lock(&self.login) = Login::Accepted;
+                    return Ok(answer);
+                }
+                Err(failure) if failure.is_about_login() => {
+                    self.prefer_other_than(node.address());
+                    if logins.count(self, node.address(), &failure) {
+                        return Err(failure.into_error());
+                    }
+                    attempts.again(failure, self.random()).await?;
+                }
                 Err(failure) => {
                     if !failure.is_about_load() {
                         self.preferred.fetch_add(1, Ordering::Relaxed);

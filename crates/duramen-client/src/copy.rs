@@ -40,7 +40,8 @@ impl CopyJob {
     pub(crate) async fn new(
         cluster: Arc<Cluster>,
         id: &str,
-        (from, to): (&str, &str),
+        from: &str,
+        to: &str,
     ) -> Result<Self, ClientError> {
         let (source, target) = (cluster.pin_topic(from).await?, cluster.pin_topic(to).await?);
         if source.id == target.id || source.partitions != target.partitions {
@@ -159,7 +160,7 @@ impl CopyJob {
         Ok(checkpoint.copied)
     }
 
-    /// Adds the records to a checkpoint that were stored after it.
+    /// Advances a checkpoint over the records that were stored after it was saved.
     async fn catch_up(&self, checkpoint: &mut Checkpoint) -> Result<(), ClientError> {
         let partition = checkpoint.partition;
         let asked = [(partition, Start::First)].into();
@@ -191,7 +192,7 @@ impl CopyJob {
         Ok(())
     }
 
-    /// Sends the remaining records of a partition. `saved` follows the saved checkpoints.
+    /// Sends the remaining records of a partition. Updates `saved` with each saved checkpoint.
     async fn transfer(
         &self,
         producer: &Producer,

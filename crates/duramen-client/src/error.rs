@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_net::TlsError;
 use duramen_proto::v1::ErrorCode;
 use duramen_record::{BatchError, BuildError};
 use duramen_types::{Offset, PartitionId, TopicId};
@@ -18,7 +19,7 @@ pub enum ErrorKind {
     /// The producer or consumer is no longer valid, because of a newer epoch or a re-created topic:
     /// create a new one.
     Fenced,
-    /// The request is invalid: change it.
+    /// The request is invalid or not permitted: change it, the options or the permissions.
     Invalid,
     /// Stored or received data is damaged: inform the operator.
     Corrupt,
@@ -47,6 +48,30 @@ pub enum ClientError {
         /// The node's explanation.
         message: Arc<str>,
     },
+    /// The user lacks a permission.
+    #[error("{message}; an administrator can change the ACLs")]
+    Denied {
+        /// The node's explanation, which names the permission.
+        message: Arc<str>,
+    },
+    /// The credentials are missing, wrong, expired or withdrawn.
+    #[error("{message}; check the client's credentials")]
+    Unauthenticated {
+        /// The node's explanation.
+        message: Arc<str>,
+    },
+    /// TLS fails until the configuration of the client or the nodes changes.
+    #[error("could not connect to {address}: {source}; {}", advice(source))]
+    Tls {
+        /// The address of one of the nodes.
+        address: Arc<str>,
+        /// The cause.
+        #[source]
+        source: TlsError,
+    },
+    /// A certificate or the key in the client's options cannot be used.
+    #[error(transparent)]
+    InvalidTls(TlsError),
     /// The topic does not exist.
     #[error("topic {topic} does not exist")]
     UnknownTopic {
@@ -98,7 +123,7 @@ pub enum ClientError {
     BufferFull,
     /// A [copy](crate::Client::copy) cannot resume without a risk of duplicates or gaps, for
     /// example because retention has removed the records that it stored last.
-    #[error("cannot determine which records an earlier run has copied to {topic}-{partition}")]
+    #[error("could not determine which records an earlier run has copied to {topic}-{partition}")]
     CopyProgressLost {
         /// The target topic.
         topic: Arc<str>,
@@ -240,6 +265,20 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Creates the error for a node's rejection.
+    pub(crate) const fn refused(code: ErrorCode, message: Arc<str>) -> Self {
+        match code {
+            ErrorCode::Denied => Self::Denied { message },
+            ErrorCode::Unauthenticated => Self::Unauthenticated { message },
+            _ => Self::Refused { code, message },
+        }
+    }
+
+    /// Whether TLS, authentication or authorization has failed permanently.
+    pub(crate) const fn is_about_access(&self) -> bool {
+        matches!(self, Self::Denied { .. } | Self::Unauthenticated { .. } | Self::Tls { .. })
+    }
+
     /// How a caller can react to the error.
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
@@ -252,6 +291,10 @@ impl ClientError {
             | Self::RecordTooLarge { .. }
             | Self::NotAssigned { .. }
             | Self::RecordAbandoned { .. }
+            | Self::Denied { .. }
+            | Self::Unauthenticated { .. }
+            | Self::Tls { .. }
+            | Self::InvalidTls(_)
             | Self::CodecDisabled(_)
             | Self::Build(_) => ErrorKind::Invalid,
             Self::TopicRecreated { .. } | Self::GroupFenced { .. } | Self::GroupChanged { .. } => {
@@ -278,6 +321,8 @@ impl ClientError {
             Self::Refused { code, .. }
             | Self::SequenceLost { code, .. }
             | Self::GroupFenced { code, .. } => Some(*code),
+            Self::Denied { .. } => Some(ErrorCode::Denied),
+            Self::Unauthenticated { .. } => Some(ErrorCode::Unauthenticated),
             Self::GroupChanged { .. } => Some(ErrorCode::GroupChanged),
             Self::UnknownTopic { .. } => Some(ErrorCode::UnknownTopic),
             Self::UnknownPartition { .. } => Some(ErrorCode::UnknownPartition),
@@ -288,7 +333,7 @@ impl ClientError {
     }
 }
 
-/// Returns the end of an error's text.
+/// Formats an optional cause as the suffix of an error's text.
 fn cause(error: Option<&ClientError>) -> String {
     error.map_or_else(String::new, |error| format!(": {error}"))
 }
@@ -324,6 +369,10 @@ const fn refused_kind(code: ErrorCode) -> ErrorKind {
         | ErrorCode::InvalidConfig
         | ErrorCode::NotEnoughNodes
         | ErrorCode::Denied
+        | ErrorCode::Unauthenticated
+        | ErrorCode::SecurityDisabled
+        | ErrorCode::UnknownUser
+        | ErrorCode::UserExists
         | ErrorCode::UnsupportedCompression
         | ErrorCode::UnknownGroup
         | ErrorCode::GroupInUse
@@ -331,6 +380,17 @@ const fn refused_kind(code: ErrorCode) -> ErrorKind {
         | ErrorCode::UnknownQueue
         | ErrorCode::QueueExists
         | ErrorCode::JobRunning => ErrorKind::Invalid,
+    }
+}
+
+const fn advice(error: &TlsError) -> &'static str {
+    match error {
+        TlsError::TlsRequired => "enable TLS in the client",
+        TlsError::NotTls => "check the port, or connect without TLS and credentials",
+        TlsError::UnknownCa => "give the client the cluster's CA certificate",
+        TlsError::WrongHost(_) => "use a name in the certificate, or issue one for this name",
+        TlsError::Rejected(_) => "check the client certificate",
+        _ => "check the node's certificate and the clocks",
     }
 }
 

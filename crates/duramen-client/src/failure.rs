@@ -4,7 +4,7 @@ use std::error::Error as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_net::ChannelError;
+use duramen_net::{ChannelError, TlsError};
 use duramen_proto::v1::{self, ErrorCode};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -41,17 +41,28 @@ impl Failure {
                 ChannelError::Silent { .. }
                 | ChannelError::ConnectTimeout { .. }
                 | ChannelError::Connect { .. }
-                | ChannelError::Handshake { .. } => Self::NotSent(error),
+                | ChannelError::Handshake { .. } => {
+                    let tls = |source| ClientError::Tls { address: Arc::clone(address), source };
+                    Self::NotSent(TlsError::of(channel).map_or(error, tls))
+                }
             };
         }
         let code = match status.code() {
             Code::Unimplemented | Code::InvalidArgument | Code::OutOfRange => {
                 ErrorCode::InvalidRequest
             }
-            Code::PermissionDenied | Code::Unauthenticated => ErrorCode::Denied,
+            Code::PermissionDenied => ErrorCode::Denied,
+            Code::Unauthenticated => {
+                let (code, message) = (ErrorCode::Unauthenticated.into(), status.message().into());
+                return Self::Refused(Box::new(v1::Error {
+                    code,
+                    message,
+                    ..v1::Error::default()
+                }));
+            }
             _ => return Self::Lost(error),
         };
-        Self::Final(ClientError::Refused { code, message: status.message().into() })
+        Self::Final(ClientError::refused(code, status.message().into()))
     }
 
     /// The node's error code, if any.
@@ -95,9 +106,16 @@ impl Failure {
                     | ErrorCode::Storage
                     | ErrorCode::Deadline
                     | ErrorCode::ShuttingDown
+                    | ErrorCode::Unauthenticated
                     | ErrorCode::DiskFull
             ),
         }
+    }
+
+    /// Whether TLS or authentication failed. Other nodes may accept the client.
+    pub(crate) fn is_about_login(&self) -> bool {
+        matches!(self, Self::NotSent(ClientError::Tls { .. }))
+            || self.code() == Some(ErrorCode::Unauthenticated)
     }
 
     /// Whether the node is the right one but temporarily overloaded.
@@ -119,9 +137,7 @@ impl Failure {
     /// Converts the failure to the error for the caller.
     pub(crate) fn into_error(self) -> ClientError {
         match self {
-            Self::Refused(error) => {
-                ClientError::Refused { code: error.code(), message: error.message.into() }
-            }
+            Self::Refused(error) => ClientError::refused(error.code(), error.message.into()),
             Self::NotSent(error) | Self::Lost(error) | Self::Final(error) => error,
             Self::Expired => ClientError::Timeout {
                 what: "deliver",

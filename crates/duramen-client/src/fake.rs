@@ -21,6 +21,7 @@ use duramen_record::{Batch, BatchBuilder, Compression, Decoders, RecordRef, spli
 use duramen_types::{Offset, Term, Timestamp};
 use tokio::sync::{Notify, Semaphore};
 use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
 
 use crate::{Client, ClientOptions};
 
@@ -93,11 +94,15 @@ pub(crate) struct State {
     metadata_index: u64,
     next_producer: u64,
     topics_made: u8,
+    /// The header that new calls of the admin and log services must have.
+    pub(crate) authorization: Option<&'static str>,
     /// Faults for the next produce requests, in this order.
     pub(crate) faults: VecDeque<Fault>,
     /// A value that makes its record, and therefore its request, too large.
     pub(crate) too_large: Option<&'static str>,
     pub(crate) fetch_faults: VecDeque<FetchFault>,
+    /// Whether a request for a later page gets all topics, as from a node without paging.
+    pub(crate) ignores_pages: bool,
     /// Faults for the next admin calls, before or after they take effect.
     pub(crate) admin_faults: VecDeque<Fault>,
     /// A move that is in progress in every partition: the old and the new node.
@@ -339,9 +344,11 @@ impl Fake {
             shared.lock().addresses.insert(id, address);
             let node = service::FakeNode { id, env: env.clone(), shared: Arc::clone(&shared) };
             let log = LogServiceServer::new(node.clone()).max_decoding_message_size(32 << 20);
-            let routes = Routes::new(AdminServiceServer::new(node.clone()))
-                .add_service(GroupServiceServer::new(node))
-                .add_service(log);
+            let log = InterceptedService::new(log, node.clone());
+            let routes =
+                Routes::new(AdminServiceServer::with_interceptor(node.clone(), node.clone()))
+                    .add_service(GroupServiceServer::new(node))
+                    .add_service(log);
             let (tasks, options) = (env.tasks.clone(), ServerOptions::default());
             let server = serve(tasks, listener.into(), routes, options, std::future::pending());
             servers.push(env.tasks.critical("fake-node", server));

@@ -274,7 +274,7 @@ impl GroupConsumer {
             return HandOut::Open(candidates(&core, self.turn));
         };
         let leader_epoch = current.leader_epoch;
-        part.progress.hand_out(record.offset, leader_epoch, Instant::now());
+        part.progress.hand_out(record.offset, leader_epoch, record.size_bytes(), Instant::now());
         core.held += 1;
         drop(core);
         self.current = Some(current);
@@ -419,7 +419,9 @@ fn candidates(core: &Core, turn: Option<TopicPartition>) -> Vec<Candidate> {
     let later = |key: &TopicPartition| turn.is_some_and(|turn| *key > turn);
     let behind = core.parts.iter().filter(|(key, _)| later(key));
     let others = core.parts.iter().filter(|(key, _)| !later(key));
-    let all = behind.chain(others).filter(|(_, part)| part.gives() && core.has_room(part));
+    let all = behind
+        .chain(others)
+        .filter(|(_, part)| (part.gives() && core.has_room(part)) || part.has_lookup_error());
     all.map(|(key, part)| Candidate {
         key: *key,
         life: part.life,

@@ -1,4 +1,4 @@
-//! The failures of an application's handlers.
+//! Describes the errors and panics of an application's handlers.
 
 use std::any::Any;
 use std::error::Error;

@@ -28,6 +28,7 @@
 //! | `gzip`, `lz4`, `snappy` | yes | reads and writes the codec |
 //! | `zstd-read` | yes | reads zstd |
 //! | `zstd` | no | writes zstd and reads it faster; needs a C compiler |
+//! | `tls` | no | connects to secured clusters; needs a C compiler |
 
 #![warn(unnameable_types)]
 
@@ -36,6 +37,7 @@ mod client;
 mod cluster;
 mod consumer;
 mod copy;
+mod credentials;
 mod error;
 mod failure;
 #[cfg(feature = "fuzz")]
@@ -45,11 +47,13 @@ mod handler;
 mod limits;
 mod metadata;
 mod monitor;
+mod offset_metadata;
 mod options;
 mod producer;
 mod queue;
 mod replay;
 mod retry;
+mod tls;
 
 #[cfg(test)]
 mod fake;
@@ -59,6 +63,7 @@ pub use admin::groups::{
     GroupOffset, GroupPartition, GroupPhase, GroupReason, GroupSubscription, ListedGroup,
     NamedPartition, RefusedPartition, ResetPlan, ResetScope, ResetStep, ResetTo, SkipReason,
 };
+pub use admin::security::{NewKey, SecurityAdmin};
 pub use admin::{
     Admin, ClusterDescription, ConfigEntry, Finalized, NewTopic, NodeDescription,
     PartitionDescription, ReplacementDescription, ReplicaMove, TopicDescription,
@@ -69,11 +74,15 @@ pub use consumer::{
     Consumer, ConsumerBatch, ConsumerOptions, ConsumerRecord, ConsumerRecords, End, OutOfRange,
     TimeRange,
 };
+pub use credentials::Credentials;
 pub use duramen_env::Env;
+pub use duramen_net::TlsError;
 pub use duramen_proto::v1::{
-    EndedCount, Error as ServerError, ErrorCode, Explanation, Job, JobAction, JobState,
-    MessageEvent, MessageId, MessageState, QueuePartition, QueueTopic, ReplacementState,
-    ResetQueueResponse as QueueReset, StartJobResponse as StartedJob,
+    Acl, AclOperation, ApiKey, EndedCount, Error as ServerError, ErrorCode, Explanation, Job,
+    JobAction, JobState, MessageEvent, MessageId, MessageState, QueuePartition, QueueTopic, Quota,
+    ReplacementState, ResetQueueResponse as QueueReset, ResourceKind,
+    StartJobResponse as StartedJob, TestAclRequest as AclTest, TestAclResponse as AclDecision,
+    User, WhoAmIResponse as Identity,
 };
 pub use duramen_record::{
     Attributes, Batch, BatchError, BatchHeader, BuildError, Compression, HeaderRef, Headers,
@@ -100,3 +109,4 @@ pub use queue::{
     Settlement, WorkCounts, WorkOptions, Worker,
 };
 pub use replay::{ReplayJob, ReplayOptions};
+pub use tls::{Pem, TlsOptions};

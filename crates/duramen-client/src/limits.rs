@@ -225,7 +225,7 @@ pub(crate) const KEYED_CONCURRENCY: usize = 16;
 pub(crate) const KEYED_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How often `run_keyed` looks for revoked and lost partitions: a tenth of the shortest session.
-pub(crate) const KEYED_CHECK: Duration = Duration::from_millis(100);
+pub(crate) const KEYED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Partitions that a copy transfers at once. They share the default buffer sizes.
 pub(crate) const COPY_PARTITIONS: usize = 8;
@@ -233,3 +233,14 @@ pub(crate) const COPY_PARTITIONS: usize = 8;
 /// Attempts to copy a partition. Each late request of an earlier run can fail one attempt, and so
 /// can a forgotten producer.
 pub(crate) const COPY_ATTEMPTS: usize = REQUESTS_IN_FLIGHT + 2;
+
+/// A call fails after this many rejections of its credentials, or failures of TLS on this many
+/// nodes. One node alone may be misconfigured or may not know a new user yet.
+pub(crate) const LOGIN_ATTEMPTS: usize = 3;
+
+/// How long a provider has to replace credentials that have stopped working. A new password is
+/// usually distributed just after it was set.
+pub(crate) const PROVIDER_WAIT: Duration = Duration::from_secs(5);
+
+/// How often a worker asks for leaders that it may not see. The nodes audit each denial.
+pub(crate) const DENIED_ROUTES_INTERVAL: Duration = Duration::from_secs(600);

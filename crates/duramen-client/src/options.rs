@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duramen_proto::v1;
 use duramen_types::{Offset, Term, Timestamp};
 
-use crate::{ClientError, limits};
+use crate::{ClientError, Credentials, TlsOptions, limits};
 
 /// Options of a [`Client`](crate::Client).
 #[derive(Clone, Debug)]
@@ -17,6 +17,10 @@ pub struct ClientOptions {
     pub client_id: String,
     /// Time limit for a call, including retries. Default 30 s.
     pub request_timeout: Duration,
+    /// Encrypts all connections. Default `None`, which is plaintext.
+    pub tls: Option<TlsOptions>,
+    /// A password, an API key or a token. This needs `tls`.
+    pub credentials: Option<Credentials>,
 }
 
 impl ClientOptions {
@@ -37,7 +41,12 @@ impl ClientOptions {
             let rule = "must be greater than zero";
             return Err(ClientError::InvalidOption { option: "request_timeout", rule });
         }
-        Ok(())
+        self.credentials.as_ref().map_or(Ok(()), |_| self.require_tls())
+    }
+
+    pub(crate) fn require_tls(&self) -> Result<(), ClientError> {
+        let rule = "is required, because passwords, keys and tokens are never sent in plaintext";
+        self.tls.as_ref().map(|_| ()).ok_or(ClientError::InvalidOption { option: "tls", rule })
     }
 }
 
@@ -47,6 +56,8 @@ impl Default for ClientOptions {
             seeds: Vec::new(),
             client_id: String::from("duramen-client"),
             request_timeout: limits::REQUEST_TIMEOUT,
+            tls: None,
+            credentials: None,
         }
     }
 }

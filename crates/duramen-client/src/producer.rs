@@ -3,6 +3,7 @@
 
 mod accumulator;
 mod delivery;
+mod in_flight;
 mod options;
 mod pace;
 mod sealed;

@@ -5,16 +5,16 @@
 //! the partition has grown.
 
 use std::collections::BTreeMap;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_proto::v1::ErrorCode;
-use duramen_types::{Offset, PartitionId, Timestamp, TopicId};
+use duramen_types::{Offset, PartitionId, TopicId};
 use tokio::time::Instant;
 
 use crate::admin::groups::{GroupAdmin, GroupOffset, NamedPartition};
 use crate::cluster::Cluster;
+use crate::offset_metadata::{field, format_times, parse_times};
 use crate::{
     ClientError, Consumer, ConsumerOptions, ConsumerRecord, End, OutOfRange, Start, TimeRange,
     limits,
@@ -22,11 +22,6 @@ use crate::{
 
 /// Prefix of the end offset in the metadata of committed offsets.
 const END: &str = "replay-end=";
-
-/// Prefixes of the time range in that metadata. The range is saved because a relative time, such as
-/// an hour ago, has another value when the replay resumes.
-const SINCE: &str = "since=";
-const UNTIL: &str = "until=";
 
 /// The range and speed of a replay.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -237,25 +232,7 @@ async fn load(
     Ok((ranges, times))
 }
 
-/// Parses the word with this prefix in the metadata of a committed offset.
-pub(crate) fn field<T: FromStr>(metadata: &str, prefix: &str) -> Option<T> {
-    metadata.split(' ').find_map(|word| word.strip_prefix(prefix))?.parse().ok()
-}
-
 fn offset(partition: NamedPartition, at: Offset, end: Offset, times: TimeRange) -> GroupOffset {
-    let metadata = format!("{END}{end}{}", times_words(times));
+    let metadata = format!("{END}{end}{}", format_times(times));
     GroupOffset { metadata, ..GroupOffset::new(partition, at) }
-}
-
-/// Returns the words for a time range in the metadata of an offset, each after a space.
-pub(crate) fn times_words(times: TimeRange) -> String {
-    let word = |prefix, time: Option<Timestamp>| {
-        time.map_or_else(String::new, |time| format!(" {prefix}{}", time.as_millis()))
-    };
-    word(SINCE, times.since) + &word(UNTIL, times.until)
-}
-
-pub(crate) fn parse_times(metadata: &str) -> TimeRange {
-    let time = |prefix| field(metadata, prefix).map(Timestamp::from_millis);
-    TimeRange { since: time(SINCE), until: time(UNTIL) }
 }

@@ -147,4 +147,14 @@ mod tests {
         backoff.reset();
         assert!(backoff.next(&random) <= limits::BACKOFF_MIN);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn retry_waits_as_long_as_a_quota_requires() {
+        let code = ErrorCode::Overloaded.into();
+        let error = duramen_proto::v1::Error { code, retry_after_ms: 3_000, ..Default::default() };
+        let (start, mut attempts) =
+            (Instant::now(), Attempts::new("call", limits::REQUEST_TIMEOUT));
+        attempts.again(Failure::Refused(Box::new(error)), &SeededRandom::new(1)).await.unwrap();
+        assert_eq!(start.elapsed().as_secs(), 3);
+    }
 }

@@ -82,7 +82,7 @@ impl Holdings {
         self.all.range(topic_range(topic)).next().is_some()
     }
 
-    /// Revokes the misplaced ones of `partitions` and assigns the free ones. Returns the members
+    /// Revokes each of `partitions` if misplaced, or assigns it if free. Returns the members
     /// whose assignment has changed; their epoch is now `epoch`.
     pub(crate) fn reconcile(
         &mut self,

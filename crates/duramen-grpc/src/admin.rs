@@ -10,7 +10,8 @@ use duramen_types::{MetadataIndex, NodeId, PartitionId};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use crate::service::{answered, caller};
+use crate::gate::split;
+use crate::service::answered;
 use crate::{limits, translate};
 
 /// The admin service of a node.
@@ -30,10 +31,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::CreateTopicRequest>,
     ) -> Result<Response<v1::TopicReply>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let only = request.validate_only;
         let topic = translate::topic_request(request);
-        let created = self.broker.create_topic(&caller(), topic, only).await;
+        let created = self.broker.create_topic(&caller, topic, only).await;
         answered(created.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -41,10 +42,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::AlterTopicRequest>,
     ) -> Result<Response<v1::TopicReply>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let only = request.validate_only;
         let edit = translate::topic_edit(request);
-        let altered = self.broker.alter_topic(&caller(), &edit, only).await;
+        let altered = self.broker.alter_topic(&caller, &edit, only).await;
         answered(altered.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -52,10 +53,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let deleted = async {
             let id = translate::topic_id(&request.id)?;
-            self.broker.delete_topic(&caller(), &request.name, id).await
+            self.broker.delete_topic(&caller, &request.name, id).await
         };
         let response =
             |index: MetadataIndex| v1::DeleteTopicResponse { metadata_index: index.get() };
@@ -66,9 +67,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::ListTopicsRequest>,
     ) -> Result<Response<v1::ListTopicsResponse>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let listed = self.broker.list_topics(&caller(), index).await;
+        let listed = self.broker.list_topics(&caller, index).await;
         answered(listed.map(|(topics, index)| topic_page(topics, &request.after, index)))
     }
 
@@ -76,9 +77,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::DescribeTopicRequest>,
     ) -> Result<Response<v1::TopicReply>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let described = self.broker.describe_topic(&caller(), &request.name, index).await;
+        let described = self.broker.describe_topic(&caller, &request.name, index).await;
         answered(described.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -86,7 +87,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::MoveReplicaRequest>,
     ) -> Result<Response<v1::TopicReply>, Status> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let request = MoveRequest {
             topic: request.topic,
             partition: PartitionId::new(request.partition),
@@ -95,7 +96,7 @@ impl AdminService for AdminApi {
             cancel: request.cancel,
             metadata_index: MetadataIndex::new(request.metadata_index),
         };
-        let moved = self.broker.move_replica(&caller(), &request).await;
+        let moved = self.broker.move_replica(&caller, &request).await;
         answered(moved.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -103,16 +104,18 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::DescribeClusterRequest>,
     ) -> Result<Response<v1::DescribeClusterResponse>, Status> {
-        let index = MetadataIndex::new(request.into_inner().metadata_index);
-        let described = self.broker.describe_cluster(&caller(), index).await;
+        let (caller, request) = split(request);
+        let index = MetadataIndex::new(request.metadata_index);
+        let described = self.broker.describe_cluster(&caller, index).await;
         answered(described.map(|cluster| translate::cluster(&cluster)))
     }
 
     async fn finalize_cluster(
         &self,
-        _request: Request<v1::FinalizeClusterRequest>,
+        request: Request<v1::FinalizeClusterRequest>,
     ) -> Result<Response<v1::FinalizeClusterResponse>, Status> {
-        let finalized = self.broker.finalize_cluster(&caller()).await;
+        let (caller, _) = split(request);
+        let finalized = self.broker.finalize_cluster(&caller).await;
         answered(finalized.map(|finalized| v1::FinalizeClusterResponse {
             level: finalized.level.get(),
             previous: finalized.previous.get(),
@@ -124,8 +127,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        let node = NodeId::new(request.into_inner().node_id);
-        let removed = self.broker.remove_node(&caller(), node).await;
+        let (caller, request) = split(request);
+        let node = NodeId::new(request.node_id);
+        let removed = self.broker.remove_node(&caller, node).await;
         answered(removed.map(|index| v1::RemoveNodeResponse { metadata_index: index.get() }))
     }
 }

@@ -1,6 +1,7 @@
 //! Maps the broker's errors to those of the wire protocol. This is the only place that does so.
 
 use bytes::Bytes;
+use duramen_auth::AccessError;
 use duramen_broker::BrokerError;
 use duramen_group::Refusal as GroupRefusal;
 use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, ReplaceError};
@@ -100,7 +101,10 @@ fn code(error: &BrokerError) -> ErrorCode {
         BrokerError::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequence,
         BrokerError::ProducerFenced { .. } => ErrorCode::ProducerFenced,
         BrokerError::UnknownProducer => ErrorCode::UnknownProducer,
-        BrokerError::TooManyProducers | BrokerError::Overloaded => ErrorCode::Overloaded,
+        BrokerError::TooManyProducers
+        | BrokerError::Overloaded
+        | BrokerError::TooManyConnections { .. }
+        | BrokerError::Throttled(_) => ErrorCode::Overloaded,
         BrokerError::DiskFull => ErrorCode::DiskFull,
         BrokerError::CorruptReplica { .. } => ErrorCode::CorruptReplica,
         BrokerError::Storage { .. } | BrokerError::UnexpectedAnswer => ErrorCode::Storage,
@@ -117,6 +121,22 @@ fn code(error: &BrokerError) -> ErrorCode {
         BrokerError::Queue(error) => queue_code(error),
         BrokerError::NoReply(_) => ErrorCode::NoReply,
         BrokerError::Denied { .. } => ErrorCode::Denied,
+        BrokerError::Unauthenticated { .. } => ErrorCode::Unauthenticated,
+        BrokerError::SecurityDisabled => ErrorCode::SecurityDisabled,
+    }
+}
+
+const fn access_code(error: AccessError) -> ErrorCode {
+    match error {
+        AccessError::UserExists => ErrorCode::UserExists,
+        AccessError::UnknownUser | AccessError::UnknownKey => ErrorCode::UnknownUser,
+        AccessError::SetupDone => ErrorCode::Unauthenticated,
+        AccessError::LastAdministrator
+        | AccessError::InvalidUser
+        | AccessError::InvalidName
+        | AccessError::InvalidQuota
+        | AccessError::Limit => ErrorCode::InvalidRequest,
+        AccessError::Malformed => ErrorCode::Storage,
     }
 }
 
@@ -193,6 +213,7 @@ const fn refusal_code(refusal: &Refusal) -> ErrorCode {
         Refusal::TopicExists { .. } => ErrorCode::TopicExists,
         Refusal::UnknownTopic => ErrorCode::UnknownTopic,
         Refusal::TopicReplaced { .. } => ErrorCode::UnknownTopicId,
+        Refusal::Access(error) => access_code(*error),
         Refusal::QueueExists => ErrorCode::QueueExists,
         Refusal::UnknownQueue => ErrorCode::UnknownQueue,
         Refusal::NotFormed
@@ -228,6 +249,7 @@ const fn status_code(code: ErrorCode) -> Code {
         ErrorCode::UnknownTopic
         | ErrorCode::UnknownPartition
         | ErrorCode::UnknownGroup
+        | ErrorCode::UnknownUser
         | ErrorCode::UnknownQueue => Code::NotFound,
         ErrorCode::UnknownTopicId
         | ErrorCode::OutOfOrderSequence
@@ -240,6 +262,7 @@ const fn status_code(code: ErrorCode) -> Code {
         | ErrorCode::GroupChanged
         | ErrorCode::GroupInUse
         | ErrorCode::JobRunning
+        | ErrorCode::SecurityDisabled
         | ErrorCode::NotEnoughNodes => Code::FailedPrecondition,
         ErrorCode::NotLeader
         | ErrorCode::Unavailable
@@ -249,12 +272,15 @@ const fn status_code(code: ErrorCode) -> Code {
             Code::DeadlineExceeded
         }
         ErrorCode::OffsetOutOfRange => Code::OutOfRange,
-        ErrorCode::TopicExists | ErrorCode::QueueExists => Code::AlreadyExists,
+        ErrorCode::TopicExists | ErrorCode::QueueExists | ErrorCode::UserExists => {
+            Code::AlreadyExists
+        }
         ErrorCode::Overloaded | ErrorCode::DiskFull | ErrorCode::GroupLimit => {
             Code::ResourceExhausted
         }
         ErrorCode::Storage => Code::Internal,
         ErrorCode::Denied => Code::PermissionDenied,
+        ErrorCode::Unauthenticated => Code::Unauthenticated,
     }
 }
 
@@ -312,7 +338,7 @@ mod tests {
 
     #[test]
     fn every_error_code_has_a_status_code() {
-        for raw in 1..=37 {
+        for raw in 1..=41 {
             let code = ErrorCode::try_from(raw).unwrap();
             assert_ne!(status_code(code), Code::Unknown, "{code:?}");
             assert_ne!(status_code(code), Code::Ok, "{code:?}");

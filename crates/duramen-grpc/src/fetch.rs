@@ -4,7 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use duramen_broker::{Broker, BrokerError, FetchLimits, Fetched, PartitionName, Position, Reader};
+use duramen_auth::QuotaKind::FetchBytes;
+use duramen_broker::{
+    Broker, BrokerError, Caller, FetchLimits, Fetched, PartitionName, Position, Reader,
+};
 use duramen_env::Env;
 use duramen_net::Account;
 use duramen_net::grpc::Charged;
@@ -14,25 +17,48 @@ use futures::{Stream, TryStreamExt as _};
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use crate::gate::until_withdrawn;
 use crate::produce::owned;
-use crate::service::{ChargedFetch, MessageStream, caller, fetch_limits, partition_name};
+use crate::quota::Quota;
+use crate::service::{ChargedFetch, MessageStream, fetch_limits, partition_name};
 use crate::{error, limits, translate};
 
 /// Handles a single fetch request.
 pub(crate) async fn once(
     broker: &Broker,
+    caller: &Caller,
     request: &v1::FetchRequest,
     account: &Account,
 ) -> Result<ChargedFetch, BrokerError> {
     let mut position = translate::position(request.position)?;
     let name = partition_name(request)?;
     let limits = fetch_limits(request);
+    let quota = Quota::new(broker, caller, FetchBytes);
+    quota.check()?;
     loop {
-        let fetched = broker.fetch_anywhere(&caller(), (&name, position), limits, account).await?;
+        let fetched = broker.fetch_anywhere(caller, (&name, position), limits, account).await?;
         position = Position::Offset(fetched.start_offset);
         let form = (request.partition, request.format());
         if let Some(answer) = answer(broker, form, fetched, account).await? {
+            quota.admit(counted_bytes(quota, &answer)).await?;
             return Ok(answer);
+        }
+    }
+}
+
+/// Returns the bytes that count for the quota. A response without records is free.
+fn counted_bytes(quota: Quota<'_>, Charged { message, .. }: &ChargedFetch) -> usize {
+    if message.next_offset == message.start_offset { 0 } else { quota.size(message) }
+}
+
+/// Delays a response of a stream for the caller's quota, or until the node stops.
+async fn pace(broker: &Broker, caller: &Caller, answer: &ChargedFetch) {
+    let quota = Quota::new(broker, caller, FetchBytes);
+    if let bytes @ 1.. = counted_bytes(quota, answer) {
+        tokio::select! {
+            biased;
+            _ = quota.pace(bytes, Duration::MAX) => {}
+            () = broker.stopping() => {}
         }
     }
 }
@@ -100,6 +126,7 @@ fn joined(batches: &[Bytes]) -> Bytes {
 pub(crate) async fn stream(
     env: &Env,
     broker: Arc<Broker>,
+    caller: Caller,
     mut requests: MessageStream<v1::FetchStreamRequest>,
     account: Account,
 ) -> Result<impl Stream<Item = Result<ChargedFetch, Status>> + Send + use<>, Status> {
@@ -112,7 +139,7 @@ pub(crate) async fn stream(
     };
     let (out, answers) = mpsc::channel(limits::FETCH_ANSWERS_WAITING);
     let session = Session { start, credit: credit_bytes, account, out };
-    let task = env.tasks.request("fetch-stream", session.serve(broker, requests));
+    let task = env.tasks.request("fetch-stream", session.serve(broker, caller, requests));
     Ok(owned(answers, task))
 }
 
@@ -124,8 +151,14 @@ struct Session {
 }
 
 impl Session {
-    async fn serve(mut self, broker: Arc<Broker>, requests: MessageStream<v1::FetchStreamRequest>) {
-        if let Err(error) = self.send_all(&broker, requests).await {
+    async fn serve(
+        mut self,
+        broker: Arc<Broker>,
+        caller: Caller,
+        requests: MessageStream<v1::FetchStreamRequest>,
+    ) {
+        let sending = Box::pin(self.send_all(&broker, &caller, requests));
+        if let Err(error) = until_withdrawn(&broker, &caller, sending).await.flatten() {
             // The client may have disconnected.
             drop(self.out.send(Ok(error_response(self.start.partition, &error))).await);
         }
@@ -134,11 +167,12 @@ impl Session {
     async fn send_all(
         &mut self,
         broker: &Broker,
+        caller: &Caller,
         mut requests: MessageStream<v1::FetchStreamRequest>,
     ) -> Result<(), BrokerError> {
         let position = translate::position(self.start.position)?;
         let name = partition_name(&self.start)?;
-        let mut reader = broker.reader(&caller(), &name).await?;
+        let mut reader = broker.reader(caller, &name).await?;
         let mut offset = reader.locate(position).await?.offset;
         let mut last_sent = None;
         let mut open = true;
@@ -158,7 +192,7 @@ impl Session {
             let wanted = wanted(&self.start, self.credit);
             let fetched = {
                 let wanted = (offset, wanted, &self.account);
-                let fetching = fetch_next(broker, &name, &mut reader, wanted);
+                let fetching = fetch_next(broker, caller, &name, &mut reader, wanted);
                 tokio::pin!(fetching);
                 // Additional credit must not restart the pending read.
                 loop {
@@ -187,6 +221,7 @@ impl Session {
                 let more = more.filter(|_| format != v1::FetchFormat::Records);
                 let answer = answer(broker, (partition, format), part, &self.account).await?;
                 let Some(answer) = answer else { break };
+                pace(broker, caller, &answer).await;
                 self.credit = self.credit.saturating_sub(bytes as u64);
                 offset = Offset::new(answer.message.next_offset);
                 if self.out.send(Ok(answer)).await.is_err() {
@@ -236,6 +271,7 @@ fn wanted(start: &v1::FetchRequest, credit: u64) -> FetchLimits {
 /// Reads the next records of a stream, and reopens the reader if the leadership may have changed.
 async fn fetch_next(
     broker: &Broker,
+    caller: &Caller,
     name: &PartitionName,
     reader: &mut Reader,
     (offset, wanted, account): (Offset, FetchLimits, &Account),
@@ -244,13 +280,13 @@ async fn fetch_next(
         // There is a new leader, the same leader has a later term, or the topic was deleted. Look
         // up the topic again.
         Err(BrokerError::NoLeader) => {
-            *reader = broker.reader(&caller(), name).await?;
+            *reader = broker.reader(caller, name).await?;
             reader.fetch(offset, wanted, account).await
         }
         fetched => {
             // Checks whether the topic still exists and the caller is still authorized.
             if fetched.as_ref().is_ok_and(|fetched| fetched.batches.is_empty()) {
-                *reader = broker.reader(&caller(), name).await?;
+                *reader = broker.reader(caller, name).await?;
             }
             fetched
         }

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, BrokerError};
+use duramen_broker::{Broker, BrokerError, Caller};
 use duramen_env::Env;
 use duramen_group::MemberEpoch;
 use duramen_net::Account;
@@ -21,8 +21,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::translate::{group_name, member_id, partition_from_wire};
 use crate::error::{node, status};
+use crate::gate::{caller_of, split};
 use crate::limits;
-use crate::service::{caller, served_directly};
+use crate::service::served_directly;
 
 /// The group service of a node.
 pub(crate) struct GroupApi {
@@ -46,12 +47,13 @@ impl GroupApi {
         }
         let api = Arc::clone(self);
         Ok(Box::pin(async move {
+            let caller = caller_of(request.extensions());
             let account = Account::of(&request);
             let requests =
                 Messages::of_request(request.into_body(), limits::SMALL_REQUEST_BYTES_MAX);
             let requests = requests.charged_to(&account, MEMORY_PER_BYTE);
             let (env, broker) = (&api.env, Arc::clone(&api.broker));
-            let answers = member::stream(env, broker, requests, account.clone());
+            let answers = member::stream(env, broker, caller, requests, account.clone());
             let answers = answers.map(move |answer| Charged::to(&account, answer?));
             respond(Ok(Box::pin(answers)))
         }))
@@ -59,74 +61,82 @@ impl GroupApi {
 
     async fn coordinator(
         &self,
+        caller: &Caller,
         request: v1::FindCoordinatorRequest,
     ) -> Result<v1::FindCoordinatorResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let found = self.broker.find_coordinator(&caller(), &group).await?;
+        let found = self.broker.find_coordinator(caller, &group).await?;
         let coordinator = Some(node(&found.node));
         Ok(v1::FindCoordinatorResponse { coordinator, shard: found.shard.get() })
     }
 
     async fn commit(
         &self,
+        caller: &Caller,
         request: v1::CommitOffsetsRequest,
     ) -> Result<v1::CommitOffsetsResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let offsets = translate::commits(&self.broker, request.offsets)?;
+        let offsets = translate::commits(&self.broker, caller, request.offsets)?;
         let fence = request.fence.map(MemberEpoch::new);
-        let refused = self.broker.commit_offsets(&caller(), &group, offsets, fence).await?;
+        let refused = self.broker.commit_offsets(caller, &group, offsets, fence).await?;
         Ok(v1::CommitOffsetsResponse { refused: translate::refused(&self.broker, &refused) })
     }
 
     async fn describe(
         &self,
+        caller: &Caller,
         request: v1::DescribeGroupRequest,
     ) -> Result<v1::DescribeGroupResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let after = request.after.map(|after| partition_from_wire(&self.broker, &after));
+        let after = request.after.map(|after| partition_from_wire(&self.broker, caller, &after));
         let after = after.transpose()?;
-        let (described, own) = self.broker.describe_group(&caller(), &group).await?;
+        let (described, own) = self.broker.describe_group(caller, &group).await?;
         let response = move || translate::description(&described, own.as_ref().map(node), after);
         Ok(self.env.tasks.compute("group-description", response).await)
     }
 
     async fn reset(
         &self,
+        caller: &Caller,
         request: v1::ResetOffsetsRequest,
     ) -> Result<v1::ResetOffsetsResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let offsets = translate::commits(&self.broker, request.offsets)?;
+        let offsets = translate::commits(&self.broker, caller, request.offsets)?;
         let fence = request.fence.map(MemberEpoch::new);
-        let fence = self.broker.reset_offsets(&caller(), &group, offsets, fence).await?;
+        let fence = self.broker.reset_offsets(caller, &group, offsets, fence).await?;
         Ok(v1::ResetOffsetsResponse { fence: fence.get() })
     }
 
     async fn delete_some(
         &self,
+        caller: &Caller,
         request: v1::DeleteOffsetsRequest,
     ) -> Result<v1::DeleteOffsetsResponse, BrokerError> {
         let group = group_name(&request.group)?;
         let partitions = request.partitions.iter();
-        let partitions = partitions.map(|partition| partition_from_wire(&self.broker, partition));
+        let partitions =
+            partitions.map(|partition| partition_from_wire(&self.broker, caller, partition));
         let partitions = partitions.collect::<Result<_, _>>()?;
-        let refused = self.broker.delete_offsets(&caller(), &group, partitions).await?;
+        let refused = self.broker.delete_offsets(caller, &group, partitions).await?;
         Ok(v1::DeleteOffsetsResponse { refused: translate::refused(&self.broker, &refused) })
     }
 
     async fn delete(
         &self,
+        caller: &Caller,
         request: v1::DeleteGroupRequest,
     ) -> Result<v1::DeleteGroupResponse, BrokerError> {
-        self.broker.delete_group(&caller(), &group_name(&request.group)?).await?;
+        self.broker.delete_group(caller, &group_name(&request.group)?).await?;
         Ok(v1::DeleteGroupResponse {})
     }
 
     async fn remove(
         &self,
+        caller: &Caller,
         request: v1::RemoveMemberRequest,
     ) -> Result<v1::RemoveMemberResponse, BrokerError> {
         let (group, member) = (group_name(&request.group)?, member_id(&request.member_id)?);
-        self.broker.remove_member(&caller(), &group, member).await?;
+        self.broker.remove_member(caller, &group, member).await?;
         Ok(v1::RemoveMemberResponse {})
     }
 }
@@ -143,7 +153,8 @@ impl GroupService for GroupApi {
         &self,
         request: Request<v1::FindCoordinatorRequest>,
     ) -> Result<Response<v1::FindCoordinatorResponse>, Status> {
-        answered(self.coordinator(request.into_inner()).await)
+        let (caller, request) = split(request);
+        answered(self.coordinator(&caller, request).await)
     }
 
     async fn member(
@@ -157,15 +168,17 @@ impl GroupService for GroupApi {
         &self,
         request: Request<v1::CommitOffsetsRequest>,
     ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
-        answered(self.commit(request.into_inner()).await)
+        let (caller, request) = split(request);
+        answered(self.commit(&caller, request).await)
     }
 
     async fn list_groups(
         &self,
         request: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        let after = request.into_inner().after;
-        let groups = self.broker.list_groups(&caller());
+        let (caller, request) = split(request);
+        let after = request.after;
+        let groups = self.broker.list_groups(&caller);
         answered(groups.map(|groups| translate::list(groups, &after)))
     }
 
@@ -173,34 +186,39 @@ impl GroupService for GroupApi {
         &self,
         request: Request<v1::DescribeGroupRequest>,
     ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
-        answered(self.describe(request.into_inner()).await)
+        let (caller, request) = split(request);
+        answered(self.describe(&caller, request).await)
     }
 
     async fn reset_offsets(
         &self,
         request: Request<v1::ResetOffsetsRequest>,
     ) -> Result<Response<v1::ResetOffsetsResponse>, Status> {
-        answered(self.reset(request.into_inner()).await)
+        let (caller, request) = split(request);
+        answered(self.reset(&caller, request).await)
     }
 
     async fn delete_offsets(
         &self,
         request: Request<v1::DeleteOffsetsRequest>,
     ) -> Result<Response<v1::DeleteOffsetsResponse>, Status> {
-        answered(self.delete_some(request.into_inner()).await)
+        let (caller, request) = split(request);
+        answered(self.delete_some(&caller, request).await)
     }
 
     async fn delete_group(
         &self,
         request: Request<v1::DeleteGroupRequest>,
     ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-        answered(self.delete(request.into_inner()).await)
+        let (caller, request) = split(request);
+        answered(self.delete(&caller, request).await)
     }
 
     async fn remove_member(
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
-        answered(self.remove(request.into_inner()).await)
+        let (caller, request) = split(request);
+        answered(self.remove(&caller, request).await)
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, BrokerError, PartitionName};
+use duramen_broker::{Broker, BrokerError, Caller, PartitionName};
 use duramen_env::Env;
 use duramen_net::Account;
 use duramen_proto::v1;
@@ -11,7 +11,7 @@ use duramen_types::{MetadataIndex, PartitionId, ProducerId};
 use tonic::Status;
 
 use crate::error::status;
-use crate::service::{ChargedFetch, LogHandler, MessageStream, caller};
+use crate::service::{ChargedFetch, LogHandler, MessageStream};
 use crate::{fetch, limits, produce, translate};
 
 pub(crate) struct BrokerHandler {
@@ -27,35 +27,46 @@ impl BrokerHandler {
 
 #[async_trait]
 impl LogHandler for BrokerHandler {
-    async fn produce(&self, request: v1::ProduceRequest) -> Result<v1::ProduceResponse, Status> {
-        produce::once(&self.broker, request).await
+    async fn produce(
+        &self,
+        caller: &Caller,
+        request: v1::ProduceRequest,
+    ) -> Result<v1::ProduceResponse, Status> {
+        produce::once(&self.broker, caller, request).await
     }
 
     fn produce_stream(
         &self,
+        caller: &Caller,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse> {
-        Box::pin(produce::stream(&self.env, Arc::clone(&self.broker), requests))
+        Box::pin(produce::stream(&self.env, Arc::clone(&self.broker), caller.clone(), requests))
     }
 
     async fn fetch(
         &self,
+        caller: &Caller,
         request: v1::FetchRequest,
         account: &Account,
     ) -> Result<ChargedFetch, Status> {
-        fetch::once(&self.broker, &request, account).await.map_err(|error| status(&error))
+        fetch::once(&self.broker, caller, &request, account).await.map_err(|error| status(&error))
     }
 
     async fn fetch_stream(
         &self,
+        caller: &Caller,
         requests: MessageStream<v1::FetchStreamRequest>,
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status> {
-        Ok(Box::pin(fetch::stream(&self.env, Arc::clone(&self.broker), requests, account).await?))
+        Ok(Box::pin(
+            fetch::stream(&self.env, Arc::clone(&self.broker), caller.clone(), requests, account)
+                .await?,
+        ))
     }
 
     async fn list_offsets(
         &self,
+        caller: &Caller,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsResponse, BrokerError> {
         let (count, max) = (request.partitions.len(), limits::LISTED_PARTITIONS_MAX);
@@ -73,7 +84,7 @@ impl LogHandler for BrokerHandler {
                 metadata_index: MetadataIndex::new(request.metadata_index),
             };
             let position = translate::position(asked.position)?;
-            let outcome = match self.broker.reader(&caller(), &name).await {
+            let outcome = match self.broker.offset_reader(caller, &name).await {
                 Ok(reader) => {
                     named = reader.topic_id();
                     reader.locate(position).await
@@ -81,6 +92,8 @@ impl LogHandler for BrokerHandler {
                 // These errors concern all partitions.
                 Err(
                     error @ (BrokerError::UnknownTopic { .. }
+                    | BrokerError::Denied { .. }
+                    | BrokerError::Unauthenticated { .. }
                     | BrokerError::TopicReplaced { .. }
                     | BrokerError::MetadataUnavailable { .. }),
                 ) => return Err(error),
@@ -91,7 +104,7 @@ impl LogHandler for BrokerHandler {
         Ok(v1::ListOffsetsResponse { topic_id: translate::topic_id_to_wire(named), partitions })
     }
 
-    async fn init_producer(&self) -> Result<ProducerId, BrokerError> {
-        self.broker.init_producer(&caller()).await
+    async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
+        self.broker.init_producer(caller).await
     }
 }

@@ -10,11 +10,14 @@ mod faults;
 mod fetch;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod gate;
 mod group;
 mod handler;
 mod limits;
 mod produce;
 mod queue;
+mod quota;
+mod security;
 mod serve;
 mod service;
 mod translate;

@@ -1,5 +1,7 @@
 //! Limits of the listener and the reasons for them.
 
+use std::time::Duration;
+
 /// Pending produce requests per stream. At this limit, the node stops reading from the stream, and
 /// the client has to wait.
 pub(crate) const STREAM_REQUESTS_MAX: usize = 1_024;
@@ -56,3 +58,10 @@ pub(crate) const PEEK_MESSAGES_DEFAULT: usize = 100;
 /// Length at which the message of a failed call is cut. The trailers contain it up to four times,
 /// escaped or in Base64, and gRPC clients accept 8 KiB of them.
 pub(crate) const STATUS_MESSAGE_BYTES: usize = 900;
+
+/// Longest delay of a call by one quota. It is half of the SDK's shortest timeout.
+pub(crate) const CALL_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// How long a call that changes something may continue after its caller has lost access. This is
+/// longer than an election, so the client usually learns the outcome.
+pub(crate) const WITHDRAWN_GRACE: Duration = Duration::from_secs(2);

@@ -5,7 +5,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, BrokerError, ProduceRequest, Produced, Queued};
+use duramen_auth::QuotaKind::ProduceBytes;
+use duramen_broker::{Broker, BrokerError, Caller, ProduceRequest, Produced, Queued};
 use duramen_env::{Env, TaskHandle};
 use duramen_proto::v1;
 use duramen_types::{MetadataIndex, PartitionId};
@@ -15,17 +16,19 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::service::{MessageStream, caller};
+use crate::quota::{ProducePacer, Quota};
+use crate::service::MessageStream;
 use crate::{error, limits, translate};
 
 /// Translates and queues a request. `refused_for` is the time for which earlier ones have been
 /// rejected.
 pub(crate) async fn queue(
     broker: &Broker,
+    caller: &Caller,
     request: v1::ProduceRequest,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
-    broker.queue_produce(&caller(), ProduceRequest { refused_for, ..from_wire(request)? }).await
+    broker.queue_produce(caller, ProduceRequest { refused_for, ..from_wire(request)? }).await
 }
 
 fn from_wire(mut request: v1::ProduceRequest) -> Result<ProduceRequest, BrokerError> {
@@ -55,11 +58,14 @@ pub(crate) fn response(
 /// Serves a unary produce call.
 pub(crate) async fn once(
     broker: &Broker,
+    caller: &Caller,
     request: v1::ProduceRequest,
 ) -> Result<v1::ProduceResponse, Status> {
     let correlation_id = request.correlation_id;
+    let quota = Quota::new(broker, caller, ProduceBytes);
+    quota.admit(quota.size(&request)).await.map_err(|error| error::status(&error))?;
     let request = from_wire(request).map_err(|error| error::status(&error))?;
-    let outcome = broker.produce_anywhere(&caller(), request).await;
+    let outcome = broker.produce_anywhere(caller, request).await;
     outcome.as_ref().map_err(error::status)?;
     Ok(response(correlation_id, &outcome))
 }
@@ -68,23 +74,27 @@ pub(crate) async fn once(
 pub(crate) fn stream(
     env: &Env,
     broker: Arc<Broker>,
+    caller: Caller,
     requests: MessageStream<v1::ProduceRequest>,
 ) -> impl Stream<Item = Result<v1::ProduceResponse, Status>> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::STREAM_REQUESTS_MAX);
-    let task = env.tasks.request("produce-stream", serve(broker, requests, out));
+    let task = env.tasks.request("produce-stream", serve(broker, caller, requests, out));
     owned(answers, task)
 }
 
 async fn serve(
     broker: Arc<Broker>,
-    mut requests: MessageStream<v1::ProduceRequest>,
+    caller: Caller,
+    requests: MessageStream<v1::ProduceRequest>,
     out: mpsc::Sender<Result<v1::ProduceResponse, Status>>,
 ) {
     let mut waiting = FuturesUnordered::new();
     let mut refusals = Refusals::default();
     let mut open = true;
     let stopping = broker.stopping();
-    tokio::pin!(stopping);
+    let (withdrawn, mut last_error) = (broker.withdrawn(&caller), None);
+    let requests = paced(&broker, &caller, requests);
+    tokio::pin!(stopping, withdrawn, requests);
     while open || !waiting.is_empty() {
         let room = open && waiting.len() < limits::STREAM_REQUESTS_MAX;
         tokio::select! {
@@ -97,12 +107,16 @@ async fn serve(
             // Clients keep their streams open. Pending requests are completed, but no new ones are
             // accepted.
             () = &mut stopping, if open => open = false,
+            error = &mut withdrawn, if open => (open, last_error) = (false, Some(error)),
             request = requests.try_next(), if room => match request {
-                Ok(Some(request)) => {
+                Ok(Some((request, admitted))) => {
                     let correlation_id = request.correlation_id;
                     let partition_key = Refusals::partition_key(&request);
                     let refused_for = refusals.rejected_for(partition_key);
-                    let queued = queue(&broker, request, refused_for).await;
+                    let queued = match admitted {
+                        Ok(()) => queue(&broker, &caller, request, refused_for).await,
+                        Err(error) => Err(error),
+                    };
                     refusals.note(partition_key, queued.as_ref().err());
                     match queued {
                         Ok(queued) => waiting.push(async move {
@@ -126,6 +140,24 @@ async fn serve(
             },
         }
     }
+    // All queued requests have their responses, so the error concerns no stored records.
+    if let Some(error) = last_error {
+        drop(out.send(Err(error::status(&error))).await);
+    }
+}
+
+/// Applies the caller's quotas to the requests. Acknowledgements are sent while a request waits.
+fn paced(
+    broker: &Broker,
+    caller: &Caller,
+    requests: MessageStream<v1::ProduceRequest>,
+) -> impl Stream<Item = Result<(v1::ProduceRequest, Result<(), BrokerError>), Status>> {
+    let state = (requests, ProducePacer::default());
+    futures::stream::try_unfold(state, move |(mut requests, mut pacer)| async move {
+        let Some(request) = requests.try_next().await? else { return Ok(None) };
+        let admitted = pacer.admit(broker, caller, &request).await;
+        Ok(Some(((request, admitted), (requests, pacer))))
+    })
 }
 
 /// The partitions of a stream that are overloaded, and since when.

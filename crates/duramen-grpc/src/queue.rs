@@ -7,6 +7,7 @@ mod work;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use duramen_auth::QuotaKind::FetchBytes;
 use duramen_broker::Broker;
 use duramen_net::Account;
 use duramen_net::grpc::{Direct, respond};
@@ -16,8 +17,10 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
 use crate::error::status;
+use crate::gate::{caller_of, split};
 use crate::limits;
-use crate::service::{answered, caller, messages, one, only, served_directly};
+use crate::quota::Quota;
+use crate::service::{answered, messages, one, only, served_directly};
 use crate::translate::invalid;
 
 type Reply<T> = Result<Response<T>, Status>;
@@ -39,25 +42,32 @@ impl QueueApi {
         request: http::Request<Body>,
     ) -> Result<Direct, Box<http::Request<Body>>> {
         let (broker, account) = (Arc::clone(&self.broker), Account::of(&request));
+        let caller = caller_of(request.extensions());
         match request.uri().path() {
             "/duramen.v1.QueueService/Receive" => Ok(Box::pin(async move {
                 let answer = async {
                     let request = read(request, &account, limits::FETCH_REQUEST_BYTES_MAX).await?;
-                    work::receive(&broker, request, &account).await.map_err(|it| status(&it))
+                    work::receive(&broker, &caller, request, &account)
+                        .await
+                        .map_err(|it| status(&it))
                 };
                 respond(answer.await.map(one))
             })),
             "/duramen.v1.QueueService/Settle" => Ok(Box::pin(async move {
                 let answer = async {
                     let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
-                    work::settle(&broker, request, &account).await.map_err(|it| status(&it))
+                    work::settle(&broker, &caller, request, &account)
+                        .await
+                        .map_err(|it| status(&it))
                 };
                 respond(answer.await.map(one))
             })),
             "/duramen.v1.QueueService/Request" => Ok(Box::pin(async move {
                 let answer = async {
                     let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
-                    work::request(&broker, request, &account).await.map_err(|it| status(&it))
+                    work::request(&broker, &caller, request, &account)
+                        .await
+                        .map_err(|it| status(&it))
                 };
                 respond(answer.await.map(one))
             })),
@@ -90,7 +100,7 @@ impl QueueService for QueueApi {
     }
 
     async fn create_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         if request.topics.is_empty() {
             return answered(Err(invalid("topics", "must contain at least one topic")));
         }
@@ -98,20 +108,22 @@ impl QueueService for QueueApi {
             return answered(Err(invalid("remove_topics", "must be empty for a new queue")));
         }
         let id = request.request_id;
-        let created = self.broker.create_queue(&caller(), translate::edit(request), id).await;
+        let created = self.broker.create_queue(&caller, translate::edit(request), id).await;
         answered(created.map(translate::queue))
     }
 
     async fn alter_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
-        let edit = translate::edit(request.into_inner());
-        answered(self.broker.alter_queue(&caller(), edit).await.map(translate::queue))
+        let (caller, request) = split(request);
+        let edit = translate::edit(request);
+        answered(self.broker.alter_queue(&caller, edit).await.map(translate::queue))
     }
 
     async fn delete_queue(
         &self,
         request: Request<v1::DeleteQueueRequest>,
     ) -> Reply<v1::DeleteQueueResponse> {
-        let deleted = self.broker.delete_queue(&caller(), &request.get_ref().queue).await;
+        let (caller, request) = split(request);
+        let deleted = self.broker.delete_queue(&caller, &request.queue).await;
         answered(deleted.map(|()| v1::DeleteQueueResponse {}))
     }
 
@@ -119,7 +131,8 @@ impl QueueService for QueueApi {
         &self,
         request: Request<v1::ListQueuesRequest>,
     ) -> Reply<v1::ListQueuesResponse> {
-        let listed = self.broker.list_queues(&caller(), &request.get_ref().after);
+        let (caller, request) = split(request);
+        let listed = self.broker.list_queues(&caller, &request.after);
         answered(listed.map(|(queues, has_more)| v1::ListQueuesResponse {
             queues: queues.into_iter().map(translate::listed_queue).collect(),
             has_more,
@@ -130,13 +143,13 @@ impl QueueService for QueueApi {
         &self,
         request: Request<v1::DescribeQueueRequest>,
     ) -> Reply<v1::DescribeQueueResponse> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let described = async {
-            let (definition, _) = self.broker.find_queue(&caller(), &request.queue).await?;
+            let (definition, _) = self.broker.find_queue(&caller, &request.queue).await?;
             let partitions = if request.definition_only {
                 Vec::new()
             } else {
-                translate::partitions(self.broker.describe_queue(&caller(), &request.queue).await?)
+                translate::partitions(self.broker.describe_queue(&caller, &request.queue).await?)
             };
             Ok(v1::DescribeQueueResponse { queue: Some(translate::queue(definition)), partitions })
         };
@@ -144,24 +157,30 @@ impl QueueService for QueueApi {
     }
 
     async fn peek(&self, request: Request<v1::PeekRequest>) -> Reply<v1::PeekResponse> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let peek = translate::peek(&request).map_err(|it| status(&it))?;
-        answered(self.broker.peek(&caller(), &request.queue, peek).await.map(translate::page))
+        let quota = Quota::new(&self.broker, &caller, FetchBytes);
+        let page = async {
+            quota.check()?;
+            let page = translate::page(self.broker.peek(&caller, &request.queue, peek).await?);
+            quota.admit(quota.size(&page)).await.map(|()| page)
+        };
+        answered(page.await)
     }
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Reply<v1::ExplainResponse> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let message = request.message.map(translate::message_id);
-        let explained = self.broker.explain(&caller(), &request.queue, message.as_ref()).await;
+        let explained = self.broker.explain(&caller, &request.queue, message.as_ref()).await;
         answered(explained.map(translate::explanations))
     }
 
     async fn cancel(&self, request: Request<v1::CancelRequest>) -> Reply<v1::CancelResponse> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let Some(message) = request.message.map(translate::message_id) else {
             return answered(Err(invalid("message", "must be set")));
         };
-        let canceled = self.broker.cancel_message(&caller(), &request.queue, &message).await;
+        let canceled = self.broker.cancel_message(&caller, &request.queue, &message).await;
         answered(canceled.map(|canceled| v1::CancelResponse { canceled }))
     }
 
@@ -169,10 +188,10 @@ impl QueueService for QueueApi {
         &self,
         request: Request<v1::ResetQueueRequest>,
     ) -> Reply<v1::ResetQueueResponse> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let start = translate::start(request.to).map_err(|it| status(&it))?;
         let id = (!request.dry_run).then_some(request.request_id);
-        let reset = self.broker.reset_queue(&caller(), &request.queue, |_| Some(start), id).await;
+        let reset = self.broker.reset_queue(&caller, &request.queue, |_| Some(start), id).await;
         answered(reset.map(translate::reset))
     }
 
@@ -180,9 +199,9 @@ impl QueueService for QueueApi {
         &self,
         request: Request<v1::StartJobRequest>,
     ) -> Reply<v1::StartJobResponse> {
-        let request = request.into_inner();
+        let (caller, request) = split(request);
         let job = translate::job_request(&request).map_err(|it| status(&it))?;
-        let started = self.broker.start_job(&caller(), &request.queue, job).await;
+        let started = self.broker.start_job(&caller, &request.queue, job).await;
         answered(started.map(|job| v1::StartJobResponse {
             id: job.id,
             total: job.total,
@@ -191,7 +210,8 @@ impl QueueService for QueueApi {
     }
 
     async fn stop_job(&self, request: Request<v1::StopJobRequest>) -> Reply<v1::StopJobResponse> {
-        let stopped = self.broker.stop_job(&caller(), &request.get_ref().queue).await;
+        let (caller, request) = split(request);
+        let stopped = self.broker.stop_job(&caller, &request.queue).await;
         answered(stopped.map(|()| v1::StopJobResponse {}))
     }
 }

@@ -14,6 +14,7 @@ use duramen_proto::v1::discovery_service_server::DiscoveryServiceServer;
 use duramen_proto::v1::group_service_server::GroupServiceServer;
 use duramen_proto::v1::log_service_server::LogServiceServer;
 use duramen_proto::v1::queue_service_server::QueueServiceServer;
+use duramen_proto::v1::security_service_server::SecurityServiceServer;
 use tonic::service::RoutesBuilder;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -21,10 +22,12 @@ use tonic_health::server::HealthReporter;
 use crate::admin::AdminApi;
 use crate::discovery::DiscoveryApi;
 use crate::faults::WithFaults;
+use crate::gate::protect;
 use crate::group::GroupApi;
 use crate::handler::BrokerHandler;
 use crate::limits;
 use crate::queue::QueueApi;
+use crate::security::SecurityApi;
 use crate::service::{LogApi, LogHandler};
 
 /// Interval at which the health service checks whether the node is ready.
@@ -82,6 +85,9 @@ async fn serve_with(
         .max_encoding_message_size(response_bytes);
     let discovery_service = DiscoveryServiceServer::new(DiscoveryApi::new(Arc::clone(&broker)))
         .max_decoding_message_size(request_bytes);
+    let security_service = SecurityServiceServer::new(SecurityApi::new(Arc::clone(&broker)))
+        .max_decoding_message_size(request_bytes)
+        .max_encoding_message_size(response_bytes);
     routes
         .add_service(Beside::new(Metered::new(log_service), move |request| log.direct(request)))
         .add_service(Metered::new(admin_service))
@@ -92,6 +98,7 @@ async fn serve_with(
             queues.direct(request)
         }))
         .add_service(Metered::new(discovery_service))
+        .add_service(Metered::new(security_service))
         .add_service(Metered::new(health));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
@@ -102,10 +109,12 @@ async fn serve_with(
         }
         Err(error) => tracing::error!(%error, "could not build the reflection service"),
     }
+    let routes = protect(routes.routes(), &broker);
+    let acceptor = broker.acceptor().clone();
     let memory = Some(Arc::clone(broker.client_memory()));
     let connections_max = Arc::new(move || broker.connections_max());
-    let options = ServerOptions { connections_max, memory };
-    duramen_net::serve(env.tasks.clone(), listener, routes.routes(), options, shutdown).await;
+    let options = ServerOptions { connections_max, memory, acceptor };
+    duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
     drop(watched);
 }
 
@@ -124,6 +133,7 @@ async fn watch(broker: Arc<Broker>, reporter: HealthReporter) {
             "duramen.v1.AdminService",
             "duramen.v1.GroupService",
             "duramen.v1.QueueService",
+            "duramen.v1.SecurityService",
         ] {
             reporter.set_service_status(service, status).await;
         }

@@ -17,6 +17,7 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::error::status;
+use crate::gate::{caller_of, split};
 use crate::{limits, translate};
 
 /// The requests or responses of a streaming call. An error ends the stream.
@@ -28,31 +29,39 @@ pub(crate) type ChargedFetch = Charged<v1::FetchResponse>;
 /// Handles the decoded calls of the log service.
 #[async_trait]
 pub(crate) trait LogHandler: Send + Sync {
-    async fn produce(&self, request: v1::ProduceRequest) -> Result<v1::ProduceResponse, Status>;
+    async fn produce(
+        &self,
+        caller: &Caller,
+        request: v1::ProduceRequest,
+    ) -> Result<v1::ProduceResponse, Status>;
 
     fn produce_stream(
         &self,
+        caller: &Caller,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse>;
 
     async fn fetch(
         &self,
+        caller: &Caller,
         request: v1::FetchRequest,
         account: &Account,
     ) -> Result<ChargedFetch, Status>;
 
     async fn fetch_stream(
         &self,
+        caller: &Caller,
         requests: MessageStream<v1::FetchStreamRequest>,
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status>;
 
     async fn list_offsets(
         &self,
+        caller: &Caller,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsResponse, BrokerError>;
 
-    async fn init_producer(&self) -> Result<ProducerId, BrokerError>;
+    async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError>;
 }
 
 /// The log service of a node.
@@ -72,21 +81,22 @@ impl LogApi {
         request: http::Request<Body>,
     ) -> Result<Direct, Box<http::Request<Body>>> {
         let api = Arc::clone(self);
+        let caller = caller_of(request.extensions());
         let account = Account::of(&request);
         match request.uri().path() {
             "/duramen.v1.LogService/ProduceStream" => Ok(Box::pin(async move {
                 let requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
-                respond(Ok(api.handler.produce_stream(Box::pin(requests))))
+                respond(Ok(api.handler.produce_stream(&caller, Box::pin(requests))))
             })),
             "/duramen.v1.LogService/FetchStream" => Ok(Box::pin(async move {
                 let requests = messages(request, &account, limits::FETCH_REQUEST_BYTES_MAX);
-                respond(api.handler.fetch_stream(Box::pin(requests), account).await)
+                respond(api.handler.fetch_stream(&caller, Box::pin(requests), account).await)
             })),
             "/duramen.v1.LogService/Produce" => Ok(Box::pin(async move {
                 let answer = async {
                     let mut requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
                     let request = only(requests.message().await?)?;
-                    api.handler.produce(request).await
+                    api.handler.produce(&caller, request).await
                 };
                 respond(answer.await.map(one))
             })),
@@ -98,7 +108,7 @@ impl LogApi {
                     if request.format() == v1::FetchFormat::Default {
                         request.set_format(v1::FetchFormat::Records);
                     }
-                    api.handler.fetch(request, &account).await
+                    api.handler.fetch(&caller, request, &account).await
                 };
                 respond(answer.await.map(one))
             })),
@@ -134,11 +144,6 @@ pub(crate) fn answered<T>(answer: Result<T, BrokerError>) -> Result<Response<T>,
 /// The generated code never receives these calls, because `direct` serves them.
 pub(crate) fn served_directly() -> Status {
     Status::internal("this call bypasses the generated code")
-}
-
-/// The caller's identity; always anonymous until authentication exists.
-pub(crate) fn caller() -> Caller {
-    Caller::default()
 }
 
 /// Returns the partition of a fetch request.
@@ -197,15 +202,17 @@ impl LogService for LogApi {
         &self,
         request: Request<v1::ListOffsetsRequest>,
     ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
-        let answer = self.handler.list_offsets(request.into_inner()).await;
+        let (caller, request) = split(request);
+        let answer = self.handler.list_offsets(&caller, request).await;
         answer.map(Response::new).map_err(|error| status(&error))
     }
 
     async fn init_producer(
         &self,
-        _request: Request<v1::InitProducerRequest>,
+        request: Request<v1::InitProducerRequest>,
     ) -> Result<Response<v1::InitProducerResponse>, Status> {
-        let id = self.handler.init_producer().await.map_err(|error| status(&error))?;
+        let caller = caller_of(request.extensions());
+        let id = self.handler.init_producer(&caller).await.map_err(|error| status(&error))?;
         let response = v1::InitProducerResponse { producer_id: id.get(), producer_epoch: 0 };
         Ok(Response::new(response))
     }

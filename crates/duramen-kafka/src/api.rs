@@ -54,6 +54,7 @@ apis! {
     SyncGroup = 14, 0..=5, flexible 4;
     DescribeGroups = 15, 0..=6, flexible 5;
     ListGroups = 16, 0..=5, flexible 3;
+    SaslHandshake = 17, 0..=1, flexible NONE;
     ApiVersions = 18, 0..=4, flexible 3;
     CreateTopics = 19, 2..=7, flexible 5;
     DeleteTopics = 20, 1..=6, flexible 4;
@@ -66,6 +67,7 @@ apis! {
     DescribeConfigs = 32, 1..=4, flexible 4;
     AlterConfigs = 33, 0..=2, flexible 2;
     DescribeLogDirs = 35, 1..=4, flexible 2;
+    SaslAuthenticate = 36, 0..=2, flexible 2;
     CreatePartitions = 37, 0..=3, flexible 2;
     DeleteGroups = 42, 0..=2, flexible 2;
     ElectLeaders = 43, 0..=2, flexible 2;
@@ -73,6 +75,10 @@ apis! {
     AlterPartitionReassignments = 45, 0..=1, flexible 0;
     ListPartitionReassignments = 46, 0..=0, flexible 0;
     OffsetDelete = 47, 0..=0, flexible NONE;
+    DescribeClientQuotas = 48, 0..=1, flexible 1;
+    AlterClientQuotas = 49, 0..=1, flexible 1;
+    DescribeUserScramCredentials = 50, 0..=0, flexible 0;
+    AlterUserScramCredentials = 51, 0..=0, flexible 0;
     DescribeCluster = 60, 0..=2, flexible 0;
     ConsumerGroupHeartbeat = 68, 0..=1, flexible 0;
     ConsumerGroupDescribe = 69, 0..=1, flexible 0;

@@ -12,8 +12,10 @@ mod members;
 mod metadata;
 mod offsets;
 mod produce;
+mod quotas;
 mod share;
 mod topics;
+mod users;
 
 use std::collections::BTreeSet;
 
@@ -26,15 +28,17 @@ use crate::api::Api;
 use crate::context::Context;
 use crate::error::Rejected;
 use crate::format::{Reader, RequestHeader, Wire, response};
+use crate::throttle;
 
+use acls::operations;
 pub(crate) use api_versions::unsupported_version;
-pub(crate) use produce::start as start_produce;
+pub(crate) use produce::{is_acknowledged, start as start_produce};
 pub(crate) use share::deliveries::close_share_sessions;
 
 /// The response to a request; `None` if the client expects none.
 pub(crate) type Answer = Result<Option<Rope>, Rejected>;
 
-/// Answers a request. `Produce` requests are answered by [`start_produce`] instead.
+/// Answers a request. The connection itself answers SASL, and calls [`start_produce`].
 pub(crate) fn answer<'a>(
     context: &'a Context,
     api: Api,
@@ -45,21 +49,18 @@ pub(crate) fn answer<'a>(
         ($function:path) => {{
             async move {
                 let request = Wire::read(&mut message)?;
-                let answer = $function(context, header, request).await;
+                let mut answer = $function(context, header, request).await;
+                answer.throttle_time_ms = throttle::delay_ms(context, api);
                 Answer::Ok(Some(response(header, api, &answer)))
             }
             .boxed()
         }};
     }
     match api {
-        Api::Produce => async { Answer::Ok(None) }.boxed(),
-        Api::Fetch => async move {
-            let request = Wire::read(&mut message)?;
-            let (answer, fault) = fetch::fetch(context, request).await;
-            fault.happen().await?;
-            Answer::Ok(Some(response(header, api, &answer)))
+        Api::Produce | Api::SaslHandshake | Api::SaslAuthenticate => {
+            async { Answer::Ok(None) }.boxed()
         }
-        .boxed(),
+        Api::Fetch => answer_fetch(context, header, message).boxed(),
         Api::ListOffsets => call!(offsets::list_offsets),
         Api::Metadata => call!(metadata::metadata),
         Api::OffsetCommit => call!(groups::offset_commit),
@@ -90,6 +91,10 @@ pub(crate) fn answer<'a>(
         Api::AlterPartitionReassignments => call!(cluster::alter_partition_reassignments),
         Api::ListPartitionReassignments => call!(cluster::list_partition_reassignments),
         Api::OffsetDelete => call!(groups::offset_delete),
+        Api::DescribeClientQuotas => call!(quotas::describe),
+        Api::AlterClientQuotas => call!(quotas::alter),
+        Api::DescribeUserScramCredentials => call!(users::describe),
+        Api::AlterUserScramCredentials => call!(users::alter),
         Api::DescribeCluster => call!(cluster::describe_cluster),
         Api::ConsumerGroupHeartbeat => call!(consumers::heartbeat),
         Api::ConsumerGroupDescribe => call!(consumers::describe),
@@ -102,15 +107,24 @@ pub(crate) fn answer<'a>(
     }
 }
 
-/// The allowed operations on a topic, on a group and on the cluster, as bit sets of Kafka's
-/// operation numbers. All operations are allowed until access rules exist.
-pub(crate) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
-pub(crate) const GROUP_OPERATIONS: i32 = 0b1_0100_1000;
-pub(crate) const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
+async fn answer_fetch(context: &Context, header: &RequestHeader, mut message: Reader) -> Answer {
+    let (mut answer, fault) = fetch::fetch(context, Wire::read(&mut message)?).await;
+    answer.throttle_time_ms = throttle::delay_ms(context, Api::Fetch);
+    fault.happen().await?;
+    Ok(Some(response(header, Api::Fetch, &answer)))
+}
 
-/// Returns the allowed operations if the client has requested them.
-pub(crate) const fn operations(are_requested: bool, allowed: i32) -> i32 {
-    if are_requested { allowed } else { i32::MIN }
+/// Pairs of a number or a name in the protocol, and its meaning.
+struct Table<K: 'static, V: 'static>(&'static [(K, V)]);
+
+impl<K: Copy + Default, V: Copy + PartialEq> Table<K, V> {
+    fn decode(&self, key: impl PartialEq<K>) -> Option<V> {
+        self.0.iter().find(|(known, _)| key == *known).map(|(_, value)| *value)
+    }
+
+    fn encode(&self, value: V) -> K {
+        self.0.iter().find(|(_, known)| *known == value).map(|(key, _)| *key).unwrap_or_default()
+    }
 }
 
 /// Removes items with the same key as an earlier one. Otherwise, a request that repeats a short

@@ -10,7 +10,8 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut as _, Bytes};
+use duramen_broker::BrokerError;
 use duramen_env::{Connection, Rope};
 use duramen_net::limits::UNCOUNTED_BYTES;
 use duramen_net::{Account, Charge};
@@ -25,13 +26,27 @@ use crate::api::Api;
 use crate::calls::{self, Answer};
 use crate::context::Context;
 use crate::error::Rejected;
-use crate::format::RequestHeader;
+use crate::format::{Reader, RequestHeader, Wire as _, response};
 use crate::frames::{Frame, FrameError, Frames};
-use crate::limits;
+use crate::login::{self, Login};
+use crate::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
+use crate::{limits, throttle};
 
 /// Why the node closes a connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Ended {
+    /// The TLS handshake failed, or the address has too many connections.
+    #[error("the connection was not accepted: {0}")]
+    Accept(io::Error),
+    /// The client has no identity, or has lost it or a permission.
+    #[error(transparent)]
+    Refused(#[from] BrokerError),
+    /// The client was told that its login failed.
+    #[error("the login failed")]
+    LoginFailed,
+    /// The client closed the connection while its request was throttled.
+    #[error("the client did not wait for its quota")]
+    Abandoned,
     /// The client sent an invalid frame, or the connection failed.
     #[error(transparent)]
     Frame(#[from] FrameError),
@@ -73,6 +88,9 @@ pub(crate) struct Server {
     produces: FuturesOrdered<BoxFuture<'static, Answer>>,
     /// Whether a response has been sent partially, so that no other can follow.
     is_writing: bool,
+    login: Login,
+    /// The end of the pause of a client that has exceeded a quota.
+    muted_until: Option<Instant>,
 }
 
 impl Server {
@@ -81,17 +99,32 @@ impl Server {
         let requests = Account::open(context.broker.client_memory());
         let frames = Frames::new(stream, requests.clone());
         let produces = FuturesOrdered::new();
-        Self { context, requests, frames, out, produces, is_writing: false }
+        let login = Login::new(context.caller());
+        Self {
+            context,
+            requests,
+            frames,
+            out,
+            produces,
+            is_writing: false,
+            login,
+            muted_until: None,
+        }
+    }
+
+    /// Closes the connection. Returns the context of its last request.
+    pub(crate) fn close(self) -> Context {
+        self.context
     }
 
     /// Serves the connection until the client closes it, an error occurs, or the node stops.
-    pub(crate) async fn run(mut self, mut stopping: watch::Receiver<bool>) -> Result<(), Ended> {
+    pub(crate) async fn run(&mut self, mut stopping: watch::Receiver<bool>) -> Result<(), Ended> {
         let (requests, responses) = (self.requests.clone(), self.context.account.clone());
         tokio::select! {
             biased;
             () = requests.must_close() => return Err(Ended::Stalled),
             () = responses.must_close() => return Err(Ended::Stalled),
-            served = self.serve() => return served,
+            served = self.serve() => return served.inspect_err(|error| self.audit(error)),
             _ = stopping.wait_for(|stop| *stop) => {}
         }
         if self.is_writing {
@@ -102,53 +135,151 @@ impl Server {
         Ok(())
     }
 
+    /// Audits an invalid frame of a client that has not logged in.
+    fn audit(&self, error: &Ended) {
+        let is_invalid = matches!(
+            error,
+            Ended::Frame(FrameError::Length { .. })
+                | Ended::Rejected(_)
+                | Ended::Unsupported { .. }
+        );
+        if is_invalid && self.login.is_pending(&self.context) {
+            login::reject(&self.context, "a request before the login is invalid or too large");
+        }
+    }
+
     async fn serve(&mut self) -> Result<(), Ended> {
         loop {
             let may_read = self.produces.len() < limits::PRODUCES_IN_FLIGHT;
-            let idle = limits::IDLE_TIMEOUT;
+            self.frames.is_login = self.login.is_pending(&self.context);
+            let next = async {
+                if let Some(end) = self.muted_until {
+                    tokio::time::sleep_until(end).await;
+                }
+                tokio::time::timeout(limits::IDLE_TIMEOUT, self.frames.next()).await
+            };
             tokio::select! {
                 biased;
                 Some(answer) = self.produces.next() => self.write_counted(answer?).await?,
-                frame = tokio::time::timeout(idle, self.frames.next()), if may_read => {
-                    match frame.map_err(|_| Ended::Idle)?? {
-                        Some(frame) => self.handle(frame).await?,
-                        None => return Ok(()),
-                    }
+                frame = next, if may_read => match frame.map_err(|_| Ended::Idle)?? {
+                    Some(frame) => self.handle(frame).await?,
+                    None => return Ok(()),
+                },
+                error = self.context.broker.withdrawn(self.login.caller()) => {
+                    self.finish_produces().await?;
+                    return Err(error.into());
                 }
             }
         }
     }
 
     async fn handle(&mut self, frame: Frame) -> Result<(), Ended> {
+        if self.login.expects_raw_token() {
+            return Box::pin(self.answer_raw_token(&frame.bytes)).await;
+        }
+        let bytes = frame.bytes.len();
         let (header, message) = RequestHeader::read(frame.bytes).map_err(Rejected::Decode)?;
         let RequestHeader { api: key, version, .. } = header;
-        let api = Api::from_key(key).filter(|api| api.versions().contains(&version));
-        let Some(api) = api else {
-            if key == Api::ApiVersions.key() {
-                self.finish_produces().await?;
-                return self.write(Some(calls::unsupported_version(&header))).await;
-            }
-            return Err(Ended::Unsupported { api: key, version });
+        let api = Api::from_key(key)
+            .filter(|api| api.versions().contains(&version) || *api == Api::ApiVersions);
+        let api = api.ok_or(Ended::Unsupported { api: key, version })?;
+        if self.context.is_secured() {
+            self.admit(api, &header, &message, bytes).await?;
+        }
+        self.answer(api, header, message, frame.charge).await?;
+        let delay = throttle::delay(&self.context, api);
+        self.muted_until = (!delay.is_zero()).then(|| Instant::now() + delay);
+        Ok(())
+    }
+
+    /// Checks the identity, sets the caller of a request, and waits for the caller's quota.
+    async fn admit(
+        &mut self,
+        api: Api,
+        header: &RequestHeader,
+        message: &Reader,
+        bytes: usize,
+    ) -> Result<(), Ended> {
+        if let Err(error) = self.login.admit(&self.context, api) {
+            self.finish_produces().await?;
+            return Err(error.into());
+        }
+        self.context.caller =
+            self.login.caller().for_call(header.client_id.as_deref().unwrap_or_default());
+        if throttle::backlog(&self.context, api).is_zero() {
+            throttle::count_request(&self.context, api, bytes);
+            return Ok(());
+        }
+        self.finish_produces().await?;
+        // With `acks=0`, a client may close its connection and expect the records to be stored.
+        let is_awaited = api != Api::Produce || calls::is_acknowledged(message.clone());
+        tokio::select! {
+            biased;
+            () = throttle::wait_for_turn(&self.context, api, bytes) => Ok(()),
+            () = self.frames.closed(), if is_awaited => Err(Ended::Abandoned),
+            error = self.context.broker.withdrawn(&self.context.caller) => Err(error.into()),
+        }
+    }
+
+    async fn answer_raw_token(&mut self, token: &[u8]) -> Result<(), Ended> {
+        let answer = self.login.exchange(&self.context, token).await?;
+        let mut frame = Rope::default();
+        frame.put_i32(i32::try_from(answer.len()).unwrap_or(i32::MAX));
+        frame.put_slice(&answer);
+        self.write(Some(frame)).await
+    }
+
+    async fn answer_sasl(
+        &mut self,
+        api: Api,
+        header: &RequestHeader,
+        mut message: Reader,
+    ) -> Result<(), Ended> {
+        let Self { login, context, .. } = self;
+        let answer = if api == Api::SaslHandshake {
+            let request = SaslHandshakeRequest::read(&mut message).map_err(Rejected::Decode)?;
+            response(header, api, &login.handshake(context, header.version, &request.mechanism))
+        } else {
+            let request = SaslAuthenticateRequest::read(&mut message).map_err(Rejected::Decode)?;
+            response(header, api, &login.authenticate(context, &request.auth_bytes).await?)
         };
+        self.write(Some(answer)).await?;
+        if self.login.has_failed() { Err(Ended::LoginFailed) } else { Ok(()) }
+    }
+
+    async fn answer(
+        &mut self,
+        api: Api,
+        header: RequestHeader,
+        message: Reader,
+        frame_charge: Option<Charge>,
+    ) -> Result<(), Ended> {
         if api == Api::Produce {
             let stored = calls::start_produce(&self.context, header, message).await?;
             self.produces.push_back(stored);
             return Ok(());
         }
         self.finish_produces().await?;
+        if !api.versions().contains(&header.version) {
+            return self.write(Some(calls::unsupported_version(&header))).await;
+        }
+        if matches!(api, Api::SaslHandshake | Api::SaslAuthenticate) {
+            return Box::pin(self.answer_sasl(api, &header, message)).await;
+        }
         // The decoded request replaces the frame.
         let charge = match message.memory() {
             // These requests can wait for a long time, and the coordinator counts their memory.
             _ if matches!(api, Api::JoinGroup | Api::SyncGroup) => None,
             bytes if bytes <= UNCOUNTED_BYTES => None,
             bytes => {
-                let charge = frame.charge.unwrap_or_else(|| self.requests.empty());
+                let charge = frame_charge.unwrap_or_else(|| self.requests.empty());
                 Some(extend_charge(charge, bytes).await?)
             }
         };
         let answer = tokio::select! {
             answer = calls::answer(&self.context, api, &header, message) => answer?,
             () = self.frames.closed() => return Ok(()),
+            error = self.context.broker.withdrawn(&self.context.caller) => return Err(error.into()),
         };
         if matches!(api, Api::Fetch | Api::ShareFetch) {
             // The charge of the request covers the part of the response that is not records.
@@ -189,7 +320,8 @@ impl Server {
                 return Err(io::Error::from(io::ErrorKind::WriteZero).into());
             }
         }
-        self.out.flush().await?;
+        let flushed = tokio::time::timeout(limits::WRITE_TIMEOUT, self.out.flush()).await;
+        flushed.map_err(io::Error::from)??;
         self.is_writing = false;
         Ok(())
     }
@@ -238,7 +370,6 @@ impl Buf for Pieces {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BufMut as _;
     use duramen_net::limits::CLIENT_BYTES_MAX;
     use futures::FutureExt as _;
     use tokio::io::AsyncReadExt as _;

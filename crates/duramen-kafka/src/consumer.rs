@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use duramen_broker::Broker;
+use duramen_broker::{Broker, Caller};
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 
 use crate::format::{DecodeError, Reader, Wire, Writer};
@@ -45,21 +45,33 @@ pub(crate) fn subscribed_topics(metadata: &Bytes) -> BTreeSet<Arc<str>> {
 
 /// Returns the partitions that a member owns according to its subscription. Unknown topics are
 /// skipped.
-pub(crate) fn owned_partitions(broker: &Broker, metadata: &Bytes) -> BTreeSet<TopicPartition> {
+pub(crate) fn owned_partitions(
+    broker: &Broker,
+    caller: &Caller,
+    metadata: &Bytes,
+) -> BTreeSet<TopicPartition> {
     let subscription = read::<ConsumerSubscription>(metadata.clone()).unwrap_or_default();
-    known_partitions(broker, subscription.owned_partitions).into_iter().collect()
+    known_partitions(broker, caller, subscription.owned_partitions).into_iter().collect()
 }
 
 /// Returns the partitions in a member's assignment. Unknown topics are skipped.
-pub(crate) fn assigned_partitions(broker: &Broker, assignment: &Bytes) -> Vec<TopicPartition> {
+pub(crate) fn assigned_partitions(
+    broker: &Broker,
+    caller: &Caller,
+    assignment: &Bytes,
+) -> Vec<TopicPartition> {
     let assignment = read::<ConsumerAssignment>(assignment.clone()).unwrap_or_default();
-    known_partitions(broker, assignment.assigned_partitions)
+    known_partitions(broker, caller, assignment.assigned_partitions)
 }
 
-fn known_partitions(broker: &Broker, topics: Vec<ConsumerTopic>) -> Vec<TopicPartition> {
+fn known_partitions(
+    broker: &Broker,
+    caller: &Caller,
+    topics: Vec<ConsumerTopic>,
+) -> Vec<TopicPartition> {
     let mut partitions = Vec::new();
     for ConsumerTopic { topic, partitions: assigned } in topics {
-        let found = broker.group_partition(&topic, TopicId::NIL, PartitionId::ZERO);
+        let found = broker.group_partition(caller, &topic, TopicId::NIL, PartitionId::ZERO);
         let Ok(TopicPartition { topic, .. }) = found else { continue };
         let known = assigned.into_iter().filter_map(|partition| u32::try_from(partition).ok());
         let known =

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use duramen_broker::{Broker, CallFaults, Caller};
+use duramen_auth::{Mode, Operation, Resource};
+use duramen_broker::{Broker, BrokerError, CallFaults, Caller};
 use duramen_env::Env;
-use duramen_net::Account;
+use duramen_net::{Account, Remote};
 
 use crate::share::ShareState;
 
@@ -32,12 +33,36 @@ pub(crate) struct Context {
     pub(crate) host: Arc<str>,
     /// The memory of the connection's responses.
     pub(crate) account: Account,
+    pub(crate) remote: Arc<Remote>,
+    /// The caller of the current request.
+    pub(crate) caller: Caller,
 }
 
 impl Context {
-    /// The caller's identity; always anonymous until authentication exists.
     pub(crate) fn caller(&self) -> Caller {
-        Caller::default()
+        self.caller.clone()
+    }
+
+    pub(crate) fn is_secured(&self) -> bool {
+        self.broker.security_mode() != Mode::Off
+    }
+
+    /// See [`Broker::authorize`].
+    pub(crate) fn authorize(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), BrokerError> {
+        self.broker.authorize(&self.caller, operation, resource)
+    }
+
+    /// See [`Broker::allows`].
+    pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.broker.allows(&self.caller, operation, resource)
+    }
+
+    pub(crate) fn is_topic_visible(&self, name: &str) -> bool {
+        self.allows(Operation::Describe, Resource::Topic(name))
     }
 }
 
@@ -45,6 +70,10 @@ impl Context {
 impl Context {
     /// Creates the context of a connection to a node that has not joined its cluster yet.
     pub(crate) fn starting() -> Self {
+        Self::starting_in(Mode::Off)
+    }
+
+    pub(crate) fn starting_in(mode: Mode) -> Self {
         use std::time::Duration;
 
         use duramen_broker::StartOptions;
@@ -67,6 +96,7 @@ impl Context {
             level: FeatureLevel::NEWEST,
             disk_reserve_bytes: 0,
             files_max: usize::MAX,
+            security: duramen_broker::SecurityOptions { mode, ..Default::default() },
             snapshot_entries: None,
             group_shards: None,
             group_assignor: &duramen_group::UniformSticky,
@@ -80,6 +110,8 @@ impl Context {
             share: Arc::default(),
             connection: 0,
             host: "".into(),
+            remote: Arc::new(Remote::encrypted([127, 0, 0, 1].into(), None)),
+            caller: Caller::default(),
             account,
         }
     }

@@ -3,7 +3,7 @@
 //! The code alone determines whether a client looks for another leader, retries or fails.
 //! Therefore, the code of an error depends on the kind of call.
 
-use duramen_broker::BrokerError;
+use duramen_broker::{BrokerError, ResourceKind};
 use duramen_group::Refusal as GroupRefusal;
 use duramen_group::classic::ClassicError;
 use duramen_metadata::{PlanError, Refusal, ReplaceError};
@@ -53,6 +53,10 @@ pub(crate) mod code {
     pub(crate) const INVALID_SESSION_TIMEOUT: i16 = 26;
     pub(crate) const REBALANCE_IN_PROGRESS: i16 = 27;
     pub(crate) const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
+    pub(crate) const GROUP_AUTHORIZATION_FAILED: i16 = 30;
+    pub(crate) const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
+    pub(crate) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
+    pub(crate) const ILLEGAL_SASL_STATE: i16 = 34;
     pub(crate) const UNSUPPORTED_VERSION: i16 = 35;
     pub(crate) const TOPIC_ALREADY_EXISTS: i16 = 36;
     pub(crate) const INVALID_PARTITIONS: i16 = 37;
@@ -66,6 +70,7 @@ pub(crate) mod code {
     pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
     pub(crate) const SECURITY_DISABLED: i16 = 54;
     pub(crate) const KAFKA_STORAGE_ERROR: i16 = 56;
+    pub(crate) const SASL_AUTHENTICATION_FAILED: i16 = 58;
     pub(crate) const UNKNOWN_PRODUCER_ID: i16 = 59;
     pub(crate) const REASSIGNMENT_IN_PROGRESS: i16 = 60;
     pub(crate) const NON_EMPTY_GROUP: i16 = 68;
@@ -83,6 +88,9 @@ pub(crate) mod code {
     pub(crate) const ELECTION_NOT_NEEDED: i16 = 84;
     pub(crate) const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
     pub(crate) const INVALID_RECORD: i16 = 87;
+    pub(crate) const RESOURCE_NOT_FOUND: i16 = 91;
+    pub(crate) const DUPLICATE_RESOURCE: i16 = 92;
+    pub(crate) const UNACCEPTABLE_CREDENTIAL: i16 = 93;
     pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
     pub(crate) const FENCED_MEMBER_EPOCH: i16 = 110;
     pub(crate) const UNRELEASED_INSTANCE_ID: i16 = 111;
@@ -133,11 +141,14 @@ pub(crate) const fn partition_code(error: &BrokerError) -> i16 {
         BrokerError::UnknownOutcome
         | BrokerError::Deadline(_)
         | BrokerError::Overloaded
+        | BrokerError::Throttled(_)
         | BrokerError::TooManyProducers => code::REQUEST_TIMED_OUT,
         BrokerError::DiskFull
         | BrokerError::CorruptReplica { .. }
         | BrokerError::Storage { .. } => code::KAFKA_STORAGE_ERROR,
-        BrokerError::Denied { .. } => code::TOPIC_AUTHORIZATION_FAILED,
+        BrokerError::Denied { kind, .. } => denied_code(*kind),
+        // The identity ended during the call. The retry closes the connection.
+        BrokerError::Unauthenticated { .. } => code::NOT_LEADER_OR_FOLLOWER,
         // With this code, clients look for the leader again.
         _ => match error.kind() {
             ErrorKind::Retry => code::NOT_LEADER_OR_FOLLOWER,
@@ -172,7 +183,8 @@ pub(crate) const fn group_code(error: &BrokerError) -> i16 {
         BrokerError::Group(refusal) => refusal_code(*refusal),
         BrokerError::NotLeader { .. } => code::NOT_COORDINATOR,
         BrokerError::EntryTooLarge { .. } => code::MESSAGE_TOO_LARGE,
-        BrokerError::Denied { .. } => code::TOPIC_AUTHORIZATION_FAILED,
+        BrokerError::Denied { kind, .. } => denied_code(*kind),
+        BrokerError::Unauthenticated { .. } => code::NOT_COORDINATOR,
         BrokerError::Plan(PlanError::LevelTooLow { .. }) => code::UNSUPPORTED_VERSION,
         _ => match error.kind() {
             // This is the only code that Java clients retry in all calls of members.
@@ -225,11 +237,42 @@ pub(crate) fn admin_code(error: &BrokerError) -> i16 {
             _ => code::INVALID_REQUEST,
         },
         BrokerError::InvalidRequest { .. } => code::INVALID_REQUEST,
+        BrokerError::Unauthenticated { .. } => code::REQUEST_TIMED_OUT,
         _ => match error.kind() {
             // This is the only code that all clients retry.
             ErrorKind::Retry => code::REQUEST_TIMED_OUT,
             _ => partition_code(error),
         },
+    }
+}
+
+/// Converts an error of a call about users, ACLs or quotas.
+pub(crate) fn access_failure(error: BrokerError) -> Failure {
+    let code = match error {
+        BrokerError::SecurityDisabled => code::SECURITY_DISABLED,
+        // A permissive node serves anonymous connections, except for these calls.
+        BrokerError::Unauthenticated { .. } => code::CLUSTER_AUTHORIZATION_FAILED,
+        _ => admin_code(&error),
+    };
+    (code, describe(&error))
+}
+
+/// Returns the failure of an invalid request.
+pub(crate) fn invalid(reason: &str) -> Failure {
+    (code::INVALID_REQUEST, reason.to_owned())
+}
+
+/// Returns the error code and the error message of a response.
+pub(crate) fn error_fields<T>(result: &Result<T, Failure>) -> (i16, Option<String>) {
+    result.as_ref().err().map_or((code::NONE, None), |(code, reason)| (*code, Some(reason.clone())))
+}
+
+const fn denied_code(kind: ResourceKind) -> i16 {
+    match kind {
+        ResourceKind::Cluster => code::CLUSTER_AUTHORIZATION_FAILED,
+        ResourceKind::Topic => code::TOPIC_AUTHORIZATION_FAILED,
+        ResourceKind::Group | ResourceKind::Queue => code::GROUP_AUTHORIZATION_FAILED,
+        ResourceKind::TransactionalId => code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
     }
 }
 

@@ -54,6 +54,8 @@ pub(crate) struct Frames<R> {
     large: Option<Large>,
     /// When the first bytes of the current frame were received.
     begun: Option<Instant>,
+    /// Whether the next frame belongs to a login. It must be small, and may have no header.
+    pub(crate) is_login: bool,
 }
 
 #[derive(Debug)]
@@ -72,7 +74,7 @@ pub(crate) struct Frame {
 
 impl<R: AsyncRead + Unpin> Frames<R> {
     pub(crate) fn new(stream: R, account: Account) -> Self {
-        Self { stream, account, ahead: BytesMut::new(), large: None, begun: None }
+        Self { stream, account, ahead: BytesMut::new(), large: None, begun: None, is_login: false }
     }
 
     /// Waits for the next frame; `None` if the client has closed the connection. Cancel-safe.
@@ -107,7 +109,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         if self.large.is_some() || self.ahead.len() < HEAD_BYTES {
             return Ok(None);
         }
-        let length = check_length(&self.ahead)?;
+        let length = check_length(&self.ahead, self.is_login)?;
         if self.ahead.len() >= LENGTH_BYTES + length {
             self.ahead.advance(LENGTH_BYTES);
             let bytes = self.ahead.split_to(length).freeze();
@@ -167,12 +169,13 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 }
 
 /// Returns the length of the frame that begins with these bytes.
-fn check_length(ahead: &[u8]) -> Result<usize, FrameError> {
+fn check_length(ahead: &[u8], is_login: bool) -> Result<usize, FrameError> {
     let mut head = &ahead[..HEAD_BYTES];
     let (length, api) = (head.get_i32(), head.get_i16());
     let is_produce = api == Api::Produce.key();
     let most = if is_produce { limits::PRODUCE_FRAME_BYTES_MAX } else { limits::FRAME_BYTES_MAX };
-    let valid = usize::try_from(length).ok().filter(|bytes| (HEAD_BYTES..=most).contains(bytes));
+    let lengths = if is_login { 1..=limits::LOGIN_FRAME_BYTES_MAX } else { HEAD_BYTES..=most };
+    let valid = usize::try_from(length).ok().filter(|bytes| lengths.contains(bytes));
     valid.ok_or(FrameError::Length { length })
 }
 

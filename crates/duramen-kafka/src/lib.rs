@@ -3,6 +3,7 @@
 //!
 //! - `format` contains the encoding, `messages` the schemas, and `api` the supported versions.
 //! - `serve` accepts connections, `frames` reads requests, and `connection` answers them in order.
+//! - `login` authenticates a connection with SASL, and `throttle` applies quotas.
 //! - `calls` has a function for each API. `faults` injects faults for tests of clients.
 //! - `share` keeps the members and sessions of share groups, which are queues.
 //! - `source` is a client that reads from a Kafka cluster for imports.
@@ -28,11 +29,13 @@ mod frames;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod limits;
+mod login;
 mod messages;
 mod serve;
 mod settings;
 mod share;
 mod source;
+mod throttle;
 
 pub use context::KafkaOptions;
 pub use serve::serve;

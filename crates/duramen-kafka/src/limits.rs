@@ -9,6 +9,12 @@ pub(crate) const PRODUCE_FRAME_BYTES_MAX: usize = 32 << 20;
 /// Maximum size of any other request in bytes: the assignment of a group with 100,000 partitions.
 pub(crate) const FRAME_BYTES_MAX: usize = 8 << 20;
 
+/// Maximum size of a frame before or during a login. It is enough for a large JWT.
+pub(crate) const LOGIN_FRAME_BYTES_MAX: usize = 64 << 10;
+
+/// Filters in one request to delete ACLs. Each filter is compared with all ACLs.
+pub(crate) const ACL_FILTERS_MAX: usize = 1_000;
+
 /// Maximum memory for the list elements of one request. Elements need more memory than they have
 /// bytes in the request.
 pub(crate) const ELEMENT_BYTES_MAX: usize = 16 << 20;

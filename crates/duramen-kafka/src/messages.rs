@@ -6,6 +6,7 @@ mod consumer;
 mod groups;
 mod members;
 mod records;
+mod security;
 mod share;
 mod topics;
 
@@ -15,5 +16,6 @@ pub(crate) use consumer::*;
 pub(crate) use groups::*;
 pub(crate) use members::*;
 pub(crate) use records::*;
+pub(crate) use security::*;
 pub(crate) use share::*;
 pub(crate) use topics::*;

@@ -1,15 +1,16 @@
 //! Accepts the connections of Kafka clients.
 
 use std::future::Future;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use duramen_broker::Broker;
-use duramen_env::{Env, Listener};
-use duramen_net::Account;
+use duramen_broker::{Broker, Caller};
+use duramen_env::{Connection, Env, Listener};
+use duramen_net::{Account, Remote};
 use tokio::sync::watch;
 
 use crate::calls::close_share_sessions;
-use crate::connection::Server;
+use crate::connection::{Ended, Server};
 use crate::context::{Context, KafkaOptions};
 use crate::limits;
 
@@ -54,19 +55,41 @@ pub async fn serve<S>(
             connection: number,
             host: peer.ip().to_string().into(),
             account: Account::open(broker.client_memory()),
+            remote: Arc::new(Remote::plaintext(peer.ip())),
+            caller: Caller::anonymous(peer.ip()),
         };
         let stopping = stopping.clone();
         env.tasks.connection("kafka-connection", async move {
-            let server = Server::new(connection, context.clone());
-            if let Err(error) = Box::pin(server.run(stopping.clone())).await {
+            if let Err(error) =
+                Box::pin(serve_connection(context, connection, peer, stopping)).await
+            {
                 tracing::debug!(%peer, %error, "closing the connection of a Kafka client");
             }
-            let is_stopping = *stopping.borrow();
-            Box::pin(close_share_sessions(&context, is_stopping)).await;
             drop(place);
         });
     }
     drop(stopping);
     stop.send_replace(true);
     stop.closed().await;
+}
+
+async fn serve_connection(
+    mut context: Context,
+    connection: Connection,
+    peer: SocketAddr,
+    mut stopping: watch::Receiver<bool>,
+) -> Result<(), Ended> {
+    let accepting = Box::pin(context.broker.acceptor().accept(connection, peer));
+    let (connection, remote) = tokio::select! {
+        biased;
+        accepted = accepting => accepted.map_err(Ended::Accept)?,
+        _ = stopping.wait_for(|stop| *stop) => return Ok(()),
+    };
+    context.caller = context.broker.login_with_certificate(&remote)?;
+    context.remote = remote;
+    let mut server = Server::new(connection, context);
+    let served = Box::pin(server.run(stopping.clone())).await;
+    let (context, is_stopping) = (server.close(), *stopping.borrow());
+    Box::pin(close_share_sessions(&context, is_stopping)).await;
+    served
 }

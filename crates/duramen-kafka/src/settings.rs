@@ -81,6 +81,7 @@ pub(crate) fn of_topic(topic: &TopicDescription) -> Vec<Setting> {
 pub(crate) struct NodeFacts {
     pub(crate) id: i32,
     pub(crate) address: String,
+    pub(crate) protocol: &'static str,
     pub(crate) rack: String,
     pub(crate) nodes: usize,
     pub(crate) auto_create_topics: bool,
@@ -92,7 +93,7 @@ pub(crate) struct NodeFacts {
 /// Returns the settings of a node, sorted by name. Clients cannot change them.
 pub(crate) fn of_node(facts: &NodeFacts) -> Vec<Setting> {
     let replicas = facts.nodes.clamp(1, 3).to_string();
-    let listener = format!("PLAINTEXT://{}", facts.address);
+    let listener = format!("{}://{}", facts.protocol, facts.address);
     let topic = |key: ConfigKey| key.default_value().to_owned();
     let flag = |flag: bool| flag.to_string();
     let settings = [

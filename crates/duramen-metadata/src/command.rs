@@ -1,5 +1,6 @@
 //! The commands in the metadata log. Each entry contains one command with all of its random values.
 
+use duramen_auth::Change;
 use duramen_types::{
     ClusterId, FeatureLevel, NodeId, Offset, PartitionId, QueueId, ReplicaId, Timestamp, TopicId,
     TopicPartition,
@@ -70,6 +71,8 @@ pub enum Command {
         /// The queue's id, so that a new queue with the same name is not deleted.
         id: QueueId,
     },
+    /// Changes users, API keys, ACLs or quotas.
+    ChangeAccess(Change),
 }
 
 impl Command {
@@ -78,6 +81,7 @@ impl Command {
     #[must_use]
     pub const fn needs(&self) -> FeatureLevel {
         match self {
+            Self::ChangeAccess(_) => FeatureLevel::THREE,
             Self::CreateQueue(_) | Self::AlterQueue(_) | Self::DeleteQueue { .. } => {
                 FeatureLevel::TWO
             }

@@ -23,6 +23,9 @@ use crate::topic::{Node, Partition, Replacement, Replica};
 /// The version of messages that every node can read, independently of feature levels.
 const VERSION: u32 = 1;
 
+/// The error for bytes that `duramen-auth` cannot decode.
+const BAD_ACCESS: DecodeError = DecodeError::Field { field: "access" };
+
 /// Returns the version of a message that requires a feature level.
 const fn version_for(level: FeatureLevel) -> u32 {
     VERSION.saturating_add(level.get())

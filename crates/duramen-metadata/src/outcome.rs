@@ -1,5 +1,6 @@
 //! The outcomes of commands, which are the same on every node.
 
+use duramen_auth::AccessError;
 use duramen_types::{
     ClusterId, FeatureLevel, NodeId, PartitionId, ProducerId, QueueId, ReplicaId, TopicId,
 };
@@ -66,6 +67,8 @@ pub enum Outcome {
         /// The queue's id.
         queue: QueueId,
     },
+    /// The users, API keys, ACLs or quotas are changed, now or by an earlier attempt.
+    AccessChanged,
     /// Nothing was changed.
     Refused(Refusal),
 }
@@ -167,4 +170,7 @@ pub enum Refusal {
     /// There would be too many queues, or too many topics in one.
     #[error("a cluster has at most {QUEUES_MAX} queues of at most {QUEUE_TOPICS_MAX} topics each")]
     QueueLimit,
+    /// A change of users, API keys, ACLs or quotas is invalid.
+    #[error(transparent)]
+    Access(AccessError),
 }

@@ -8,6 +8,7 @@ mod replace;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use duramen_auth::{Access, Change};
 use duramen_types::{
     ClusterId, FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, ProducerId, ReplicaId,
     TopicId,
@@ -42,6 +43,7 @@ pub struct State {
     /// Nodes that are being removed. They get no new replicas.
     pub(crate) leaving: BTreeSet<NodeId>,
     pub(crate) queues: Arc<Queues>,
+    pub(crate) access: Arc<Access>,
 }
 
 impl State {
@@ -93,6 +95,7 @@ impl State {
             Command::CreateQueue(new) => Ok(self.store_queue(self.created_queue(new)?)),
             Command::AlterQueue(change) => Ok(self.store_queue(self.altered_queue(change)?)),
             Command::DeleteQueue { name, id } => Ok(self.delete_queue(name, *id)),
+            Command::ChangeAccess(change) => self.change_access(change),
         }
     }
 
@@ -241,6 +244,11 @@ impl State {
             }
         }
         Some(())
+    }
+
+    fn change_access(&mut self, change: &Change) -> Result<Outcome, Refusal> {
+        Arc::make_mut(&mut self.access).apply(change).map_err(Refusal::Access)?;
+        Ok(Outcome::AccessChanged)
     }
 
     fn allocate(&mut self, count: u64) -> Result<Outcome, Refusal> {

@@ -18,7 +18,9 @@ use tokio::time::Instant;
 use tonic::body::Body;
 use tower_service::Service;
 
+use crate::filtered::Filter as _;
 use crate::limits;
+use crate::tls_error::FirstResponse;
 
 /// Why a call failed without a response.
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +39,7 @@ pub enum ChannelError {
         /// The address.
         address: Arc<str>,
     },
-    /// The connection was refused, or the name does not resolve.
+    /// The connection was refused, the name does not resolve, or TLS failed.
     #[error("could not connect to {address}")]
     Connect {
         /// The address that was tried.
@@ -106,6 +108,7 @@ struct State {
 #[derive(Debug)]
 struct Live {
     sender: SendRequest<Body>,
+    first: FirstResponse,
     /// Task that drives the connection. It ends with the connection.
     driver: TaskHandle<()>,
 }
@@ -126,13 +129,13 @@ impl Channel {
 }
 
 impl Shared {
-    async fn sender(&self) -> Result<SendRequest<Body>, ChannelError> {
+    async fn sender(&self) -> Result<(SendRequest<Body>, FirstResponse), ChannelError> {
         let mut state = self.state.lock().await;
         if let Some(live) = state.live.as_ref()
             && !live.sender.is_closed()
             && !live.driver.is_finished()
         {
-            return Ok(live.sender.clone());
+            return Ok((live.sender.clone(), live.first.clone()));
         }
         if state.silent_until.is_some_and(|until| Instant::now() < until) {
             return Err(ChannelError::Silent { address: Arc::clone(&self.address) });
@@ -141,13 +144,14 @@ impl Shared {
         let timed_out = matches!(connected, Err(ChannelError::ConnectTimeout { .. }));
         state.silent_until = timed_out.then(|| Instant::now() + limits::SILENT_WAIT);
         let fresh = connected?;
-        let sender = fresh.sender.clone();
+        let sender = (fresh.sender.clone(), fresh.first.clone());
         state.live = Some(fresh);
         Ok(sender)
     }
 
     async fn connect(&self) -> Result<Live, ChannelError> {
         let timeout = limits::CONNECT_TIMEOUT;
+        let first = FirstResponse::default();
         let attempt = async {
             let stream = self.env.net.connect(&self.address).await.map_err(|source| {
                 ChannelError::Connect { address: Arc::clone(&self.address), source }
@@ -160,7 +164,7 @@ impl Shared {
                 .max_send_buf_size(limits::SEND_BUFFER_BYTES)
                 .keep_alive_interval(limits::KEEPALIVE_INTERVAL)
                 .keep_alive_timeout(limits::KEEPALIVE_TIMEOUT)
-                .handshake(TokioIo::new(stream));
+                .handshake(TokioIo::new(first.clone().wrap(stream)));
             handshake.await.map_err(|source| ChannelError::Handshake {
                 address: Arc::clone(&self.address),
                 source,
@@ -177,7 +181,7 @@ impl Shared {
                 tracing::debug!(%address, %error, "connection ended");
             }
         });
-        Ok(Live { sender, driver })
+        Ok(Live { sender, first, driver })
     }
 
     async fn call(
@@ -185,8 +189,14 @@ impl Shared {
         request: Request<Body>,
     ) -> Result<Response<Incoming>, ChannelError> {
         let request = self.with_authority(request)?;
-        let mut sender = self.sender().await?;
-        let lost = |source| ChannelError::Lost { address: Arc::clone(&self.address), source };
+        let (mut sender, first) = self.sender().await?;
+        let lost = |source| {
+            let address = Arc::clone(&self.address);
+            match first.rejection() {
+                Some(error) => ChannelError::Connect { address, source: error.into() },
+                None => ChannelError::Lost { address, source },
+            }
+        };
         sender.ready().await.map_err(lost)?;
         sender.send_request(request).await.map_err(lost)
     }

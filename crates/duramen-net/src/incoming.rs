@@ -3,15 +3,17 @@
 
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use duramen_env::{Connection, Listener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Sleep;
 
 use crate::limits;
+use crate::log_limit::LogLimit;
 
 /// Returns the maximum number of open connections.
 pub(crate) type ConnectionsMax = Arc<dyn Fn() -> usize + Send + Sync>;
@@ -22,18 +24,17 @@ pub(crate) struct Incoming {
     connections_max: ConnectionsMax,
     /// Shared by all open connections.
     open: Arc<()>,
-    /// When a rejected connection was last logged.
-    refused_at: Option<Instant>,
+    log: LogLimit,
 }
 
 impl Incoming {
     pub(crate) fn new(listener: Arc<dyn Listener>, connections_max: ConnectionsMax) -> Self {
-        Self { listener, connections_max, open: Arc::new(()), refused_at: None }
+        Self { listener, connections_max, open: Arc::new(()), log: LogLimit::default() }
     }
 
     /// Waits for the next connection. Returns it with the number of other open ones. Failed accepts
     /// are logged. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> (Accepted, usize) {
+    pub(crate) async fn next(&mut self) -> (Accepted, SocketAddr, usize) {
         loop {
             let (connection, peer) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
@@ -46,11 +47,9 @@ impl Incoming {
             let open = Arc::strong_count(&self.open) - 1;
             if open < (self.connections_max)() {
                 let _open = Arc::clone(&self.open);
-                return (Accepted::new(connection, _open), open);
+                return (Accepted::new(connection, _open), peer, open);
             }
-            let is_due = |last: Instant| last.elapsed() >= limits::REFUSED_LOG_INTERVAL;
-            if self.refused_at.is_none_or(is_due) {
-                self.refused_at = Some(Instant::now());
+            if self.log.admit().is_some() {
                 tracing::warn!(
                     %peer,
                     open,
@@ -77,7 +76,7 @@ pub(crate) struct Accepted {
 }
 
 impl Accepted {
-    const fn new(connection: Connection, _open: Arc<()>) -> Self {
+    pub(crate) const fn new(connection: Connection, _open: Arc<()>) -> Self {
         Self { connection, preface_due: PREFACE_BYTES, timeout: None, _open }
     }
 
@@ -148,6 +147,7 @@ impl AsyncWrite for Accepted {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::Instant;
 
     use super::*;
 

@@ -4,17 +4,34 @@
 //! generated client. [`serve`] is the server side. Both allow large frames, because with HTTP/2's
 //! default of 16 KiB the framing costs more than copying the payload.
 
+#[cfg(feature = "server")]
+mod acceptor;
 mod channel;
+mod filtered;
+#[cfg(feature = "tls")]
+mod flag;
 pub mod grpc;
 #[cfg(feature = "server")]
 mod incoming;
 pub mod limits;
+#[cfg(feature = "server")]
+mod log_limit;
 #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a server counts calls"))]
 mod memory;
 #[cfg(feature = "server")]
+mod remote;
+#[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "tls")]
+pub mod tls;
+mod tls_error;
 
+#[cfg(feature = "server")]
+pub use acceptor::Acceptor;
 pub use channel::{Channel, ChannelError};
-pub use memory::{Account, Charge, ClientMemory, charged};
+pub use memory::{Account, Charge, ClientMemory, MemoryLimits, charged};
+#[cfg(feature = "server")]
+pub use remote::{Certificate, Remote};
 #[cfg(feature = "server")]
 pub use server::{ServerOptions, serve};
+pub use tls_error::TlsError;

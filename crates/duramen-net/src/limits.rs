@@ -85,3 +85,35 @@ pub const REFUSED_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Open calls on a connection from another node, which forwards the waiting calls of its clients.
 pub const NODE_STREAMS: u32 = 1 << 16;
+
+/// Maximum time from accepting a connection to the end of its TLS handshake.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many new TLS handshakes, and how many started ones, may compute before other tasks run. A
+/// step takes a fraction of a millisecond.
+pub const HANDSHAKE_STEPS_MAX: usize = 2;
+
+/// How long a rejected client has to read the reason.
+pub const REJECTION_LINGER: Duration = Duration::from_millis(500);
+
+/// Maximum time from the TLS handshake until the client has authenticated.
+pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Bytes that are read from a client before it has authenticated: enough for the largest tokens.
+pub const UNAUTHENTICATED_BYTES_MAX: usize = 128 << 10;
+
+/// Connections from one address to the peer listener of a secured node. A node opens one for each
+/// metadata change in flight.
+pub const PEER_CONNECTIONS_MAX: usize = 4_096;
+
+/// Encrypted bytes that one system call reads: four TLS records.
+pub const TLS_READ_BYTES: usize = 64 << 10;
+
+/// Encrypted bytes that one system call writes. A connection holds them while its socket is full.
+pub const TLS_WRITE_BYTES: usize = 256 << 10;
+
+/// How often a node reads its certificate files. A change takes effect at the second read.
+pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum size of a certificate file. A revocation list of this size has about 70,000 entries.
+pub const TLS_FILE_BYTES_MAX: usize = 4 << 20;

@@ -6,7 +6,7 @@
 //!
 //! - `held by all connections <= bytes_max`. Requests and responses may each use three quarters, so
 //!   that slow consumers never stop producers, and incomplete requests never stop consumers.
-//! - `held by one connection <= CONNECTION_BYTES_MAX`, or a single larger message.
+//! - `held by one connection <= connection_bytes`, or a single larger message.
 //! - While more than half is held, each connection gets one short response at a time. Consumers
 //!   that read nothing therefore do not stop the others.
 //! - While more than half is held, connections that have read nothing for `STALLED_AFTER` are
@@ -25,12 +25,29 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::limits::{
-    CALLS_MAX, CONNECTION_BYTES_MAX, SHORT_RESPONSE_BYTES, STALLED_AFTER, UNCOUNTED_BYTES,
+    CALLS_MAX, CLIENT_BYTES_MAX, CONNECTION_BYTES_MAX, SHORT_RESPONSE_BYTES, STALLED_AFTER,
+    UNCOUNTED_BYTES,
 };
+
+/// The sizes of a [`ClientMemory`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryLimits {
+    /// The memory of all connections.
+    pub node_bytes: usize,
+    /// The share of one connection, unless a single message is larger.
+    pub connection_bytes: usize,
+}
+
+impl Default for MemoryLimits {
+    fn default() -> Self {
+        Self { node_bytes: CLIENT_BYTES_MAX, connection_bytes: CONNECTION_BYTES_MAX }
+    }
+}
 
 /// The memory that all clients of a node share.
 pub struct ClientMemory {
     bytes_max: usize,
+    connection_bytes: usize,
     state: Mutex<State>,
     /// Notifies connections that hold nothing and wait for memory.
     freed: Notify,
@@ -78,9 +95,21 @@ impl ClientMemory {
     /// Creates a budget of `bytes_max` bytes.
     #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
+        Self::with_limits(MemoryLimits { node_bytes: bytes_max, ..MemoryLimits::default() })
+    }
+
+    /// Creates a budget with limits for the node and for each connection.
+    #[must_use]
+    pub fn with_limits(limits: MemoryLimits) -> Arc<Self> {
+        let MemoryLimits { node_bytes: bytes_max, connection_bytes } = limits;
         let (connections, looked_at) = (BTreeMap::new(), Instant::now());
         let state = State { held: 0, requests: 0, calls: 0, next_id: 0, connections, looked_at };
-        Arc::new(Self { bytes_max, state: Mutex::new(state), freed: Notify::new() })
+        Arc::new(Self {
+            bytes_max,
+            connection_bytes,
+            state: Mutex::new(state),
+            freed: Notify::new(),
+        })
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -106,7 +135,8 @@ impl ClientMemory {
 
     /// Returns how many bytes more a connection may hold if it already holds `held`.
     const fn room(&self, state: &State, held: usize) -> usize {
-        let share = if self.is_scarce(state) { SHORT_RESPONSE_BYTES } else { CONNECTION_BYTES_MAX };
+        let share =
+            if self.is_scarce(state) { SHORT_RESPONSE_BYTES } else { self.connection_bytes };
         share.saturating_sub(held)
     }
 

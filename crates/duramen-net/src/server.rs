@@ -5,7 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
-use duramen_env::{Listener, Tasks};
+use duramen_env::{Connection, Listener, Tasks};
 use futures::future::Either;
 use http::{Request, Response};
 use hyper::body::Incoming as RequestBody;
@@ -17,9 +17,11 @@ use tonic::body::Body;
 use tonic::service::Routes;
 use tower_service::Service as _;
 
+use crate::acceptor::{Acceptor, Alpn};
 use crate::incoming::{Accepted, ConnectionsMax, Incoming};
 use crate::limits;
 use crate::memory::{Account, ClientMemory};
+use crate::remote::Remote;
 
 /// Limits of one listener. The default is for other nodes, which are trusted.
 #[derive(Clone)]
@@ -28,6 +30,8 @@ pub struct ServerOptions {
     pub connections_max: ConnectionsMax,
     /// The memory that all clients share. Without it, calls and their memory are not counted.
     pub memory: Option<Arc<ClientMemory>>,
+    /// Admits the connections. Every request has their `Arc<Remote>` in its extensions.
+    pub acceptor: Acceptor,
 }
 
 impl fmt::Debug for ServerOptions {
@@ -38,7 +42,11 @@ impl fmt::Debug for ServerOptions {
 
 impl Default for ServerOptions {
     fn default() -> Self {
-        Self { connections_max: Arc::new(|| usize::MAX), memory: None }
+        Self {
+            connections_max: Arc::new(|| usize::MAX),
+            memory: None,
+            acceptor: Acceptor::default(),
+        }
     }
 }
 
@@ -59,15 +67,29 @@ pub async fn serve<S>(
     let mut incoming = Incoming::new(listener, options.connections_max);
     tokio::pin!(shutdown);
     loop {
-        let (accepted, others) = tokio::select! {
+        let (accepted, peer, others) = tokio::select! {
             () = &mut shutdown => break,
             accepted = incoming.next() => accepted,
         };
         let account = options.memory.as_ref().map(Account::open);
         let window = account.as_ref().map_or(Window::NODE, |_| Window::of_client(others));
-        let calls = Calls { routes: routes.clone(), account, tasks: tasks.clone() };
-        let serving = serve_connection(accepted, window, calls, stopping.subscribe());
-        tasks.connection("grpc-connection", serving);
+        let (acceptor, routes, own_tasks) =
+            (options.acceptor.clone(), routes.clone(), tasks.clone());
+        let mut stopping = stopping.subscribe();
+        tasks.connection("grpc-connection", async move {
+            let admitted = tokio::select! {
+                biased;
+                admitted = acceptor.accept_with(Box::new(accepted), peer, Alpn::Http2) => admitted,
+                _ = stopping.changed() => return,
+            };
+            let Ok((mut connection, remote)) = admitted else { return };
+            if remote.is_encrypted {
+                // The layer below TLS has counted the handshake as the preface.
+                connection = Box::new(Accepted::new(connection, Arc::default()));
+            }
+            let calls = Calls { routes, account, remote, tasks: own_tasks };
+            serve_connection(connection, window, calls, stopping).await;
+        });
     }
     // Closes the listener while the open calls end.
     drop(incoming);
@@ -101,7 +123,7 @@ impl Window {
 
 /// Serves a connection until it ends, or until its client has to be disconnected.
 async fn serve_connection(
-    accepted: Accepted,
+    accepted: Connection,
     window: Window,
     calls: Calls,
     mut stopping: watch::Receiver<()>,
@@ -151,6 +173,7 @@ async fn serve_connection(
 struct Calls {
     routes: Routes,
     account: Option<Account>,
+    remote: Arc<Remote>,
     tasks: Tasks,
 }
 
@@ -170,6 +193,7 @@ impl hyper::service::Service<Request<RequestBody>> for Calls {
             }
             request.extensions_mut().insert(account.clone());
         }
+        request.extensions_mut().insert(Arc::clone(&self.remote));
         Either::Right(self.routes.clone().call(request))
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use duramen_record::{PlainRecord, partition_for_key};
 use duramen_types::{LedgerEntry, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
 
+use crate::call::Ticket;
 use crate::error::ReadError;
 
 /// The committed log of a partition. Reads may block. They return nothing for trimmed parts.
@@ -34,6 +35,12 @@ pub trait Partition {
     /// # Errors
     /// If the log is damaged.
     fn read_entry(&self, entry: LedgerEntry) -> Result<Option<Bytes>, ReadError>;
+
+    /// Checks that the worker of a call may send a reply of this size to a topic.
+    ///
+    /// # Errors
+    /// The reason why it may not.
+    fn check_reply(&self, ticket: Ticket, topic: &str, bytes: usize) -> Result<(), String>;
 
     /// Finds a topic that can receive outputs.
     fn destination(&self, topic: &str) -> Option<Destination>;

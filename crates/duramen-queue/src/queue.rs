@@ -134,7 +134,7 @@ impl Queue {
                 return Ok(None);
             }
             Call::Settle(settlements) => {
-                let results = settlements.into_iter().map(|it| self.settle(round, it));
+                let results = settlements.into_iter().map(|it| self.settle(round, ticket, it));
                 Reply::Settled(results.collect::<Result<_, _>>()?)
             }
             Call::Describe => Reply::Summary(self.summary(round)?),

@@ -13,6 +13,7 @@ use std::fmt;
 /// | 0 | Everything that version 0.1.0 reads. A node or a cluster without a level is at 0. |
 /// | 1 | Kafka's consumer groups, added partitions, deleted records, removed nodes. |
 /// | 2 | Queues, and calls that a node forwards to a leader. |
+/// | 3 | Users, API keys, ACLs and quotas. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.
@@ -26,8 +27,10 @@ impl FeatureLevel {
     pub const ONE: Self = Self(1);
     /// The level that adds queues.
     pub const TWO: Self = Self(2);
+    /// The level that adds users and permissions.
+    pub const THREE: Self = Self(3);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::TWO;
+    pub const NEWEST: Self = Self::THREE;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]

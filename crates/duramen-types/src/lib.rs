@@ -7,12 +7,14 @@
 mod error_kind;
 mod id;
 mod level;
+mod name_kind;
 mod number;
 mod timestamp;
 
 pub use error_kind::ErrorKind;
 pub use id::{ClusterId, TopicId, TopicPartition};
 pub use level::FeatureLevel;
+pub use name_kind::NameKind;
 pub use number::{
     LedgerEntry, LedgerId, LogIndex, MetadataIndex, NodeId, Offset, PartitionId, ProducerEpoch,
     ProducerId, QueueId, ReplicaId, Sequence, Term,

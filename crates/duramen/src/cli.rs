@@ -3,11 +3,13 @@
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    bench, cluster, consume, dev, dlq, dump, group, import, produce, queue, replay, topic, verify,
+    acl, bench, certs, cluster, consume, dev, dlq, dump, group, import, produce, queue, quota,
+    replay, topic, user, verify,
 };
 use crate::context::Context;
 use crate::error::CliError;
 use crate::global_args::GlobalArgs;
+use crate::login::{Login, LoginArgs};
 use crate::server;
 
 const EXAMPLES: &str = "\
@@ -26,8 +28,30 @@ Exit codes: 0 done, 1 failed, 2 wrong usage. Results go to stdout; progress and 
 pub(crate) struct Cli {
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
+    #[command(flatten)]
+    login: LoginArgs,
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+impl Cli {
+    /// Reads the certificates and credentials if the command connects to an existing cluster.
+    pub(crate) fn load_login(&self) -> Result<Login, CliError> {
+        let advice = match &self.command {
+            Command::Server(_) => "a server needs --tls-dir",
+            Command::Dev(_) => "use --secure",
+            Command::Bench(command) if command.starts_cluster() => "use --secure, or --servers",
+            Command::Certs(_) | Command::Verify(_) | Command::Dump(_) => {
+                return Ok(Login::default());
+            }
+            _ => return self.login.clone().load(|name| std::env::var(name).ok()),
+        };
+        if self.login != LoginArgs::default() {
+            let rule = "these options for TLS and credentials are for connecting to a cluster";
+            return Err(CliError::Usage(format!("{rule}; {advice}")));
+        }
+        Ok(Login::default())
+    }
 }
 
 /// The commands.
@@ -61,6 +85,18 @@ pub(crate) enum Command {
     /// Show the nodes of the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Manage users, passwords and API keys
+    #[command(subcommand)]
+    User(user::UserCommand),
+    /// Grant, withdraw and explain permissions
+    #[command(subcommand)]
+    Acl(acl::AclCommand),
+    /// Limit the rates of users and clients
+    #[command(subcommand)]
+    Quota(quota::QuotaCommand),
+    /// Create and revoke certificates for TLS
+    #[command(subcommand)]
+    Certs(certs::CertsCommand),
     /// Check the files of a data directory for damage
     Verify(verify::VerifyArgs),
     /// Show the contents of a segment file
@@ -89,6 +125,10 @@ impl Command {
             Self::Replay(args) => Box::pin(replay::run(args, context)).await,
             Self::Import(command) => Box::pin(import::run(command, context)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, context)).await,
+            Self::User(command) => Box::pin(user::run(command, context)).await,
+            Self::Acl(command) => Box::pin(acl::run(command, context)).await,
+            Self::Quota(command) => Box::pin(quota::run(command, context)).await,
+            Self::Certs(command) => certs::run(command, &context),
             Self::Verify(args) => verify::run(args, &context),
             Self::Dump(args) => dump::run(&args, &context),
             Self::Bench(command) => Box::pin(bench::run(command, context)).await,

@@ -1,6 +1,8 @@
 //! The commands, with one module for each.
 
+pub(crate) mod acl;
 pub(crate) mod bench;
+pub(crate) mod certs;
 pub(crate) mod cluster;
 pub(crate) mod consume;
 pub(crate) mod dev;
@@ -10,6 +12,8 @@ pub(crate) mod group;
 pub(crate) mod import;
 pub(crate) mod produce;
 pub(crate) mod queue;
+pub(crate) mod quota;
 pub(crate) mod replay;
 pub(crate) mod topic;
+pub(crate) mod user;
 pub(crate) mod verify;

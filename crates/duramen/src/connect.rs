@@ -43,6 +43,8 @@ pub(crate) async fn connect(
         seeds: servers.to_vec(),
         client_id: "duramen-cli".into(),
         request_timeout: timeout,
+        tls: context.login.tls.clone(),
+        credentials: context.login.credentials.clone(),
     };
     Ok(Client::with_env(context.env.clone(), options).await?)
 }

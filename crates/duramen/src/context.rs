@@ -6,6 +6,7 @@ use duramen_types::Timestamp;
 use crate::error::CliError;
 use crate::global_args::GlobalArgs;
 use crate::logging::{self, LogOptions};
+use crate::login::Login;
 
 /// The environment of a command.
 #[derive(Clone, Debug)]
@@ -18,16 +19,19 @@ pub(crate) struct Context {
     pub(crate) verbose: u8,
     /// The logging options.
     pub(crate) log: LogOptions,
+    /// The certificates and credentials for connections to the cluster.
+    pub(crate) login: Login,
 }
 
 impl Context {
     /// Creates a context with the real environment.
-    pub(crate) fn new(global: &GlobalArgs) -> Self {
+    pub(crate) fn new(global: &GlobalArgs, login: Login) -> Self {
         Self {
             env: Env::real(),
             json: global.json,
             verbose: global.verbose,
             log: LogOptions { filter: global.log.clone(), format: global.log_format },
+            login,
         }
     }
 

@@ -4,39 +4,53 @@
 use std::future::Future;
 use std::time::Duration;
 
-use duramen_env::Env;
+use duramen_client::{ClientError, Credentials};
 use duramen_net::{Channel, limits};
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_client::AdminServiceClient;
-use tonic::{Code, Response, Status};
+use http::header::AUTHORIZATION;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Extensions, Request, Response, Status};
+
+use crate::context::Context;
 
 /// The admin service of one node.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectAdmin {
     client: AdminServiceClient<Channel>,
+    credentials: Option<Credentials>,
     timeout: Duration,
 }
 
 impl DirectAdmin {
     /// Creates a client that connects at the first call. `timeout` applies to each call.
-    pub(crate) fn new(env: &Env, address: &str, timeout: Duration) -> Self {
-        let client = AdminServiceClient::new(Channel::new(env, address))
+    pub(crate) fn new(
+        context: &Context,
+        address: &str,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
+        let env = match &context.login.tls {
+            Some(tls) => tls.secure(context.env.clone())?,
+            None => context.env.clone(),
+        };
+        let client = AdminServiceClient::new(Channel::new(&env, address))
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX);
-        Self { client, timeout }
+        Ok(Self { client, credentials: context.login.credentials.clone(), timeout })
     }
 
     /// Describes the cluster as seen by the node.
     pub(crate) async fn describe_cluster(&self) -> Result<v1::DescribeClusterResponse, String> {
         let mut client = self.client.clone();
         let request = v1::DescribeClusterRequest::default();
-        said(self.within(client.describe_cluster(request)).await)
+        said(self.within(client.describe_cluster(self.request(request))).await)
     }
 
     /// Describes a topic as seen by the node.
     pub(crate) async fn describe_topic(&self, name: &str) -> Result<Option<v1::Topic>, String> {
         let mut client = self.client.clone();
         let request = v1::DescribeTopicRequest { name: name.to_owned(), metadata_index: 0 };
-        said(self.within(client.describe_topic(request)).await).map(|reply| reply.topic)
+        said(self.within(client.describe_topic(self.request(request))).await)
+            .map(|reply| reply.topic)
     }
 
     /// Checks whether the node could create such a topic now, without creating it.
@@ -49,11 +63,16 @@ impl DirectAdmin {
             validate_only: true,
             ..v1::CreateTopicRequest::default()
         };
-        match self.within(client.create_topic(request)).await {
+        match self.within(client.create_topic(self.request(request))).await {
             // A topic with this name exists.
             Err(status) if status.code() == Code::AlreadyExists => Ok(()),
             created => said(created).map(|_| ()),
         }
+    }
+
+    fn request<T>(&self, message: T) -> Request<T> {
+        let headers = self.credentials.iter().map(|it| (AUTHORIZATION, it.header())).collect();
+        Request::from_parts(MetadataMap::from_headers(headers), Extensions::new(), message)
     }
 
     async fn within<T>(

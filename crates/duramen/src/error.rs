@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use duramen_client::{ClientError, ErrorCode};
 use duramen_log::VerifyError;
 
-use crate::output;
+use crate::{advice, output};
 
 /// The exit code of a failed command.
 pub(crate) const FAILED: u8 = 1;
@@ -109,6 +109,9 @@ impl CliError {
     /// Returns a hint for solving the problem, if any.
     fn hint(&self) -> Option<String> {
         let Self::Client(error) = self else { return None };
+        if let Some(hint) = advice::security_hint(error) {
+            return Some(hint);
+        }
         let hint = match error {
             ClientError::UnknownTopic { topic } => {
                 format!("duramen topic create {topic} --partitions 6, or see: duramen topic list")
@@ -167,6 +170,9 @@ fn code_hint(code: ErrorCode) -> Option<&'static str> {
         }
         ErrorCode::UnknownQueue => Some("duramen queue create NAME, or see: duramen queue list"),
         ErrorCode::QueueExists => Some("use another name, or change it with duramen queue alter"),
+        ErrorCode::UnknownUser => Some("duramen user list"),
+        ErrorCode::UserExists => Some("use another name, or see: duramen user rotate --help"),
+        ErrorCode::SecurityDisabled => Some("duramen dev --secure starts a secured local cluster"),
         ErrorCode::JobRunning => Some("duramen dlq status NAME"),
         ErrorCode::NoReply => {
             Some("raise --timeout, or start a worker: duramen queue work NAME --reply -- COMMAND")

@@ -1,5 +1,7 @@
 //! The `duramen` command: a server, a local cluster for development, and tools.
 
+mod advice;
+mod certificates;
 mod cli;
 mod commands;
 mod connect;
@@ -12,11 +14,14 @@ pub mod fuzz;
 mod global_args;
 mod limits;
 mod logging;
+mod login;
 mod nodes;
 mod numbers;
 mod output;
 mod partitions;
+mod private_file;
 mod render;
+mod secret_file;
 mod server;
 mod signals;
 mod table;
@@ -52,7 +57,7 @@ fn run(cli: Cli) -> Result<(), CliError> {
         .thread_name("duramen")
         .build()
         .map_err(|source| CliError::System { action: "start the async runtime", source })?;
-    let context = Context::new(&cli.global);
+    let context = Context::new(&cli.global, cli.load_login()?);
     let outcome = runtime.block_on(Box::pin(cli.command.run(context)));
     // An abandoned read from stdin must not keep the process running.
     runtime.shutdown_background();

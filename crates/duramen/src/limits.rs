@@ -165,3 +165,21 @@ pub(crate) const COMMAND_ERROR_BYTES: usize = 960;
 
 /// Maximum size of a key in a command's environment. Linux refuses variables of 128 KiB.
 pub(crate) const KEY_VARIABLE_BYTES_MAX: usize = 32 << 10;
+
+/// Maximum size of the key set that verifies tokens. Usual ones have a few kilobytes.
+pub(crate) const JWKS_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum time to read or fetch the key set.
+pub(crate) const JWKS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the key set is fetched from a URL. Tokens with a new key are rejected until then.
+pub(crate) const JWKS_FETCH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How often the key set is read from a file, and how soon a failed fetch is retried.
+pub(crate) const JWKS_READ_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Size of a file with a password, a token or certificates. A system's CAs take about 200 KiB.
+pub(crate) const SECRET_FILE_BYTES_MAX: usize = 4 << 20;
+
+/// A client in use reads such a file again after this time.
+pub(crate) const SECRET_FILE_INTERVAL: Duration = Duration::from_millis(250);

@@ -2,6 +2,7 @@
 
 mod local;
 mod ready;
+mod secure;
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -9,11 +10,14 @@ use std::process::Stdio;
 use duramen_env::{Env, Listener};
 use tokio::process::{Child, Command};
 
+use crate::context::Context;
 use crate::error::CliError;
+use crate::login::IDENTITY_ENVIRONMENT;
 use crate::{limits, server};
 
 pub(crate) use local::LocalCluster;
 pub(crate) use ready::wait_ready;
+pub(crate) use secure::SecureFiles;
 
 /// The only host on which local nodes listen.
 const HOST: &str = "127.0.0.1";
@@ -39,6 +43,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) auto_create_topics: bool,
     /// How long a new group of Kafka clients waits for more members.
     pub(crate) group_initial_delay_ms: u64,
+    /// Present if the nodes enforce security.
+    pub(crate) secure: Option<SecureFiles>,
 }
 
 /// Listeners on the last port of each node's range. They stop other clusters from choosing the
@@ -84,6 +90,7 @@ impl ClusterPlan {
             default_partitions: 1,
             auto_create_topics: true,
             group_initial_delay_ms: 0,
+            secure: None,
         })
     }
 
@@ -143,6 +150,17 @@ impl ClusterPlan {
         }
     }
 
+    /// Creates certificates in `dir`, and makes `context` log in with that of a node.
+    pub(crate) fn make_secure(
+        &mut self,
+        context: &mut Context,
+        dir: &Path,
+    ) -> Result<(), CliError> {
+        let files = SecureFiles::create(context, self.nodes.len() as u64, dir)?;
+        context.login = self.secure.insert(files).node_login()?;
+        Ok(())
+    }
+
     /// Returns the addresses for Kafka clients.
     pub(crate) fn kafka_servers(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.kafka.clone()).collect()
@@ -175,7 +193,8 @@ impl ClusterPlan {
         };
         let mut command = Command::new(program);
         // Variables that configure the user's own server must not affect these nodes.
-        for variable in server::ENVIRONMENT {
+        let variables = server::ENVIRONMENT.into_iter().chain(server::SECURITY_ENVIRONMENT);
+        for variable in variables.chain(IDENTITY_ENVIRONMENT) {
             command.env_remove(variable);
         }
         command
@@ -197,6 +216,9 @@ impl ClusterPlan {
             // Only the parent should receive Ctrl-C. It then stops its nodes.
             .process_group(0)
             .kill_on_drop(true);
+        if let Some(secure) = &self.secure {
+            command.arg("--tls-dir").arg(secure.node_dir(node.id));
+        }
         if let Some(seed) = faults_seed {
             command.args(["--faults-from-stdin", &seed.to_string()]);
         }

@@ -3,8 +3,11 @@
 mod config;
 mod faults;
 mod http;
+mod jwks;
 mod panics;
 mod run;
+mod security;
+mod security_config;
 
 use std::path::PathBuf;
 
@@ -18,6 +21,8 @@ pub(crate) use config::ENVIRONMENT;
 #[cfg(feature = "fuzz")]
 pub(crate) use config::read as read_config;
 use config::{Layer, ServerConfig};
+pub(crate) use security_config::SECURITY_ENVIRONMENT;
+use security_config::SecurityLayer;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -76,7 +81,7 @@ pub(crate) struct ServerArgs {
     /// Rack of the node; the replicas of a partition are spread over racks
     #[arg(long)]
     rack: Option<String>,
-    /// Accept connections from other machines, although there is no authentication or encryption
+    /// Accept connections from other machines, although security is not enforced
     #[arg(long, num_args = 0..=1, default_missing_value = "true")]
     insecure: Option<bool>,
     /// Stop accepting records when free disk space falls below this [default: 268435456]
@@ -103,6 +108,8 @@ pub(crate) struct ServerArgs {
     /// Inject the faults that are ordered on stdin, with this random seed; for `dev --faults`
     #[arg(long, hide = true, value_name = "SEED", requires = "exit_with_stdin")]
     faults_from_stdin: Option<u64>,
+    #[command(flatten)]
+    security: Box<SecurityLayer>,
 }
 
 /// Runs the command.
@@ -171,6 +178,7 @@ impl ServerArgs {
             group_retention_days: self.group_retention_days,
             auto_create_topics: self.auto_create_topics,
             default_partitions: self.default_partitions,
+            security: *self.security,
             log: None,
             log_format: None,
         }

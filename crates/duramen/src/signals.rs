@@ -45,13 +45,17 @@ impl Signals {
     }
 
     /// Completes `work`, unless a signal arrives first.
-    pub(crate) async fn interruptible<T, E: Into<CliError>>(
+    pub(crate) fn interruptible<T, E: Into<CliError>>(
         &mut self,
         work: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, CliError> {
-        tokio::select! {
-            done = work => done.map_err(Into::into),
-            () = self.next() => Err(CliError::Interrupted),
+    ) -> impl Future<Output = Result<T, CliError>> {
+        // The futures of client calls are large.
+        let work = Box::pin(work);
+        async move {
+            tokio::select! {
+                done = work => done.map_err(Into::into),
+                () = self.next() => Err(CliError::Interrupted),
+            }
         }
     }
 

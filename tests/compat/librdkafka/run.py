@@ -30,6 +30,9 @@ SPLIT = ["0011", "0081", "0113", "0137"]
 # These tests expect members that start together to join the same first rebalance.
 DELAYED = ["0089", "0102", "0113"]
 
+# These tests run as the administrator of a secured cluster.
+SECURED = re.compile(r"0135|0081-do_test_(\w+Acls|UserScramCredentials)")
+
 
 @dataclass
 class Case:
@@ -91,9 +94,13 @@ def rdkafka_cases():
 
 def run(case, logs):
     """Runs a test, and prints and returns its result."""
-    started, cluster = time.monotonic(), Cluster(case.nodes, *case.options, port=case.port)
+    started, secure = time.monotonic(), ["--secure"] if SECURED.fullmatch(case.name) else []
+    cluster = Cluster(case.nodes, *case.options, *secure, port=case.port)
     log, settings = logs / f"{case.name}.log", logs / f"{case.name}.conf"
-    settings.write_text(f"bootstrap.servers={cluster.kafka}\ntest.timeout.multiplier=3\n")
+    client = f"bootstrap.servers={cluster.kafka}\n"
+    if secure:
+        client = Path(cluster.ready["password_file"]).with_name("librdkafka.properties").read_text()
+    settings.write_text(f"{client}test.timeout.multiplier=3\n")
     env = {
         **os.environ,
         **case.variables,

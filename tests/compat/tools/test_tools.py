@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 import pytest
+from conftest import Cluster
 
 HERE = Path(__file__).resolve().parent
 CURRENT = "4.2.0"
@@ -122,3 +123,26 @@ def test_old_java_client_produces_and_consumes(cluster, name, version):
     values = [it["value"] for it in consumed if it["name"] == "record_data"]
     assert values == [str(number) for number in range(200)]
     assert {it["success"] for it in consumed if it["name"] == "offsets_committed"} == {True}
+
+
+def test_users_acls_and_quotas_over_sasl_ssl(request, tmp_path):
+    cluster = Cluster(1, "--secure", "--dir", tmp_path)
+    request.addfinalizer(cluster.stop)
+    admin, ada = tmp_path / "admin/java.properties", tmp_path / "ada.properties"
+    ada.write_text(re.sub("username=.*", 'username="ada" password="of-ada-only";', admin.read_text()))
+
+    def run(main, arguments, login=admin):
+        return java(CURRENT, main, f"{arguments} --bootstrap-server {cluster.kafka} --command-config {login}")
+
+    configs, acls, topics = "kafka.admin.ConfigCommand", f"{PACKAGE}.AclCommand", f"{PACKAGE}.TopicCommand"
+    run(configs, "--alter --user ada --add-config SCRAM-SHA-512=[iterations=8192,password=of-ada-only]")
+    run(configs, "--alter --user ada --add-config producer_byte_rate=5000")
+    described = run(configs, "--describe --user ada")
+    assert "SCRAM-SHA-512=iterations=8192" in described and "producer_byte_rate=5000" in described
+    producer = "--allow-principal User:ada --producer --topic ada- --resource-pattern-type prefixed"
+    run(acls, f"--add {producer}")
+    assert "principal=User:ada, host=*, operation=WRITE" in run(acls, "--list")
+    run(topics, "--create --topic ada-1", ada)
+    run(acls, f"--remove --force {producer}")
+    with pytest.raises(AssertionError, match="TopicAuthorizationException"):
+        run(topics, "--create --topic ada-2", ada)

@@ -29,7 +29,7 @@ pub(super) const DECODERS: &[Decoder] = &[
     },
 ];
 
-const fn verdict(is_accepted: bool) -> Verdict {
+pub(super) const fn verdict(is_accepted: bool) -> Verdict {
     if is_accepted { Verdict::Accepted } else { Verdict::Refused }
 }
 

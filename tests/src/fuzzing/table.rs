@@ -2,13 +2,14 @@
 
 use duramen_env::fuzz::Decoder;
 
-use super::{group, metadata, network, planted, queue, records};
+use super::{auth, group, metadata, network, planted, queue, records};
 
 /// Returns all decoders of the product, in the order of their layers.
 #[must_use]
 pub fn all() -> Vec<Decoder> {
     let lists = [
         records::DECODERS,
+        auth::DECODERS,
         duramen_log::fuzz::DECODERS,
         metadata::DECODERS,
         group::DECODERS,

@@ -136,6 +136,7 @@ impl Node {
             level: if is_old { FeatureLevel::BASE } else { FeatureLevel::NEWEST },
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             files_max: usize::MAX,
+            security: duramen_broker::SecurityOptions::default(),
             snapshot_entries: Some(plan.snapshot_entries),
             // Two shards suffice to test several. Each is an additional Raft group on every node.
             group_shards: Some(2),

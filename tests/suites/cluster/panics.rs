@@ -62,6 +62,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
         level: FeatureLevel::NEWEST,
         files_max: usize::MAX,
         disk_reserve_bytes: 0,
+        security: duramen_broker::SecurityOptions::default(),
         snapshot_entries: None,
         group_shards: Some(1),
         group_assignor: &duramen_group::UniformSticky,

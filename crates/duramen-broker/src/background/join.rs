@@ -89,6 +89,10 @@ async fn step(local: &LocalNode, identity: &SharedIdentity) -> Result<(), Broker
         let command = Command::FormCluster { cluster: local.writer.cluster, level };
         settle(local.writer.propose(&command).await?.1)?;
     }
+    // Permissions may have been withdrawn while this node was down.
+    if !local.guard.is_off() && !local.is_registered() {
+        local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
+    }
     // The registration depends on the cluster's feature level.
     let register = plan_register_node(&local.metadata().state(), &local.node());
     match register {

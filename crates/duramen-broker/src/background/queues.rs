@@ -58,7 +58,8 @@ fn reported(local: &LocalNode) -> Vec<Labeled> {
 }
 
 async fn report(local: &Arc<LocalNode>, (id, ledger, labels): Labeled) {
-    if let Ok(Reply::Summary(summary)) = actor::call(local, id, ledger, Call::Describe).await {
+    if let Ok(Reply::Summary(summary)) = actor::call(local, None, id, ledger, Call::Describe).await
+    {
         metrics::queue(&labels, &summary, local.host.time().now());
     }
 }

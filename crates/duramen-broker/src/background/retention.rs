@@ -169,11 +169,12 @@ async fn prepare_queues(
             if had_room && !may_copy(local, &handle.group) {
                 return Err(BrokerError::DiskFull);
             }
-            next =
-                match actor::call(local, id, ledger, Call::Carry(Carry { from, ..carry })).await? {
-                    Reply::Carried(next) => next,
-                    _ => return Err(BrokerError::UnexpectedAnswer),
-                };
+            next = match actor::call(local, None, id, ledger, Call::Carry(Carry { from, ..carry }))
+                .await?
+            {
+                Reply::Carried(next) => next,
+                _ => return Err(BrokerError::UnexpectedAnswer),
+            };
         }
     }
     Ok(())

@@ -9,7 +9,9 @@ use duramen_queue::{Call, History, Reply};
 use duramen_types::{LedgerId, Offset, TopicPartition};
 
 use super::format::{self, Answer, Failure, LeaderCall, PeerCall};
+use super::permissions::authorize;
 use super::send::route;
+use crate::authorize::Caller;
 use crate::error::BrokerError;
 use crate::fetch::{FetchLimits, Reader};
 use crate::local_node::LocalNode;
@@ -20,20 +22,38 @@ use crate::{limits, produce};
 /// `leader_wait` while there is no leader.
 pub(crate) async fn at_leader(
     local: &Arc<LocalNode>,
+    caller: Option<&Caller>,
     id: TopicPartition,
     call: LeaderCall,
     leader_wait: Duration,
 ) -> Result<Answer, BrokerError> {
-    route(local, id, &call, leader_wait, || Box::pin(execute(local, id, call.clone()))).await
+    let here = || Box::pin(execute(local, caller, id, call.clone()));
+    route(local, caller, id, &call, leader_wait, here).await
 }
 
 /// Answers the encoded call of another node.
 pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
     let result = match format::decode(call) {
-        Ok(PeerCall::Leader(id, call)) => execute(local, id, call).await.map_err(Failure::from),
+        Ok(PeerCall::Leader(id, call)) => {
+            execute(local, None, id, call).await.map_err(Failure::from)
+        }
+        Ok(PeerCall::LeaderFor(id, call, origin)) => {
+            let caller = Caller::from(*origin);
+            match authorize(local, &caller, id, &call).await {
+                Ok(()) => execute(local, Some(&caller), id, call).await.map_err(Failure::from),
+                Err(error) => Err(error.into()),
+            }
+        }
         Ok(PeerCall::WorkerReplies(responses)) => {
-            responses.into_iter().for_each(|response| local.queues.respond(response));
+            responses.into_iter().for_each(|response| local.queues.respond(None, response));
             Ok(Answer::Received)
+        }
+        Ok(PeerCall::TopicReplies(topic, responses)) => {
+            responses.into_iter().for_each(|response| local.queues.respond(Some(topic), response));
+            Ok(Answer::Received)
+        }
+        Ok(PeerCall::AwaitApplied(index)) => {
+            local.metadata().wait_for(index).await.map(|()| Answer::Received).map_err(Failure::from)
         }
         Err(failure) => Err(failure),
     };
@@ -42,6 +62,7 @@ pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
 
 async fn execute(
     local: &Arc<LocalNode>,
+    caller: Option<&Caller>,
     id: TopicPartition,
     call: LeaderCall,
 ) -> Result<Answer, BrokerError> {
@@ -51,7 +72,7 @@ async fn execute(
     match call {
         LeaderCall::Queue(ledger, index, call) => {
             local.metadata().wait_for(index).await?;
-            actor::call(local, id, ledger, call).await.map(Answer::Queue)
+            actor::call(local, caller, id, ledger, call).await.map(Answer::Queue)
         }
         LeaderCall::History(ledger, offset) => history(local, id, ledger, offset).await,
         LeaderCall::Produce(batches) => {
@@ -87,7 +108,7 @@ async fn history(
     ledger: LedgerId,
     offset: Offset,
 ) -> Result<Answer, BrokerError> {
-    let reply = actor::call(local, id, ledger, Call::Explain(Some(offset))).await?;
+    let reply = actor::call(local, None, id, ledger, Call::Explain(Some(offset))).await?;
     let Reply::Explanation(mut explanation) = reply else {
         return Err(BrokerError::UnexpectedAnswer);
     };

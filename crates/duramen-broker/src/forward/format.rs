@@ -8,11 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_queue::{Call, Event, Explanation, QueueError, Reply, WorkerReply};
 use duramen_types::{
-    ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, Sequence, TopicPartition,
+    ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, Sequence, TopicId,
+    TopicPartition,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::authorize::{Operation, Origin, ResourceKind};
 use crate::error::{BrokerError, with_causes};
 use crate::fetch::{Fetched, Position};
 use crate::partition::Produced;
@@ -22,6 +24,12 @@ pub(crate) enum PeerCall {
     Leader(TopicPartition, LeaderCall),
     /// Replies of workers for requests that wait at the called node.
     WorkerReplies(Vec<WorkerReply>),
+    /// The call of a client, which the leader authorizes again. Needs feature level 3.
+    LeaderFor(TopicPartition, LeaderCall, Box<Origin>),
+    /// Replies that are valid only for requests to this topic. Needs feature level 3.
+    TopicReplies(TopicId, Vec<WorkerReply>),
+    /// Waits until the called node has the metadata up to the index. Needs feature level 3.
+    AwaitApplied(MetadataIndex),
 }
 
 /// A call that only the leader of a partition can execute. The caller has authorized it.
@@ -68,6 +76,15 @@ pub(crate) enum Failure {
     Queue(QueueError),
     Invalid(String),
     Storage(String),
+    /// Only for [`PeerCall::LeaderFor`].
+    Denied {
+        who: String,
+        operation: Operation,
+        kind: ResourceKind,
+        name: String,
+    },
+    /// Only for [`PeerCall::LeaderFor`].
+    Unauthenticated,
 }
 
 impl LeaderCall {
@@ -103,6 +120,10 @@ impl From<BrokerError> for Failure {
             }
             BrokerError::Queue(error) => Self::Queue(error),
             BrokerError::Storage { reason } => Self::Storage(reason),
+            BrokerError::Denied { who, operation, kind, name } => {
+                Self::Denied { who, operation, kind, name }
+            }
+            BrokerError::Unauthenticated { .. } => Self::Unauthenticated,
             other => match other.kind() {
                 ErrorKind::Retry | ErrorKind::Corrupt => Self::NotLeader(None),
                 ErrorKind::Fenced | ErrorKind::Invalid => Self::Invalid(with_causes(&other)),
@@ -131,6 +152,12 @@ impl From<Failure> for BrokerError {
             Failure::Queue(error) => Self::Queue(error),
             Failure::Invalid(rule) => Self::invalid("request", rule),
             Failure::Storage(reason) => Self::Storage { reason },
+            Failure::Denied { who, operation, kind, name } => {
+                Self::Denied { who, operation, kind, name }
+            }
+            Failure::Unauthenticated => Self::Unauthenticated {
+                reason: "the partition's leader does not accept the caller",
+            },
         }
     }
 }
@@ -172,6 +199,8 @@ mod tests {
             check::<PeerCall>(&[&[0; 18], call].concat(), text);
         }
         check::<PeerCall>(&[1, 0], "WorkerReplies([])");
+        check::<PeerCall>(&[&[3; 17][..], &[0]].concat(), "TopicReplies");
+        check::<PeerCall>(&[4, 7], "AwaitApplied(MetadataIndex(7))");
     }
 
     #[test]
@@ -190,7 +219,7 @@ mod tests {
 
     #[test]
     fn failures_have_fixed_bytes() {
-        let failures: [(&[u8], _); 12] = [
+        let failures: [(&[u8], _); 14] = [
             (&[0, 1, 7], "NotLeader(Some(NodeId(7)))"),
             (&[1], "UnknownOutcome"),
             (&[2], "Overloaded"),
@@ -203,6 +232,8 @@ mod tests {
             (&[9, 0], "Queue(UnknownLedger)"),
             (&[10, 0], "Invalid"),
             (&[11, 0], "Storage"),
+            (&[12, 0, 0, 0, 0], "Denied"),
+            (&[13], "Unauthenticated"),
         ];
         failures.into_iter().for_each(|(bytes, text)| check::<Failure>(bytes, text));
     }

@@ -18,7 +18,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn channel(&self, env: &Env, node: NodeId, address: &str, waits: bool) -> Channel {
+    pub(crate) fn channel(&self, env: &Env, node: NodeId, address: &str, waits: bool) -> Channel {
         let mut channels = lock(&self.channels);
         let channel = channels.entry((node, waits)).or_insert_with(|| Channel::new(env, address));
         if channel.address() != address {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::execute::at_leader;
 use super::format::{Answer, LeaderCall};
 use super::send;
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::fetch::{FetchLimits, Fetched, PartitionName, Position, Reader};
@@ -30,10 +30,11 @@ impl Broker {
         caller: &Caller,
         mut request: ProduceRequest,
     ) -> Result<Produced, BrokerError> {
-        let local = self.admit(caller, Operation::Produce, Resource::Topic(&request.topic))?;
+        let local = self.admit_user(caller)?;
         let batches = request.payload.into_batches(local.host.time().now())?;
         request.payload = ProducePayload::Batches(batches.clone());
         local.metadata().wait_for(request.metadata_index).await?;
+        local.authorize_topic(caller, Operation::Write, &request.topic, request.topic_id)?;
         let found = find(local, &request.topic, request.topic_id, request.partition).await?;
         if !is_forwarded(local, &found) {
             drop(batches);
@@ -43,7 +44,7 @@ impl Broker {
         if let Some(run) = checked.producer {
             local.metadata().check_issued(run.producer).await?;
         }
-        let producing = send::produce(local, found.id, batches);
+        let producing = send::produce(local, Some(caller), found.id, batches);
         let produced = tokio::time::timeout(effective_timeout(request.timeout), producing).await;
         produced.map_err(|_| BrokerError::UnknownOutcome)?
     }
@@ -60,8 +61,9 @@ impl Broker {
         wanted: FetchLimits,
         account: &Account,
     ) -> Result<Fetched, BrokerError> {
-        let resource = Resource::Topic(&name.topic);
-        let local = self.admit_at(caller, Operation::Fetch, resource, name.metadata_index).await?;
+        let local = self.admit_user(caller)?;
+        local.metadata().wait_for(name.metadata_index).await?;
+        local.authorize_topic(caller, Operation::Read, &name.topic, name.topic_id)?;
         let found = find(local, &name.topic, name.topic_id, name.partition).await?;
         if !is_forwarded(local, &found) {
             let reader = Reader::open(local, &found)?;
@@ -69,7 +71,7 @@ impl Broker {
                 reader.fetch(reader.locate(position).await?.offset, wanted, account).await?;
             return Ok(fetched.cut(wanted.most_bytes())?.0);
         }
-        let ask = |call| at_leader(local, found.id, call, limits::LEADER_WAIT);
+        let ask = |call| at_leader(local, Some(caller), found.id, call, limits::LEADER_WAIT);
         let deadline = Instant::now() + wanted.wait_max.min(limits::FETCH_WAIT_MAX);
         let offset = loop {
             let wait = deadline.saturating_duration_since(Instant::now()).min(limits::WAIT_SLICE);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_net::Channel;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_types::{NodeId, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
@@ -120,7 +119,7 @@ async fn here(local: &LocalNode, id: TopicPartition, offset: Offset) -> Option<B
 /// Queries a node. The responses are in the order of the questions, and may be incomplete.
 async fn ask_node(local: &LocalNode, node: NodeId, questions: &Questions) -> Vec<pb::Bounds> {
     let Some(address) = local.host.node_address(node) else { return Vec::new() };
-    let mut client = PeerServiceClient::new(Channel::new(&local.env, &address));
+    let mut client = PeerServiceClient::new(local.peers.channel(&local.env, node, &address, false));
     let queries = questions.iter().map(|(id, offset)| pb::BoundsQuery {
         topic_id: Bytes::copy_from_slice(id.topic.as_bytes()),
         partition: id.partition.get(),

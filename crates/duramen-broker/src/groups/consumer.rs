@@ -13,6 +13,7 @@ use duramen_group::{
 };
 use duramen_types::{Term, TopicPartition};
 
+use super::permissions::{authorize_change, authorize_subscription};
 use super::shard::Shard;
 use super::{Led, check_pattern};
 use crate::authorize::{Caller, Operation};
@@ -95,9 +96,10 @@ impl Broker {
         beat: ConsumerHeartbeat,
     ) -> Result<ConsumerAnswer, BrokerError> {
         let ConsumerHeartbeat { group, member, state, owned } = beat;
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Join, &group).await?;
+        let Led { shard, term, local } = self.group_led(caller, Operation::Read, &group).await?;
         match state {
             ConsumerState::Joining { join, assignor } => {
+                authorize_subscription(&local, caller, &join.subscription)?;
                 shard.join_consumer(term, &group, join, assignor).await?;
             }
             ConsumerState::Leaving { returns } => {
@@ -107,6 +109,7 @@ impl Broker {
                 return Ok(ConsumerAnswer { epoch, assigned: BTreeSet::new() });
             }
             ConsumerState::Present { epoch, names, pattern } => {
+                authorize_change(&local, caller, names.as_ref(), pattern.as_deref())?;
                 let epoch = shard.heard(term, (&group, &member), epoch)?;
                 shard.subscribe(term, (&group, &member), epoch, (names, pattern)).await?;
             }
@@ -125,7 +128,15 @@ impl Broker {
     ) -> Result<ConsumerDescription, BrokerError> {
         let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
         let assignor = local.options.group_assignor.name();
-        shard.inspect(group, move |found, _, _| ConsumerDescription::of(found, assignor)).await?
+        let mut described = shard
+            .inspect(group, move |found, _, _| ConsumerDescription::of(found, assignor))
+            .await??;
+        let partitions = described.members.iter().flat_map(|(_, _, sets)| sets.iter().flatten());
+        local.authorize_topics(caller, Operation::Describe, partitions.map(|it| it.topic))?;
+        for (_, member, _) in &mut described.members {
+            member.subscription.names.retain(|name| local.is_topic_visible(caller, name));
+        }
+        Ok(described)
     }
 }
 

@@ -265,11 +265,12 @@ impl<'a> Coordinator<'a> {
         self.due.planning.remove(&name);
         if let Some(excess) = plan.excess {
             self.shard.with_lead(self.term, |_, lead| {
-if let Some((member, limit)) = excess.first_key_value() && !lead.sessions.excess().contains_key(&name) {
-tracing::warn!(group = %name, %member, %limit, "a subscription exceeds a limit");
-}
-lead.sessions.set_excess(&name, excess);
-});
+                let is_new = !lead.sessions.excess().contains_key(&name);
+                if is_new && let Some((member, limit)) = excess.first_key_value() {
+                    tracing::warn!(group = %name, %member, %limit, "subscription exceeds a limit");
+                }
+                lead.sessions.set_excess(&name, excess);
+            });
         }
         if let Some((part, is_whole)) = plan.resolution {
             let looked_up = LookedUp { at: part.index, is_whole };
@@ -325,7 +326,10 @@ lead.sessions.set_excess(&name, excess);
         }
         let refused = match result {
             Ok(()) => None,
-            Err(BrokerError::Group(refusal)) => Some(refusal),
+            Err(BrokerError::Group(refusal)) => {
+                self.due.refused(&group, refusal);
+                Some(refusal)
+            }
             // Raft rejects proposals while the leader's lease has lapsed, but the term may continue.
             Err(_) => {
                 self.due.resolve.insert(group.clone());
@@ -387,8 +391,9 @@ lead.sessions.set_excess(&name, excess);
         Ok(())
     }
 
-    /// Resolves subscriptions that exceeded a limit again, because the shard may have room now.
+    /// Retries the work that exceeded a limit, because the shard may have room now.
     fn retry_excess(&mut self) {
+        self.due.retry();
         self.shard.with_lead(self.term, |_, lead| {
             self.due.resolve.extend(lead.sessions.excess().keys().cloned())
         });

@@ -93,6 +93,29 @@ impl GroupDescription {
         })
     }
 
+    /// Removes everything about the topics that are not visible.
+    pub(super) fn retain_topics(&mut self, is_visible: impl Fn(&str) -> bool) {
+        let hidden = self.names.extract_if(.., |_, name| !is_visible(name));
+        let hidden: BTreeSet<TopicId> = hidden.map(|(id, _)| id).collect();
+        let is_shown = |partition: &TopicPartition| !hidden.contains(&partition.topic);
+        self.partitions.retain(|it| is_shown(&it.partition));
+        for described in &mut self.members {
+            described.granted.retain(is_shown);
+            described.revoked.retain(is_shown);
+            described.member.subscription.names.retain(|name| is_visible(name));
+        }
+        self.reasons.retain(|reason| match reason {
+            Reason::NotSubscribed { topic } => !hidden.contains(topic),
+            Reason::WaitsForRevocation { partition, .. }
+            | Reason::NeverCommitted { partition, .. }
+            | Reason::BelowLogStart { partition, .. }
+            | Reason::PastEnd { partition, .. }
+            | Reason::AtEnd { partition, .. }
+            | Reason::Reading { partition, .. } => is_shown(partition),
+            _ => true,
+        });
+    }
+
     /// Describes a reason, with the names of topics.
     #[must_use]
     pub fn say(&self, reason: &Reason) -> String {

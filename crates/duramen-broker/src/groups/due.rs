@@ -22,6 +22,8 @@ pub(super) struct Due {
     ahead: BTreeSet<GroupName>,
     /// Groups whose resolution was rejected because of a limit.
     rejected: BTreeSet<GroupName>,
+    /// Groups whose resolution or target exceeded a limit since the last [`Self::retry`].
+    deferred: BTreeSet<GroupName>,
     /// Groups whose plans are being computed.
     pub(super) planning: BTreeSet<GroupName>,
     /// The group that was taken last.
@@ -72,6 +74,19 @@ impl Due {
     pub(super) fn resolve_all(&mut self, state: &State) {
         let groups = state.groups().filter(|(_, group)| group.phase() != Phase::Empty);
         self.resolve.extend(groups.map(|(name, _)| name.clone()));
+    }
+
+    /// Handles the rejection of any proposal. No effect announces that the shard has room again.
+    pub(super) fn refused(&mut self, group: &GroupName, refusal: Refusal) {
+        if matches!(refusal, Refusal::TooMany { .. }) {
+            self.deferred.insert(group.clone());
+        }
+    }
+
+    /// Schedules the work that was rejected because of a limit.
+    pub(super) fn retry(&mut self) {
+        self.resolve.extend(self.deferred.iter().cloned());
+        self.assign.append(&mut self.deferred);
     }
 
     /// Called when the metadata has changed.
@@ -161,5 +176,19 @@ mod tests {
         assert_eq!(due.take(), None);
         due.planning.clear();
         assert_eq!(due.take(), Some((b, Work::AssignUnresolved)));
+    }
+
+    #[test]
+    fn work_that_found_the_shard_full_is_retried_later() {
+        let [full, gone] = ["full", "gone"].map(|name| GroupName::new(name).unwrap());
+        let mut due = Due::default();
+        due.refused(&full, Refusal::TooMany { what: duramen_group::Bound::ShardPartitions });
+        due.refused(&gone, Refusal::UnknownGroup);
+        assert_eq!(due.take(), None);
+        due.retry();
+        assert_eq!(due.take(), Some((full, Work::Both)));
+        due.planning.clear();
+        due.retry();
+        assert_eq!(due.take(), None);
     }
 }

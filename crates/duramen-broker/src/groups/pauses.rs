@@ -12,9 +12,9 @@ pub(super) struct Pauses {
     last_run: Option<Duration>,
     /// The end of the grace period after the last pause.
     grace_until: Duration,
-    /// When the latest pauses ended.
+    /// The end times of the last [`COORDINATOR_PAUSES_MAX`] pauses.
     resumed: VecDeque<Duration>,
-    /// The end of the pause before those. Deadlines up to this time get no further grace.
+    /// Deadlines up to this time have been postponed too often, and get no further grace.
     overdue: Duration,
 }
 

@@ -13,7 +13,9 @@ use duramen_types::{Term, Timestamp, TopicId, TopicPartition};
 use tokio::sync::watch;
 
 use super::check_pattern;
+use super::permissions::authorize_subscription;
 use super::shard::{Shard, Submitted};
+use crate::authorize::{Caller, Operation};
 use crate::error::BrokerError;
 use crate::local_node::LocalNode;
 
@@ -89,6 +91,7 @@ pub enum MemberAction {
 #[derive(Debug)]
 pub struct GroupSession {
     local: Arc<LocalNode>,
+    caller: Caller,
     shard: Arc<Shard>,
     term: Term,
     at: (GroupName, MemberId),
@@ -110,6 +113,7 @@ impl Drop for GroupSession {
 impl GroupSession {
     pub(super) async fn open(
         local: &Arc<LocalNode>,
+        caller: &Caller,
         shard: Arc<Shard>,
         request: JoinRequest,
     ) -> Result<Self, BrokerError> {
@@ -123,11 +127,12 @@ impl GroupSession {
         }
         let opened = shard.open_stream(term, at.clone());
         let (stream, changes) = opened.ok_or(BrokerError::NoLeader)?;
-        let local = Arc::clone(local);
+        let (local, caller) = (Arc::clone(local), caller.clone());
         let opened_at = shard.wall();
         let group_active_at = shard.state().group(&at.0).map(active_at);
         Ok(Self {
             local,
+            caller,
             shard,
             term,
             at,
@@ -185,9 +190,13 @@ impl GroupSession {
             Granted { partition, since, committed, topic_created_at }
         });
         let granted: Vec<Granted> = granted.collect();
+        // The permissions may have changed, or another user may have made the subscription.
+        let topics = granted.iter().map(|granted| granted.partition.topic);
+        self.local.authorize_topics(&self.caller, Operation::Describe, topics)?;
         let revoked: Vec<TopicPartition> = found.revoked.into_iter().collect();
         let topics = granted.iter().map(|granted| granted.partition).chain(revoked.iter().copied());
-        let names = self.local.topic_names(topics.map(|partition| partition.topic));
+        let mut names = self.local.topic_names(topics.map(|partition| partition.topic));
+        names.retain(|_, name| self.local.is_topic_visible(&self.caller, name));
         let (session_ms, revocation_ms) = (member.session_ms, member.revocation_ms);
         let (epoch, opened_at) = (found.epoch, self.opened_at);
         Ok(Assignment {
@@ -230,12 +239,15 @@ impl GroupSession {
         let action = match action {
             MemberAction::Acknowledge(epoch) => Action::Acknowledge { member, epoch },
             MemberAction::Subscribe(epoch, subscription) => {
+                authorize_subscription(&self.local, &self.caller, &subscription)?;
                 if let Some(pattern) = &subscription.pattern {
                     check_pattern(pattern)?;
                 }
                 Action::Subscribe { member, epoch, subscription }
             }
             MemberAction::Commit(epoch, offsets) => {
+                let topics = offsets.iter().map(|it| it.partition.topic);
+                self.local.authorize_topics(&self.caller, Operation::Read, topics)?;
                 Action::Commit { committer: Committer::Member { member, epoch }, offsets }
             }
             MemberAction::Leave(epoch, returns) => Action::Leave { member, epoch, returns },

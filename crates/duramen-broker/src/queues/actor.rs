@@ -4,7 +4,7 @@
 //! Nothing that a round decides leaves the node before its entry is committed.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use duramen_env::panics::lock;
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::outputs::Outputs;
 use super::shared::{ActorHandle, PendingCall};
 use super::view::{Parsed, View};
+use crate::authorize::Caller;
 use crate::error::{BrokerError, with_causes};
 use crate::local_node::LocalNode;
 use crate::{limits, metrics};
@@ -28,6 +29,7 @@ use crate::{limits, metrics};
 /// Executes a call in a partition that this node leads.
 pub(crate) async fn call(
     local: &Arc<LocalNode>,
+    caller: Option<&Caller>,
     id: TopicPartition,
     ledger: LedgerId,
     call: Call,
@@ -48,8 +50,9 @@ pub(crate) async fn call(
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     let bytes = Arc::clone(&local.queues.call_bytes).try_acquire_many_owned(bytes);
     let (reply, answer) = oneshot::channel();
+    let worker = caller.filter(|_| matches!(call, Call::Settle(_))).cloned();
     let pending =
-        PendingCall { ledger, reply, _bytes: bytes.map_err(|_| BrokerError::Overloaded)? };
+        PendingCall { ledger, worker, reply, _bytes: bytes.map_err(|_| BrokerError::Overloaded)? };
     let timeout = call.wait() + limits::LEADER_CALL_TIMEOUT;
     calls_of(local, id)?.try_send((call, pending)).map_err(|error| match error {
         TrySendError::Full(_) => BrokerError::Overloaded,
@@ -88,6 +91,7 @@ fn calls_of(
         topic: found.topic.name.clone(),
         next_start: handle.queues.next_start.clone(),
         started: Instant::now(),
+        workers: Mutex::default(),
     });
     let (calls, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
     let task = local.env.tasks.critical("queues", Actor::new(view, term, received).run());
@@ -110,7 +114,7 @@ impl Actor {
     fn new(view: Arc<View>, term: Term, calls: mpsc::Receiver<(Call, PendingCall)>) -> Self {
         Self {
             metadata: view.local.metadata().changes(),
-            outputs: Outputs::new(Arc::clone(&view.local)),
+            outputs: Outputs::new(Arc::clone(&view.local), view.id.topic),
             view,
             term,
             calls,
@@ -222,8 +226,11 @@ impl Actor {
         }
     }
 
-    fn submit(&mut self, dispatcher: &mut Dispatcher, (call, pending): (Call, PendingCall)) {
+    fn submit(&mut self, dispatcher: &mut Dispatcher, (call, mut pending): (Call, PendingCall)) {
         self.last_ticket += 1;
+        if let Some(worker) = pending.worker.take() {
+            lock(&self.view.workers).insert(self.last_ticket, worker);
+        }
         dispatcher.submit(self.last_ticket, pending.ledger, call);
         self.pending.insert(self.last_ticket, pending);
     }
@@ -258,6 +265,7 @@ impl Actor {
                 dispatcher.submit(0, call.ledger, release(&taken));
             }
         }
+        lock(&self.view.workers).retain(|ticket, _| self.pending.contains_key(ticket));
         self.outputs.send(decisions.sendings, decisions.responses);
     }
 }

@@ -10,7 +10,7 @@ use duramen_metadata::{
 use duramen_queue::{Policy, Setting};
 use duramen_types::QueueId;
 
-use super::sources::{OpenQueue, Source};
+use super::sources::{OpenQueue, Source, authorize_definition};
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
@@ -85,7 +85,7 @@ impl Broker {
         let change = self.plan(caller, &edit, QueueId::new(self.or_random(request_id))).await?;
         let queue = local.metadata().state().created_queue(&change)?;
         self.check_policy(caller, &queue, &edit).await?;
-        self.change(caller, &queue, (!edit.dry_run).then_some(Command::CreateQueue(change))).await
+        self.change(&queue, (!edit.dry_run).then_some(Command::CreateQueue(change))).await
     }
 
     /// Changes a queue and waits until each partition's leader has the change.
@@ -97,13 +97,18 @@ impl Broker {
         caller: &Caller,
         edit: QueueEdit,
     ) -> Result<QueueDefinition, BrokerError> {
-        let OpenQueue { local, queue: old } =
-            self.open_queue(caller, Operation::Alter, &edit.name).await?;
+        let has_settings = !edit.set.is_empty() || !edit.unset.is_empty();
+        if has_settings && !edit.topics.is_empty() {
+            self.admit(caller, Operation::Alter, Resource::Queue(&edit.name))?;
+        }
+        let operation = if has_settings { Operation::AlterConfigs } else { Operation::Alter };
+        let OpenQueue { local, queue: old, .. } =
+            self.open_queue(caller, operation, &edit.name).await?;
         let change = self.plan(caller, &edit, old.id).await?;
         let queue = local.metadata().state().altered_queue(&change)?;
         let policy = self.check_policy(caller, &queue, &edit).await?;
         Policy::parse(&old.name, &old.settings)?.check_change(&policy)?;
-        self.change(caller, &queue, (!edit.dry_run).then_some(Command::AlterQueue(change))).await
+        self.change(&queue, (!edit.dry_run).then_some(Command::AlterQueue(change))).await
     }
 
     /// Deletes a queue with its open messages and dead letters. Its topics remain.
@@ -111,7 +116,8 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub async fn delete_queue(&self, caller: &Caller, name: &str) -> Result<(), BrokerError> {
-        let OpenQueue { local, queue } = self.open_queue(caller, Operation::Delete, name).await?;
+        let OpenQueue { local, queue, .. } =
+            self.open_queue(caller, Operation::Delete, name).await?;
         propose(local, &Command::DeleteQueue { name: name.to_owned(), id: queue.id }).await
     }
 
@@ -124,10 +130,13 @@ impl Broker {
         caller: &Caller,
         after: &str,
     ) -> Result<(Vec<QueueDefinition>, bool), BrokerError> {
-        let local = self.admit(caller, Operation::DescribeCluster, Resource::Cluster)?;
+        let local = self.admit_user(caller)?;
         let state = local.metadata().state();
         let (mut page, mut bytes) = (Vec::new(), 0);
         for queue in state.queues().iter().skip_while(|queue| queue.name.as_str() <= after) {
+            if !local.guard.allows(caller, Operation::Describe, Resource::Queue(&queue.name)) {
+                continue;
+            }
             if bytes >= limits::QUEUE_PAGE_BYTES {
                 return Ok((page, true));
             }
@@ -201,7 +210,7 @@ impl Broker {
             if *weight > WEIGHT_MAX {
                 return Err(BrokerError::invalid("weight", format!("must be 1 to {WEIGHT_MAX}")));
             }
-            topics.push((self.open_topic(caller, Operation::Fetch, name).await?.id, *weight));
+            topics.push((self.open_topic(caller, Operation::Read, name).await?.id, *weight));
         }
         Ok(QueueChange { name: edit.name.clone(), id, topics, set: edit.set.clone(), unset })
     }
@@ -213,9 +222,10 @@ impl Broker {
         edit: &QueueEdit,
     ) -> Result<Policy, BrokerError> {
         let policy = Policy::parse(&queue.name, &queue.settings)?;
+        authorize_definition(self.local()?, caller, queue)?;
         let is_affected = edit.set.contains_key("dead.letters") || !edit.topics.is_empty();
         if let Some(name) = policy.dead_letter_topic.as_ref().filter(|_| is_affected) {
-            let topic = self.open_topic(caller, Operation::Produce, name).await?;
+            let topic = self.open_topic(caller, Operation::Write, name).await?;
             if queue.topics.contains_key(&topic.id) {
                 return Err(BrokerError::invalid("dead.letters", "the queue reads this topic"));
             }
@@ -226,14 +236,13 @@ impl Broker {
     /// Commits the command, if there is one, and waits for the leaders of the queue's partitions.
     async fn change(
         &self,
-        caller: &Caller,
         planned: &Queue,
         command: Option<Command>,
     ) -> Result<QueueDefinition, BrokerError> {
         let local = self.local()?;
         if let Some(command) = command {
             propose(local, &command).await?;
-            let open = self.open_queue(caller, Operation::Describe, &planned.name).await?;
+            let open = OpenQueue::find(local, None, &planned.name).await?;
             for summary in in_parallel(open.sources().iter().map(|it| open.summary(it))).await {
                 summary?;
             }

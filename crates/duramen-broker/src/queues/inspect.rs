@@ -74,7 +74,7 @@ impl Broker {
         PeekRequest { status, filter, start, messages_max }: PeekRequest,
     ) -> Result<PeekPage, BrokerError> {
         Filter::parse(&filter)?;
-        let open = self.open_queue(caller, Operation::Receive, name).await?;
+        let open = self.open_queue(caller, Operation::Read, name).await?;
         let first = start.as_ref().map(|start| open.source_of(start)).transpose()?;
         let mut sources = open.sources();
         sources.drain(..sources.iter().position(|it| Some(it) == first.as_ref()).unwrap_or(0));
@@ -99,11 +99,13 @@ impl Broker {
         name: &str,
         message: Option<&MessageId>,
     ) -> Result<Vec<Explained>, BrokerError> {
-        let open = self.open_queue(caller, Operation::Describe, name).await?;
+        // Explanations contain the errors of workers, which may quote records.
+        let open = self.open_queue(caller, Operation::Read, name).await?;
         if let Some(message) = message {
             let source = open.source_of(message)?;
             let call = LeaderCall::History(source.ledger, message.offset);
-            return match at_leader(open.local, source.id, call, limits::LEADER_WAIT).await? {
+            let asking = at_leader(open.local, Some(caller), source.id, call, limits::LEADER_WAIT);
+            return match asking.await? {
                 Answer::History(it, history) => {
                     Ok(vec![Explained { source, explanation: *it, history }])
                 }

@@ -8,8 +8,8 @@ use duramen_queue::{
 use duramen_types::Offset;
 use tokio::time::Instant;
 
-use super::sources::{MessageId, OpenQueue, Source};
-use crate::authorize::{Caller, Operation};
+use super::sources::{MessageId, OpenQueue, Source, authorize_definition};
+use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
@@ -84,6 +84,7 @@ impl Broker {
         request_id: Option<u64>,
     ) -> Result<Vec<(MessageId, u64)>, BrokerError> {
         let open = &self.open_queue(caller, Operation::Alter, name).await?;
+        authorize_definition(open.local, caller, &open.queue)?;
         let request = request_id.map(|id| self.or_random(id));
         let starts = open.sources().into_iter().filter_map(|source| Some((to(&source)?, source)));
         let resets = in_parallel(starts.map(|(to, source)| async move {
@@ -108,8 +109,12 @@ impl Broker {
     ) -> Result<StartedJob, BrokerError> {
         Filter::parse(&request.filter)?;
         let open = self.open_queue(caller, Operation::Alter, name).await?;
+        // The number of matches of a filter reveals the contents of records.
+        if !request.filter.is_empty() || matches!(request.action, JobAction::MoveTo(_)) {
+            self.admit(caller, Operation::Read, Resource::Queue(name))?;
+        }
         if let JobAction::MoveTo(topic) = &request.action {
-            self.open_topic(caller, Operation::Produce, topic).await?;
+            self.open_topic(caller, Operation::Write, topic).await?;
         }
         if let Some(message) = &request.message {
             open.source_of(message)?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use duramen_env::TaskHandle;
 use duramen_queue::{SendOutcome, Sending, WorkerReply};
-use duramen_types::{NodeId, TopicPartition};
+use duramen_types::{NodeId, TopicId, TopicPartition};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -19,13 +19,14 @@ use crate::{limits, metrics};
 /// The tasks that send for one partition. They continue while its actor waits for a commit.
 pub(super) struct Outputs {
     local: Arc<LocalNode>,
+    topic: TopicId,
     sendings: FuturesUnordered<BoxFuture<'static, (TopicPartition, SendOutcome)>>,
     responses: Vec<TaskHandle<()>>,
 }
 
 impl Outputs {
-    pub(super) fn new(local: Arc<LocalNode>) -> Self {
-        Self { local, sendings: FuturesUnordered::new(), responses: Vec::new() }
+    pub(super) fn new(local: Arc<LocalNode>, topic: TopicId) -> Self {
+        Self { local, topic, sendings: FuturesUnordered::new(), responses: Vec::new() }
     }
 
     pub(super) fn send(&mut self, sendings: Vec<Sending>, responses: Vec<WorkerReply>) {
@@ -39,10 +40,11 @@ impl Outputs {
         }
         self.responses.retain(|task| !task.is_finished());
         let has_room = self.responses.len() < limits::REPLY_CALLS;
+        let source = send::sends_origins(&self.local).then_some(self.topic);
         let mut by_node: BTreeMap<NodeId, Vec<WorkerReply>> = BTreeMap::new();
         for response in responses {
             if response.node == own {
-                self.local.queues.respond(response);
+                self.local.queues.respond(source, response);
             } else if has_room && self.local.host.is_node_up(response.node) {
                 by_node.entry(response.node).or_default().push(response);
             } else {
@@ -50,7 +52,11 @@ impl Outputs {
             }
         }
         for (node, responses) in by_node {
-            let (local, call) = (Arc::clone(&self.local), PeerCall::WorkerReplies(responses));
+            let local = Arc::clone(&self.local);
+            let call = match source {
+                Some(topic) => PeerCall::TopicReplies(topic, responses),
+                None => PeerCall::WorkerReplies(responses),
+            };
             // If the replies are lost, their requests time out.
             let sending = async move { drop(send::send(&local, node, call).await) };
             self.responses.push(tasks.critical("queue-replies", sending));
@@ -73,7 +79,7 @@ async fn produce(local: Arc<LocalNode>, Sending { destination, batches }: Sendin
         return SendOutcome::Deleted;
     }
     let produced = match batches {
-        Some(batches) => send::produce(&local, destination, batches).await,
+        Some(batches) => send::produce(&local, None, destination, batches).await,
         None => Err(BrokerError::UnknownProducer),
     };
     let outcome = match produced {

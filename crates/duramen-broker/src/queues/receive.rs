@@ -67,7 +67,7 @@ impl Broker {
         let deadline = started + request.take.wait.min(limits::FETCH_WAIT_MAX);
         let (mut answered_at, mut needed) = (started, None);
         loop {
-            let open = self.open_queue(caller, Operation::Receive, name).await?;
+            let open = self.open_queue(caller, Operation::Read, name).await?;
             let (reserved, wait) = match needed.take() {
                 Some(bytes) => (Some(account.take(bytes, bytes).await), Duration::ZERO),
                 None => (None, deadline.saturating_duration_since(Instant::now())),

@@ -31,7 +31,7 @@ impl Broker {
         timeout: Duration,
         charge: Charge,
     ) -> Result<PlainRecord, BrokerError> {
-        let topic = self.open_topic(caller, Operation::Produce, topic).await?;
+        let topic = self.open_topic(caller, Operation::Write, topic).await?;
         let local = self.local()?;
         local.metadata().state().require(FeatureLevel::TWO)?;
         let (id, timeout) = (local.env.random.next_u64(), effective_timeout(timeout));
@@ -44,10 +44,10 @@ impl Broker {
         local.checks.check(&batch, topic.config().max_message_bytes as usize).await?;
 
         let (sender, reply) = oneshot::channel();
-        lock(&local.queues.requests).insert(id, sender);
+        lock(&local.queues.requests).insert(id, (topic.id, sender));
         let _registration = Registration { queues: &local.queues, id };
         let replied = async {
-            match send::produce(local, partition, batch).await {
+            match send::produce(local, Some(caller), partition, batch).await {
                 // A reply tells that the request was stored.
                 Ok(_) | Err(BrokerError::UnknownOutcome) => {}
                 Err(error) => return Err(error),

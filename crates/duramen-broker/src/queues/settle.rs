@@ -44,10 +44,10 @@ impl Broker {
             return Err(BrokerError::invalid("settlements", rule));
         }
         // Another node may have issued the receipts of a ledger that this one does not know yet.
-        let local = self.admit(caller, Operation::Receive, Resource::Queue(name))?;
+        let local = self.admit(caller, Operation::Read, Resource::Queue(name))?;
         let newest = settlements.iter().map(|(receipt, _)| receipt.ledger.get()).max();
         find_fresh(local, |state| (Some(state.applied().get()) >= newest).then_some(())).await?;
-        let open = self.open_queue(caller, Operation::Receive, name).await?;
+        let open = self.open_queue(caller, Operation::Read, name).await?;
 
         let mut results = vec![Settled::LeaseLost; settlements.len()];
         let mut resolver = Resolver { broker: self, caller, topics: BTreeMap::new() };
@@ -123,7 +123,7 @@ impl Resolver<'_> {
         let (topic, bytes_max) = match self.topics.get(&name) {
             Some(known) => *known,
             None => {
-                let topic = self.broker.open_topic(self.caller, Operation::Produce, &name).await?;
+                let topic = self.broker.open_topic(self.caller, Operation::Write, &name).await?;
                 let bytes_max = topic.config().max_message_bytes as usize;
                 *self.topics.entry(name.clone()).or_insert((destination(&topic), bytes_max))
             }

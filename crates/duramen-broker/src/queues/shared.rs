@@ -8,9 +8,10 @@ use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
 use duramen_queue::{Call, Reply, WorkerReply};
 use duramen_record::PlainRecord;
-use duramen_types::{LedgerId, Offset, Term};
+use duramen_types::{LedgerId, Offset, Term, TopicId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
+use crate::authorize::Caller;
 use crate::error::BrokerError;
 use crate::{limits, metrics};
 
@@ -21,8 +22,8 @@ pub(crate) struct NodeQueues {
     pub(super) cache_bytes: Arc<AtomicUsize>,
     /// Limits the bytes of calls that wait for a dispatcher.
     pub(super) call_bytes: Arc<Semaphore>,
-    /// The requests that wait for the reply of a worker.
-    pub(super) requests: Mutex<BTreeMap<u64, oneshot::Sender<PlainRecord>>>,
+    /// The requests that wait for the reply of a worker, each with its topic.
+    pub(super) requests: Mutex<BTreeMap<u64, (TopicId, oneshot::Sender<PlainRecord>)>>,
 }
 
 impl Default for NodeQueues {
@@ -36,10 +37,14 @@ impl Default for NodeQueues {
 }
 
 impl NodeQueues {
-    /// Passes a worker's reply to the request that waits for it.
-    pub(crate) fn respond(&self, response: WorkerReply) {
-        let waiting = lock(&self.requests).remove(&response.request);
-        if waiting.is_none_or(|waiting| waiting.send(response.record).is_err()) {
+    /// Passes a worker's reply to the request that waits for it. A `source` must be the request's
+    /// topic: otherwise, a reader could copy the address into its own queue and answer there.
+    pub(crate) fn respond(&self, source: Option<TopicId>, response: WorkerReply) {
+        let mut requests = lock(&self.requests);
+        let topic = requests.get(&response.request).map(|(topic, _)| *topic);
+        let is_valid = source.is_none() || source == topic;
+        let waiting = if is_valid { requests.remove(&response.request) } else { None };
+        if waiting.is_none_or(|(_, waiting)| waiting.send(response.record).is_err()) {
             metrics::late_reply();
         }
     }
@@ -77,6 +82,26 @@ pub(super) struct ActorHandle {
 #[derive(Debug)]
 pub(super) struct PendingCall {
     pub(super) ledger: LedgerId,
+    /// The caller, if the call settles messages.
+    pub(super) worker: Option<Caller>,
     pub(super) reply: oneshot::Sender<Result<Reply, BrokerError>>,
     pub(super) _bytes: OwnedSemaphorePermit,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reply_from_another_topic_leaves_the_request_waiting() {
+        let (queues, (sender, mut reply)) = (NodeQueues::default(), oneshot::channel());
+        let [own, other] = [[1; 16], [2; 16]].map(TopicId::from_bytes);
+        lock(&queues.requests).insert(7, (own, sender));
+        let node = duramen_types::NodeId::new(1);
+        let response = WorkerReply { node, request: 7, record: PlainRecord::default() };
+        queues.respond(Some(other), response.clone());
+        assert!(reply.try_recv().is_err());
+        queues.respond(Some(own), response);
+        assert!(reply.try_recv().is_ok());
+    }
 }

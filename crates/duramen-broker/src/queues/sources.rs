@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_metadata::{Queue, Topic};
-use duramen_queue::{Call, Outcome, Reply, Settlement, Summary};
+use duramen_queue::{Call, Outcome, Policy, Reply, Settlement, Summary};
 use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicPartition};
 
 use crate::authorize::{Caller, Operation, Resource};
@@ -42,6 +42,8 @@ pub struct MessageId {
 pub(super) struct OpenQueue<'a> {
     pub(super) local: &'a Arc<LocalNode>,
     pub(super) queue: Arc<Queue>,
+    /// `None` if the node calls the dispatchers for itself.
+    caller: Option<Caller>,
 }
 
 impl Broker {
@@ -52,9 +54,7 @@ impl Broker {
         name: &str,
     ) -> Result<OpenQueue<'_>, BrokerError> {
         let local = self.admit(caller, operation, Resource::Queue(name))?;
-        let queue = find_fresh(local, |state| state.queues().get(name).cloned()).await?;
-        let queue = queue.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
-        Ok(OpenQueue { local, queue })
+        OpenQueue::find(local, Some(caller.clone()), name).await
     }
 
     /// Authorizes an operation on a topic that a queue reads or writes, and finds the topic.
@@ -71,7 +71,17 @@ impl Broker {
     }
 }
 
-impl OpenQueue<'_> {
+impl<'a> OpenQueue<'a> {
+    pub(super) async fn find(
+        local: &'a Arc<LocalNode>,
+        caller: Option<Caller>,
+        name: &str,
+    ) -> Result<Self, BrokerError> {
+        let queue = find_fresh(local, |state| state.queues().get(name).cloned()).await?;
+        let queue = queue.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
+        Ok(Self { local, queue, caller })
+    }
+
     /// Returns the partitions, ordered by the names of their topics.
     pub(super) fn sources(&self) -> Vec<Source> {
         let state = self.local.metadata().state();
@@ -118,8 +128,8 @@ impl OpenQueue<'_> {
             Call::Take(_) | Call::Watch(_) | Call::Settle(_) => MetadataIndex::ZERO,
             _ => self.local.metadata().applied(),
         };
-        match at_leader(self.local, id, LeaderCall::Queue(ledger, index, call), leader_wait).await?
-        {
+        let call = LeaderCall::Queue(ledger, index, call);
+        match at_leader(self.local, self.caller.as_ref(), id, call, leader_wait).await? {
             Answer::Queue(reply) => Ok(reply),
             _ => Err(BrokerError::UnexpectedAnswer),
         }
@@ -140,6 +150,20 @@ impl Source {
 
     pub(super) fn message(&self, offset: Offset) -> MessageId {
         MessageId { topic: self.topic.to_string(), partition: self.id.partition, offset }
+    }
+}
+
+/// Authorizes what a queue does for the user who defines it: it reads its topics and writes to its
+/// dead-letter topic.
+pub(super) fn authorize_definition(
+    local: &LocalNode,
+    caller: &Caller,
+    queue: &Queue,
+) -> Result<(), BrokerError> {
+    local.authorize_topics(caller, Operation::Read, queue.topics.keys().copied())?;
+    match &Policy::parse(&queue.name, &queue.settings)?.dead_letter_topic {
+        Some(topic) => local.guard.authorize(caller, Operation::Write, Resource::Topic(topic)),
+        None => Ok(()),
     }
 }
 

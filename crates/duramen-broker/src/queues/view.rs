@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use duramen_env::panics::lock;
 use duramen_log::LogError;
 use duramen_metadata::{Queue, Topic};
 use duramen_queue::{
     Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Start, StoredBatches,
+    Ticket,
 };
 use duramen_raft::RaftGroup;
 use duramen_types::{
@@ -17,6 +19,8 @@ use duramen_types::{
 use tokio::time::Instant;
 
 use super::shared::NextStart;
+use crate::authorize::{Caller, Operation, Resource};
+use crate::error::BrokerError;
 use crate::local_node::LocalNode;
 
 #[derive(Debug)]
@@ -28,6 +32,8 @@ pub(super) struct View {
     pub(super) next_start: NextStart,
     /// The zero of the dispatcher's monotonic clock.
     pub(super) started: Instant,
+    /// The callers of the unanswered calls that settle messages.
+    pub(super) workers: Mutex<BTreeMap<Ticket, Caller>>,
 }
 
 /// The definitions that a dispatcher has, and the metadata that they were parsed from.
@@ -109,6 +115,21 @@ impl Partition for View {
 
     fn read_entry(&self, entry: LedgerEntry) -> Result<Option<Bytes>, ReadError> {
         self.checked(self.group.read_ledger_entry(entry))
+    }
+
+    fn check_reply(&self, ticket: Ticket, topic: &str, bytes: usize) -> Result<(), String> {
+        if let Some(worker) = lock(&self.workers).get(&ticket) {
+            let allowed =
+                self.local.guard.authorize(worker, Operation::Write, Resource::Topic(topic));
+            allowed.map_err(|error| error.to_string())?;
+        }
+        let state = self.local.metadata().state();
+        match state.topic(topic).map(|topic| topic.config().max_message_bytes as usize) {
+            Some(bytes_max) if bytes > bytes_max => {
+                Err(BrokerError::TooLarge { bytes, bytes_max }.to_string())
+            }
+            _ => Ok(()),
+        }
     }
 
     fn destination(&self, topic: &str) -> Option<Destination> {

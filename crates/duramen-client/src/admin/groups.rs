@@ -186,7 +186,7 @@ impl GroupAdmin {
     ///
     /// # Errors
     /// [`ClientError::Timeout`] or [`ClientError::Connection`] if no node responded, and
-    /// [`ClientError::Refused`] with `DENIED`.
+    /// [`ClientError::Denied`].
     pub async fn list(&self) -> Result<GroupList, ClientError> {
         let mut backoff = Backoff::default();
         let mut list = self.list_once().await?;
@@ -489,5 +489,5 @@ fn refused(
 
 /// Converts the error for a single partition.
 pub(crate) fn partition_error(group: &Arc<str>, error: v1::Error) -> ClientError {
-    of_group(group, ClientError::Refused { code: error.code(), message: error.message.into() })
+    of_group(group, ClientError::refused(error.code(), error.message.into()))
 }

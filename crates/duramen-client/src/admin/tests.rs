@@ -154,3 +154,13 @@ async fn ensure_topic_creates_a_topic_once() {
     fake.lock().admin_faults.push_back(Fault::Refuse(ErrorCode::Denied));
     assert_eq!(admin.ensure_topic(NewTopic::new("t")).await.unwrap(), created);
 }
+
+#[tokio::test]
+async fn node_without_paging_does_not_repeat_topics() {
+    let fake = Fake::start(1).await;
+    for name in ["a", "b", "c"] {
+        fake.lock().create(name, 1);
+    }
+    fake.lock().ignores_pages = true;
+    assert_eq!(fake.client().await.admin().list_topics().await.unwrap().len(), 3);
+}

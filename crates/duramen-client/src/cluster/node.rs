@@ -11,8 +11,10 @@ use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_proto::v1::group_service_client::GroupServiceClient;
 use duramen_proto::v1::log_service_client::LogServiceClient;
 use duramen_proto::v1::queue_service_client::QueueServiceClient;
+use duramen_proto::v1::security_service_client::SecurityServiceClient;
 use futures::Stream;
 use futures::future::BoxFuture;
+use http::header::AUTHORIZATION;
 use http::{HeaderName, HeaderValue, Request};
 use tokio::time::Instant;
 use tonic::Status;
@@ -20,23 +22,23 @@ use tonic::body::Body;
 use tower_service::Service;
 
 use super::pool::Pool;
-use crate::ClientError;
 use crate::failure::Failure;
 use crate::limits::SLOW_CALL_LOG_INTERVAL;
 use crate::monitor::Monitor;
+use crate::{ClientError, ClientOptions, Credentials};
 
-/// Header that contains [`ClientOptions::client_id`](crate::ClientOptions::client_id) in every
-/// call.
+/// Header that contains [`ClientOptions::client_id`] in every call.
 const CLIENT_ID: HeaderName = HeaderName::from_static("duramen-client-id");
 
-/// A node with four connections: one for calls and produce streams, one for fetch streams, so that
-/// unread data never delays acknowledgements, one for groups, so that producing and fetching
-/// never delay heartbeats, and one for the messages of queues, whose leases must not wait either.
+/// A node with separate connections for calls, produce streams, fetch streams, groups and the
+/// messages of queues. A throttled or unread stream blocks its connection, and must not delay other
+/// calls, acknowledgements, heartbeats or lease extensions.
 /// Fetch streams get further connections when theirs is full.
 #[derive(Debug)]
 pub(crate) struct Node {
     address: Arc<str>,
     calls: Named,
+    produces: Named,
     fetches: Pool<Named>,
     groups: Named,
     messages: Named,
@@ -49,20 +51,22 @@ impl Node {
     pub(crate) fn new(
         env: &Env,
         address: &Arc<str>,
-        client_id: &str,
+        options: &ClientOptions,
         monitor: &Arc<Monitor>,
     ) -> Self {
-        let client_id = HeaderValue::from_str(client_id).ok();
+        let client_id = HeaderValue::from_str(&options.client_id).ok();
+        let credentials = options.credentials.clone().map(Arc::new);
         let (env, target, monitor) = (env.clone(), Arc::clone(address), Arc::clone(monitor));
         let named = move || Named {
             channel: Channel::new(&env, &target),
             client_id: client_id.clone(),
+            credentials: credentials.clone(),
             address: Arc::clone(&target),
             monitor: Arc::clone(&monitor),
         };
-        let (calls, groups, messages) = (named(), named(), named());
+        let (calls, produces, groups, messages) = (named(), named(), named(), named());
         let (fetches, warned_at) = (Pool::new(named), Mutex::default());
-        Self { address: Arc::clone(address), calls, fetches, groups, messages, warned_at }
+        Self { address: Arc::clone(address), calls, produces, fetches, groups, messages, warned_at }
     }
 
     pub(crate) fn address(&self) -> &Arc<str> {
@@ -111,6 +115,11 @@ impl Node {
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }
 
+    pub(crate) fn security(&self) -> SecurityServiceClient<Named> {
+        SecurityServiceClient::new(self.calls.clone())
+            .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
+    }
+
     pub(crate) fn log(&self) -> LogServiceClient<Named> {
         LogServiceClient::new(self.calls.clone())
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
@@ -124,7 +133,7 @@ impl Node {
     where
         S: Stream<Item = v1::ProduceRequest> + Send + Unpin + 'static,
     {
-        call(&mut self.calls.clone(), "/duramen.v1.LogService/ProduceStream", requests).await
+        call(&mut self.produces.clone(), "/duramen.v1.LogService/ProduceStream", requests).await
     }
 
     /// Returns a connection for one fetch stream. The caller keeps it until the stream ends.
@@ -149,11 +158,12 @@ impl Node {
     }
 }
 
-/// A channel that adds the client id to every call, and reports responses to the monitor.
+/// Adds the client id and credentials to calls, and reports responses to the monitor.
 #[derive(Clone, Debug)]
 pub(crate) struct Named {
     channel: Channel,
     client_id: Option<HeaderValue>,
+    credentials: Option<Arc<Credentials>>,
     address: Arc<str>,
     monitor: Arc<Monitor>,
 }
@@ -183,6 +193,9 @@ impl Service<Request<Body>> for Named {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(client_id) = &self.client_id {
             request.headers_mut().insert(CLIENT_ID, client_id.clone());
+        }
+        if let Some(credentials) = &self.credentials {
+            request.headers_mut().insert(AUTHORIZATION, credentials.header());
         }
         let (address, monitor) = (Arc::clone(&self.address), Arc::clone(&self.monitor));
         let response = self.channel.call(request);

@@ -345,6 +345,7 @@ impl Fetcher {
             Err(
                 error @ (ClientError::TopicRecreated { .. } | ClientError::UnknownTopic { .. }),
             ) => Err(error),
+            Err(error) if error.is_about_access() => Err(error),
             Err(error) => {
                 tracing::debug!(%error, "could not refresh the metadata");
                 Ok(())

@@ -27,6 +27,15 @@ pub struct ConsumerRecord {
     pub headers: Vec<RecordHeader>,
 }
 
+impl ConsumerRecord {
+    /// The memory of the key, the value and the headers.
+    pub(crate) fn size_bytes(&self) -> usize {
+        let len = |field: &Option<Bytes>| field.as_ref().map_or(0, Bytes::len);
+        let headers = self.headers.iter().map(|it| size_of_val(it) + it.key.len() + len(&it.value));
+        len(&self.key) + len(&self.value) + headers.sum::<usize>()
+    }
+}
+
 /// A stored batch, limited to the records from the consumer's position to its end. Keys and values
 /// are slices of the batch's memory.
 #[derive(Clone, Debug)]

@@ -114,6 +114,10 @@ impl Slot {
         self.lock().high_watermark
     }
 
+    pub(crate) fn has_error(&self) -> bool {
+        self.lock().error.is_some()
+    }
+
     pub(crate) fn set_paused(&self, paused: bool) {
         self.lock().paused = paused;
         self.waker.wake();

@@ -1,6 +1,6 @@
 //! The progress of a copy in one partition, and its text in the metadata of a committed offset.
 
-use crate::replay::{field, parse_times, times_words};
+use crate::offset_metadata::{field, format_times, parse_times};
 use crate::{
     CommittedOffset, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TimeRange, TopicId,
 };
@@ -29,7 +29,7 @@ impl Checkpoint {
         format!(
             "copy-to={target} end={end} producer={producer} epoch={epoch} sequence={sequence} \
              at={target_offset} skip={skip} copied={copied}{}",
-            times_words(self.times)
+            format_times(self.times)
         )
     }
 

@@ -36,6 +36,18 @@ fn error(code: ErrorCode) -> v1::Error {
     v1::Error { code: code.into(), message: "injected by the test".into(), ..v1::Error::default() }
 }
 
+impl tonic::service::Interceptor for FakeNode {
+    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
+        let sent = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
+        match self.shared.lock().authorization {
+            Some(required) if sent != Some(required) => {
+                Err(refusal(&error(ErrorCode::Unauthenticated)))
+            }
+            _ => Ok(request),
+        }
+    }
+}
+
 impl FakeNode {
     /// Executes an admin call, unless a fault prevents it.
     pub(super) fn admin<T>(
@@ -272,8 +284,12 @@ impl AdminService for FakeNode {
     ) -> Reply<v1::ListTopicsResponse> {
         self.admin(|state| {
             // Each page has at most two topics.
-            let mut names = state.topics.keys().filter(|name| **name > request.get_ref().after);
-            let topics = names.by_ref().take(2).filter_map(|name| state.describe(name)).collect();
+            let after = request.get_ref().after.as_str();
+            let is_whole = state.ignores_pages && !after.is_empty();
+            let (after, most) = if is_whole { ("", usize::MAX) } else { (after, 2) };
+            let mut names = state.topics.keys().filter(|name| name.as_str() > after);
+            let topics =
+                names.by_ref().take(most).filter_map(|name| state.describe(name)).collect();
             let more = names.next().is_some();
             Ok(v1::ListTopicsResponse { topics, more, metadata_index: state.metadata_index })
         })

@@ -12,7 +12,8 @@ impl GroupConsumer {
 
     /// Stops returning records, commits the processed ones and leaves the group, so that other
     /// members take over at once. The last returned record counts as processed only if
-    /// [`done`](crate::GroupRecord::done) was called on it.
+    /// [`done`](crate::GroupRecord::done) was called on it. Cancelling the call has the effect of
+    /// [`abort`](Self::abort).
     ///
     /// # Errors
     /// [`ClientError::Timeout`] after [`close_timeout`](crate::GroupOptions::close_timeout). The

@@ -80,6 +80,10 @@ impl GroupConsumer {
     ///   limit. To skip the record, check [`KeyedRecord::attempt`] and return `Ok`.
     /// - Other keys continue meanwhile. The record's partition pauses when it has used half of the
     ///   room that the others leave in [`unprocessed_max`](crate::GroupOptions::unprocessed_max).
+    /// - A partition also pauses while its unhandled records exceed its share of
+    ///   [`buffer_bytes`](crate::GroupOptions::buffer_bytes).
+    /// - While the session is unconfirmed, no handler starts. Running handlers continue, and may
+    ///   overlap with those of the partition's next consumer.
     /// - After the shutdown or a revocation, the records up to the last started one get
     ///   [`KeyedOptions::grace`] to finish. Handlers of a lost partition are cancelled without it.
     ///
@@ -109,7 +113,7 @@ impl GroupConsumer {
         let handler = Arc::new(move |record| handler(record).boxed());
         let mut runner = Runner::new(Arc::clone(&self.shared), options, handler);
         let mut shutdown = std::pin::pin!(shutdown);
-        let mut checks = tokio::time::interval(limits::KEYED_CHECK);
+        let mut checks = tokio::time::interval(limits::KEYED_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut result = Ok(());
         while !runner.has_ended() {

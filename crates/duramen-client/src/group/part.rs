@@ -63,6 +63,11 @@ impl Part {
         self.stage == Stage::Ready && !self.paused && !self.revoked && !self.void
     }
 
+    /// Whether the lookup of its position has failed, and the error was not returned yet.
+    pub(super) fn has_lookup_error(&self) -> bool {
+        self.stage == Stage::Locating && !self.revoked && self.slot.has_error()
+    }
+
     /// Returns the offset that should be committed, if any.
     pub(super) fn due(&self) -> Option<(Offset, Term)> {
         if self.void || self.stage == Stage::Locating {

@@ -11,7 +11,7 @@ use super::shared::Shared;
 use crate::cluster::PinnedTopic;
 use crate::consumer::fetcher::Fetcher;
 use crate::retry::Backoff;
-use crate::{ClientError, Start};
+use crate::{ClientError, ErrorKind, Start};
 
 /// Finds the position of a partition and fetches it until the task is aborted.
 pub(super) async fn run(terms: Terms, shared: Weak<Shared>, start: StartPart) {
@@ -39,8 +39,8 @@ struct Located {
     leader_epoch: Term,
 }
 
-/// Refreshes the topic's metadata and returns the position to start from. Retries until the request
-/// timeout, because nodes that do not know a new topic yet may respond with errors.
+/// Refreshes the topic's metadata and returns the position to start from. An error stops the
+/// partition while the member keeps it, so temporary errors are retried without a time limit.
 async fn locate(
     terms: &Terms,
     topic: &PinnedTopic,
@@ -55,12 +55,20 @@ async fn locate(
             Err(error) => error,
         };
         let wait = backoff.next(cluster.random());
-        if error.code() == Some(ErrorCode::Denied) || Instant::now() + wait >= deadline {
+        let is_final = !is_temporary(&error) && Instant::now() + wait >= deadline;
+        if error.is_about_access() || is_final {
             return Err(error);
         }
         tracing::debug!(%error, "could not find the start position of a partition, retrying");
         tokio::time::sleep(wait).await;
     }
+}
+
+/// Whether an error ends by itself. A node may not know a new topic yet. If the topic was really
+/// deleted, the coordinator takes the partition away, which ends this task.
+fn is_temporary(error: &ClientError) -> bool {
+    matches!(error.kind(), ErrorKind::Retry | ErrorKind::UnknownOutcome)
+        || matches!(error.code(), Some(ErrorCode::UnknownTopic | ErrorCode::UnknownTopicId))
 }
 
 async fn locate_once(

@@ -6,6 +6,7 @@
 //! contiguous prefix.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use duramen_types::{Offset, Term};
 use tokio::time::Instant;
@@ -20,6 +21,8 @@ pub(super) struct Progress {
     out: BTreeMap<Offset, Out>,
     /// The number of unprocessed records in `out`.
     unprocessed: usize,
+    /// Their total size.
+    unprocessed_bytes: usize,
     /// The first record that was dropped without being processed. No later record is committed.
     given_up: Option<Offset>,
     /// The last value of `given_up` that was returned as an error.
@@ -31,6 +34,7 @@ pub(super) struct Progress {
 struct Out {
     leader_epoch: Term,
     returned_at: Instant,
+    bytes: usize,
     done: bool,
 }
 
@@ -40,9 +44,17 @@ impl Progress {
         Self { next: position, leader_epoch, committed, ..Self::default() }
     }
 
-    pub(super) fn hand_out(&mut self, offset: Offset, leader_epoch: Term, now: Instant) {
-        if self.out.insert(offset, Out { leader_epoch, returned_at: now, done: false }).is_none() {
+    pub(super) fn hand_out(
+        &mut self,
+        offset: Offset,
+        leader_epoch: Term,
+        bytes: usize,
+        now: Instant,
+    ) {
+        if let Entry::Vacant(free) = self.out.entry(offset) {
+            free.insert(Out { leader_epoch, returned_at: now, bytes, done: false });
             self.unprocessed += 1;
+            self.unprocessed_bytes += bytes;
         }
     }
 
@@ -50,6 +62,7 @@ impl Progress {
     pub(super) fn done(&mut self, offset: Offset) -> bool {
         let Some(out) = self.out.get_mut(&offset).filter(|out| !out.done) else { return false };
         out.done = true;
+        self.unprocessed_bytes -= out.bytes;
         self.unprocessed -= 1;
         if self.given_up.is_some_and(|given_up| offset > given_up) {
             self.out.remove(&offset);
@@ -70,7 +83,7 @@ impl Progress {
         if self.out.get(&offset).is_none_or(|out| out.done) {
             return false;
         }
-        self.out.remove(&offset);
+        self.unprocessed_bytes -= self.out.remove(&offset).map_or(0, |out| out.bytes);
         self.unprocessed -= 1;
         let first = self.given_up.map_or(offset, |known| known.min(offset));
         self.given_up = Some(first);
@@ -83,6 +96,7 @@ impl Progress {
     pub(super) fn discard_unprocessed(&mut self) {
         self.out.clear();
         self.unprocessed = 0;
+        self.unprocessed_bytes = 0;
     }
 
     /// Returns the first abandoned record, unless an earlier call has returned it.
@@ -94,6 +108,11 @@ impl Progress {
     /// The number of returned records that are not processed.
     pub(super) const fn unprocessed(&self) -> usize {
         self.unprocessed
+    }
+
+    /// The size of the returned records that are not processed.
+    pub(super) const fn unprocessed_bytes(&self) -> usize {
+        self.unprocessed_bytes
     }
 
     /// The number of returned records that are unprocessed or wait for an earlier unprocessed one.
@@ -137,8 +156,9 @@ mod tests {
 
     fn started(out: &[u64]) -> Progress {
         let mut progress = Progress::new(at(5), Term::ZERO, Some(at(5)));
-        out.iter()
-            .for_each(|offset| progress.hand_out(at(*offset), Term::new(*offset), Instant::now()));
+        out.iter().for_each(|offset| {
+            progress.hand_out(at(*offset), Term::new(*offset), 1, Instant::now())
+        });
         progress
     }
 
@@ -164,7 +184,7 @@ mod tests {
         assert_eq!((progress.unprocessed(), progress.held()), (2, 2));
         assert!(progress.done(at(8)) && progress.done(at(5)));
         assert_eq!((due(&progress), progress.held()), (Some(6), 0));
-        progress.hand_out(at(9), Term::ZERO, Instant::now());
+        progress.hand_out(at(9), Term::ZERO, 1, Instant::now());
         assert!(progress.done(at(9)));
         assert_eq!((due(&progress), progress.held()), (Some(6), 0));
     }
@@ -173,7 +193,7 @@ mod tests {
     fn position_below_the_committed_offset_is_not_committed() {
         let mut progress = Progress::new(at(3), Term::ZERO, Some(at(5)));
         assert_eq!(due(&progress), None);
-        (3..6).for_each(|offset| progress.hand_out(at(offset), Term::ZERO, Instant::now()));
+        (3..6).for_each(|offset| progress.hand_out(at(offset), Term::ZERO, 1, Instant::now()));
         assert!((3..5).all(|offset| progress.done(at(offset))));
         assert_eq!(due(&progress), None);
         assert!(progress.done(at(5)));

@@ -86,7 +86,7 @@ impl Ticket {
         }
     }
 
-    /// Returns the partition and its life. The caller becomes responsible for settling the record.
+    /// Returns the partition and the number of its grant. The caller must settle the record.
     pub(super) fn into_grant(mut self) -> (TopicPartition, u64) {
         self.explicit = false;
         (self.key, self.life)

@@ -128,7 +128,8 @@ impl Drop for Completer {
         }
         let mut error = ClientError::Closed { what: "producer" };
         if self.is_sent {
-            error = ClientError::UnknownOutcome { what: "deliver", source: Some(Arc::new(error)) };
+            error =
+                ClientError::UnknownOutcome { what: "the delivery", source: Some(Arc::new(error)) };
         }
         self.resolve(Err(error));
     }

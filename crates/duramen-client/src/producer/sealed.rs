@@ -171,7 +171,7 @@ impl Sealed {
     pub(super) fn fail_with(self, end: &ClientError) {
         let error = if self.maybe_stored {
             let source = Some(Arc::new(end.clone()));
-            ClientError::UnknownOutcome { what: "deliver", source }
+            ClientError::UnknownOutcome { what: "the delivery", source }
         } else {
             end.clone()
         };

@@ -159,7 +159,7 @@ impl Settled {
             self.next_sequence = None;
             for batch in std::mem::take(&mut self.retry) {
                 if batch.maybe_stored {
-                    batch.fail(ClientError::UnknownOutcome { what: "deliver", source: None });
+                    batch.fail(ClientError::UnknownOutcome { what: "the delivery", source: None });
                 } else {
                     self.retry.push_back(batch);
                 }
@@ -195,7 +195,7 @@ fn reason(failure: Failure, maybe_stored: bool, terms: &Terms<'_>) -> ClientErro
         },
         failure if maybe_stored => {
             let source = terms.topic.error(terms.partition, failure);
-            ClientError::UnknownOutcome { what: "deliver", source: Some(Arc::new(source)) }
+            ClientError::UnknownOutcome { what: "the delivery", source: Some(Arc::new(source)) }
         }
         failure => terms.topic.error(terms.partition, failure),
     }

@@ -14,10 +14,10 @@ use bytes::{Bytes, BytesMut};
 use duramen_proto::v1::{self, ErrorCode, produce_request};
 use duramen_record::ProducerStamp;
 use duramen_types::{PartitionId, ProducerEpoch, ProducerId, Sequence};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::accumulator::NextBatch;
+use super::in_flight::{InFlight, front_answer};
 use super::pace::Pace;
 use super::sealed::Sealed;
 use super::settle::{Failed, Settled, Terms, settle};
@@ -54,14 +54,6 @@ pub(super) struct Worker {
     unknown_topic: u32,
     backoff: Backoff,
     last: Option<Arc<ClientError>>,
-}
-
-#[derive(Debug)]
-struct InFlight {
-    batches: Vec<Sealed>,
-    answer: oneshot::Receiver<Answer>,
-    /// When to stop waiting for the response.
-    until: Instant,
 }
 
 impl Worker {
@@ -357,7 +349,7 @@ impl Worker {
     }
 
     /// Looks up the current leader. If this fails, the next failure triggers another attempt.
-    async fn refresh(&self) {
+    async fn refresh(&mut self) {
         let cluster = &self.shared.cluster;
         let end = self.retry.front().map_or_else(
             || Instant::now() + cluster.options.request_timeout,
@@ -367,6 +359,14 @@ impl Worker {
             Ok(Err(
                 error @ (ClientError::TopicRecreated { .. } | ClientError::UnknownTopic { .. }),
             )) => self.shared.die(error),
+            Ok(Err(error)) if error.is_about_access() => {
+                // The failed batches leave a gap in the sequence numbers.
+                self.renew = self.identity.is_some();
+                if self.shared.options.position.is_some() {
+                    self.shared.die(error.clone());
+                }
+                self.retry.drain(..).for_each(|batch| batch.fail_with(&error));
+            }
             Ok(Err(error)) => tracing::debug!(%error, "could not refresh the metadata"),
             Ok(Ok(())) | Err(_) => {}
         }
@@ -391,6 +391,10 @@ impl Worker {
                     }
                 }
                 true
+            }
+            Err(error) if error.is_about_access() => {
+                self.fail_all(cell, &error);
+                false
             }
             Err(error) => {
                 self.last = Some(Arc::new(error.clone()));
@@ -439,30 +443,6 @@ impl Worker {
     }
 }
 
-impl InFlight {
-    /// Creates a request that has already failed.
-    fn failed(batches: Vec<Sealed>, failure: Failure) -> Self {
-        let (sender, answer) = oneshot::channel();
-        drop(sender.send(Err(failure)));
-        Self { until: Instant::now() + limits::ANSWER_GRACE, batches, answer }
-    }
-
-    /// Completes all batches successfully. They were stored consecutively.
-    fn succeed(self, ack: &v1::ProduceAck) {
-        let mut records_before = 0;
-        for batch in self.batches {
-            let records = u64::from(batch.records);
-            batch.succeed(ack, records_before);
-            records_before += records;
-        }
-    }
-
-    fn fail(self, failure: &Failure, failed: &mut Vec<Failed>) {
-        let each = self.batches.into_iter();
-        failed.extend(each.map(|batch| Failed { batch, failure: failure.clone() }));
-    }
-}
-
 /// Returns the payload of a request.
 fn payload(batches: &[Sealed]) -> Bytes {
     match batches {
@@ -473,22 +453,5 @@ fn payload(batches: &[Sealed]) -> Bytes {
             several.iter().for_each(|batch| payload.extend_from_slice(&batch.bytes));
             payload.freeze()
         }
-    }
-}
-
-/// Waits for the response to the first request in the window. Never completes if the window is
-/// empty. Cancel safe.
-async fn front_answer(window: &mut VecDeque<InFlight>) -> Answer {
-    let Some(front) = window.front_mut() else { return std::future::pending().await };
-    let lost = |reason: &str| {
-        Err(Failure::Lost(ClientError::Connection {
-            address: "the leader".into(),
-            reason: reason.into(),
-        }))
-    };
-    match tokio::time::timeout_at(front.until, &mut front.answer).await {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(_dropped)) => lost("the stream was dropped"),
-        Err(_elapsed) => lost("no answer in time"),
     }
 }

@@ -132,6 +132,7 @@ impl Queue {
             }
             failures += 1;
             self.cluster.prefer_other_than(node.address());
+            self.cluster.check_login(&failure, attempts.deadline()).await?;
             attempts.again(failure, self.cluster.random()).await?;
         }
     }
@@ -158,6 +159,11 @@ impl Queue {
         }
         match timeout(2 * limits::DESCRIBE_ATTEMPT, self.shares()).await {
             Ok(Ok(shares)) => lock(&self.routes).rotation.update(shares),
+            // A worker needs no permission on the topics, because any node forwards its calls.
+            Ok(Err(ClientError::Denied { .. })) => {
+                lock(&self.routes).refresh_at =
+                    Some(Instant::now() + limits::DENIED_ROUTES_INTERVAL);
+            }
             failure => tracing::debug!(queue = self.name(), ?failure, "could not look up leaders"),
         }
     }

@@ -54,13 +54,15 @@ pub(crate) async fn request(
             Err(failure) => failure,
         };
         cluster.prefer_other_than(node.address());
-        if failure.maybe_done() {
+        // Credentials may also expire while the request waits for its reply.
+        if failure.maybe_done() || failure.code() == Some(v1::ErrorCode::Unauthenticated) {
             let source = Some(Arc::new(failure.into_error()));
             return Err(ClientError::UnknownOutcome { what: "the request", source });
         }
         if Instant::now() >= attempts.slow_at() {
             node.warn_slow(attempts.what());
         }
+        cluster.check_login(&failure, attempts.deadline()).await?;
         attempts.again(failure, cluster.random()).await?;
     }
 }

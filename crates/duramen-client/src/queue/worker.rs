@@ -241,6 +241,9 @@ impl Driver {
                     Err(error) if error.code() == Some(ErrorCode::UnknownQueue) => {
                         return Err(error);
                     }
+                    Err(
+                        error @ (ClientError::Unauthenticated { .. } | ClientError::Tls { .. }),
+                    ) => return Err(error),
                     Err(error) => self.held.refused(&lane, &error),
                 }
                 // `Worker::finished` waits only for the end, so it is not woken.
@@ -266,8 +269,9 @@ impl Driver {
 
 /// Receives messages. Fails only if the worker cannot continue.
 async fn receive(queue: Queue, options: ReceiveOptions, least: usize) -> Event {
-    let fatal = [ErrorCode::UnknownQueue, ErrorCode::InvalidRequest, ErrorCode::Denied];
+    let fatal = [ErrorCode::UnknownQueue, ErrorCode::InvalidRequest];
     match queue.receive_next(&options, least).await {
+        Err(error) if error.is_about_access() => Event::Received(Err(error)),
         Err(error) if error.code().is_none_or(|code| !fatal.contains(&code)) => {
             tracing::warn!(queue = queue.name(), %error, "could not receive messages, retrying");
             sleep(limits::BACKOFF_MAX).await;

@@ -18,13 +18,13 @@ pub(super) struct Readers {
 }
 
 /// The members of each pattern.
-pub(super) struct Patterns(Vec<VecDeque<usize>>);
+pub(super) struct PatternMembers(Vec<VecDeque<usize>>);
 
 /// The topics of each set of subscribers.
 pub(super) type Classes = BTreeMap<Readers, Vec<TopicId>>;
 
 /// Divides the subscribed topics into classes.
-pub(super) fn classes(input: &AssignInput<'_>) -> (Classes, Patterns) {
+pub(super) fn classes(input: &AssignInput<'_>) -> (Classes, PatternMembers) {
     let mut readers: BTreeMap<TopicId, Readers> = BTreeMap::new();
     let mut patterns = BTreeMap::new();
     for (place, member) in input.members.values().enumerate() {
@@ -42,10 +42,10 @@ pub(super) fn classes(input: &AssignInput<'_>) -> (Classes, Patterns) {
     for (topic, readers) in readers {
         classes.entry(readers).or_default().push(topic);
     }
-    (classes, Patterns(patterns.into_values().map(|(_, members)| members).collect()))
+    (classes, PatternMembers(patterns.into_values().map(|(_, members)| members).collect()))
 }
 
-impl Patterns {
+impl PatternMembers {
     /// Returns the number of subscribers.
     pub(super) fn count(&self, readers: &Readers) -> usize {
         let patterns = readers.patterns.iter().filter_map(|index| self.0.get(*index));

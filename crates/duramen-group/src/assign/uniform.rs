@@ -2,7 +2,7 @@
 
 use duramen_types::TopicId;
 
-use super::classes::{Classes, Patterns, classes};
+use super::classes::{Classes, PatternMembers, classes};
 use super::deal::{deal, keep};
 use super::flow::Flow;
 use super::{AssignInput, Assignment, Assignor, Racks};
@@ -86,7 +86,7 @@ fn assign_equals(input: &AssignInput<'_>, topics: &[TopicId], racks: &Racks) -> 
 fn assign_unequals(
     input: &AssignInput<'_>,
     classes: &Classes,
-    mut patterns: Patterns,
+    mut patterns: PatternMembers,
     racks: &Racks,
 ) -> Assignment {
     let places = input.places();

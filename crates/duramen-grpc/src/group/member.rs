@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use duramen_broker::{Assignment, Broker, BrokerError, Done, GroupSession, MemberAction};
+use duramen_auth::QuotaKind::Requests;
+use duramen_broker::{Assignment, Broker, BrokerError, Caller, Done, GroupSession, MemberAction};
 use duramen_env::Env;
 use duramen_group::MemberEpoch;
 use duramen_net::Account;
@@ -21,9 +22,10 @@ use tonic::Status;
 
 use super::translate;
 use crate::error;
+use crate::gate::until_withdrawn;
 use crate::limits;
 use crate::produce::owned;
-use crate::service::caller;
+use crate::quota::Quota;
 use crate::translate::invalid;
 
 type Answer = Result<v1::MemberResponse, Status>;
@@ -32,11 +34,12 @@ type Answer = Result<v1::MemberResponse, Status>;
 pub(super) fn stream(
     env: &Env,
     broker: Arc<Broker>,
+    caller: Caller,
     requests: Messages<v1::MemberRequest>,
     account: Account,
 ) -> impl Stream<Item = Answer> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::MEMBER_ANSWERS_WAITING);
-    let task = env.tasks.request("group-member", serve(broker, requests, account, out));
+    let task = env.tasks.request("group-member", serve(broker, caller, requests, account, out));
     owned(answers, task)
 }
 
@@ -46,11 +49,13 @@ fn answer(response: Response) -> Answer {
 
 async fn serve(
     broker: Arc<Broker>,
+    caller: Caller,
     mut requests: Messages<v1::MemberRequest>,
     account: Account,
     out: mpsc::Sender<Answer>,
 ) {
-    if let Err(error) = serve_all(&broker, &mut requests, account, &out).await {
+    let serving = Box::pin(serve_all(&broker, &caller, &mut requests, account, &out));
+    if let Err(error) = until_withdrawn(&broker, &caller, serving).await.flatten() {
         // The client may have disconnected.
         drop(out.send(answer(Response::Error(error::to_wire(&error)))).await);
     }
@@ -58,6 +63,7 @@ async fn serve(
 
 async fn serve_all(
     broker: &Arc<Broker>,
+    caller: &Caller,
     requests: &mut Messages<v1::MemberRequest>,
     account: Account,
     out: &mpsc::Sender<Answer>,
@@ -67,9 +73,10 @@ async fn serve_all(
     else {
         return Err(invalid("join", "must be the first message"));
     };
-    let session = broker.join_group(&caller(), translate::join(join)?).await?;
+    let session = broker.join_group(caller, translate::join(join)?).await?;
     let mut stream = MemberStream {
         broker,
+        caller,
         session,
         account,
         out,
@@ -95,6 +102,7 @@ enum Asked {
 
 struct MemberStream<'a> {
     broker: &'a Arc<Broker>,
+    caller: &'a Caller,
     session: GroupSession,
     account: Account,
     out: &'a mpsc::Sender<Answer>,
@@ -172,7 +180,7 @@ impl MemberStream<'_> {
                 (Asked::Leave, MemberAction::Leave(epoch, leave.returns))
             }
             Request::Commit(commit) => {
-                let offsets = match translate::commits(self.broker, commit.offsets) {
+                let offsets = match translate::commits(self.broker, self.caller, commit.offsets) {
                     Ok(offsets) => offsets,
                     Err(error) => return Ok(Some(refused(commit.correlation_id, &error))),
                 };
@@ -180,6 +188,12 @@ impl MemberStream<'_> {
                 (asked, MemberAction::Commit(MemberEpoch::new(commit.epoch), offsets))
             }
         };
+        // A delay would hold up the heartbeats behind this request.
+        if !self.leaving
+            && let Err(error) = Quota::new(self.broker, self.caller, Requests).admit_urgent(1)
+        {
+            return self.settle(asked, Err(error));
+        }
         let done = self.session.submit(action).await?;
         let pending = async move {
             let done = done.await;

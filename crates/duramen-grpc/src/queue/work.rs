@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use duramen_auth::QuotaKind::{FetchBytes, ProduceBytes};
 use duramen_broker::{
-    Broker, BrokerError, OutputTopic, PlainRecord, Receipt, ReceiveRequest, Received,
+    Broker, BrokerError, Caller, OutputTopic, PlainRecord, Receipt, ReceiveRequest, Received,
 };
 use duramen_net::Account;
 use duramen_net::grpc::Charged;
@@ -17,11 +18,12 @@ use duramen_types::PartitionId;
 
 use super::bounded::Bounded;
 use super::translate::known;
-use crate::service::caller;
+use crate::quota::Quota;
 use crate::translate::{invalid, record_from_wire, record_to_wire};
 
 pub(super) async fn receive(
     broker: &Broker,
+    caller: &Caller,
     request: v1::ReceiveRequest,
     account: &Account,
 ) -> Result<Charged<v1::ReceiveResponse>, BrokerError> {
@@ -40,10 +42,21 @@ pub(super) async fn receive(
         (request.preferred_topic, PartitionId::new(request.preferred_partition));
     let preferred = (!topic.is_empty()).then_some((topic, partition));
     let wanted = ReceiveRequest { take, preferred, partitions: None };
-    Ok(match broker.receive(&caller(), &request.queue, &wanted, account).await? {
-        Some(received) => response(received),
-        None => Charged { message: v1::ReceiveResponse::default(), charge: None },
-    })
+    let quota = Quota::new(broker, caller, FetchBytes);
+    quota.check()?;
+    let Some(received) = broker.receive(caller, &request.queue, &wanted, account).await? else {
+        return Ok(Charged { message: v1::ReceiveResponse::default(), charge: None });
+    };
+    let response = response(received);
+    if let Err(error) = quota.admit(quota.size(&response.message)).await {
+        // Parallel calls have used up the quota, and the leases could expire during a long delay.
+        let receipts =
+            response.message.messages.iter().filter_map(|it| Receipt::decode(&it.receipt));
+        let releases = receipts.map(|receipt| (receipt, Outcome::Release)).collect();
+        Box::pin(broker.settle(caller, &request.queue, releases)).await?;
+        return Err(error);
+    }
+    Ok(response)
 }
 
 fn response(received: Received) -> Charged<v1::ReceiveResponse> {
@@ -73,12 +86,14 @@ fn response(received: Received) -> Charged<v1::ReceiveResponse> {
 
 pub(super) async fn settle(
     broker: &Broker,
+    caller: &Caller,
     request: Bounded<v1::SettleRequest>,
     account: &Account,
 ) -> Result<v1::SettleResponse, BrokerError> {
     let (request, _charge) = request.charge(account)?;
+    admit_outputs(Quota::new(broker, caller, ProduceBytes), &request.settlements).await?;
     let settlements = request.settlements.into_iter().map(settlement).collect::<Result<_, _>>()?;
-    let results = broker.settle(&caller(), &request.queue, settlements).await?;
+    let results = broker.settle(caller, &request.queue, settlements).await?;
     let results = results.into_iter().map(|settled| match settled {
         Settled::Accepted => v1::SettleResult::Accepted,
         Settled::AlreadyEnded => v1::SettleResult::AlreadyEnded,
@@ -86,6 +101,16 @@ pub(super) async fn settle(
         Settled::OutboxFull => v1::SettleResult::OutboxFull,
     });
     Ok(v1::SettleResponse { results: results.map(i32::from).collect() })
+}
+
+/// Counts outputs and replies. They do not delay a lease extension in the same call.
+async fn admit_outputs(quota: Quota<'_>, all: &[v1::Settlement]) -> Result<(), BrokerError> {
+    let producing = all.iter().filter(|it| !it.outputs.is_empty() || it.reply.is_some());
+    let bytes = producing.map(|it| quota.size(it)).sum();
+    if bytes > 0 && all.iter().any(|it| it.outcome() == v1::Outcome::Extend) {
+        return quota.admit_urgent(bytes);
+    }
+    quota.admit(bytes).await
 }
 
 fn settlement(wire: v1::Settlement) -> Result<(Receipt, Outcome<OutputTopic>), BrokerError> {
@@ -120,13 +145,16 @@ fn required(record: Option<v1::Record>) -> Result<PlainRecord, BrokerError> {
 
 pub(super) async fn request(
     broker: &Broker,
+    caller: &Caller,
     request: Bounded<v1::RequestRequest>,
     account: &Account,
 ) -> Result<Charged<v1::RequestResponse>, BrokerError> {
     let (request, charge) = request.charge(account)?;
+    let quota = Quota::new(broker, caller, ProduceBytes);
+    quota.admit(quota.size(&request)).await?;
     let record = required(request.record)?;
     let timeout = Duration::from_millis(request.timeout_ms.into());
-    let mut reply = broker.request(&caller(), &request.topic, record, timeout, charge).await?;
+    let mut reply = broker.request(caller, &request.topic, record, timeout, charge).await?;
     // `Overloaded` would make the client repeat a request that a worker has processed.
     let charge = account.take_now(reply.memory_bytes()).ok_or(BrokerError::UnknownOutcome)?;
     // The reply is a slice of a worker's call, which may be much larger.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, TopicDescription};
 use duramen_types::{MetadataIndex, NodeId, PartitionId};
 
 use super::metadata::broker;
-use super::{CLUSTER_OPERATIONS, node_id, operations, places};
+use super::{node_id, operations, places};
 use crate::context::Context;
 use crate::error::{admin_code, code, describe, partition_code};
 use crate::format::RequestHeader;
@@ -43,7 +44,7 @@ pub(super) async fn describe_cluster(
         cluster_id: cluster.cluster.to_string(),
         controller_id: cluster.controller.map_or(-1, node_id),
         brokers: cluster.nodes.iter().filter_map(broker).map(described).collect(),
-        cluster_authorized_operations: operations(includes_operations, CLUSTER_OPERATIONS),
+        cluster_authorized_operations: operations(context, includes_operations, Resource::Cluster),
         ..Default::default()
     }
 }
@@ -88,10 +89,16 @@ const UNCLEAN: i8 = 1;
 
 pub(super) async fn elect_leaders(
     context: &Context,
-    _: &RequestHeader,
+    header: &RequestHeader,
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
     let caller = context.caller();
+    // Version 0 has error codes only for partitions, and the broker checks each of them.
+    if header.version > 0
+        && let Err(error) = context.authorize(Operation::Alter, Resource::Cluster)
+    {
+        return ElectLeadersResponse { error_code: admin_code(&error), ..Default::default() };
+    }
     let is_for_all = request.topic_partitions.is_none();
     let asked = match request.topic_partitions {
         Some(asked) => asked,
@@ -136,6 +143,13 @@ pub(super) async fn alter_partition_reassignments(
     _: &RequestHeader,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
+    if let Err(error) = context.authorize(Operation::Alter, Resource::Cluster) {
+        return AlterPartitionReassignmentsResponse {
+            error_code: admin_code(&error),
+            error_message: Some(describe(&error)),
+            ..Default::default()
+        };
+    }
     let mut responses = Vec::with_capacity(request.topics.len());
     for ReassignableTopic { name, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
@@ -162,8 +176,11 @@ pub(super) async fn list_partition_reassignments(
     _: &RequestHeader,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
-    let listed = context.broker.list_topics(&context.caller(), MetadataIndex::ZERO).await;
-    let topics = match listed {
+    let listed = async {
+        context.authorize(Operation::Describe, Resource::Cluster)?;
+        context.broker.list_topics(&context.caller, MetadataIndex::ZERO).await
+    };
+    let topics = match listed.await {
         Ok((topics, _)) => topics,
         Err(error) => {
             return ListPartitionReassignmentsResponse {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, TopicDescription};
 use duramen_metadata::TopicEdit;
-use duramen_types::MetadataIndex;
 
 use super::{distinct, node_id, share};
 use crate::context::Context;
-use crate::error::{Failure, admin_code, code, describe};
+use crate::error::{Failure, admin_code, code, describe, error_fields};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
@@ -42,6 +42,21 @@ fn source(setting: &Setting, resource_type: i8) -> i8 {
         (false, true) => OF_THE_NODE,
         (false, false) => DEFAULT,
     }
+}
+
+/// Authorizes access to settings. Unknown types of resources belong to the cluster.
+fn authorize(
+    context: &Context,
+    operation: Operation,
+    resource_type: i8,
+    name: &str,
+) -> Result<(), Failure> {
+    let resource = match resource_type {
+        TOPIC => Resource::Topic(name),
+        GROUP => Resource::Queue(name),
+        _ => Resource::Cluster,
+    };
+    context.authorize(operation, resource).map_err(|error| failure(&error))
 }
 
 /// Returns the settings of a new topic for the response to `CreateTopics`.
@@ -103,10 +118,11 @@ async fn find_settings(
     resource: &DescribeConfigsResource,
 ) -> Result<Vec<Setting>, Failure> {
     let (caller, name) = (context.caller(), resource.resource_name.as_str());
+    authorize(context, Operation::DescribeConfigs, resource.resource_type, name)?;
     match resource.resource_type {
         TOPIC => {
-            let found = context.broker.describe_topic(&caller, name, MetadataIndex::ZERO).await;
-            found.map(|(topic, _)| settings::of_topic(&topic)).map_err(|error| failure(&error))
+            let found = context.broker.topic_settings(&caller, name);
+            found.map(|topic| settings::of_topic(&topic)).map_err(|error| failure(&error))
         }
         // An empty name stands for the cluster-wide dynamic settings. There are none.
         NODE if name.is_empty() => Ok(Vec::new()),
@@ -124,6 +140,7 @@ async fn find_settings(
                 id,
                 address: own.map(|node| node.kafka_address.clone()).unwrap_or_default(),
                 rack: own.map(|node| node.rack.clone()).unwrap_or_default(),
+                protocol: if context.is_secured() { "SASL_SSL" } else { "PLAINTEXT" },
                 nodes: cluster.nodes.len(),
                 auto_create_topics: context.options.auto_create_topics,
                 partitions: context.options.default_partitions.max(1),
@@ -186,6 +203,7 @@ async fn alter(
 ) -> AlterConfigsResourceResponse {
     let (caller, name) = (context.caller(), resource_name.as_str());
     let altered = async {
+        authorize(context, Operation::AlterConfigs, resource_type, name)?;
         if resource_type == GROUP {
             // No setting of a group is a list, and `AlterConfigs` must not reset the settings of a
             // queue that Kafka's tools do not know. The plan therefore gets no current values.
@@ -195,16 +213,14 @@ async fn alter(
             let reason = "only topics and groups have settings that clients can change";
             return Err((code::INVALID_REQUEST, reason.to_owned()));
         }
-        let found = context.broker.describe_topic(&caller, name, MetadataIndex::ZERO).await;
-        let (topic, _) = found.map_err(|error| failure(&error))?;
+        let found = context.broker.topic_settings(&caller, name);
+        let topic = found.map_err(|error| failure(&error))?;
         let (set, unset) = plan(&settings::of_topic(&topic))?;
         let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
         let altered = context.broker.alter_topic(&caller, &edit, validate_only).await;
         altered.map(drop).map_err(|error| failure(&error))
     };
-    let failed = altered.await.err();
-    let (error_code, error_message) =
-        failed.map_or((code::NONE, None), |(it, why)| (it, Some(why)));
+    let (error_code, error_message) = error_fields(&altered.await);
     AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
 }
 
@@ -240,9 +256,14 @@ pub(super) async fn incremental_alter_configs(
         if resource_type == NODE && configs.iter().all(|it| it.config_operation == RESET) {
             // A node's settings cannot be changed, so there is nothing to reset. Tools that move
             // partitions reset settings that they have never set.
-            let done =
-                AlterConfigsResourceResponse { resource_type, resource_name, ..Default::default() };
-            responses.push(done);
+            let (error_code, error_message) =
+                error_fields(&authorize(context, Operation::AlterConfigs, NODE, ""));
+            responses.push(AlterConfigsResourceResponse {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+            });
             continue;
         }
         let plan = |now: &[Setting]| plan_increments(configs, now);

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use duramen_auth::Resource;
 use duramen_broker::{
     BrokerError, ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState,
 };
@@ -15,7 +16,7 @@ use duramen_group::{
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 
 use super::members::{client_name, instance_id, new_id};
-use super::{GROUP_OPERATIONS, distinct, operations};
+use super::{distinct, operations};
 use crate::context::Context;
 use crate::error::{Failure, code, describe as explain, group_code};
 use crate::format::RequestHeader;
@@ -162,7 +163,8 @@ pub(super) async fn describe(
             None => Err(BrokerError::Group(Refusal::UnknownGroup)),
         };
         let includes_operations = request.include_authorized_operations;
-        let authorized_operations = operations(includes_operations, GROUP_OPERATIONS);
+        let authorized_operations =
+            operations(context, includes_operations, Resource::Group(&group_id));
         let answer =
             DescribedConsumerGroup { group_id, authorized_operations, ..Default::default() };
         groups.push(match found {

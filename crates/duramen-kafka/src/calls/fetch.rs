@@ -15,8 +15,8 @@ use crate::error::{code, topic_code};
 use crate::faults::{self, ResponseFault};
 use crate::format::Records;
 use crate::format::signed;
-use crate::limits;
 use crate::messages::*;
+use crate::{limits, throttle};
 
 pub(super) async fn fetch(
     context: &Context,
@@ -25,6 +25,9 @@ pub(super) async fn fetch(
     if let Err(error_code) = check(&request) {
         let answer = FetchResponse { error_code, ..Default::default() };
         return (answer, ResponseFault::default());
+    }
+    if !throttle::may_fetch(context) {
+        return Default::default();
     }
     remove_repetitions(&mut request.topics);
     let targets: Vec<FetchTarget> = request
@@ -39,6 +42,8 @@ pub(super) async fn fetch(
         wait_max: Duration::from_millis(positive(request.max_wait_ms)),
     };
     let (fetched, fault) = faults::fetch_many(context, targets, wanted).await;
+    let batches = fetched.iter().flatten().flat_map(|part| &part.batches);
+    throttle::count_fetched(context, batches.map(bytes::Bytes::len).sum());
     let node_endpoints = endpoints(fetched.iter().filter_map(|part| part.as_ref().err()));
     let reads_committed = request.isolation_level == 1;
     let mut fetched = fetched.into_iter();

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, ClassicDescription};
 use duramen_group::classic::{ClassicPhase, GenerationMember};
 use duramen_group::{
@@ -11,7 +12,7 @@ use duramen_group::{
 };
 use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 
-use super::{GROUP_OPERATIONS, consumers, distinct, epoch, operations, share, term};
+use super::{consumers, distinct, epoch, operations, share, term};
 use crate::consumer;
 use crate::context::Context;
 use crate::error::{code, describe, group_code, refusal_code};
@@ -19,10 +20,19 @@ use crate::format::RequestHeader;
 use crate::format::signed;
 use crate::messages::*;
 
-/// Finds a partition of a topic by its name.
-fn find(context: &Context, topic: &str, partition: i32) -> Option<TopicPartition> {
-    let partition = PartitionId::new(u32::try_from(partition).ok()?);
-    context.broker.group_partition(topic, TopicId::NIL, partition).ok()
+fn authorize(context: &Context, operation: Operation, resource: Resource<'_>) -> Result<(), i16> {
+    context.authorize(operation, resource).map_err(|error| group_code(&error))
+}
+
+/// Finds a partition of a topic that the caller is authorized for.
+fn find(context: &Context, topic: &str, partition: i32) -> Result<TopicPartition, i16> {
+    // A negative number maps to a partition that does not exist.
+    let partition = PartitionId::new(partition.cast_unsigned());
+    let found = context.broker.group_partition(&context.caller, topic, TopicId::NIL, partition);
+    found.map_err(|error| match error {
+        BrokerError::Denied { .. } | BrokerError::Unauthenticated { .. } => group_code(&error),
+        _ => code::UNKNOWN_TOPIC_OR_PARTITION,
+    })
 }
 
 pub(super) async fn offset_commit(
@@ -33,18 +43,21 @@ pub(super) async fn offset_commit(
     let (mut offsets, mut cleared) = (Vec::new(), Vec::new());
     let mut codes: BTreeMap<(usize, i32), i16> = BTreeMap::new();
     let mut places: BTreeMap<TopicPartition, (usize, i32)> = BTreeMap::new();
+    let allowed = authorize(context, Operation::Read, Resource::Group(&request.group_id));
     for (index, topic) in request.topics.iter().enumerate() {
+        let allowed = allowed
+            .and_then(|()| authorize(context, Operation::Read, Resource::Topic(&topic.name)));
         for asked in &topic.partitions {
             let place = (index, asked.partition_index);
-            let found = find(context, &topic.name, asked.partition_index);
+            let found = allowed.and_then(|()| find(context, &topic.name, asked.partition_index));
             match (found, u64::try_from(asked.committed_offset)) {
-                (None, _) => drop(codes.insert(place, code::UNKNOWN_TOPIC_OR_PARTITION)),
+                (Err(code), _) => drop(codes.insert(place, code)),
                 // Kafka stores a negative offset, and consumers treat it like a missing one.
-                (Some(partition), Err(_)) => {
+                (Ok(partition), Err(_)) => {
                     places.insert(partition, place);
                     cleared.push(partition);
                 }
-                (Some(partition), Ok(offset)) => {
+                (Ok(partition), Ok(offset)) => {
                     places.insert(partition, place);
                     offsets.push(OffsetCommit {
                         partition,
@@ -125,7 +138,7 @@ async fn fetch_offsets(
 ) -> OffsetFetchResponseGroup {
     let ids = asked.as_ref().map(|topics| {
         let ids = topics.iter().flat_map(|topic| {
-            topic.partition_indexes.iter().filter_map(|index| find(context, &topic.name, *index))
+            topic.partition_indexes.iter().flat_map(|index| find(context, &topic.name, *index))
         });
         ids.collect()
     });
@@ -143,10 +156,18 @@ async fn fetch_offsets(
         Some(asked) => distinct(asked, |it| it.name.clone())
             .into_iter()
             .map(|OffsetFetchRequestTopic { name, partition_indexes }| {
-                let partition = |index: i32| {
-                    let committed = find(context, &name, index).and_then(|id| found.get(&id));
-                    committed_partition(index, committed, error_code)
+                let allowed = match error_code {
+                    code::NONE => authorize(context, Operation::Describe, Resource::Topic(&name)),
+                    code => Err(code),
                 };
+                let partition =
+                    |index: i32| match allowed.and_then(|()| find(context, &name, index)) {
+                        Ok(id) => committed_partition(index, found.get(&id), code::NONE),
+                        Err(code::UNKNOWN_TOPIC_OR_PARTITION) => {
+                            committed_partition(index, None, code::NONE)
+                        }
+                        Err(code) => committed_partition(index, None, code),
+                    };
                 let indexes = distinct(partition_indexes, |index| *index);
                 let partitions = indexes.into_iter().map(partition).collect();
                 OffsetFetchResponseTopic { name, partitions }
@@ -200,26 +221,34 @@ pub(super) async fn offset_delete(
     let Some(group) = GroupName::new(&request.group_id) else {
         return refused(code::INVALID_GROUP_ID);
     };
-    let asked = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().filter_map(|it| find(context, &topic.name, it.partition_index))
-    });
-    let asked: Vec<TopicPartition> = asked.collect();
+    if let Err(code) = authorize(context, Operation::Delete, Resource::Group(group.as_str())) {
+        return refused(code);
+    }
+    let find_all = |topic: &OffsetDeleteRequestTopic| -> Vec<_> {
+        let allowed = authorize(context, Operation::Read, Resource::Topic(&topic.name));
+        let indexes = topic.partitions.iter().map(|it| it.partition_index);
+        indexes
+            .map(|index| (index, allowed.and_then(|()| find(context, &topic.name, index))))
+            .collect()
+    };
+    let found: Vec<_> = request.topics.iter().map(find_all).collect();
+    let asked = found.iter().flatten().filter_map(|(_, id)| id.ok()).collect();
     let deleted = context.broker.delete_offsets(&context.caller(), &group, asked).await;
     let in_use: BTreeSet<TopicPartition> = match deleted {
         Ok(refused) => refused.into_iter().map(|(partition, _)| partition).collect(),
         Err(error) => return refused(group_code(&error)),
     };
-    let topics = request.topics.into_iter().map(|OffsetDeleteRequestTopic { name, partitions }| {
-        let partition = |it: OffsetDeleteRequestPartition| OffsetDeleteResponsePartition {
-            partition_index: it.partition_index,
-            error_code: match find(context, &name, it.partition_index) {
-                None => code::UNKNOWN_TOPIC_OR_PARTITION,
-                Some(id) if in_use.contains(&id) => code::GROUP_SUBSCRIBED_TO_TOPIC,
-                Some(_) => code::NONE,
+    let topics = request.topics.into_iter().zip(found).map(|(topic, partitions)| {
+        let partition = |(partition_index, id)| OffsetDeleteResponsePartition {
+            partition_index,
+            error_code: match id {
+                Err(code) => code,
+                Ok(id) if in_use.contains(&id) => code::GROUP_SUBSCRIBED_TO_TOPIC,
+                Ok(_) => code::NONE,
             },
         };
         let partitions = partitions.into_iter().map(partition).collect();
-        OffsetDeleteResponseTopic { name, partitions }
+        OffsetDeleteResponseTopic { name: topic.name, partitions }
     });
     OffsetDeleteResponse { topics: topics.collect(), ..Default::default() }
 }
@@ -282,7 +311,8 @@ pub(super) async fn describe_groups(
             None => Err(BrokerError::Group(Refusal::UnknownGroup)),
         };
         let includes_operations = request.include_authorized_operations;
-        let authorized_operations = operations(includes_operations, GROUP_OPERATIONS);
+        let authorized_operations =
+            operations(context, includes_operations, Resource::Group(&group_id));
         let answer = DescribedGroup { group_id, authorized_operations, ..Default::default() };
         groups.push(match found {
             Ok(found) => described(context, answer, found),
@@ -338,8 +368,13 @@ fn described(
 
 /// Deletes a consumer group or, if there is none with this name, a share group.
 async fn delete_group(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
+    let may_delete_queue = context.allows(Operation::Delete, Resource::Queue(group.as_str()));
+    if may_delete_queue && !context.allows(Operation::Delete, Resource::Group(group.as_str())) {
+        context.broker.check_coordinator(&context.caller, group).await?;
+        return share::admin::delete(context, group).await;
+    }
     match context.broker.delete_group(&context.caller(), group).await {
-        Err(BrokerError::Group(Refusal::UnknownGroup)) => {
+        Err(BrokerError::Group(Refusal::UnknownGroup)) if may_delete_queue => {
             share::admin::delete(context, group).await
         }
         deleted => deleted,

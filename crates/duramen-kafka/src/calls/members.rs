@@ -83,6 +83,9 @@ async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
                 refused(key, code::COORDINATOR_NOT_AVAILABLE, reason)
             }
         },
+        Err(error @ BrokerError::Denied { .. }) => {
+            refused(key, group_code(&error), describe(&error))
+        }
         Err(error) => refused(key, code::COORDINATOR_NOT_AVAILABLE, describe(&error)),
     }
 }
@@ -169,7 +172,7 @@ async fn join(
     let is_consumer = request.protocol_type == consumer::CONSUMER;
     let keeps = match request.protocols.first() {
         Some(protocol) if is_consumer && !request.protocols.iter().any(is_eager) => {
-            consumer::owned_partitions(&context.broker, &protocol.metadata)
+            consumer::owned_partitions(&context.broker, &context.caller(), &protocol.metadata)
         }
         _ => Default::default(),
     };
@@ -237,7 +240,8 @@ pub(super) async fn sync_group(
         return refused(code::UNKNOWN_MEMBER_ID);
     };
     let assigned = |it: SyncGroupRequestAssignment| {
-        let partitions = consumer::assigned_partitions(&context.broker, &it.assignment);
+        let partitions =
+            consumer::assigned_partitions(&context.broker, &context.caller(), &it.assignment);
         let assigned = Assigned { assignment: Arc::from(&it.assignment[..]), partitions };
         Some((MemberId::new(&it.member_id)?, assigned))
     };

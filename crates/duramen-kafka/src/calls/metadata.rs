@@ -1,10 +1,11 @@
 //! `Metadata` and `DescribeTopicPartitions`: the nodes, and the leaders and replicas of partitions.
 
+use duramen_auth::Resource;
 use duramen_broker::{BrokerError, PartitionRoute, TopicRoutes};
 use duramen_metadata::{Node, TopicRequest as NewTopic, is_topic_name};
 use duramen_types::{NodeId, TopicId};
 
-use super::{CLUSTER_OPERATIONS, TOPIC_OPERATIONS, distinct, epoch, node_id, operations};
+use super::{distinct, epoch, node_id, operations};
 use crate::address::split_address;
 use crate::context::Context;
 use crate::error::{admin_code, code, topic_code};
@@ -37,17 +38,15 @@ pub(super) async fn metadata(
         && !all
         && (header.version < 4 || request.allow_auto_topic_creation);
     let routes = find(context, &asked, creates).await;
-    let allowed = operations(request.include_topic_authorized_operations, TOPIC_OPERATIONS);
-    let found = asked.into_iter().zip(routes).map(topic);
-    let found =
-        found.map(|it| MetadataResponseTopic { topic_authorized_operations: allowed, ..it });
+    let includes_topics = request.include_topic_authorized_operations;
+    let found = asked.into_iter().zip(routes).map(|it| topic(context, includes_topics, it));
     let includes_cluster = request.include_cluster_authorized_operations;
     MetadataResponse {
         brokers: cluster.nodes.iter().filter_map(broker).collect(),
         cluster_id: Some(cluster.cluster.to_string()),
         controller_id: cluster.controller.map_or(-1, node_id),
         topics: found.collect(),
-        cluster_authorized_operations: operations(includes_cluster, CLUSTER_OPERATIONS),
+        cluster_authorized_operations: operations(context, includes_cluster, Resource::Cluster),
         ..Default::default()
     }
 }
@@ -96,10 +95,17 @@ pub(super) fn broker(node: &Node) -> Option<MetadataResponseBroker> {
 }
 
 fn topic(
+    context: &Context,
+    includes_operations: bool,
     ((name, topic_id), found): ((String, TopicId), Result<TopicRoutes, BrokerError>),
 ) -> MetadataResponseTopic {
     match found {
         Ok(found) => MetadataResponseTopic {
+            topic_authorized_operations: operations(
+                context,
+                includes_operations,
+                Resource::Topic(&found.name),
+            ),
             name: Some(found.name),
             topic_id: found.id,
             partitions: found.partitions.into_iter().map(partition).collect(),
@@ -111,6 +117,11 @@ fn topic(
             } else {
                 unknown_code(&error, topic_id)
             },
+            topic_authorized_operations: operations(
+                context,
+                includes_operations,
+                Resource::Topic(&name),
+            ),
             name: Some(name),
             topic_id,
             ..Default::default()
@@ -173,7 +184,7 @@ pub(super) async fn describe_topic_partitions(
         }
         let skipped = if asked.0 == first_topic { first_partition } else { 0 };
         let skipped = usize::try_from(skipped).unwrap_or(0);
-        let mut topic = described(topic((asked, found)));
+        let mut topic = described(topic(context, true, (asked, found)));
         topic.partitions.drain(..skipped.min(topic.partitions.len()));
         if topic.partitions.len() > room {
             answer.next_cursor = topic.partitions.get(room).map(|next| TopicCursor {
@@ -210,7 +221,7 @@ fn described(topic: MetadataResponseTopic) -> DescribeTopicPartitionsResponseTop
         name: topic.name,
         topic_id: topic.topic_id,
         partitions: topic.partitions.into_iter().map(partition).collect(),
-        topic_authorized_operations: TOPIC_OPERATIONS,
+        topic_authorized_operations: topic.topic_authorized_operations,
         ..Default::default()
     }
 }

@@ -1,6 +1,6 @@
 //! `ListOffsets`, `OffsetForLeaderEpoch` and `DeleteRecords`.
 
-use duramen_broker::{BrokerError, Call, ListedOffset, PartitionName, Position, Reader};
+use duramen_broker::{BrokerError, Call, ListedOffset, OffsetReader, PartitionName, Position};
 use duramen_types::{MetadataIndex, Offset, PartitionId, Timestamp, TopicId};
 
 use super::{epoch, term};
@@ -88,9 +88,9 @@ async fn open(
     topic: &str,
     partition: i32,
     known_epoch: i32,
-) -> Result<Reader, BrokerError> {
+) -> Result<OffsetReader, BrokerError> {
     let name = partition_name(topic, partition);
-    let reader = context.broker.reader(&context.caller(), &name).await?;
+    let reader = context.broker.offset_reader(&context.caller(), &name).await?;
     reader.check_epoch(term(known_epoch))?;
     Ok(reader)
 }

@@ -26,8 +26,8 @@ use crate::error::{Rejected, code, describe, topic_code};
 use crate::faults::{self, ResponseFault};
 use crate::format::signed;
 use crate::format::{Reader, RequestHeader, Wire as _, response};
-use crate::limits;
 use crate::messages::*;
+use crate::{limits, throttle};
 
 /// The topics of a request, with the queued batches of each partition.
 type Started = Vec<(TopicProduceResponse, Vec<(i32, Result<Queued, Failure>)>)>;
@@ -76,8 +76,9 @@ pub(crate) async fn start(
         }
         started.push((TopicProduceResponse { name, topic_id, ..Default::default() }, queued));
     }
+    let throttle_time_ms = throttle::delay_ms(context, Api::Produce);
     Ok(async move {
-        let answer = finish(started).await;
+        let answer = ProduceResponse { throttle_time_ms, ..finish(started).await };
         fault.happen().await?;
         if acks != 0 {
             return Ok(Some(response(&header, Api::Produce, &answer)));
@@ -87,6 +88,11 @@ pub(crate) async fn start(
         if is_stored { Ok(None) } else { Err(Rejected::Unacknowledged) }
     }
     .boxed())
+}
+
+/// Whether the client expects a response. Reads only the transactional id and `acks`.
+pub(crate) fn is_acknowledged(mut message: Reader) -> bool {
+    Option::<String>::read(&mut message).and_then(|_| i16::read(&mut message)) != Ok(0)
 }
 
 async fn queue(
@@ -104,7 +110,8 @@ async fn queue(
     let refused = faults::refuse_produce(context, (topic, topic_id), partition);
     refused.map_err(Failure::Broker)?;
     let place = (topic, topic_id, partition);
-    let refused_for = context.broker.wait_for_room(place, batches.len(), room_until).await;
+    let refused_for =
+        context.broker.wait_for_room(&context.caller, place, batches.len(), room_until).await;
     let request = Request {
         topic: topic.to_owned(),
         topic_id,
@@ -222,6 +229,7 @@ pub(super) async fn init_producer_id(
     };
     match issued.await {
         Ok(id) => InitProducerIdResponse { producer_id: signed(id.get()), ..Default::default() },
+        Err(BrokerError::Denied { .. }) => refused(code::CLUSTER_AUTHORIZATION_FAILED),
         // Clients retry this code without looking for a transaction coordinator.
         Err(_) => refused(code::COORDINATOR_LOADING),
     }

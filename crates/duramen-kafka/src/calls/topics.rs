@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, TopicDescription};
 use duramen_metadata::{PartitionsRequest, TopicRequest as NewTopic};
 use duramen_types::{NodeId, TopicId};
@@ -33,6 +34,15 @@ pub(super) async fn create_topics(
         let created = create(context, topic, request.validate_only).await;
         let answer = CreatableTopicResult { name, ..Default::default() };
         topics.push(match created {
+            Ok(topic)
+                if !context.allows(Operation::DescribeConfigs, Resource::Topic(&topic.name)) =>
+            {
+                CreatableTopicResult {
+                    topic_id: topic.id,
+                    topic_config_error_code: code::TOPIC_AUTHORIZATION_FAILED,
+                    ..answer
+                }
+            }
             Ok(topic) => CreatableTopicResult {
                 topic_id: topic.id,
                 num_partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
@@ -102,6 +112,7 @@ pub(super) async fn delete_topics(
 }
 
 async fn delete(context: &Context, name: Option<String>, id: TopicId) -> DeletableTopicResult {
+    let is_by_id = name.is_none();
     let known = match name {
         Some(name) => Some(name),
         None => context.broker.topic_names([id]).remove(&id),
@@ -110,6 +121,14 @@ async fn delete(context: &Context, name: Option<String>, id: TopicId) -> Deletab
         let error_code = code::UNKNOWN_TOPIC_ID;
         return DeletableTopicResult { topic_id: id, error_code, ..Default::default() };
     };
+    // Neither the result nor its message may reveal the name.
+    if is_by_id && let Err(error) = context.authorize(Operation::Describe, Resource::Topic(&name)) {
+        return DeletableTopicResult {
+            topic_id: id,
+            error_code: admin_code(&error),
+            ..Default::default()
+        };
+    }
     let deleted = context.broker.delete_topic(&context.caller(), &name, id).await;
     let failed = deleted.err().map(|error| failure(&error));
     let (error_code, error_message) =

@@ -2,6 +2,8 @@
 
 use crate::format::messages;
 
+pub(crate) type DescribeAclsRequest = AclFilter;
+
 messages! {
     ApiVersionsRequest {
         client_software_name: String [3..],
@@ -96,7 +98,7 @@ messages! {
         is_future_key: bool,
     }
 
-    DescribeAclsRequest {
+    AclFilter {
         resource_type_filter: i8,
         resource_name_filter: Option<String>,
         pattern_type_filter: i8 = 3,
@@ -152,17 +154,7 @@ messages! {
     }
 
     DeleteAclsRequest {
-        filters: Vec<DeleteAclsFilter>,
-    }
-
-    DeleteAclsFilter {
-        resource_type_filter: i8,
-        resource_name_filter: Option<String>,
-        pattern_type_filter: i8 = 3,
-        principal_filter: Option<String>,
-        host_filter: Option<String>,
-        operation: i8,
-        permission_type: i8,
+        filters: Vec<AclFilter>,
     }
 
     DeleteAclsResponse {

@@ -40,6 +40,7 @@ pub(crate) enum Acknowledgement {
 
 #[derive(Debug)]
 struct Session {
+    user: String,
     connection: u64,
     next_epoch: i32,
     used_at: Instant,
@@ -50,8 +51,9 @@ struct Session {
 
 impl Sessions {
     /// Opens a session without partitions. It keeps the receipts of the member's previous session.
-    pub(crate) fn open(&mut self, key: &MemberKey, connection: u64) -> Result<(), i16> {
+    pub(crate) fn open(&mut self, key: &MemberKey, user: &str, connection: u64) -> Result<(), i16> {
         self.sweep();
+        self.check_user(key, user)?;
         let others = self.by_connection.get(&connection).into_iter().flatten();
         if others.filter(|other| *other != key).count() >= limits::SHARE_SESSIONS_MAX
             || (!self.by_member.contains_key(key) && self.free_bytes() < SESSION_BYTES)
@@ -60,7 +62,8 @@ impl Sessions {
         }
         let held = self.remove(key).map(|previous| previous.held).unwrap_or_default();
         let (used_at, partitions) = (Instant::now(), BTreeSet::new());
-        let session = Session { connection, next_epoch: 1, used_at, partitions, held };
+        let session =
+            Session { user: user.to_owned(), connection, next_epoch: 1, used_at, partitions, held };
         self.bytes += session.bytes();
         self.by_member.insert(key.clone(), session);
         self.by_connection.entry(connection).or_default().insert(key.clone());
@@ -68,8 +71,14 @@ impl Sessions {
     }
 
     /// Checks the epoch of a request, and advances it. The last request has no epoch.
-    pub(crate) fn advance(&mut self, key: &MemberKey, epoch: Option<i32>) -> Result<(), i16> {
+    pub(crate) fn advance(
+        &mut self,
+        key: &MemberKey,
+        user: &str,
+        epoch: Option<i32>,
+    ) -> Result<(), i16> {
         self.sweep();
+        self.check_user(key, user)?;
         let session = self.by_member.get_mut(key).ok_or(code::SHARE_SESSION_NOT_FOUND)?;
         if epoch.is_some_and(|epoch| epoch != session.next_epoch) {
             return Err(code::INVALID_SHARE_SESSION_EPOCH);
@@ -171,6 +180,12 @@ impl Sessions {
         keys.iter().map(|key| (key.0.clone(), self.close(key))).collect()
     }
 
+    /// Member ids are not secret, so a session belongs to the user that opened it.
+    fn check_user(&self, key: &MemberKey, user: &str) -> Result<(), i16> {
+        let is_own = self.by_member.get(key).is_none_or(|session| session.user == user);
+        if is_own { Ok(()) } else { Err(code::GROUP_AUTHORIZATION_FAILED) }
+    }
+
     const fn free_bytes(&self) -> usize {
         limits::SHARE_SESSIONS_BYTES_MAX.saturating_sub(self.bytes)
     }
@@ -259,7 +274,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn share_sessions_are_limited_per_connection_and_per_node() {
         let mut sessions = Sessions::default();
-        let mut open = |member, connection| sessions.open(&test_key(member), connection).is_ok();
+        let mut open =
+            |member, connection| sessions.open(&test_key(member), "ada", connection).is_ok();
         assert_eq!((0..100).filter(|it| open(*it, 0)).count(), limits::SHARE_SESSIONS_MAX);
         let count_max = limits::SHARE_SESSIONS_BYTES_MAX / SESSION_BYTES;
         assert_eq!((0..=count_max).filter(|it| open(*it, *it as u64)).count(), count_max);
@@ -267,7 +283,10 @@ mod tests {
         assert_eq!(sessions.disconnect(0).len(), 1, "the others moved to new connections");
         assert!(sessions.room(&test_key(1)) > 0);
         tokio::time::advance(limits::IDLE_TIMEOUT).await;
-        assert_eq!(sessions.advance(&test_key(1), Some(1)), Err(code::SHARE_SESSION_NOT_FOUND));
+        assert_eq!(
+            sessions.advance(&test_key(1), "ada", Some(1)),
+            Err(code::SHARE_SESSION_NOT_FOUND)
+        );
         assert_eq!((sessions.bytes, sessions.by_connection.len()), (0, 0));
     }
 
@@ -280,13 +299,22 @@ mod tests {
         };
         let receipts: Vec<_> = (0..=limits::SHARE_HELD_MAX as u64).map(receipt).collect();
         let (mut sessions, key, lease) = (Sessions::default(), test_key(0), Duration::from_secs(9));
-        sessions.open(&key, 0).unwrap();
+        sessions.open(&key, "ada", 0).unwrap();
         assert!(sessions.hold(&key, &receipts[1..], lease));
         assert!(!sessions.hold(&key, &receipts[..1], lease));
         tokio::time::advance(lease).await;
         sessions.settled(&key, &[(receipt(5), Some(lease))]);
         tokio::time::advance(limits::SHARE_RECEIPT_GRACE).await;
-        sessions.advance(&key, Some(1)).unwrap();
+        sessions.advance(&key, "ada", Some(1)).unwrap();
         assert_eq!(sessions.close(&key), [receipt(5)]);
+    }
+
+    #[test]
+    fn other_users_can_neither_use_nor_replace_a_session() {
+        let (mut sessions, key) = (Sessions::default(), test_key(0));
+        sessions.open(&key, "ada", 0).unwrap();
+        let refused = [sessions.open(&key, "bob", 1), sessions.advance(&key, "bob", None)];
+        assert_eq!(refused, [Err(code::GROUP_AUTHORIZATION_FAILED); 2]);
+        sessions.advance(&key, "ada", Some(1)).unwrap();
     }
 }

@@ -1,6 +1,7 @@
 //! The encoding of commands in the metadata log.
 
 use bytes::Bytes;
+use duramen_auth::Change;
 use duramen_proto::internal as proto;
 use duramen_types::{
     FeatureLevel, NodeId, Offset, PartitionId, QueueId, ReplicaId, Timestamp, TopicPartition,
@@ -10,9 +11,9 @@ use proto::metadata_command::Command as Wire;
 
 use super::queue::{decode_change, encode_change};
 use super::{
-    check_version, decode_cluster_id, decode_new, decode_node, decode_old, decode_partitions,
-    decode_settings, decode_topic_id, encode_id, encode_new, encode_node, encode_old,
-    encode_partition, encode_settings, version_for,
+    BAD_ACCESS, check_version, decode_cluster_id, decode_new, decode_node, decode_old,
+    decode_partitions, decode_settings, decode_topic_id, encode_id, encode_new, encode_node,
+    encode_old, encode_partition, encode_settings, version_for,
 };
 use crate::command::{
     AdvanceReplacement, Command, FormedMark, NewPartitions, NewTopic, RemoveNode, ReplaceReplicas,
@@ -71,6 +72,7 @@ impl Command {
             Self::DeleteQueue { name, id } => {
                 Wire::DeleteQueue(proto::DeleteQueue { name: name.clone(), id: id.get() })
             }
+            Self::ChangeAccess(change) => Wire::ChangeAccess(change.encode().into()),
             Self::RemoveNode(remove) => Wire::RemoveNode(proto::RemoveNode {
                 node_id: remove.node.get(),
                 incarnation: remove.incarnation.get(),
@@ -157,6 +159,9 @@ impl Command {
             Wire::AlterQueue(change) => decode_change(change).map(Self::AlterQueue),
             Wire::DeleteQueue(delete) => {
                 Ok(Self::DeleteQueue { name: delete.name, id: QueueId::new(delete.id) })
+            }
+            Wire::ChangeAccess(change) => {
+                Change::decode(&change).map(Self::ChangeAccess).map_err(|_| BAD_ACCESS)
             }
             Wire::RemoveNode(remove) => Ok(Self::RemoveNode(RemoveNode {
                 node: NodeId::new(remove.node_id),

@@ -1,13 +1,14 @@
 //! The encoding of outcomes, which the leader returns to the node that proposed the command.
 
 use bytes::Bytes;
+use duramen_auth::AccessError;
 use duramen_proto::internal as proto;
 use duramen_types::{FeatureLevel, NodeId, PartitionId, ProducerId, QueueId, ReplicaId};
 use prost::Message;
 use proto::MetadataRefusalCode as Code;
 use proto::metadata_outcome::Outcome as Wire;
 
-use super::{VERSION, check_version, decode_cluster_id, decode_topic_id, encode_id};
+use super::{BAD_ACCESS, VERSION, check_version, decode_cluster_id, decode_topic_id, encode_id};
 use crate::error::DecodeError;
 use crate::outcome::{Outcome, Refusal};
 
@@ -32,6 +33,7 @@ impl Outcome {
             Self::LevelFinalized { level } => Wire::LevelFinalized(level.get()),
             Self::NodeRemoved { node } => Wire::NodeRemoved(node.get()),
             Self::QueueChanged { queue } => Wire::QueueChanged(queue.get()),
+            Self::AccessChanged => Wire::AccessChanged(true),
             Self::Refused(refusal) => Wire::Refused(encode_refusal(*refusal)),
         };
         proto::MetadataOutcome { version: VERSION, outcome: Some(outcome) }.encode_to_vec().into()
@@ -65,6 +67,7 @@ impl Outcome {
             }
             Wire::NodeRemoved(node) => Ok(Self::NodeRemoved { node: NodeId::new(node) }),
             Wire::QueueChanged(queue) => Ok(Self::QueueChanged { queue: QueueId::new(queue) }),
+            Wire::AccessChanged(_) => Ok(Self::AccessChanged),
             Wire::Refused(refusal) => decode_refusal(&refusal).map(Self::Refused),
         }
     }
@@ -96,11 +99,13 @@ fn encode_refusal(refusal: Refusal) -> proto::MetadataRefusal {
         Refusal::QueueExists => (Code::QueueExists, None, 0),
         Refusal::UnknownQueue => (Code::UnknownQueue, None, 0),
         Refusal::QueueLimit => (Code::QueueLimit, None, 0),
+        Refusal::Access(_) => (Code::Access, None, 0),
         Refusal::LastNode => (Code::LastNode, None, 0),
         Refusal::NodeInUse { node } => (Code::NodeInUse, None, node.get()),
     };
     let id = id.as_ref().map(encode_id).unwrap_or_default();
-    proto::MetadataRefusal { code: code.into(), id, number }
+    let access = if let Refusal::Access(error) = refusal { error.encode() } else { Vec::new() };
+    proto::MetadataRefusal { code: code.into(), id, number, access: access.into() }
 }
 
 fn decode_refusal(refusal: &proto::MetadataRefusal) -> Result<Refusal, DecodeError> {
@@ -137,6 +142,9 @@ fn decode_refusal(refusal: &proto::MetadataRefusal) -> Result<Refusal, DecodeErr
         Code::QueueExists => Ok(Refusal::QueueExists),
         Code::UnknownQueue => Ok(Refusal::UnknownQueue),
         Code::QueueLimit => Ok(Refusal::QueueLimit),
+        Code::Access => {
+            AccessError::decode(&refusal.access).map(Refusal::Access).map_err(|_| BAD_ACCESS)
+        }
         Code::LastNode => Ok(Refusal::LastNode),
         Code::NodeInUse => Ok(Refusal::NodeInUse { node }),
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_auth::Access;
 use duramen_proto::internal as proto;
 use duramen_types::{FeatureLevel, MetadataIndex, NodeId, ReplicaId};
 use prost::Message;
@@ -10,8 +11,8 @@ use prost::Message;
 use super::command::decode_new_topic;
 use super::queue::{decode_queue, encode_queue};
 use super::{
-    check_version, decode_cluster_id, decode_node, decode_topic_id, encode_id, encode_node,
-    encode_partition, encode_settings, version_for,
+    BAD_ACCESS, check_version, decode_cluster_id, decode_node, decode_topic_id, encode_id,
+    encode_node, encode_partition, encode_settings, version_for,
 };
 use crate::error::DecodeError;
 use crate::limits::{
@@ -24,6 +25,7 @@ impl State {
     /// Encodes the state as a snapshot.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        let access = (*self.access != Access::default()).then(|| self.access.encode());
         let snapshot = proto::MetadataSnapshot {
             version: version_for(self.level),
             applied: self.applied.get(),
@@ -36,6 +38,7 @@ impl State {
             removed_replicas: self.removed.iter().map(ReplicaId::get).collect(),
             level: self.level.get(),
             queues: self.queues.iter().map(|queue| encode_queue(queue)).collect(),
+            access: access.unwrap_or_default().into(),
             leaving_nodes: self.leaving.iter().map(|node| node.get()).collect(),
         };
         snapshot.encode_to_vec().into()
@@ -87,6 +90,9 @@ impl State {
                 return Err(DecodeError::Field { field: "queues" });
             }
             Arc::make_mut(&mut state.queues).insert(queue);
+        }
+        if !message.access.is_empty() {
+            state.access = Arc::new(Access::decode(&message.access).map_err(|_| BAD_ACCESS)?);
         }
         Ok(state)
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use duramen_auth::Access;
 use duramen_types::{
     ClusterId, FeatureLevel, MetadataIndex, NodeId, ProducerId, ReplicaId, TopicId, TopicPartition,
 };
@@ -23,6 +24,12 @@ impl State {
     #[must_use]
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.cluster
+    }
+
+    /// Returns the users, API keys, ACLs and quotas.
+    #[must_use]
+    pub fn access(&self) -> &Arc<Access> {
+        &self.access
     }
 
     /// The cluster's feature level. Callers check it before they propose a command or write a file,

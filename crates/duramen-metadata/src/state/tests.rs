@@ -1,5 +1,6 @@
 //! Tests of the metadata state machine with fixed and random sequences of commands.
 
+mod access;
 mod queues;
 
 use duramen_types::{Timestamp, TopicPartition};

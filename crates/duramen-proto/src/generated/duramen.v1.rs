@@ -154,6 +154,14 @@ pub enum ErrorCode {
     JobRunning = 36,
     /// No worker replied to a request in time. A worker may have processed it.
     NoReply = 37,
+    /// The call has no credential, or the credential is wrong, expired or withdrawn.
+    Unauthenticated = 38,
+    /// The node runs without security, so it has no users, ACLs or quotas.
+    SecurityDisabled = 39,
+    /// The user or the API key does not exist.
+    UnknownUser = 40,
+    /// The user exists already.
+    UserExists = 41,
 }
 impl ErrorCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -200,6 +208,10 @@ impl ErrorCode {
             Self::QueueExists => "ERROR_CODE_QUEUE_EXISTS",
             Self::JobRunning => "ERROR_CODE_JOB_RUNNING",
             Self::NoReply => "ERROR_CODE_NO_REPLY",
+            Self::Unauthenticated => "ERROR_CODE_UNAUTHENTICATED",
+            Self::SecurityDisabled => "ERROR_CODE_SECURITY_DISABLED",
+            Self::UnknownUser => "ERROR_CODE_UNKNOWN_USER",
+            Self::UserExists => "ERROR_CODE_USER_EXISTS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -243,6 +255,10 @@ impl ErrorCode {
             "ERROR_CODE_QUEUE_EXISTS" => Some(Self::QueueExists),
             "ERROR_CODE_JOB_RUNNING" => Some(Self::JobRunning),
             "ERROR_CODE_NO_REPLY" => Some(Self::NoReply),
+            "ERROR_CODE_UNAUTHENTICATED" => Some(Self::Unauthenticated),
+            "ERROR_CODE_SECURITY_DISABLED" => Some(Self::SecurityDisabled),
+            "ERROR_CODE_UNKNOWN_USER" => Some(Self::UnknownUser),
+            "ERROR_CODE_USER_EXISTS" => Some(Self::UserExists),
             _ => None,
         }
     }
@@ -3354,6 +3370,650 @@ pub mod queue_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "StopJob"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessChanged {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WhoAmIRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WhoAmIResponse {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The kind of credential, for people.
+    #[prost(string, tag = "2")]
+    pub credential: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub admin: bool,
+    /// The mode of the answering node: "off", "permissive" or "enforce".
+    #[prost(string, tag = "4")]
+    pub mode: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateUserRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Absent for a user that has only API keys.
+    #[prost(string, optional, tag = "2")]
+    pub password: ::core::option::Option<::prost::alloc::string::String>,
+    /// An administrator may do everything, regardless of the ACLs.
+    #[prost(bool, tag = "3")]
+    pub admin: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetPasswordRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub password: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteUserRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUsersRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListUsersResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub users: ::prost::alloc::vec::Vec<User>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct User {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub admin: bool,
+    #[prost(bool, tag = "3")]
+    pub has_password: bool,
+    #[prost(int64, tag = "4")]
+    pub created_at: i64,
+    #[prost(message, repeated, tag = "5")]
+    pub keys: ::prost::alloc::vec::Vec<ApiKey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ApiKey {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub signing: bool,
+    #[prost(int64, tag = "3")]
+    pub created_at: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateKeyRequest {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// Derive the secret from the cluster's, as protocols that sign their requests require.
+    #[prost(bool, tag = "2")]
+    pub signing: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateKeyResponse {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub key: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteKeyRequest {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Acl {
+    /// "\*" for all authenticated users.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(enumeration = "ResourceKind", tag = "2")]
+    pub kind: i32,
+    /// "\*" for all resources of the kind. Empty means "kafka-cluster" for the cluster.
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    /// The name is a prefix.
+    #[prost(bool, tag = "4")]
+    pub prefixed: bool,
+    #[prost(enumeration = "AclOperation", tag = "5")]
+    pub operation: i32,
+    /// The client's IP address; empty for all.
+    #[prost(string, tag = "6")]
+    pub host: ::prost::alloc::string::String,
+    /// A denial overrides all ACLs that allow the operation.
+    #[prost(bool, tag = "7")]
+    pub deny: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AclList {
+    #[prost(message, repeated, tag = "1")]
+    pub acls: ::prost::alloc::vec::Vec<Acl>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListAclsRequest {
+    /// Only the ACLs that apply to this user; empty for all.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TestAclRequest {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(enumeration = "ResourceKind", tag = "2")]
+    pub kind: i32,
+    #[prost(string, tag = "3")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "AclOperation", tag = "4")]
+    pub operation: i32,
+    /// The client's IP address. If it is empty, ACLs for single addresses are ignored.
+    #[prost(string, tag = "5")]
+    pub host: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TestAclResponse {
+    #[prost(bool, tag = "1")]
+    pub allowed: bool,
+    /// The reason, for people.
+    #[prost(string, tag = "2")]
+    pub reason: ::prost::alloc::string::String,
+    /// The ACL that decides, if there is one.
+    #[prost(message, optional, tag = "3")]
+    pub acl: ::core::option::Option<Acl>,
+}
+/// Rates per second and node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Quota {
+    /// A name, "\*" for each user separately, or empty for all users together.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The same for client ids.
+    #[prost(string, tag = "2")]
+    pub client_id: ::prost::alloc::string::String,
+    #[prost(uint64, optional, tag = "3")]
+    pub produce_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "4")]
+    pub fetch_bytes: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub requests: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListQuotasRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListQuotasResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub quotas: ::prost::alloc::vec::Vec<Quota>,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ResourceKind {
+    Unspecified = 0,
+    Cluster = 1,
+    Topic = 2,
+    Group = 3,
+    Queue = 4,
+    TransactionalId = 5,
+}
+impl ResourceKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "RESOURCE_KIND_UNSPECIFIED",
+            Self::Cluster => "RESOURCE_KIND_CLUSTER",
+            Self::Topic => "RESOURCE_KIND_TOPIC",
+            Self::Group => "RESOURCE_KIND_GROUP",
+            Self::Queue => "RESOURCE_KIND_QUEUE",
+            Self::TransactionalId => "RESOURCE_KIND_TRANSACTIONAL_ID",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "RESOURCE_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "RESOURCE_KIND_CLUSTER" => Some(Self::Cluster),
+            "RESOURCE_KIND_TOPIC" => Some(Self::Topic),
+            "RESOURCE_KIND_GROUP" => Some(Self::Group),
+            "RESOURCE_KIND_QUEUE" => Some(Self::Queue),
+            "RESOURCE_KIND_TRANSACTIONAL_ID" => Some(Self::TransactionalId),
+            _ => None,
+        }
+    }
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AclOperation {
+    Unspecified = 0,
+    All = 1,
+    Read = 2,
+    Write = 3,
+    Create = 4,
+    Delete = 5,
+    Alter = 6,
+    Describe = 7,
+    ClusterAction = 8,
+    DescribeConfigs = 9,
+    AlterConfigs = 10,
+    IdempotentWrite = 11,
+}
+impl AclOperation {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "ACL_OPERATION_UNSPECIFIED",
+            Self::All => "ACL_OPERATION_ALL",
+            Self::Read => "ACL_OPERATION_READ",
+            Self::Write => "ACL_OPERATION_WRITE",
+            Self::Create => "ACL_OPERATION_CREATE",
+            Self::Delete => "ACL_OPERATION_DELETE",
+            Self::Alter => "ACL_OPERATION_ALTER",
+            Self::Describe => "ACL_OPERATION_DESCRIBE",
+            Self::ClusterAction => "ACL_OPERATION_CLUSTER_ACTION",
+            Self::DescribeConfigs => "ACL_OPERATION_DESCRIBE_CONFIGS",
+            Self::AlterConfigs => "ACL_OPERATION_ALTER_CONFIGS",
+            Self::IdempotentWrite => "ACL_OPERATION_IDEMPOTENT_WRITE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ACL_OPERATION_UNSPECIFIED" => Some(Self::Unspecified),
+            "ACL_OPERATION_ALL" => Some(Self::All),
+            "ACL_OPERATION_READ" => Some(Self::Read),
+            "ACL_OPERATION_WRITE" => Some(Self::Write),
+            "ACL_OPERATION_CREATE" => Some(Self::Create),
+            "ACL_OPERATION_DELETE" => Some(Self::Delete),
+            "ACL_OPERATION_ALTER" => Some(Self::Alter),
+            "ACL_OPERATION_DESCRIBE" => Some(Self::Describe),
+            "ACL_OPERATION_CLUSTER_ACTION" => Some(Self::ClusterAction),
+            "ACL_OPERATION_DESCRIBE_CONFIGS" => Some(Self::DescribeConfigs),
+            "ACL_OPERATION_ALTER_CONFIGS" => Some(Self::AlterConfigs),
+            "ACL_OPERATION_IDEMPOTENT_WRITE" => Some(Self::IdempotentWrite),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod security_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct SecurityServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> SecurityServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SecurityServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SecurityServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the caller's identity.
+        pub async fn who_am_i(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WhoAmIRequest>,
+        ) -> std::result::Result<tonic::Response<super::WhoAmIResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/WhoAmI",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "WhoAmI"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a user. The setup token may create one administrator with a password.
+        pub async fn create_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/CreateUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "CreateUser"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Replaces a password. Calls that use the old one end within seconds.
+        pub async fn set_password(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetPasswordRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/SetPassword",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "SetPassword"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a user, its API keys and the ACLs that allow it something.
+        pub async fn delete_user(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteUserRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/DeleteUser",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "DeleteUser"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the users and the ids of their API keys.
+        pub async fn list_users(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListUsersRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListUsersResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/ListUsers",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "ListUsers"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates an API key. It cannot be read again.
+        pub async fn create_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/CreateKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "CreateKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes an API key.
+        pub async fn delete_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/DeleteKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "DeleteKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds all of the ACLs, or none.
+        pub async fn add_acls(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AclList>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/AddAcls",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "AddAcls"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes exactly these ACLs. Returns those that existed.
+        pub async fn remove_acls(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AclList>,
+        ) -> std::result::Result<tonic::Response<super::AclList>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/RemoveAcls",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "RemoveAcls"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the ACLs.
+        pub async fn list_acls(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListAclsRequest>,
+        ) -> std::result::Result<tonic::Response<super::AclList>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/ListAcls",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "ListAcls"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Explains whether a user may perform an operation.
+        pub async fn test_acl(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TestAclRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TestAclResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/TestAcl",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "TestAcl"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Changes the rates that are present. A rate of 0 removes its limit.
+        pub async fn set_quota(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Quota>,
+        ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/SetQuota",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "SetQuota"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the quotas.
+        pub async fn list_quotas(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListQuotasRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListQuotasResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.SecurityService/ListQuotas",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.SecurityService", "ListQuotas"));
             self.inner.unary(req, path, codec).await
         }
     }

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
-use duramen_types::Offset;
+use duramen_types::{Offset, TopicPartition};
 
 use super::Queue;
-use crate::call::{Outcome, Settled, Settlement, WorkerReply};
+use crate::call::{Outcome, Output, Settled, Settlement, Ticket, WorkerReply};
 use crate::error::ReadError;
 use crate::format::{Attachment, DeadCause, End, Message, State};
 use crate::records::Found;
@@ -21,6 +21,7 @@ impl Queue {
     pub(super) fn settle(
         &mut self,
         round: &mut Round<'_>,
+        ticket: Ticket,
         Settlement { id, outcome }: Settlement,
     ) -> Result<Settled, ReadError> {
         let offset = id.offset;
@@ -35,7 +36,7 @@ impl Queue {
         let answered = Message { is_unanswered: false, ..message };
         match (outcome, message.state) {
             // After the lease has expired, this still saves a repeated delivery.
-            (Outcome::Done { outputs, reply }, state)
+            (Outcome::Done { mut outputs, reply }, state)
                 if message.is_unanswered || matches!(state, State::Leased { .. }) =>
             {
                 // A reply needs the record of its request, which may take long to read.
@@ -45,10 +46,16 @@ impl Queue {
                 {
                     return Ok(Settled::OutboxFull);
                 }
-                outputs.into_iter().for_each(|it| round.output(it.destination, it.record));
-                if let Some(reply) = reply {
-                    self.send_reply(round, offset, *reply)?;
+                if let Some(reply) = reply
+                    && let Found::Record(request) = self.record(round, offset)?
+                    && let Err(error) =
+                        add_reply(round, ticket, &request.record, *reply, &mut outputs)
+                {
+                    let outcome = Outcome::Reject { error: format!("reply not sent: {error}") };
+                    self.settle(round, ticket, Settlement { id, outcome })?;
+                    return Ok(Settled::LeaseLost);
                 }
+                outputs.into_iter().for_each(|it| round.output(it.destination, it.record));
                 self.end(round, offset, End::Done);
             }
             (Outcome::Retry { delay, error }, State::Leased { .. }) => {
@@ -128,28 +135,34 @@ impl Queue {
             round.attach(self.id, offset, Attachment::Error(error));
         }
     }
+}
 
-    /// Sends a reply to the address in the message. Without a valid address, it is discarded.
-    fn send_reply(
-        &self,
-        round: &mut Round<'_>,
-        offset: Offset,
-        mut reply: PlainRecord,
-    ) -> Result<(), ReadError> {
-        let Found::Record(request) = self.record(round, offset)? else { return Ok(()) };
-        let Some(address) = headers::text(&request.record, headers::REPLY_TO) else {
-            return Ok(());
-        };
-        let correlation_id = request.record.header(headers::CORRELATION_ID);
-        if let Some(id) = correlation_id.filter(|id| id.len() <= CORRELATION_ID_BYTES) {
-            // A slice would keep the whole batch of each request in memory.
-            reply.set_header(headers::CORRELATION_ID, id.to_vec());
-        }
-        if let Some((node, request)) = headers::parse_reply_address(address) {
-            round.draft.responses.push(WorkerReply { node, request, record: reply });
-        } else if let Some(topic) = round.partition.destination(address) {
-            round.output_to_topic(topic, reply);
-        }
-        Ok(())
+/// Sends a reply to the node that its request names, or adds it to the outputs. Without a valid
+/// address, it is discarded. Fails if the topic does not accept it.
+fn add_reply(
+    round: &mut Round<'_>,
+    ticket: Ticket,
+    request: &PlainRecord,
+    mut reply: PlainRecord,
+    outputs: &mut Vec<Output<TopicPartition>>,
+) -> Result<(), String> {
+    let address = headers::text(request, headers::REPLY_TO);
+    let Some(address) = address.filter(|it| it.len() <= limits::TOPIC_NAME_BYTES_MAX) else {
+        return Ok(());
+    };
+    let correlation_id = request.header(headers::CORRELATION_ID);
+    if let Some(id) = correlation_id.filter(|id| id.len() <= CORRELATION_ID_BYTES) {
+        // A slice would keep the whole batch of each request in memory.
+        reply.set_header(headers::CORRELATION_ID, id.to_vec());
     }
+    if let Some((node, request)) = headers::parse_reply_address(address) {
+        round.draft.responses.push(WorkerReply { node, request, record: reply });
+        return Ok(());
+    }
+    round.partition.check_reply(ticket, address, reply.memory_bytes())?;
+    if let Some(topic) = round.partition.destination(address) {
+        let destination = topic.partition_for(&reply, round.partition.name().1);
+        outputs.push(Output { destination, record: reply });
+    }
+    Ok(())
 }

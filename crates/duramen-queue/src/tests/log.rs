@@ -83,6 +83,10 @@ impl Partition for Log {
         Ok(self.entries.get(&entry).map(|(payload, _)| payload.clone()))
     }
 
+    fn check_reply(&self, _: Ticket, topic: &str, _: usize) -> Result<(), String> {
+        if topic == "secret" { Err("denied".to_owned()) } else { Ok(()) }
+    }
+
     fn destination(&self, topic: &str) -> Option<Destination> {
         (topic == "out").then_some(Destination { topic: OUT.topic, partitions: 1 })
     }

@@ -94,3 +94,17 @@ fn reply_goes_to_the_address_in_the_request() {
     );
     assert_eq!(queue.out.records, [pong("correlation-id=2")]);
 }
+
+#[test]
+fn refused_reply_makes_a_dead_letter_and_sends_no_outputs() {
+    let mut queue = Harness::new("", &["reply-to=secret"]);
+    let offsets = queue.take(1);
+    let outputs = vec![Output { destination: OUT, record: record("x") }];
+    let done = Outcome::Done { outputs, reply: Some(record("pong").into()) };
+    let settled = queue.call(queue.settlements(&offsets, &done));
+    assert_eq!(settled, Ok(Reply::Settled(vec![Settled::LeaseLost])));
+    queue.send_all();
+    assert!(queue.out.records.is_empty());
+    let peeked = queue.peek(0);
+    assert_eq!((peeked.status, &*peeked.error), (Status::Dead, "reply not sent: denied"));
+}

@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use async_trait::async_trait;
 use duramen_env::{Env, TaskHandle};
+use duramen_net::Remote;
 use duramen_net::grpc::{Beside, Direct, Messages, respond};
 use duramen_net::limits::MESSAGE_BYTES_MAX;
 use duramen_proto::internal as pb;
@@ -88,17 +89,23 @@ impl PeerServer {
         }
         let server = Arc::clone(self);
         Ok(Box::pin(async move {
+            let remote = request.extensions().get().cloned();
             let incoming = Messages::of_request(request.into_body(), MESSAGE_BYTES_MAX);
-            respond(server.link(incoming).await)
+            respond(server.link(incoming, remote).await)
         }))
     }
 
     /// Serves one link.
-    async fn link(&self, mut incoming: Messages<pb::PeerFrame>) -> Result<LinkAnswers, Status> {
+    async fn link(
+        &self,
+        mut incoming: Messages<pb::PeerFrame>,
+        remote: Option<Arc<Remote>>,
+    ) -> Result<LinkAnswers, Status> {
         let hello = match tokio::time::timeout(limits::CALL_TIMEOUT, incoming.message()).await {
             Ok(Ok(Some(pb::PeerFrame { frame: Some(Frame::Hello(hello)) }))) => hello,
             _ => return Err(Status::invalid_argument("a link starts with a greeting")),
         };
+        check_node(remote.as_ref(), hello.node_id)?;
         if let Err(refused) = self.check_cluster(&hello.cluster_id) {
             if hello.to_node == self.local.node.get() {
                 self.handler.claimed(&hello);
@@ -124,6 +131,16 @@ impl PeerServer {
         }
         Err(Status::failed_precondition("this node belongs to another cluster"))
     }
+}
+
+/// Checks that a node uses the id in its certificate. The listener decides whether connections
+/// without TLS are accepted.
+fn check_node(remote: Option<&Arc<Remote>>, claimed: u64) -> Result<(), Status> {
+    if remote.is_some_and(|remote| remote.is_encrypted && remote.node() != Some(claimed)) {
+        let reason = format!("the certificate does not belong to node {claimed}");
+        return Err(Status::permission_denied(reason));
+    }
+    Ok(())
 }
 
 /// The responses of a link, and the task that produces them.
@@ -176,6 +193,8 @@ impl PeerService for PeerServer {
         &self,
         request: Request<pb::JoinRequest>,
     ) -> Result<Response<pb::JoinResponse>, Status> {
+        let claimed = request.get_ref().member.as_ref().map_or(0, |member| member.node_id);
+        check_node(request.extensions().get(), claimed)?;
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         Ok(Response::new(self.handler.join(request).await))
@@ -185,6 +204,8 @@ impl PeerService for PeerServer {
         &self,
         request: Request<pb::LocateRequest>,
     ) -> Result<Response<pb::LocateResponse>, Status> {
+        let claimed = request.get_ref().from.as_ref().map_or(0, |member| member.node_id);
+        check_node(request.extensions().get(), claimed)?;
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         Ok(Response::new(self.handler.locate(request).await))
@@ -215,5 +236,21 @@ impl PeerService for PeerServer {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         Ok(Response::new(self.handler.forward(request).await))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_cannot_claim_the_id_of_another() {
+        let own = duramen_net::Certificate { node: Some(2), names: Vec::new(), expires_at_ms: 0 };
+        let address = [127, 0, 0, 1].into();
+        let accepts = |remote, claimed| check_node(Some(&Arc::new(remote)), claimed).is_ok();
+        assert!(accepts(Remote::encrypted(address, Some(own.clone())), 2));
+        assert!(!accepts(Remote::encrypted(address, Some(own)), 3));
+        assert!(!accepts(Remote::encrypted(address, None), 2));
+        assert!(accepts(Remote::plaintext(address), 2));
     }
 }

@@ -31,6 +31,7 @@ const PRODUCE: &str = "\
 Examples:
   duramen bench produce --size 1024 --seconds 10
   duramen bench produce --partitions 6 --producers 3 --json
+  duramen bench produce --secure
   duramen bench produce --servers 127.0.0.1:7650 --pids $(pgrep -d, -f 'duramen server')
 
 Producers send as fast as their windows allow. The latency of a record is the time from its
@@ -90,6 +91,9 @@ pub(crate) struct BenchArgs {
     /// Directory for the data of the temporary cluster
     #[arg(long, conflicts_with = "servers")]
     dir: Option<PathBuf>,
+    /// Use TLS between all clients and nodes of the temporary cluster, and an API key
+    #[arg(long, conflicts_with = "servers")]
+    secure: bool,
     /// Process ids of the nodes, if they run on this machine, to measure their CPU time and memory
     #[arg(long, value_delimiter = ',', requires = "servers")]
     pids: Vec<u32>,
@@ -163,6 +167,10 @@ pub(crate) struct E2eArgs {
 }
 
 impl BenchCommand {
+    pub(crate) const fn starts_cluster(&self) -> bool {
+        self.common().servers.is_empty()
+    }
+
     const fn common(&self) -> &BenchArgs {
         match self {
             Self::Produce(args) => &args.common,
@@ -188,7 +196,7 @@ struct Bench {
 }
 
 /// Runs a benchmark. A signal stops it and removes its data.
-pub(crate) async fn run(command: BenchCommand, context: Context) -> Result<(), CliError> {
+pub(crate) async fn run(command: BenchCommand, mut context: Context) -> Result<(), CliError> {
     let args = command.common().clone();
     for (name, seconds) in [("seconds", args.seconds), ("warmup", args.warmup)] {
         let least = if name == "seconds" { 0.1 } else { 0.0 };
@@ -199,10 +207,11 @@ pub(crate) async fn run(command: BenchCommand, context: Context) -> Result<(), C
         }
     }
     let mut signals = Signals::new()?;
-    let cluster = match args.servers.is_empty() {
+    let cluster = match command.starts_cluster() {
         true => {
             output::note(&format!("starting {} nodes", args.nodes));
-            let starting = LocalCluster::start(&context, args.nodes, args.dir.as_deref());
+            let starting =
+                LocalCluster::start(&mut context, args.nodes, args.dir.as_deref(), args.secure);
             Some(signals.interruptible(starting).await?)
         }
         false => None,
@@ -245,9 +254,7 @@ impl Bench {
             .replication_factor(self.args.replicas);
         // Disable retention, so that no measured record is deleted.
         signals
-            .interruptible(Box::pin(
-                client.admin().create_topic(topic.config("retention.ms", "-1")),
-            ))
+            .interruptible(client.admin().create_topic(topic.config("retention.ms", "-1")))
             .await?;
         let measured = signals.interruptible(self.load(command)).await;
         // The data of a temporary cluster is removed as a whole.

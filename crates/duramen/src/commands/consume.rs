@@ -104,9 +104,8 @@ pub(crate) async fn run(args: ConsumeArgs, context: Context) -> Result<(), CliEr
     };
     let client = args.client.connect(&context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
-    let options =
-        signals.interruptible(Box::pin(args.options(&client.admin(), topic, since))).await?;
-    let mut consumer = signals.interruptible(Box::pin(client.consumer(topic, options))).await?;
+    let options = signals.interruptible(args.options(&client.admin(), topic, since)).await?;
+    let mut consumer = signals.interruptible(client.consumer(topic, options)).await?;
     let outcome = pump(&mut consumer, &mut sink, &mut signals).await;
     sink.flush()?;
     match outcome {

@@ -35,6 +35,7 @@ const EXAMPLES: &str = "\
 Examples:
   duramen dev
   duramen dev --nodes 1
+  duramen dev --secure                     with TLS, users and permissions
   duramen dev --dir data --port 9000       keep the data in data/1, data/2, data/3
   duramen dev --faults-example > plan.toml
   duramen dev --faults plan.toml --seed 7  test your client with faults
@@ -58,6 +59,9 @@ pub(crate) struct DevArgs {
     /// Port of the first node; 0 = any free ports
     #[arg(long, default_value_t = limits::DEV_PORT)]
     port: u16,
+    /// Require TLS, users and permissions; creates certificates and the user admin
+    #[arg(long)]
+    secure: bool,
     /// Number of partitions of topics that Kafka clients create without specifying it
     #[arg(long, value_name = "N", default_value_t = 1)]
     default_partitions: u32,
@@ -80,7 +84,7 @@ pub(crate) struct DevArgs {
 }
 
 /// Runs the command.
-pub(crate) async fn run(args: DevArgs, context: Context) -> Result<(), CliError> {
+pub(crate) async fn run(args: DevArgs, mut context: Context) -> Result<(), CliError> {
     if args.faults_example {
         return output::write(EXAMPLE.as_bytes());
     }
@@ -100,12 +104,19 @@ pub(crate) async fn run(args: DevArgs, context: Context) -> Result<(), CliError>
     for node in &plan.nodes {
         check_ports(&context.env, node).await?;
     }
+    if args.secure {
+        plan.make_secure(&mut context, home.path())?;
+    }
     let log = if context.verbose > 0 { LogTo::Pipe } else { LogTo::File };
     let mut dev = Dev {
         supervisor: Supervisor::new(args.nodes),
-        reporter: Reporter { json: context.json, is_kept: args.dir.is_some() },
+        reporter: Reporter {
+            json: context.json,
+            is_kept: args.dir.is_some(),
+            scheme: if args.secure { "https" } else { "http" },
+        },
         processes: Processes::new(&context.env, &plan, log),
-        env: context.env.clone(),
+        context: context.clone(),
         plan: plan.clone(),
         faults,
         lookups: FuturesUnordered::new(),
@@ -194,7 +205,7 @@ fn read_faults(args: &DevArgs, env: &Env) -> Result<Option<Faults>, CliError> {
 
 /// A running cluster.
 struct Dev {
-    env: Env,
+    context: Context,
     plan: ClusterPlan,
     supervisor: Supervisor,
     reporter: Reporter,
@@ -283,7 +294,7 @@ impl Dev {
     }
 
     fn now(&self) -> Duration {
-        self.env.clock.monotonic()
+        self.context.env.clock.monotonic()
     }
 
     fn next_due(&self) -> Option<Duration> {
@@ -342,7 +353,7 @@ impl Dev {
                     continue;
                 }
                 FaultEffect::Find { occurrence } => {
-                    let finding = find_leader(self.env.clone(), self.plan.clone(), occurrence);
+                    let finding = find_leader(self.context.clone(), self.plan.clone(), occurrence);
                     self.lookups.push(Box::pin(finding));
                     continue;
                 }
@@ -396,13 +407,15 @@ impl Dev {
 
 /// Looks up the leader of the partition that a fault targets.
 async fn find_leader(
-    env: Env,
+    context: Context,
     plan: ClusterPlan,
     occurrence: Occurrence,
 ) -> (Occurrence, Option<u64>) {
     let Target::Leader { topic, partition } = &occurrence.target else { return (occurrence, None) };
     for node in &plan.nodes {
-        let admin = DirectAdmin::new(&env, &node.grpc, limits::LEADER_LOOKUP);
+        let Ok(admin) = DirectAdmin::new(&context, &node.grpc, limits::LEADER_LOOKUP) else {
+            break;
+        };
         let Ok(Some(found)) = admin.describe_topic(topic).await else { continue };
         let found = found.partitions.iter().find(|found| found.id == *partition);
         // Only the leader knows the in-sync replicas.

@@ -98,14 +98,14 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
     let (since, until) = args.times(&context)?;
     let client = args.client.connect(&context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
-    let topic = signals.interruptible(Box::pin(client.admin().describe_topic(&args.topic))).await?;
+    let topic = signals.interruptible(client.admin().describe_topic(&args.topic)).await?;
     let Some(to) = args.to.clone() else {
         let plan = signals
-            .interruptible(Box::pin(Plan::new(&client, &topic, &args.selection(), since, until)))
+            .interruptible(Plan::new(&client, &topic, &args.selection(), since, until))
             .await?;
         return show(&args, &context, &client, &plan, &mut signals).await;
     };
-    let target = signals.interruptible(Box::pin(client.admin().describe_topic(&to))).await?;
+    let target = signals.interruptible(client.admin().describe_topic(&to)).await?;
     args.check_partitions(&topic, &target)?;
     let path = match &args.state {
         Some(path) => path.clone(),
@@ -183,7 +183,7 @@ async fn show(
 ) -> Result<(), CliError> {
     let renderer = args.render.renderer(context.json)?;
     let mut source = signals
-        .interruptible(Box::pin(Source::open(client, &args.topic, plan, args.tempo.is_some())))
+        .interruptible(Source::open(client, &args.topic, plan, args.tempo.is_some()))
         .await?;
     let mut buffer = Vec::with_capacity(limits::OUTPUT_BYTES);
     let shown = print(&mut source, args.pace(), &renderer, &mut buffer, signals).await;

@@ -254,11 +254,10 @@ async fn ask_nodes(context: &Context, admin: &Admin, topic: &mut TopicDescriptio
         .collect();
     let nodes = cluster.nodes.iter().filter(|node| node.alive && holders.contains(&node.id));
     let asked = nodes.map(|node| async {
-        let admin = DirectAdmin::new(&context.env, &node.address, limits::DESCRIBE_LEADER);
-        (node.id, admin.describe_topic(&topic.name).await)
+        let admin = DirectAdmin::new(context, &node.address, limits::DESCRIBE_LEADER).ok()?;
+        Some((node.id, admin.describe_topic(&topic.name).await.ok()??))
     });
-    for (node, answer) in join_all(asked).await {
-        let Ok(Some(theirs)) = answer else { continue };
+    for (node, theirs) in join_all(asked).await.into_iter().flatten() {
         if theirs.id != topic.id.as_bytes()[..] {
             continue;
         }
@@ -325,6 +324,9 @@ fn print(topic: &TopicDescription, problems: &Problems) -> Result<(), CliError> 
         ))?;
     }
     output::line("")?;
+    if config.is_empty() {
+        return output::line("the configuration is hidden without the permission describe-configs");
+    }
     let rows = config.iter().map(|entry| {
         let origin = if entry.explicit { "topic" } else { "default" };
         vec![entry.name.clone(), entry.value.clone(), origin.into()]

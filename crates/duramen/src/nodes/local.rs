@@ -21,11 +21,12 @@ pub(crate) struct LocalCluster {
 
 impl LocalCluster {
     /// Starts nodes on free ports and waits until the cluster is ready. The data is in `parent`, or
-    /// else in the system's temporary directory.
+    /// else in the system's temporary directory. `context` gets the administrator's login.
     pub(crate) async fn start(
-        context: &Context,
+        context: &mut Context,
         nodes: u64,
         parent: Option<&Path>,
+        is_secure: bool,
     ) -> Result<Self, CliError> {
         let mut builder = tempfile::Builder::new();
         builder.prefix("duramen-");
@@ -34,14 +35,20 @@ impl LocalCluster {
             None => builder.tempdir(),
         };
         let dir = dir.map_err(|source| CliError::System { action: "make a directory", source })?;
-        let (plan, _reservation) =
+        let (mut plan, _reservation) =
             ClusterPlan::on_free_ports(&context.env, nodes, dir.path()).await?;
+        if is_secure {
+            plan.make_secure(context, dir.path())?;
+        }
         let started = plan.nodes.iter().map(|node| plan.spawn(node, LogTo::File, None));
         let children = started.collect::<Result<Vec<_>, _>>()?;
         let cluster = Self { plan, children, dir };
         if let Err(error) = wait_ready(context, &cluster.plan, limits::READY_TIMEOUT).await {
             cluster.show_logs();
             return Err(error);
+        }
+        if let Some(secure) = &cluster.plan.secure {
+            context.login = secure.admin_login()?;
         }
         Ok(cluster)
     }

@@ -14,7 +14,8 @@ use crate::limits;
 const PARTITIONS: u32 = 6;
 const REPLICAS_MAX: u32 = 3;
 
-/// Waits until every node sees all nodes alive and could create a topic.
+/// Waits until every node sees all nodes alive and could create a topic. Then creates the
+/// administrator of a secured cluster.
 pub(crate) async fn wait_ready(
     context: &Context,
     plan: &ClusterPlan,
@@ -22,13 +23,16 @@ pub(crate) async fn wait_ready(
 ) -> Result<(), CliError> {
     let deadline = Instant::now() + patience;
     for node in &plan.nodes {
-        let admin = DirectAdmin::new(&context.env, &node.grpc, limits::READY_CALL);
+        let admin = DirectAdmin::new(context, &node.grpc, limits::READY_CALL)?;
         while let Err(reason) = look(&admin, plan).await {
             if Instant::now() >= deadline {
                 return Err(timed_out(node, &reason, patience));
             }
             tokio::time::sleep(limits::READY_INTERVAL).await;
         }
+    }
+    if let Some(secure) = &plan.secure {
+        Box::pin(secure.ensure_admin(context, plan)).await?;
     }
     Ok(())
 }

@@ -9,9 +9,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::ValueEnum;
+use duramen_auth::Mode;
 use duramen_group::{Assignor, UniformSticky};
 use serde::Deserialize;
 
+use super::security_config::{SecurityConfig, SecurityLayer};
 use crate::connect::split_address;
 use crate::error::CliError;
 use crate::limits;
@@ -22,7 +24,7 @@ pub(crate) const FILE_VARIABLE: &str = "DURAMEN_CONFIG";
 
 /// The default log filter. Libraries log a warning for every call to an unreachable node, several
 /// per second and partition. Our own crates log the relevant ones once.
-pub(crate) const LOG_DEFAULT: &str = "error,duramen=info";
+pub(crate) const LOG_DEFAULT: &str = "error,duramen=info,audit=info";
 
 /// Disables a listener.
 const OFF: &str = "off";
@@ -90,6 +92,8 @@ pub(crate) struct Layer {
     pub(super) default_partitions: Option<u32>,
     pub(super) log: Option<String>,
     pub(super) log_format: Option<LogFormat>,
+    #[serde(skip)]
+    pub(super) security: SecurityLayer,
 }
 
 impl Layer {
@@ -140,6 +144,7 @@ impl Layer {
                 .map(|count| u32::try_from(count).unwrap_or(u32::MAX)),
             log: text("DURAMEN_LOG"),
             log_format,
+            security: SecurityLayer::from_environment(text)?,
         })
     }
 
@@ -151,7 +156,9 @@ impl Layer {
     }
 
     fn from_toml(text: &str) -> Result<Self, toml::de::Error> {
-        toml::from_str(text)
+        let mut file: toml::Table = text.parse()?;
+        let security = SecurityLayer::take_from(&mut file)?;
+        Ok(Self { security, ..file.try_into::<Self>()? })
     }
 
     /// Combines this layer with one of lower priority.
@@ -178,6 +185,7 @@ impl Layer {
             default_partitions: self.default_partitions.or(below.default_partitions),
             log: self.log.or(below.log),
             log_format: self.log_format.or(below.log_format),
+            security: self.security.or(below.security),
         }
     }
 }
@@ -222,6 +230,7 @@ pub(crate) struct ServerConfig {
     pub(crate) default_partitions: u32,
     /// The logging options.
     pub(crate) log: LogOptions,
+    pub(super) security: SecurityConfig,
 }
 
 impl ServerConfig {
@@ -239,10 +248,7 @@ impl ServerConfig {
                  --kafka-listen"
             ))),
         };
-        let peer_listen = match layer.peer_listen {
-            Some(peers) => peers,
-            None => behind(limits::PEER_PORT_STEP)?,
-        };
+        let peer_listen = layer.peer_listen.map_or_else(|| behind(limits::PEER_PORT_STEP), Ok)?;
         let http_listen = match layer.http_listen {
             Some(http) if http == OFF => None,
             Some(http) => Some(http),
@@ -256,7 +262,7 @@ impl ServerConfig {
             None if port == limits::DEV_PORT => Some(format!("{host}:{}", limits::KAFKA_PORT)),
             None => Some(behind(limits::KAFKA_PORT_STEP)?),
         };
-        let insecure = layer.insecure.unwrap_or(false);
+        let may_expose = layer.insecure == Some(true) || layer.security.mode() == Mode::Enforce;
         let listeners = [
             ("listen", Some(&listen)),
             ("peer_listen", Some(&peer_listen)),
@@ -264,7 +270,7 @@ impl ServerConfig {
             ("kafka_listen", kafka_listen.as_ref()),
         ];
         for (name, listener) in listeners {
-            listener.map_or(Ok(()), |listener| check_reach(name, listener, insecure))?;
+            listener.map_or(Ok(()), |listener| check_reach(name, listener, may_expose))?;
         }
         let advertise = advertised("advertise", layer.advertise, &listen)?;
         let advertise_peer = advertised("advertise_peer", layer.advertise_peer, &peer_listen)?;
@@ -297,6 +303,7 @@ impl ServerConfig {
             auto_create_topics: layer.auto_create_topics.unwrap_or(false),
             default_partitions: layer.default_partitions.unwrap_or(1),
             log: LogOptions { filter: layer.log, format: layer.log_format },
+            security: SecurityConfig::new(layer.security)?,
         })
     }
 
@@ -344,15 +351,15 @@ fn address<'a>(name: &str, text: &'a str) -> Result<(&'a str, u16), CliError> {
     })
 }
 
-/// Rejects addresses that other machines can reach, unless `insecure` is set.
-fn check_reach(name: &str, text: &str, insecure: bool) -> Result<(), CliError> {
+/// Rejects addresses that other machines can reach, unless `may_expose` is set.
+fn check_reach(name: &str, text: &str, may_expose: bool) -> Result<(), CliError> {
     let (host, _) = address(name, text)?;
-    if insecure || is_loopback(host) {
+    if may_expose || is_loopback(host) {
         return Ok(());
     }
     Err(CliError::Usage(format!(
-        "{text} can be reached from other machines, but there is no authentication or encryption \
-         yet: listen on 127.0.0.1, or use --insecure in a private network"
+        "{text} can be reached from other machines, but security is not enforced: use --tls-dir \
+         with --security enforce, listen on 127.0.0.1, or use --insecure in a private network"
     )))
 }
 
@@ -615,5 +622,16 @@ mod tests {
         assert_eq!(with("DURAMEN_ID", "").unwrap().id, None, "empty variables are ignored");
         let seeds = with("DURAMEN_SEED", "a:1, b:2").unwrap().seed;
         assert_eq!(seeds, Some(vec!["a:1".into(), "b:2".into()]));
+    }
+
+    #[test]
+    fn only_enforced_security_replaces_insecure() {
+        let with = |text: &str| {
+            let file = Layer::from_toml(&format!("listen = 'a:1'\ntls_dir = 'b'\n{text}"));
+            minimal().or(file.unwrap())
+        };
+        assert_eq!(ServerConfig::new(with("")).unwrap().security.mode, Mode::Enforce);
+        assert!(wrong(with("security = 'permissive'")).contains("--insecure"));
+        assert!(wrong(with("security = 'off'")).contains("--insecure"));
     }
 }

@@ -1,27 +1,55 @@
 //! The HTTP listener of a node: metrics and health checks.
 
+use std::cmp::Reverse;
 use std::convert::Infallible;
 use std::future::Future;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_env::{Connection, Env, Listener};
-use http::header::CONTENT_TYPE;
+use duramen_broker::{Broker, BrokerError, Operation, Resource};
+use duramen_env::{Connection, Env, Listener, TaskHandle};
+use duramen_net::Remote;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::sync::Semaphore;
 
 use crate::limits;
 
 /// Delay after a failed accept, which may be caused by a lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-const INDEX: &str = "/metrics\n/health/live\n/health/ready\n";
+const ROUTES: [(&str, Page); 4] = [
+    ("/", Page::Index),
+    ("/metrics", Page::Metrics),
+    ("/health/live", Page::Live),
+    ("/health/ready", Page::Ready),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Page {
+    Index,
+    Metrics,
+    Live,
+    Ready,
+}
+
+impl Page {
+    fn at(path: &str) -> Option<Self> {
+        ROUTES.iter().find(|(known, _)| *known == path).map(|(_, page)| *page)
+    }
+
+    /// Whether the page needs no identity. All others need Describe on the cluster.
+    const fn is_open(self) -> bool {
+        matches!(self, Self::Live | Self::Ready)
+    }
+}
 
 /// Returns an error with the reason if the node is not ready.
 pub(super) type Ready = dyn Fn() -> Result<(), String> + Send + Sync;
@@ -32,77 +60,142 @@ pub(super) struct Pages {
     pub(super) ready: Box<Ready>,
 }
 
+/// An open connection. Dropping it closes the connection.
+struct Place {
+    address: IpAddr,
+    /// Whether the last request had the permission for all pages.
+    is_trusted: Arc<AtomicBool>,
+    task: TaskHandle<()>,
+}
+
 /// Serves until `shutdown` completes. Open connections end with the process.
 pub(super) async fn serve(
     env: Env,
     listener: Arc<dyn Listener>,
+    broker: Arc<Broker>,
     pages: Arc<Pages>,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let places = Arc::new(Semaphore::new(limits::HTTP_CONNECTIONS));
+    let mut places = Vec::new();
     tokio::pin!(shutdown);
     loop {
         let accepted = tokio::select! {
-            () = &mut shutdown => return,
-            accepted = accept(&listener, &places) => accepted,
+            () = &mut shutdown => break,
+            accepted = listener.accept() => accepted,
         };
-        let Some((connection, place)) = accepted else {
-            tokio::time::sleep(ACCEPT_RETRY).await;
-            continue;
-        };
-        let pages = Arc::clone(&pages);
-        env.tasks.connection("http-connection", async move {
-            converse(connection, pages).await;
-            drop(place);
-        });
-    }
-}
-
-/// Waits for a free connection slot and accepts the next connection. Returns `None` if that fails.
-async fn accept(
-    listener: &Arc<dyn Listener>,
-    places: &Arc<Semaphore>,
-) -> Option<(Connection, tokio::sync::OwnedSemaphorePermit)> {
-    let place = Arc::clone(places).acquire_owned().await.ok()?;
-    match listener.accept().await {
-        Ok((connection, _)) => Some((connection, place)),
-        Err(error) => {
-            tracing::warn!(%error, "could not accept an HTTP connection");
-            None
+        match accepted {
+            Ok((connection, peer)) => {
+                make_room(&mut places);
+                let (broker, pages, is_trusted) =
+                    (Arc::clone(&broker), Arc::clone(&pages), Arc::default());
+                let session = Session { broker, pages, is_trusted: Arc::clone(&is_trusted) };
+                let task = env.tasks.request("http-connection", session.serve(connection, peer));
+                places.push(Place { address: peer.ip(), is_trusted, task });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "could not accept an HTTP connection");
+                tokio::time::sleep(ACCEPT_RETRY).await;
+            }
         }
     }
+    places.into_iter().for_each(|place| place.task.detach());
 }
 
-async fn converse(connection: Connection, pages: Arc<Pages>) {
-    let service = service_fn(move |request: Request<Incoming>| {
-        let response = respond(&pages, request.method(), request.uri().path());
-        async move { Ok::<_, Infallible>(response) }
-    });
-    let served = hyper::server::conn::http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(limits::HTTP_HEAD_TIMEOUT)
-        .serve_connection(TokioIo::new(connection), service)
-        .await;
-    if let Err(error) = served {
-        tracing::debug!(%error, "an HTTP connection ended");
+/// If all places are taken, closes the oldest connection of the address that has the most. Trusted
+/// connections are closed last.
+fn make_room(places: &mut Vec<Place>) {
+    places.retain(|place| !place.task.is_finished());
+    let rank = |(_, place): &(usize, &Place)| {
+        let of_address = places.iter().filter(|other| other.address == place.address).count();
+        (place.is_trusted.load(Ordering::Relaxed), Reverse(of_address))
+    };
+    if places.len() >= limits::HTTP_CONNECTIONS
+        && let Some((index, _)) = places.iter().enumerate().min_by_key(rank)
+    {
+        places.remove(index);
     }
 }
 
-fn respond(pages: &Pages, method: &Method, path: &str) -> Response<Full<Bytes>> {
+/// Answers the requests of one connection.
+struct Session {
+    broker: Arc<Broker>,
+    pages: Arc<Pages>,
+    is_trusted: Arc<AtomicBool>,
+}
+
+impl Session {
+    async fn serve(self, connection: Connection, peer: SocketAddr) {
+        let Ok((connection, remote)) = self.broker.acceptor().accept(connection, peer).await else {
+            return;
+        };
+        let (session, remote) = (&self, &*remote);
+        let service = service_fn(move |request| async move {
+            Ok::<_, Infallible>(session.answer(remote, request).await)
+        });
+        let served = hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(limits::HTTP_HEAD_TIMEOUT)
+            .serve_connection(TokioIo::new(connection), service)
+            .await;
+        if let Err(error) = served {
+            tracing::debug!(%error, "an HTTP connection ended");
+        }
+    }
+
+    async fn answer(&self, remote: &Remote, request: Request<Incoming>) -> Response<Full<Bytes>> {
+        let path = request.uri().path();
+        let header = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
+        let caller = self.broker.login_with_header(remote, header).await;
+        let (operation, cluster) = (Operation::Describe, Resource::Cluster);
+        let is_trusted = caller.as_ref().is_ok_and(|it| self.broker.allows(it, operation, cluster));
+        self.is_trusted.store(is_trusted, Ordering::Relaxed);
+        if !Page::at(path).is_some_and(Page::is_open)
+            && let Err(error) = caller.and_then(|it| self.broker.authorize(&it, operation, cluster))
+        {
+            return refusal(&error);
+        }
+        respond(&self.pages, request.method(), path, is_trusted)
+    }
+}
+
+fn refusal(error: &BrokerError) -> Response<Full<Bytes>> {
+    let status = match error {
+        BrokerError::Unauthenticated { .. } => StatusCode::UNAUTHORIZED,
+        BrokerError::Denied { .. } => StatusCode::FORBIDDEN,
+        BrokerError::TooManyConnections { .. } => StatusCode::TOO_MANY_REQUESTS,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    };
+    let mut response = text(status, format!("{error}\n"));
+    if status == StatusCode::UNAUTHORIZED {
+        for scheme in [r#"Basic realm="duramen""#, r#"Bearer realm="duramen""#] {
+            response.headers_mut().append(WWW_AUTHENTICATE, HeaderValue::from_static(scheme));
+        }
+    }
+    response
+}
+
+fn index() -> String {
+    let others = ROUTES.iter().filter(|(_, page)| *page != Page::Index);
+    others.flat_map(|(path, _)| [*path, "\n"]).collect()
+}
+
+fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Response<Full<Bytes>> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".into());
     }
-    match path {
-        "/" => text(StatusCode::OK, INDEX.into()),
-        "/metrics" => text(StatusCode::OK, pages.metrics.render()),
-        "/health/live" => text(StatusCode::OK, "live\n".into()),
-        "/health/ready" => match (pages.ready)() {
+    match Page::at(path) {
+        Some(Page::Index) => text(StatusCode::OK, index()),
+        Some(Page::Metrics) => text(StatusCode::OK, pages.metrics.render()),
+        Some(Page::Live) => text(StatusCode::OK, "live\n".into()),
+        Some(Page::Ready) => match (pages.ready)() {
             Ok(()) => text(StatusCode::OK, "ready\n".into()),
+            Err(_) if !is_trusted => text(StatusCode::SERVICE_UNAVAILABLE, "not ready\n".into()),
             Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
         },
-        _ => {
-            text(StatusCode::NOT_FOUND, format!("there is no page {path}; the pages are\n{INDEX}"))
-        }
+        None => text(
+            StatusCode::NOT_FOUND,
+            format!("there is no page {path}; the pages are\n{}", index()),
+        ),
     }
 }
 
@@ -128,7 +221,7 @@ mod tests {
     }
 
     async fn get(pages: &Pages, path: &str) -> (u16, String) {
-        let response = respond(pages, &Method::GET, path);
+        let response = respond(pages, &Method::GET, path, true);
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.unwrap().to_bytes();
         (status, String::from_utf8(body.to_vec()).unwrap())
@@ -152,7 +245,31 @@ mod tests {
     async fn other_paths_and_methods_are_rejected() {
         let pages = pages(Ok(()));
         assert_eq!(get(&pages, "/nowhere").await.0, 404);
-        let post = respond(&pages, &Method::POST, "/metrics");
+        let post = respond(&pages, &Method::POST, "/metrics", true);
         assert_eq!(post.status(), StatusCode::METHOD_NOT_ALLOWED);
+    }
+
+    #[tokio::test]
+    async fn reason_is_hidden_from_callers_without_permission() {
+        let response =
+            respond(&pages(Err("no leader".into())), &Method::GET, "/health/ready", false);
+        assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "not ready\n");
+    }
+
+    #[tokio::test]
+    async fn flood_of_connections_displaces_only_its_own() {
+        let (tasks, mut places) = (Env::real().tasks, Vec::new());
+        for (host, is_trusted) in [(1, false), (2, true)].into_iter().chain([(2, false); 200]) {
+            make_room(&mut places);
+            places.push(Place {
+                address: [10, 0, 0, host].into(),
+                is_trusted: Arc::new(is_trusted.into()),
+                task: tasks.request("test", std::future::pending()),
+            });
+        }
+        assert_eq!(places.len(), limits::HTTP_CONNECTIONS);
+        assert_eq!(places[0].address, IpAddr::from([10, 0, 0, 1]));
+        assert!(places[1].is_trusted.load(Ordering::Relaxed));
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, CallFaults, StartOptions};
+use duramen_broker::{Broker, CallFaults, SecurityOptions, StartOptions};
 use duramen_env::{Env, Listener, RealNet, TaskHandle};
 use duramen_kafka::KafkaOptions;
 use duramen_types::{FeatureLevel, NodeId};
@@ -21,6 +21,7 @@ use super::config::ServerConfig;
 use super::faults::{Faults, Orders};
 use super::http::{self, Pages};
 use super::panics;
+use super::security::Security;
 use crate::context::Context;
 use crate::error::{CliError, full_text};
 use crate::limits;
@@ -50,6 +51,7 @@ fn announce(config: &ServerConfig) {
         peer_listen = config.peer_listen,
         http_listen = config.http_listen,
         kafka_listen = config.kafka_listen,
+        security = ?config.security.mode,
         version = env!("CARGO_PKG_VERSION"),
         "the node is starting"
     );
@@ -61,10 +63,11 @@ pub(super) async fn run(
     context: Context,
     stdin: Stdin,
 ) -> Result<(), CliError> {
-    let mut env = context.env;
+    let mut env = context.env.clone();
     if let Some(source) = config.source() {
         env.net = Arc::new(RealNet::from_source(source));
     }
+    let security = Security::open(&config, &mut env).await?;
     let faults = match stdin {
         Stdin::Faults { seed } => Some(Faults::new(seed, &mut env)),
         Stdin::Life | Stdin::Unused => None,
@@ -74,15 +77,10 @@ pub(super) async fn run(
     panics::install();
     let grpc = listen(&env, "listen", &config.listen).await?;
     let peers = listen(&env, "peer-listen", &config.peer_listen).await?;
-    let web = match &config.http_listen {
-        Some(address) => Some(listen(&env, "http-listen", address).await?),
-        None => None,
-    };
-    let kafka = match &config.kafka_listen {
-        Some(address) => Some(listen(&env, "kafka-listen", address).await?),
-        None => None,
-    };
-    let broker = open(&env, &config).await?;
+    let web = listen_if_set(&env, "http-listen", config.http_listen.as_deref()).await?;
+    let kafka = listen_if_set(&env, "kafka-listen", config.kafka_listen.as_deref()).await?;
+    let broker = open(&env, &config, security.options(&config)).await?;
+    let securing = security.start(&config, &context.env, &broker);
     let (ending, ended) = watch::channel(false);
     let shutdown = || wait_for_shutdown(ended.clone());
     let call_faults = faults.as_ref().map(Faults::of_calls);
@@ -92,7 +90,7 @@ pub(super) async fn run(
         let node = Arc::clone(&broker);
         let ready = Box::new(move || node.ready());
         let pages = Arc::new(Pages { metrics: metrics.clone(), ready });
-        let serving = http::serve(env.clone(), listener, pages, shutdown());
+        let serving = http::serve(env.clone(), listener, Arc::clone(&broker), pages, shutdown());
         env.tasks.critical("http-listener", serving)
     });
     let kafka = kafka.map(|listener| {
@@ -125,7 +123,7 @@ pub(super) async fn run(
     if let Some(kafka) = kafka {
         drop(tokio::time::timeout_at(deadline, kafka.join()).await);
     }
-    drop((web, upkeep, reporting));
+    drop((web, upkeep, reporting, securing));
     tracing::info!("the node has ended");
     outcome.map_err(|error| CliError::Failed(full_text(&error)))
 }
@@ -196,7 +194,11 @@ async fn wait_for_shutdown(mut ended: watch::Receiver<bool>) {
     drop(ended.wait_for(|ended| *ended).await);
 }
 
-async fn open(env: &Env, config: &ServerConfig) -> Result<Arc<Broker>, CliError> {
+async fn open(
+    env: &Env,
+    config: &ServerConfig,
+    security: SecurityOptions,
+) -> Result<Arc<Broker>, CliError> {
     let files_max = duramen_env::open_files_max();
     let options = StartOptions {
         node: NodeId::new(config.id),
@@ -216,6 +218,7 @@ async fn open(env: &Env, config: &ServerConfig) -> Result<Arc<Broker>, CliError>
         snapshot_entries: None,
         group_shards: None,
         group_assignor: config.group_assignor,
+        security,
     };
     let opening = env.clone();
     let opened = env.tasks.blocking("broker-open", move || Broker::open(&opening, options)).await;
@@ -233,6 +236,15 @@ async fn listen(
     let bound: Option<SocketAddr> = listener.local_addr().ok();
     tracing::debug!(flag, ?bound, "listening");
     Ok(Arc::from(listener))
+}
+
+async fn listen_if_set(
+    env: &Env,
+    flag: &'static str,
+    address: Option<&str>,
+) -> Result<Option<Arc<dyn Listener>>, CliError> {
+    let Some(address) = address else { return Ok(None) };
+    listen(env, flag, address).await.map(Some)
 }
 
 /// Starts collecting metrics.

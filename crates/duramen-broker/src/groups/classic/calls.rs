@@ -41,9 +41,13 @@ impl Broker {
         &self,
         caller: &Caller,
         group: &GroupName,
-        join: JoinCall,
+        mut join: JoinCall,
     ) -> Result<Joined, BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Join, group).await?;
+        let Led { shard, term, local } = self.group_led(caller, Operation::Read, group).await?;
+        // Clients expect no error about topics here. The coordinator must not assign hidden ones.
+        for protocol in &mut join.protocols {
+            protocol.topics.retain(|name| local.is_topic_visible(caller, name));
+        }
         let (again, bytes) = (join.clone(), join.bytes());
         let start = |rebalance: &mut duramen_group::classic::Rebalance, now, call| {
             rebalance.join(now, JoinCall { call, ..join })
@@ -72,7 +76,7 @@ impl Broker {
         group: &GroupName,
         sync: SyncCall,
     ) -> Result<Synced, BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Join, group).await?;
+        let Led { shard, term, .. } = self.group_led(caller, Operation::Read, group).await?;
         let (again, bytes) = (sync.clone(), sync.bytes());
         let start = |rebalance: &mut duramen_group::classic::Rebalance, now, call| {
             rebalance.sync(now, SyncCall { call, ..sync })
@@ -98,7 +102,7 @@ impl Broker {
         (member, instance): (&MemberId, Option<&InstanceId>),
         generation: i32,
     ) -> Result<(), BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Join, group).await?;
+        let Led { shard, term, .. } = self.group_led(caller, Operation::Read, group).await?;
         let heard = shard.extend_classic_session(term, group, |rebalance, now| {
             rebalance.heartbeat(now, (member, instance), generation)
         });
@@ -121,7 +125,7 @@ impl Broker {
         group: &GroupName,
         members: &[(Option<MemberId>, Option<InstanceId>)],
     ) -> Result<Vec<Result<(), ClassicError>>, BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Join, group).await?;
+        let Led { shard, term, .. } = self.group_led(caller, Operation::Read, group).await?;
         let left = shard.change_classic(term, group, |rebalance, now| {
             let mut left = Vec::with_capacity(members.len());
             for (member, instance) in members {
@@ -149,7 +153,12 @@ impl Broker {
         sender: (Option<&MemberId>, Option<&InstanceId>, i32),
         offsets: Vec<OffsetCommit>,
     ) -> Result<Vec<(TopicPartition, Refusal)>, BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Commit, group).await?;
+        let Led { shard, term, local } = self.group_led(caller, Operation::Read, group).await?;
+        local.authorize_topics(
+            caller,
+            Operation::Read,
+            offsets.iter().map(|it| it.partition.topic),
+        )?;
         let committer = shard.committer(term, group, sender)?;
         match shard.propose(term, group, Action::Commit { committer, offsets }).await? {
             Outcome::Committed { refused } => Ok(refused),
@@ -168,7 +177,8 @@ impl Broker {
         sender: (Option<&MemberId>, Option<&InstanceId>, i32),
         partitions: Vec<TopicPartition>,
     ) -> Result<(), BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Commit, group).await?;
+        let Led { shard, term, local } = self.group_led(caller, Operation::Read, group).await?;
+        local.authorize_topics(caller, Operation::Read, partitions.iter().map(|it| it.topic))?;
         let committer = shard.committer(term, group, sender)?;
         match shard.propose(term, group, Action::ClearOffsets { committer, partitions }).await {
             Ok(_) | Err(BrokerError::Group(Refusal::UnknownGroup)) => Ok(()),
@@ -187,20 +197,24 @@ impl Broker {
         group: &GroupName,
         partitions: Option<&BTreeSet<TopicPartition>>,
     ) -> Result<Vec<(TopicPartition, CommittedOffset)>, BrokerError> {
-        let Led { shard, .. } = self.group_led(caller, Operation::Describe, group).await?;
-        if let Some(partitions) = partitions {
+        let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
+        let mut offsets: Vec<_> = if let Some(partitions) = partitions {
             let state = shard.state();
             let found = state.group(group);
             let offset = |id: &TopicPartition| Some((*id, found?.committed(*id)?.clone()));
-            return Ok(partitions.iter().filter_map(offset).collect());
-        }
-        let all = shard.inspect(group, |group, _, _| {
-            group.offsets().map(|(id, committed)| (id, committed.clone())).collect()
-        });
-        match all.await {
-            Err(BrokerError::Group(Refusal::UnknownGroup)) => Ok(Vec::new()),
-            all => all,
-        }
+            partitions.iter().filter_map(offset).collect()
+        } else {
+            let all = shard.inspect(group, |group, _, _| {
+                group.offsets().map(|(id, committed)| (id, committed.clone())).collect()
+            });
+            match all.await {
+                Err(BrokerError::Group(Refusal::UnknownGroup)) => Vec::new(),
+                all => all?,
+            }
+        };
+        let hidden = local.hidden_topics(caller, offsets.iter().map(|(id, _)| id.topic));
+        offsets.retain(|(id, _)| !hidden.contains(&id.topic));
+        Ok(offsets)
     }
 
     /// Describes a group of any protocol in the terms of the classic one.
@@ -212,7 +226,7 @@ impl Broker {
         caller: &Caller,
         group: &GroupName,
     ) -> Result<ClassicDescription, BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Describe, group).await?;
+        let Led { shard, term, local } = self.group_led(caller, Operation::Describe, group).await?;
         let active = shard.with_lead(term, |_, lead| {
             lead.classic.find(group).map(|rebalance| ClassicDescription {
                 phase: rebalance.phase(),
@@ -221,10 +235,16 @@ impl Broker {
                 members: rebalance.describe_members(),
             })
         });
-        match active.ok_or(BrokerError::NoLeader)? {
-            Some(described) => Ok(described),
-            None => shard.inspect(group, |group, _, _| describe(group)).await,
+        let mut described = match active.ok_or(BrokerError::NoLeader)? {
+            Some(described) => described,
+            None => shard.inspect(group, |group, _, _| describe(group)).await?,
+        };
+        for member in described.members.values_mut() {
+            let hidden = local.hidden_topics(caller, member.partitions.iter().map(|it| it.topic));
+            member.partitions.retain(|it| !hidden.contains(&it.topic));
+            member.topics.retain(|name| local.is_topic_visible(caller, name));
         }
+        Ok(described)
     }
 }
 

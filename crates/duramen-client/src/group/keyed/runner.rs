@@ -46,7 +46,7 @@ pub(super) struct Runner {
 
 #[derive(Default)]
 struct Partition {
-    /// Has an entry for each key with a ready, running or delayed record: the key's later records.
+    /// The later records of each key that has a ready, running or delayed record.
     waiting: BTreeMap<Bytes, VecDeque<Job>>,
     last_started: Option<Offset>,
     /// When the revocation or the shutdown was noticed.
@@ -179,7 +179,7 @@ impl Runner {
         })));
     }
 
-    /// Waits until a handler or a delay has ended, and handles that. Cancel safe.
+    /// Waits until a handler or a retry delay ends, and updates its job. Cancel safe.
     pub(super) async fn advance(&mut self) {
         tokio::select! {
             biased;

@@ -65,6 +65,31 @@ async fn missing_coordinator_is_reported_only_after_the_time_of_an_election() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn partition_that_is_granted_during_a_long_outage_is_read_afterwards() {
+    let fake = Fake::in_memory(3, 1).await;
+    fake.store(0, &["first"], Compression::None);
+    fake.with_group(|group| group.grants.push_back(vec![0]));
+    let outage = 3 * fake.options().request_timeout;
+    // There is no such node.
+    fake.move_leader(0, 9);
+    let mut consumer = consumer(&fake, GroupOptions::default()).await;
+    assert!(is_quiet(&mut consumer, outage).await, "the partition has no leader");
+    let topics = std::mem::take(&mut fake.lock().topics);
+    assert!(is_quiet(&mut consumer, outage).await, "the nodes do not know the topic");
+    fake.lock().topics = topics;
+    fake.move_leader(0, 1);
+    assert_eq!(take(&mut consumer, 1).await, [(0, 0)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_lookup_of_the_first_position_is_reported() {
+    let fake = fake(1, &[5]).await;
+    let mut consumer = consumer(&fake, GroupOptions::default()).await;
+    let next = tokio::time::timeout(3 * fake.options().request_timeout, consumer.next()).await;
+    assert_eq!(next.unwrap().unwrap().unwrap_err().code(), Some(ErrorCode::UnknownPartition));
+}
+
+#[tokio::test(start_paused = true)]
 async fn commit_is_retried_when_its_response_is_lost() {
     let fake = fake(1, &[0]).await;
     let mut consumer = consumer(&fake, GroupOptions::default().manual_commits()).await;

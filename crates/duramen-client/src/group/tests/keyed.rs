@@ -121,3 +121,13 @@ async fn handlers_of_a_lost_partition_are_cancelled() {
     };
     assert_eq!(run(consumer(&fake, GroupOptions::default()).await, expire).await, [(0, 0)]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiting_records_are_limited_by_their_size() {
+    // Each record has one byte.
+    let fake = with_keys(&["HHaHb", "cccccc"]).await;
+    let options = GroupOptions { buffer_bytes: 4, ..GroupOptions::default() };
+    let handled = run(consumer(&fake, options).await, sleep(seconds(20))).await;
+    assert_eq!(offsets(&handled, 0), [2]);
+    assert_eq!(committed(&fake, 1), 6);
+}

@@ -106,6 +106,7 @@ async fn find_offsets(
         found.retain(|(it, _)| only.contains(&(&*it.topic, it.id.partition.get().cast_signed())));
     }
     let mut names = broker.topic_names(found.iter().map(|(source, _)| source.id.topic));
+    names.retain(|_, name| context.is_topic_visible(name));
     let topics = by_topic(found.into_iter().map(|(source, summary)| (source.id, summary)), offsets);
     let topic = |(topic_id, partitions)| {
         Some(ShareOffsetsTopic { topic_name: names.remove(&topic_id)?, topic_id, partitions })

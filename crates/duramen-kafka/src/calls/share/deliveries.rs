@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, OutputTopic, Receipt, ReceiveRequest, Received};
 use duramen_env::panics::lock;
 use duramen_group::GroupName;
@@ -18,9 +19,9 @@ use super::{by_topic, member_key};
 use crate::context::Context;
 use crate::error::{code, describe};
 use crate::format::{Records, RequestHeader};
-use crate::limits;
 use crate::messages::*;
 use crate::share::{Acknowledgement, MemberKey, acquired_ranges, build_batches};
+use crate::{limits, throttle};
 
 /// Special values of the epoch in a request.
 const OPENS: i32 = 0;
@@ -47,6 +48,7 @@ async fn try_fetch(
     request: ShareFetchRequest,
 ) -> Result<ShareFetchResponse, i16> {
     let key = member_key(request.group_id.as_deref(), request.member_id.as_deref())?;
+    authorize(context, &key.0)?;
     let (epoch, listed) = (request.share_session_epoch, listed(request.topics)?);
     let forgotten = forgotten(&request.forgotten_topics_data)?;
     if epoch == OPENS && listed.values().any(|batches| !batches.is_empty()) {
@@ -55,8 +57,10 @@ async fn try_fetch(
     let partitions = {
         let mut sessions = lock(&context.share.sessions);
         match epoch {
-            OPENS => sessions.open(&key, context.connection)?,
-            _ => sessions.advance(&key, (epoch != CLOSES).then_some(epoch))?,
+            OPENS => sessions.open(&key, context.caller.name(), context.connection)?,
+            _ => {
+                sessions.advance(&key, context.caller.name(), (epoch != CLOSES).then_some(epoch))?
+            }
         }
         sessions.update_partitions(&key, listed.keys().copied(), &forgotten)?
     };
@@ -64,7 +68,11 @@ async fn try_fetch(
     let codes = session.acknowledge(listed, epoch).await;
     let mut results: BTreeMap<_, _> = codes.keys().map(|id| (*id, Default::default())).collect();
     // Clients request no records if they only acknowledge, or only change the partitions.
-    if epoch != CLOSES && !request.is_renew_ack && request.max_records > 0 {
+    if epoch != CLOSES
+        && !request.is_renew_ack
+        && request.max_records > 0
+        && throttle::may_fetch(context)
+    {
         // The limit is never exceeded, which satisfies both acquire modes (KIP-1206).
         let take = Take {
             worker: session.key.1.as_str().to_owned(),
@@ -101,8 +109,13 @@ async fn try_acknowledge(
     request: ShareAcknowledgeRequest,
 ) -> Result<ShareAcknowledgeResponse, i16> {
     let key = member_key(request.group_id.as_deref(), request.member_id.as_deref())?;
+    authorize(context, &key.0)?;
     let (epoch, listed) = (request.share_session_epoch, listed(request.topics)?);
-    lock(&context.share.sessions).advance(&key, (epoch != CLOSES).then_some(epoch))?;
+    lock(&context.share.sessions).advance(
+        &key,
+        context.caller.name(),
+        (epoch != CLOSES).then_some(epoch),
+    )?;
     let session = SessionCall::new(context, key);
     let codes = session.acknowledge(listed, epoch).await;
     let partition = |partition_index, error_code| AcknowledgedPartition {
@@ -115,6 +128,15 @@ async fn try_acknowledge(
         acquisition_lock_timeout_ms: session.lease_ms(),
         responses: by_topic(codes, partition).map(topic).collect(),
         ..Default::default()
+    })
+}
+
+/// Authorizes the use of a session. After a temporary error, the client opens a new one.
+fn authorize(context: &Context, group: &GroupName) -> Result<(), i16> {
+    context.authorize(Operation::Read, Resource::Queue(group.as_str())).map_err(|error| match error
+    {
+        BrokerError::Denied { .. } => code::GROUP_AUTHORIZATION_FAILED,
+        _ => code::SHARE_SESSION_NOT_FOUND,
     })
 }
 
@@ -251,6 +273,7 @@ impl<'a> SessionCall<'a> {
             return_messages(self.context, &self.key.0, &receipts, &Outcome::Release).await;
             return None;
         }
+        throttle::count_fetched(self.context, batches.len());
         let fetched = ShareFetchedPartition {
             acquired_records: acquired_ranges(deliveries),
             records: Records::charged(vec![batches], Some(received.charge.into())),

@@ -1,5 +1,6 @@
 //! `ShareGroupHeartbeat` and `ShareGroupDescribe`.
 
+use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, QueueEdit};
 use duramen_env::panics::lock;
 use duramen_group::{GroupName, MemberId};
@@ -9,9 +10,9 @@ use tokio::time::Instant;
 
 use super::{coordinated, create_or_alter, failure};
 use crate::calls::members::client_name;
-use crate::calls::{GROUP_OPERATIONS, distinct, operations};
+use crate::calls::{distinct, operations};
 use crate::context::Context;
-use crate::error::{Failure, code};
+use crate::error::{Failure, code, invalid};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
@@ -52,7 +53,7 @@ async fn update_member(
     header: &RequestHeader,
     request: ShareGroupHeartbeatRequest,
 ) -> Result<(i32, Option<OwnedTopics>), Failure> {
-    let invalid = |reason: &str| (code::INVALID_REQUEST, reason.to_owned());
+    context.authorize(Operation::Read, Resource::Queue(&request.group_id)).map_err(failure)?;
     let id = MemberId::new(&request.member_id);
     let id = id.ok_or_else(|| invalid("the member's id is invalid"))?;
     let key = (coordinated(context, &request.group_id).await?, id);
@@ -153,7 +154,6 @@ pub(crate) async fn describe(
     _: &RequestHeader,
     request: ShareGroupDescribeRequest,
 ) -> ShareGroupDescribeResponse {
-    let authorized_operations = operations(request.include_authorized_operations, GROUP_OPERATIONS);
     let (mut groups, mut room) = (Vec::new(), limits::SHARE_DESCRIBED_PARTITIONS_MAX);
     for group_id in distinct(request.group_ids, String::clone) {
         let found = describe_group(context, &group_id, &mut room).await;
@@ -162,6 +162,8 @@ pub(crate) async fn describe(
             error_message: Some(reason),
             ..Default::default()
         });
+        let authorized_operations =
+            operations(context, request.include_authorized_operations, Resource::Queue(&group_id));
         groups.push(DescribedShareGroup { group_id, authorized_operations, ..found });
     }
     ShareGroupDescribeResponse { groups, ..Default::default() }
@@ -177,7 +179,8 @@ async fn describe_group(
     let Some(queue) = context.broker.known_queue(&context.caller(), name).map_err(failure)? else {
         return Err((code::GROUP_ID_NOT_FOUND, "the share group does not exist".to_owned()));
     };
-    let names = context.broker.topic_names(queue.topics.keys().copied());
+    let mut names = context.broker.topic_names(queue.topics.keys().copied());
+    names.retain(|_, name| context.is_topic_visible(name));
     let mut topic = |&(topic_id, count): &(TopicId, usize)| {
         *room = room.checked_sub(count)?;
         let topic_name = names.get(&topic_id)?.clone();
@@ -189,7 +192,12 @@ async fn describe_group(
         member_epoch: member.epoch,
         client_id: member.client.clone(),
         client_host: format!("/{}", member.host),
-        subscribed_topic_names: member.subscribed.clone(),
+        subscribed_topic_names: member
+            .subscribed
+            .iter()
+            .filter(|it| context.is_topic_visible(it))
+            .cloned()
+            .collect(),
         assignment: NamedTopics {
             topic_partitions: member.assigned.iter().filter_map(&mut topic).collect(),
         },

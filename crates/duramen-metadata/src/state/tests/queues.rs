@@ -15,7 +15,7 @@ fn change(topics: &[(u8, u32)]) -> QueueChange {
 }
 
 /// Applies a command. The command, its outcome and the new state must survive their encoding.
-fn apply(log: &mut Log, command: Command) -> Outcome {
+pub(super) fn apply(log: &mut Log, command: Command) -> Outcome {
     assert_eq!(Command::decode(&command.encode()).unwrap(), command);
     let outcome = log.apply(command);
     assert_eq!(Outcome::decode(&outcome.encode()).unwrap(), outcome);

@@ -84,7 +84,7 @@ pub(super) async fn run(
         written: Vec::new(),
     };
     if !args.follow {
-        signals.interruptible(Box::pin(reader.ends.of_topics(&reader.admin, &args.topics))).await?;
+        signals.interruptible(reader.ends.of_topics(&reader.admin, &args.topics)).await?;
     }
     let mut consumer = tokio::select! {
         () = signals.next() => return Ok(()),

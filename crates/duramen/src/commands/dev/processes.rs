@@ -164,6 +164,8 @@ async fn hear(node: u64, stdout: ChildStdout, say: mpsc::Sender<(u64, Report)>) 
                     return;
                 }
             }
+            // A secured node also prints its setup token, which must not be logged.
+            Err(_) if !line.starts_with('{') => {}
             Err(error) => tracing::warn!(node, %error, line, "invalid report"),
         }
     }

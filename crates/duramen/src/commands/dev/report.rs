@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::faults::FaultEvent;
 use crate::faults::Kind;
-use crate::nodes::{ClusterPlan, NodePlan};
+use crate::nodes::{ClusterPlan, NodePlan, SecureFiles};
 use crate::{limits, output};
 
 /// Prints the events.
@@ -19,6 +19,8 @@ pub(super) struct Reporter {
     pub(super) json: bool,
     /// Whether the data is kept after the end.
     pub(super) is_kept: bool,
+    /// `http` or `https`.
+    pub(super) scheme: &'static str,
 }
 
 impl Reporter {
@@ -32,8 +34,9 @@ impl Reporter {
                 "pid": pid, "dir": dir,
             }));
         } else {
+            let url = format!("{}://{http}", self.scheme);
             line(&format!(
-                "node {id}  clients {grpc}  Kafka clients {kafka}  http://{http}  pid {pid}  {dir}"
+                "node {id}  clients {grpc}  Kafka clients {kafka}  {url}  pid {pid}  {dir}"
             ));
         }
     }
@@ -94,7 +97,12 @@ impl Reporter {
     /// The cluster is ready.
     pub(super) fn ready(&self, plan: &ClusterPlan) {
         if self.json {
-            return event(json!({ "event": "ready" }));
+            let Some(files) = &plan.secure else { return event(json!({ "event": "ready" })) };
+            return event(json!({
+                "event": "ready", "ca": files.ca.to_string_lossy(), "user": SecureFiles::USER,
+                "password_file": files.password.to_string_lossy(),
+                "token_file": files.token.to_string_lossy(),
+            }));
         }
         let replicas = plan.nodes.len().min(3);
         let servers = plan.servers();
@@ -102,12 +110,18 @@ impl Reporter {
         if servers.first().is_none_or(|server| server != limits::DEFAULT_SERVER) {
             line(&format!("  export DURAMEN_SERVERS={}", servers.join(",")));
         }
+        if let Some(files) = &plan.secure {
+            line(&format!("  {}", files.exports()));
+        }
         line(&format!("  duramen topic create first --partitions 6 --replicas {replicas}"));
         line("  seq 100 | duramen produce first");
         line("  duramen consume first --print-partition --print-offset");
         line("  duramen cluster describe");
         let kafka = plan.kafka_servers().join(",");
         line(&format!("\nKafka clients: bootstrap.servers={kafka}"));
+        if let (Some(files), Some(node)) = (&plan.secure, plan.nodes.first()) {
+            line(&format!("\n{}", files.examples(node)));
+        }
         let data = if self.is_kept { "is kept" } else { "is removed" };
         line(&format!("\nCtrl-C stops all nodes; their data {data}."));
     }

@@ -52,9 +52,8 @@ pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliE
     let client = args.client.connect(context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let options = args.options(context);
-    let mut job = signals
-        .interruptible(Box::pin(client.replay(&args.group, &args.id, &args.topic, options)))
-        .await?;
+    let mut job =
+        signals.interruptible(client.replay(&args.group, &args.id, &args.topic, options)).await?;
     let shadow = job.group().to_owned();
     let outcome = pump(&mut job, &renderer, &mut signals).await;
     if matches!(outcome, Err(CliError::OutputClosed)) {

@@ -20,6 +20,7 @@ use super::message::{id_text, preview};
 use crate::connect::connect;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::login::IDENTITY_ENVIRONMENT;
 use crate::signals::{self, Signals};
 use crate::{limits, output};
 
@@ -210,6 +211,9 @@ impl Handler {
             .env("DURAMEN_PARTITION", message.partition.to_string())
             .env("DURAMEN_OFFSET", message.offset.to_string())
             .env("DURAMEN_ATTEMPT", message.attempt.to_string());
+        for variable in IDENTITY_ENVIRONMENT {
+            command.env_remove(variable);
+        }
         match message.key.as_deref().and_then(key_variable) {
             Some(key) => command.env("DURAMEN_KEY", key),
             None => command.env_remove("DURAMEN_KEY"),

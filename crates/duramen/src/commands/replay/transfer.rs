@@ -70,7 +70,7 @@ impl Transfer {
             }
             _ => CliError::file("lock", &lock_path)(error),
         })?;
-        let (mut state, resumed) = signals.interruptible(Box::pin(self.state())).await?;
+        let (mut state, resumed) = signals.interruptible(self.state()).await?;
         let mut counts = Counts::default();
         let start = self.context.env.clock.monotonic();
         // The nodes may refuse the sequence of a resumed run: a request of the interrupted run

@@ -1,0 +1,134 @@
+//! What a node remembers of logins: verified passwords, and the connections of each user.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex};
+
+use duramen_auth::limits::USERS_MAX;
+use duramen_auth::{Digest, Secret, jwt, scram};
+use duramen_env::panics::lock;
+use duramen_env::{Env, Random};
+
+use crate::compute::ComputeSlots;
+
+type Counts = Arc<Mutex<BTreeMap<String, usize>>>;
+
+#[derive(Debug)]
+pub(crate) struct Logins {
+    pub(crate) token_verifier: Mutex<Option<Arc<jwt::Verifier>>>,
+    /// Keyed hashes of verified passwords, by the fingerprints of their verifiers. They make it
+    /// cheap for thousands of clients to reconnect.
+    verified: Mutex<BTreeMap<u64, Digest>>,
+    /// The key of those hashes. It exists only in this process.
+    key: Digest,
+    /// One slot, so that guessed passwords use at most one core.
+    pub(crate) hashing: ComputeSlots,
+    /// Addresses take turns at the slot, so that one address cannot delay all others.
+    turns: Vec<tokio::sync::Mutex<()>>,
+    connections: Counts,
+}
+
+/// Counts as a connection of a user until it is dropped.
+#[derive(Debug)]
+pub(crate) struct UserConnection {
+    user: String,
+    counts: Counts,
+}
+
+impl Logins {
+    pub(crate) fn new(env: &Env) -> Self {
+        Self {
+            token_verifier: Mutex::default(),
+            verified: Mutex::default(),
+            key: random_digest(&*env.random),
+            hashing: ComputeSlots::new(env.tasks.clone(), 1),
+            turns: (0..=u8::MAX).map(|_| tokio::sync::Mutex::default()).collect(),
+            connections: Counts::default(),
+        }
+    }
+
+    /// Returns a hash of a credential that is of no use outside this process.
+    pub(crate) fn hash(&self, credential: &[u8]) -> Digest {
+        self.key.sign(credential)
+    }
+
+    /// Whether a password matches a verifier.
+    pub(crate) async fn matches(
+        &self,
+        from: IpAddr,
+        verifier: scram::Verifier,
+        password: &str,
+    ) -> bool {
+        let turn = self.hash(from.to_string().as_bytes()).0[0];
+        let _turn = self.turns[usize::from(turn)].lock().await;
+        // A known password waits too. Otherwise, a delay would reveal a wrong guess at no cost.
+        let slot = self.hashing.reserve().await;
+        let (fingerprint, hash) = (verifier.fingerprint(), self.hash(password.as_bytes()));
+        if lock(&self.verified).get(&fingerprint) == Some(&hash) {
+            return true;
+        }
+        let password = Secret::new(password);
+        let matches = slot.run("check-password", move || verifier.matches(password.expose())).await;
+        if matches {
+            let mut verified = lock(&self.verified);
+            if verified.len() >= USERS_MAX {
+                verified.clear();
+            }
+            verified.insert(fingerprint, hash);
+        }
+        matches
+    }
+
+    /// Counts a connection of a user. Returns `None` if the user has `most` of them; 0 is no limit.
+    pub(crate) fn connect(&self, user: &str, most: usize) -> Option<UserConnection> {
+        let mut counts = lock(&self.connections);
+        let count = counts.entry(user.to_owned()).or_default();
+        (most == 0 || *count < most).then(|| {
+            *count += 1;
+            UserConnection { user: user.to_owned(), counts: Arc::clone(&self.connections) }
+        })
+    }
+}
+
+impl Drop for UserConnection {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.counts);
+        match counts.get_mut(&self.user) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(counts.remove(&self.user)),
+        }
+    }
+}
+
+pub(crate) fn random_digest(random: &dyn Random) -> Digest {
+    let mut bytes = [0; 32];
+    random.fill(&mut bytes);
+    Digest(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn closed_connection_makes_room_for_another_one_of_its_user() {
+        let logins = Logins::new(&Env::real());
+        let mut open: Vec<_> = (0..3).filter_map(|_| logins.connect("alice", 2)).collect();
+        assert_eq!(open.len(), 2);
+        assert!(logins.connect("bob", 2).is_some());
+        open.pop();
+        assert!(logins.connect("alice", 2).is_some());
+        open.clear();
+        assert!(lock(&logins.connections).is_empty());
+    }
+
+    #[tokio::test]
+    async fn remembered_password_matches_only_its_own_verifier() {
+        let (logins, from) = (Logins::new(&Env::real()), [10, 0, 0, 1].into());
+        let verifier =
+            |password| scram::Verifier::from_password(scram::Mechanism::Sha256, password, &[1; 32]);
+        assert!(logins.matches(from, verifier("old"), "old").await);
+        assert!(!logins.matches(from, verifier("old"), "guess").await);
+        assert!(!logins.matches(from, verifier("new"), "old").await);
+    }
+}

@@ -1,0 +1,94 @@
+//! Authentication, throttling, and the administration of users, ACLs and quotas.
+
+mod admin;
+mod login;
+
+use std::time::Duration;
+
+use duramen_auth::{Mode, Operation, Proof, QuotaKind, Resource};
+use duramen_env::panics::lock;
+use duramen_net::Acceptor;
+
+pub use self::login::{Credential, ScramLogin};
+use crate::authorize::Caller;
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::metrics::THROTTLED;
+
+impl Broker {
+    /// Returns how strictly this node checks its callers.
+    #[must_use]
+    pub const fn security_mode(&self) -> Mode {
+        self.options.security.mode
+    }
+
+    /// Returns the acceptor for the connections of clients.
+    #[must_use]
+    pub const fn acceptor(&self) -> &Acceptor {
+        &self.options.security.clients
+    }
+
+    /// Whether an operation would be authorized. This is for filters, and is not audited.
+    #[must_use]
+    pub fn allows(&self, caller: &Caller, operation: Operation, resource: Resource<'_>) -> bool {
+        self.guard.allows(caller, operation, resource)
+    }
+
+    /// Whether the caller may do everything, regardless of the ACLs.
+    #[must_use]
+    pub fn is_admin(&self, caller: &Caller) -> bool {
+        self.guard.access().decide_by_role(caller.identity()).is_some_and(|it| it.is_allowed())
+    }
+
+    /// Checks that the caller has a valid identity, if this node requires one.
+    ///
+    /// # Errors
+    /// [`BrokerError::Unauthenticated`].
+    pub fn require_identity(&self, caller: &Caller) -> Result<(), BrokerError> {
+        self.guard.authenticate(caller)
+    }
+
+    /// Authorizes an operation that a listener answers itself.
+    ///
+    /// # Errors
+    /// [`BrokerError::Denied`] or [`BrokerError::Unauthenticated`], or [`BrokerError::Starting`]
+    /// while the node does not know the permissions.
+    pub fn authorize(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), BrokerError> {
+        if self.security_mode() == Mode::Enforce
+            && !matches!(caller.identity().proof, Proof::Node(_) | Proof::None)
+        {
+            self.local()?;
+        }
+        self.guard.authorize(caller, operation, resource)
+    }
+
+    /// Waits until the caller loses its identity, or a permission to read that its call uses. The
+    /// listener must then end the call. This takes at least a second, and restarts if cancelled.
+    pub async fn withdrawn(&self, caller: &Caller) -> BrokerError {
+        self.guard.withdrawn(caller).await
+    }
+
+    /// Counts usage against the caller's quota, and returns how long the listener must delay the
+    /// caller. After the delay, an amount of 0 returns the remaining one.
+    #[must_use]
+    pub fn throttle(&self, caller: &Caller, kind: QuotaKind, amount: u64) -> Duration {
+        if self.guard.is_off() || matches!(caller.identity().proof, Proof::Node(_)) {
+            return Duration::ZERO;
+        }
+        let access = self.guard.access.borrow();
+        if access.quotas().is_empty() {
+            return Duration::ZERO;
+        }
+        let (client, now) = ((caller.name(), caller.client_id()), self.env.clock.monotonic());
+        let delay = lock(&self.throttle).charge(access.quotas(), client, kind, amount, now);
+        if amount > 0 && !delay.is_zero() {
+            metrics::counter!(THROTTLED, "quota" => kind.to_string()).increment(1);
+        }
+        delay
+    }
+}

@@ -1,0 +1,156 @@
+//! The layer in front of all routes of a secured node. It identifies the caller and counts the call
+//! before the body is read. The broker then authorizes the operation.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use duramen_auth::Mode;
+use duramen_auth::QuotaKind::Requests;
+use duramen_broker::{Broker, BrokerError, Caller};
+use duramen_net::Remote;
+use futures::future::BoxFuture;
+use http::header::AUTHORIZATION;
+use http::request::Parts;
+use http::{Extensions, HeaderValue, Request, Response};
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::service::{AxumBody, AxumRouter, Routes};
+
+use crate::error::status;
+use crate::limits;
+use crate::quota::Quota;
+
+const CLIENT_ID: &str = "duramen-client-id";
+
+/// Puts the layer in front of the routes, unless security is off.
+pub(crate) fn protect(routes: Routes, broker: &Arc<Broker>) -> Routes {
+    if broker.security_mode() == Mode::Off {
+        return routes;
+    }
+    let gate = Gate { routes: routes.prepare(), broker: Arc::clone(broker) };
+    AxumRouter::new().fallback_service(gate).into()
+}
+
+/// Returns the caller of a request. It is anonymous if security is off.
+pub(crate) fn caller_of(extensions: &Extensions) -> Caller {
+    extensions.get().cloned().unwrap_or_default()
+}
+
+/// Returns the caller and the message of a request.
+pub(crate) fn split<T>(request: tonic::Request<T>) -> (Caller, T) {
+    (caller_of(request.extensions()), request.into_inner())
+}
+
+/// Runs work until its caller loses its identity or a permission.
+///
+/// The layer does this until a response starts. A stream continues it in its own task, because a
+/// response is not polled while the client does not read.
+pub(crate) async fn until_withdrawn<T>(
+    broker: &Broker,
+    caller: &Caller,
+    work: impl Future<Output = T> + Unpin,
+) -> Result<T, BrokerError> {
+    tokio::select! {
+        biased;
+        error = broker.withdrawn(caller) => Err(error),
+        done = work => Ok(done),
+    }
+}
+
+/// How the layer treats a call.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// Needs no identity.
+    Open,
+    /// Waits for records, and can be ended at any time.
+    Reading,
+    /// Keeps a session or a lease alive, or lifts a quota.
+    Urgent,
+    Other,
+}
+
+impl Kind {
+    fn of(path: &str) -> Self {
+        match path {
+            "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/Watch" => Self::Open,
+            "/duramen.v1.LogService/Fetch"
+            | "/duramen.v1.LogService/FetchStream"
+            | "/duramen.v1.QueueService/Receive"
+            | "/duramen.v1.QueueService/Peek" => Self::Reading,
+            "/duramen.v1.GroupService/FindCoordinator"
+            | "/duramen.v1.GroupService/Member"
+            | "/duramen.v1.QueueService/Settle"
+            | "/duramen.v1.SecurityService/SetQuota" => Self::Urgent,
+            _ => Self::Other,
+        }
+    }
+}
+
+#[derive(Clone)]
+struct Gate {
+    routes: Routes,
+    broker: Arc<Broker>,
+}
+
+impl Gate {
+    async fn admit(&self, head: &mut Parts, kind: Kind) -> Result<Caller, BrokerError> {
+        let remote: &Arc<Remote> = head.extensions.get().expect("the server adds it to requests");
+        let header = head.headers.remove(AUTHORIZATION);
+        let header = header.as_ref().map(HeaderValue::as_bytes);
+        let user = self.broker.login_with_header(remote, header).await?;
+        self.broker.require_identity(&user)?;
+        let client_id =
+            head.headers.get(CLIENT_ID).and_then(|id| str::from_utf8(id.as_bytes()).ok());
+        let caller = user.for_call(client_id.unwrap_or_default());
+        let quota = Quota::new(&self.broker, &caller, Requests);
+        if kind == Kind::Urgent {
+            quota.admit_urgent(1)?;
+        } else {
+            quota.admit(1).await?;
+        }
+        Ok(caller)
+    }
+
+    async fn serve(
+        mut self,
+        request: Request<AxumBody>,
+        kind: Kind,
+    ) -> Result<Response<Body>, BrokerError> {
+        let (mut head, body) = request.into_parts();
+        let caller = self.admit(&mut head, kind).await?;
+        head.extensions.insert(caller.clone());
+        let mut call = pin!(self.routes.call(Request::from_parts(head, body)));
+        let Ok(response) = match until_withdrawn(&self.broker, &caller, &mut call).await {
+            // The call may have had an effect, so it must not look refused.
+            Err(_) if kind != Kind::Reading => {
+                let finished = tokio::time::timeout(limits::WITHDRAWN_GRACE, call).await;
+                finished.map_err(|_| BrokerError::UnknownOutcome)?
+            }
+            finished => finished?,
+        };
+        Ok(response)
+    }
+}
+
+impl Service<Request<AxumBody>> for Gate {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<AxumBody>) -> Self::Future {
+        let kind = Kind::of(request.uri().path());
+        if kind == Kind::Open {
+            return Box::pin(self.routes.call(request));
+        }
+        let gate = self.clone();
+        Box::pin(async move {
+            Ok(gate.serve(request, kind).await.unwrap_or_else(|error| status(&error).into_http()))
+        })
+    }
+}

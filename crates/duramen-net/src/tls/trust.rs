@@ -1,0 +1,201 @@
+//! One version of a node's certificate files, and the decisions that follow from it.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use duramen_env::{Disk, OpenMode};
+use duramen_types::NameKind;
+use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::sign::SingleCertAndKey;
+use rustls::{ClientConfig, ServerConfig};
+use x509_parser::extensions::GeneralName;
+
+use super::client::HTTP2;
+use super::pem;
+use crate::limits;
+use crate::remote::Certificate;
+use crate::tls_error::TlsError;
+
+/// The file with the CAs of the cluster.
+pub const CA_FILE: &str = "ca.pem";
+/// The optional file with revocation lists.
+pub const CRL_FILE: &str = "crl.pem";
+const CLIENT_CA_FILE: &str = "client-ca.pem";
+const NODE_FILE: &str = "node.pem";
+const KEY_FILE: &str = "node.key";
+
+/// A node certificate has this URI, followed by the node's id.
+pub(super) const NODE_URI: &str = "duramen://node/";
+
+/// The contents of a node's certificate directory.
+#[derive(PartialEq, Eq)]
+pub(super) struct Files {
+    ca: Vec<u8>,
+    chain: Vec<u8>,
+    key: Vec<u8>,
+    client_ca: Option<Vec<u8>>,
+    crl: Option<Vec<u8>>,
+}
+
+impl Files {
+    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, TlsError> {
+        let read = |name: &str| {
+            let file = disk.open(&dir.join(name), OpenMode::Read)?;
+            match usize::try_from(file.len()?) {
+                Ok(bytes @ ..=limits::TLS_FILE_BYTES_MAX) => file.read_bytes(0, bytes),
+                _ => Err(io::ErrorKind::FileTooLarge.into()),
+            }
+        };
+        let required = |name| read(name).map_err(TlsError::invalid(name));
+        let optional = |name| match read(name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            other => other.map(Some).map_err(TlsError::invalid(name)),
+        };
+        Ok(Self {
+            ca: required(CA_FILE)?,
+            chain: required(NODE_FILE)?,
+            key: required(KEY_FILE)?,
+            client_ca: optional(CLIENT_CA_FILE)?,
+            crl: optional(CRL_FILE)?,
+        })
+    }
+}
+
+/// The configurations for all connections of a node.
+pub(super) struct Trust {
+    pub(super) files: Arc<Files>,
+    /// When the node's own certificate expires.
+    pub(super) expires_at_ms: i64,
+    pub(super) outgoing: Arc<ClientConfig>,
+    pub(super) peers: Arc<ServerConfig>,
+    pub(super) http2_clients: Arc<ServerConfig>,
+    pub(super) other_clients: Arc<ServerConfig>,
+    /// Trusts only the CAs of the cluster.
+    pub(super) node_verifier: Arc<dyn ClientCertVerifier>,
+    /// Also trusts the CAs of clients.
+    pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
+}
+
+impl Trust {
+    /// Parses the files. They must contain a valid certificate of `node`.
+    pub(super) fn new(files: Arc<Files>, node: u64) -> Result<Self, TlsError> {
+        let mut roots = pem::roots(CA_FILE, &files.ca)?;
+        let cluster = Arc::new(roots.clone());
+        if let Some(client_ca) = &files.client_ca {
+            roots.extend(pem::roots(CLIENT_CA_FILE, client_ca)?.roots);
+        }
+        let crls = files.crl.as_ref().map_or(Ok(Vec::new()), |crl| pem::sections(CRL_FILE, crl))?;
+        let verifier = |roots| {
+            WebPkiClientVerifier::builder_with_provider(roots, pem::provider())
+                .with_crls(crls.clone())
+                .allow_unknown_revocation_status()
+        };
+        let node_verifier = verifier(Arc::clone(&cluster)).build();
+        let node_verifier = node_verifier.map_err(TlsError::invalid(CRL_FILE))?;
+        let client_verifier = verifier(Arc::new(roots)).allow_unauthenticated().build();
+        let client_verifier = client_verifier.map_err(TlsError::invalid(CRL_FILE))?;
+        let server_verifier = WebPkiServerVerifier::builder_with_provider(cluster, pem::provider())
+            .with_crls(crls)
+            .allow_unknown_revocation_status()
+            .build()
+            .map_err(TlsError::invalid(CRL_FILE))?;
+        let identity = pem::identity(NODE_FILE, &files.chain, &files.key)?;
+        let expires_at_ms = check_own(&*node_verifier, &identity.cert, node)?.expires_at_ms;
+        let identity = Arc::new(SingleCertAndKey::from(identity));
+        let mut outgoing = ClientConfig::builder_with_provider(pem::provider())
+            .with_safe_default_protocol_versions()
+            .map_err(TlsError::invalid("TLS"))?
+            .with_webpki_verifier(server_verifier)
+            .with_client_cert_resolver(identity.clone());
+        outgoing.alpn_protocols = vec![HTTP2.to_vec()];
+        outgoing.resumption = Resumption::disabled();
+        Ok(Self {
+            files,
+            expires_at_ms,
+            outgoing: Arc::new(outgoing),
+            peers: server_config(&identity, &node_verifier, Some(HTTP2))?,
+            http2_clients: server_config(&identity, &client_verifier, Some(HTTP2))?,
+            other_clients: server_config(&identity, &client_verifier, None)?,
+            node_verifier,
+            client_verifier,
+        })
+    }
+
+    /// Describes a chain that a handshake has verified.
+    pub(super) fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Certificate, TlsError> {
+        let mut certificate = parse(chain)?;
+        // A CA of clients cannot issue node certificates.
+        certificate.node = certificate.node.filter(|_| verify(&*self.node_verifier, chain).is_ok());
+        Ok(certificate)
+    }
+}
+
+pub(super) fn verify(
+    verifier: &dyn ClientCertVerifier,
+    chain: &[CertificateDer<'_>],
+) -> Result<(), rustls::Error> {
+    let (own, issuers) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+    verifier.verify_client_cert(own, issuers, UnixTime::now()).map(|_| ())
+}
+
+fn check_own(
+    verifier: &dyn ClientCertVerifier,
+    chain: &[CertificateDer<'_>],
+    node: u64,
+) -> Result<Certificate, TlsError> {
+    verify(verifier, chain).map_err(TlsError::invalid("other nodes would reject node.pem"))?;
+    let own = parse(chain)?;
+    Err(TlsError::Invalid(match own.node {
+        Some(id) if id == node => return Ok(own),
+        Some(id) => format!("{NODE_FILE} is the certificate of node {id}, but this is node {node}"),
+        None => format!("{NODE_FILE} must have the URI {NODE_URI}{node} as an alternative name"),
+    }))
+}
+
+fn server_config(
+    identity: &Arc<SingleCertAndKey>,
+    verifier: &Arc<dyn ClientCertVerifier>,
+    protocol: Option<&[u8]>,
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let mut config = ServerConfig::builder_with_provider(pem::provider())
+        .with_safe_default_protocol_versions()
+        .map_err(TlsError::invalid("TLS"))?
+        .with_client_cert_verifier(Arc::clone(verifier))
+        .with_cert_resolver(identity.clone());
+    config.alpn_protocols.extend(protocol.map(<[u8]>::to_vec));
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
+/// Reads the claims of a chain's first certificate without verifying them.
+fn parse(chain: &[CertificateDer<'_>]) -> Result<Certificate, TlsError> {
+    let what = "invalid certificate";
+    let der = chain.first().map_or(&[][..], AsRef::as_ref);
+    let (_, parsed) = x509_parser::parse_x509_certificate(der).map_err(TlsError::invalid(what))?;
+    let common = parsed.subject().iter_common_name().filter_map(|name| name.as_str().ok());
+    let mut names: Vec<_> = common.map(|name| (NameKind::CommonName, name.to_owned())).collect();
+    let alternative = parsed.subject_alternative_name().map_err(TlsError::invalid(what))?;
+    let mut nodes = Vec::new();
+    for name in alternative.iter().flat_map(|extension| &extension.value.general_names) {
+        match *name {
+            GeneralName::DNSName(name) => names.push((NameKind::Dns, name.to_owned())),
+            GeneralName::RFC822Name(name) => names.push((NameKind::Email, name.to_owned())),
+            GeneralName::URI(name) => {
+                nodes.extend(name.strip_prefix(NODE_URI));
+                names.push((NameKind::Uri, name.to_owned()));
+            }
+            _ => {}
+        }
+    }
+    let node = match nodes[..] {
+        [text] => text.parse().ok().filter(|id: &u64| *id > 0 && id.to_string() == text),
+        _ => None,
+    };
+    let expires_at_ms = parsed.validity().not_after.timestamp().saturating_mul(1_000);
+    Ok(Certificate { node, names, expires_at_ms })
+}

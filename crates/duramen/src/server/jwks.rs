@@ -1,0 +1,144 @@
+//! Loads the public keys that verify tokens, from a file or a URL.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_auth::jwt::{Expected, Verifier};
+use duramen_env::{Connection, Env, Net as _};
+use duramen_net::tls::{ClientTls, TlsNet};
+use http::header::{ACCEPT, HOST, USER_AGENT};
+use http::{Request, StatusCode, Uri};
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper_util::rt::TokioIo;
+use tokio::io::AsyncReadExt as _;
+
+use crate::error::{CliError, full_text};
+use crate::limits;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// The location of the keys.
+#[derive(Clone, Debug)]
+pub(super) enum Source {
+    File(PathBuf),
+    Url(Uri),
+}
+
+impl Source {
+    pub(super) fn parse(text: &str) -> Result<Self, CliError> {
+        if !text.contains("://") {
+            return Ok(Self::File(text.into()));
+        }
+        let url = text.parse().ok().filter(|url: &Uri| {
+            url.scheme_str() == Some("https")
+                && url.authority().is_some_and(|host| !host.as_str().contains('@'))
+        });
+        let wrong = "--jwks must be a file, or an https URL without credentials";
+        url.map(Self::Url).ok_or_else(|| CliError::Usage(wrong.into()))
+    }
+}
+
+/// The keys and the claims of acceptable tokens.
+#[derive(Clone, Debug)]
+pub(super) struct Jwks {
+    pub(super) source: Source,
+    pub(super) expected: Expected,
+}
+
+impl Jwks {
+    /// Reads the keys once. The network of `env` must not add TLS.
+    pub(super) async fn load(&self, env: &Env) -> Result<Verifier, CliError> {
+        let loading = async {
+            let keys =
+                tokio::time::timeout(limits::JWKS_TIMEOUT, Box::pin(self.read(env))).await??;
+            Ok::<_, Failure>(Verifier::new(&keys, self.expected.clone())?)
+        };
+        loading.await.map_err(|error| {
+            CliError::Failed(format!("could not load the keys of --jwks: {}", full_text(&*error)))
+        })
+    }
+
+    async fn read(&self, env: &Env) -> Result<Bytes, Failure> {
+        match &self.source {
+            Source::File(path) => {
+                let (file, mut keys) = (tokio::fs::File::open(path).await?, Vec::new());
+                file.take(limits::JWKS_BYTES_MAX as u64 + 1).read_to_end(&mut keys).await?;
+                if keys.len() > limits::JWKS_BYTES_MAX {
+                    return Err("the file is too large".into());
+                }
+                Ok(keys.into())
+            }
+            Source::Url(url) => {
+                let net = Arc::clone(&env.net);
+                let secure = move || TlsNet::new(net, ClientTls::default());
+                let net = env.tasks.blocking("system-roots", secure).await?.without_http2();
+                let (host, port) = (url.host().unwrap_or_default(), url.port_u16().unwrap_or(443));
+                let connection = net.connect(&format!("{host}:{port}")).await?;
+                get(env, connection, url).await
+            }
+        }
+    }
+
+    /// Loads the keys periodically. After a failure, the previous keys stay in use.
+    pub(super) async fn refresh(self, env: Env, apply: impl Fn(Verifier) + Send) {
+        let mut reported = None;
+        loop {
+            let loaded = self.load(&env).await;
+            let failure = loaded.map(&apply).err().map(|error| error.to_string());
+            if let Some(error) = failure.as_ref().filter(|_| failure != reported) {
+                tracing::warn!(%error, "the keys that verify tokens were not updated");
+            }
+            let is_fetched = failure.is_none() && matches!(self.source, Source::Url(_));
+            let wait =
+                if is_fetched { limits::JWKS_FETCH_INTERVAL } else { limits::JWKS_READ_INTERVAL };
+            reported = failure;
+            tokio::time::sleep(wait).await;
+        }
+    }
+}
+
+/// Requests a document. Redirects are not followed.
+async fn get(env: &Env, connection: Connection, url: &Uri) -> Result<Bytes, Failure> {
+    let request = Request::get(url.path_and_query().map_or("/", |path| path.as_str()))
+        .header(HOST, url.authority().map_or("", |host| host.as_str()))
+        .header(ACCEPT, "application/json")
+        .header(USER_AGENT, "duramen")
+        .body(Empty::<Bytes>::new())?;
+    let (mut sender, driver) =
+        hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
+    let _driver = env.tasks.request("jwks-connection", driver);
+    let response = sender.send_request(request).await?;
+    if response.status() != StatusCode::OK {
+        return Err(format!("the server answered {}", response.status()).into());
+    }
+    Ok(Limited::new(response.into_body(), limits::JWKS_BYTES_MAX).collect().await?.to_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn redirects_and_oversized_key_sets_are_rejected() {
+        let (env, url) = (Env::real(), Uri::from_static("https://example.org/keys?a"));
+        let max = limits::JWKS_BYTES_MAX;
+        for (status, bytes, expected) in
+            [(200, max, Some(max)), (200, max + 1, None), (302, 1, None)]
+        {
+            let (client, mut server) = tokio::io::duplex(2 * max);
+            let answering = async move {
+                let mut start = [0; 12];
+                server.read_exact(&mut start).await.unwrap();
+                assert_eq!(&start, b"GET /keys?a ");
+                let response = format!("HTTP/1.1 {status} A\r\n\r\n{}", " ".repeat(bytes));
+                server.write_all(response.as_bytes()).await.unwrap();
+            };
+            let (body, ()) = tokio::join!(get(&env, Box::new(client), &url), answering);
+            assert_eq!(body.ok().map(|body| body.len()), expected);
+        }
+    }
+}

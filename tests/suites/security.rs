@@ -1,0 +1,14 @@
+//! Tests the listeners of a secured node.
+
+#![expect(clippy::unwrap_used, reason = "test helpers may panic")]
+
+#[path = "security/grpc.rs"]
+mod grpc;
+#[path = "security/harness.rs"]
+mod harness;
+#[path = "security/kafka.rs"]
+mod kafka;
+#[path = "security/peers.rs"]
+mod peers;
+#[path = "security/wire.rs"]
+mod wire;
