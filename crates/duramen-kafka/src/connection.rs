@@ -189,6 +189,8 @@ impl Server {
         self.answer(api, header, message, frame.charge).await?;
         let delay = throttle::delay(&self.context, api);
         self.muted_until = (!delay.is_zero()).then(|| Instant::now() + delay);
+        // The permissions that a request remembers can take megabytes, which nothing counts now.
+        self.context.caller = self.login.caller().clone();
         Ok(())
     }
 
@@ -398,6 +400,18 @@ mod tests {
         server.produces.push_back(stored());
         let finished = server.finish_produces().await;
         assert!(matches!(finished, Err(Ended::NoMemory { bytes: 100_000 })), "{finished:?}");
+    }
+
+    #[tokio::test]
+    async fn idle_connection_keeps_nothing_of_its_last_call() {
+        let context = Context::starting_in(duramen_auth::Mode::Enforce);
+        let (_client, connection) = tokio::io::duplex(1 << 20);
+        let mut server = Server::new(Box::new(connection), context);
+        let before = format!("{:?}", server.context.caller);
+        // `ApiVersions` from the client id `app`, which is stored with the permissions of the call.
+        let bytes = Bytes::from_static(b"\0\x12\0\0\0\0\0\x01\0\x03app");
+        Box::pin(server.handle(Frame { bytes, charge: None })).await.unwrap();
+        assert_eq!(format!("{:?}", server.context.caller), before);
     }
 
     #[test]
