@@ -162,6 +162,10 @@ impl Worker {
     }
 
     fn take_due(&self, cell: &Cell) -> NextBatch {
+        // The record arrived after `fill` looked for work. It wakes the worker again.
+        if self.renew {
+            return NextBatch::Nothing;
+        }
         let is_flushing = self.shared.is_flushing();
         let linger = if is_flushing { Duration::ZERO } else { self.shared.options.linger };
         cell.lock().take_due(Instant::now(), linger)
@@ -453,5 +457,28 @@ fn payload(batches: &[Sealed]) -> Bytes {
             several.iter().for_each(|batch| payload.extend_from_slice(&batch.bytes));
             payload.freeze()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fake::Fake;
+    use crate::{ProducerOptions, ProducerRecord};
+
+    #[tokio::test]
+    async fn no_batch_is_sealed_with_a_discarded_producer_id() {
+        let fake = Fake::with_topic(3, 1).await;
+        let options = ProducerOptions { linger: Duration::ZERO, ..ProducerOptions::default() };
+        let producer = fake.client().await.producer("t", options).await.unwrap();
+        let cell = &producer.shared.cells[0];
+        // Keeps the producer from starting its own worker.
+        cell.started.store(true, std::sync::atomic::Ordering::Release);
+        let mut worker = Worker::new(Arc::clone(&producer.shared), PartitionId::new(0));
+        worker.renew = true;
+        let _delivery = producer.try_send(&ProducerRecord::new("a".to_owned())).unwrap();
+        assert!(worker.next_request(cell).0.is_empty());
+        assert!(worker.renew_identity(cell).await);
+        assert_eq!(worker.next_request(cell).0.len(), 1);
     }
 }
