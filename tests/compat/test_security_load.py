@@ -28,6 +28,8 @@ from secured import HOST, KAFKA, PATIENCE, Servers, wait_for
 TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
 SASL_HANDSHAKE, SASL_AUTHENTICATE = 17, 36
+# All clients have the same address.
+UNLIMITED = "--connections-per-address 0"
 salted_password = functools.cache(hashlib.pbkdf2_hmac)
 
 
@@ -90,7 +92,7 @@ def test_handshakes_per_second(tmp_path):
         _, writer = await log_in(servers.port(1, KAFKA), password)
         writer.transport.abort()
 
-    with Servers(tmp_path, 1) as servers:
+    with Servers(tmp_path, 1, UNLIMITED) as servers:
         password = servers.start_secured().read("admin.password")
         started, before = time.monotonic(), cpu_seconds(servers, [1])
         asyncio.run(asyncio.wait_for(repeat(count, connect), 10 * PATIENCE))
@@ -121,7 +123,7 @@ def test_clients_reconnect_at_once_after_their_node_is_killed(tmp_path):
             writer.transport.abort()
         return cpu_seconds(servers, [1, 2]) - before
 
-    with Servers(tmp_path, 3) as servers:
+    with Servers(tmp_path, 3, UNLIMITED) as servers:
         password = servers.start_secured().read("admin.password")
         cpu = asyncio.run(asyncio.wait_for(scenario(), 5 * PATIENCE))
     print(f"\n{count} clients reconnected: {percentiles(delays)}; {len(failures)} retries; {cpu:.1f} s of server CPU")
@@ -152,7 +154,7 @@ def test_unauthenticated_connections_use_little_memory(tmp_path, claimed, kib_ea
     async def scenario():
         await asyncio.gather(*filter(None, await repeat(count, claim)))
 
-    with Servers(tmp_path, 1) as servers:
+    with Servers(tmp_path, 1, UNLIMITED) as servers:
         servers.start_secured()
         before = memory_kib("VmRSS")
         asyncio.run(asyncio.wait_for(scenario(), 5 * PATIENCE))

@@ -117,3 +117,7 @@ pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum size of a certificate file. A revocation list of this size has about 70,000 entries.
 pub const TLS_FILE_BYTES_MAX: usize = 4 << 20;
+
+/// The number of unfinished handshakes on the peer listener. Each holds a file that a replica may
+/// need.
+pub const PEER_HANDSHAKES_MAX: usize = 128;

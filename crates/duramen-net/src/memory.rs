@@ -209,11 +209,13 @@ impl Account {
         self.0.close.notified().await;
     }
 
-    /// Returns whether the connection may have another open call.
-    pub(crate) fn may_call(&self) -> bool {
+    /// Returns whether the connection may have another open call. Strangers, which have not
+    /// authenticated, share half of all calls. Beyond that, each has one with which to log in.
+    pub(crate) fn may_call(&self, is_stranger: bool) -> bool {
         let state = self.0.memory.state();
         let own = state.connections.get(&self.0.id).map_or(0, |holder| holder.calls);
-        own < CALLS_MAX.saturating_sub(state.calls)
+        let calls_max = if is_stranger && own > 0 { CALLS_MAX / 2 } else { CALLS_MAX };
+        own < calls_max.saturating_sub(state.calls)
     }
 
     /// Counts a call as open until the result is dropped.
@@ -515,7 +517,7 @@ mod tests {
         let mut calls = Vec::new();
         for _ in 0..5 {
             let account = Account::open(&memory);
-            while account.may_call() {
+            while account.may_call(false) {
                 calls.push(account.count_call());
             }
         }
@@ -533,5 +535,20 @@ mod tests {
         let consumer = Account::open(&memory);
         assert!(consumer.take(16 * MIB, 16 * MIB).now_or_never().is_some());
         assert_eq!(requests.len(), 12);
+    }
+
+    #[tokio::test]
+    async fn strangers_leave_open_calls_for_users() {
+        let memory = ClientMemory::new(0);
+        let strangers: Vec<_> = (0..100).map(|_| Account::open(&memory)).collect();
+        let mut calls = Vec::new();
+        for account in &strangers {
+            assert!(account.may_call(true));
+            while account.may_call(true) {
+                calls.push(account.count_call());
+            }
+        }
+        assert!(calls.len() <= CALLS_MAX / 2 + strangers.len());
+        assert!(strangers[99].may_call(false));
     }
 }

@@ -187,7 +187,8 @@ impl hyper::service::Service<Request<RequestBody>> for Calls {
 
     fn call(&self, mut request: Request<RequestBody>) -> Self::Future {
         if let Some(account) = &self.account {
-            if !account.may_call() {
+            let is_stranger = self.remote.is_encrypted && !self.remote.authenticated.is_set();
+            if !account.may_call(is_stranger) {
                 let status = Status::resource_exhausted("the node has too many open calls");
                 return Either::Left(std::future::ready(Ok(status.into_http())));
             }

@@ -56,8 +56,13 @@ impl NodeTls {
     fn acceptor(&self, role: Role) -> Acceptor {
         let (store, plaintext) = (Arc::clone(&self.store), self.plaintext);
         let mut acceptor = Acceptor::default();
-        acceptor.handshake =
-            Some(Arc::new(TlsServer { store, plaintext, role, pacer: Pacer::new() }));
+        acceptor.handshake = Some(Arc::new(TlsServer {
+            store,
+            plaintext,
+            role,
+            pacer: Pacer::new(),
+            unfinished: std::sync::Mutex::default(),
+        }));
         acceptor
     }
 

@@ -1,16 +1,18 @@
 //! The server side of TLS.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::Bytes;
 use duramen_env::Connection;
+use duramen_env::panics::lock;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
@@ -52,6 +54,8 @@ pub(super) struct TlsServer {
     pub(super) plaintext: Plaintext,
     pub(super) role: Role,
     pub(super) pacer: Pacer,
+    /// The unfinished handshakes of peers, oldest first. Dropping a sender ends its handshake.
+    pub(super) unfinished: Mutex<VecDeque<oneshot::Sender<()>>>,
 }
 
 impl Handshake for TlsServer {
@@ -75,11 +79,34 @@ impl Handshake for TlsServer {
             close(socket, response).await;
             Err(denied("the client does not use TLS"))
         };
-        Box::pin(timeout(limits::HANDSHAKE_TIMEOUT, handshake).map(|done| done?))
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                done = timeout(limits::HANDSHAKE_TIMEOUT, handshake) => done?,
+                () = self.displaced(), if self.role == Role::Peers => {
+                    Err(denied("too many handshakes are unfinished"))
+                }
+            }
+        })
     }
 }
 
 impl TlsServer {
+    /// Completes when too many newer handshakes are unfinished. Rejecting the new ones instead would
+    /// let silent connections lock out the nodes.
+    async fn displaced(&self) {
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut unfinished = lock(&self.unfinished);
+            unfinished.retain(|sender| !sender.is_closed());
+            if unfinished.len() >= limits::PEER_HANDSHAKES_MAX {
+                unfinished.pop_front();
+            }
+            unfinished.push_back(sender);
+        }
+        let _closed = receiver.await;
+    }
+
     async fn encrypt(
         &self,
         socket: Connection,

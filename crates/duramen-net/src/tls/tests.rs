@@ -359,3 +359,17 @@ async fn unauthenticated_connection_gets_few_bytes_and_little_time() {
     assert_eq!(read.unwrap_err().kind(), io::ErrorKind::TimedOut);
     assert!(timeout(PATIENCE, server.read_u8()).await.is_err(), "no deadline after authentication");
 }
+
+#[tokio::test]
+async fn peer_listener_closes_its_oldest_unfinished_handshake() {
+    let (_ca, node) = cluster();
+    let (acceptor, mut silent) = (node.tls.peers(), Vec::new());
+    for _ in 0..=limits::PEER_HANDSHAKES_MAX {
+        let (client, server) = tokio::io::duplex(1);
+        let mut accepting = Box::pin(acceptor.accept(Box::new(server), ([10, 0, 0, 1], 1).into()));
+        assert!(accepting.as_mut().now_or_never().is_none());
+        silent.push((client, accepting));
+    }
+    assert!(matches!(silent[0].1.as_mut().now_or_never(), Some(Err(_))));
+    assert!(silent[1].1.as_mut().now_or_never().is_none());
+}

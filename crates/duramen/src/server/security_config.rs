@@ -12,8 +12,11 @@ use serde::Deserialize;
 use super::jwks::{Jwks, Source};
 use crate::error::CliError;
 
-/// The default number of connections per address and per user on a secured node.
-const CONNECTIONS: usize = 10_000;
+/// The default number of connections per address on a secured node: a tenth of all places.
+const CONNECTIONS_PER_ADDRESS: usize = 1_000;
+
+/// The default number of connections per user on a secured node.
+const CONNECTIONS_PER_USER: usize = 10_000;
 
 /// The environment variables, in the order of the fields in [`SecurityLayer`].
 pub(crate) const SECURITY_ENVIRONMENT: [&str; 11] = [
@@ -53,7 +56,7 @@ pub(super) struct SecurityLayer {
     /// Rule that derives a user from a client certificate; can be repeated [default: cn:*]
     #[arg(long, value_name = "RULE")]
     certificate_name: Option<Vec<String>>,
-    /// Client connections from one IP address; 0 = no limit [default: 10000 unless security is off]
+    /// Client connections from one IP address; 0 = no limit [default: 1000 unless security is off]
     #[arg(long, value_name = "N")]
     connections_per_address: Option<usize>,
     /// Connections of one user; 0 = no limit [default: 10000]
@@ -197,13 +200,14 @@ impl SecurityConfig {
         }
         let name_rules = NameRules::parse(&layer.certificate_name.unwrap_or_default())
             .map_err(|error| usage(format!("--certificate-name: {error}")))?;
-        let connections = if is_on { CONNECTIONS } else { 0 };
+        let per_address = if is_on { CONNECTIONS_PER_ADDRESS } else { 0 };
+        let per_user = if is_on { CONNECTIONS_PER_USER } else { 0 };
         Ok(Self {
             mode,
             tls_dir: layer.tls_dir.filter(|_| is_on),
             name_rules,
-            connections_per_address: layer.connections_per_address.unwrap_or(connections),
-            connections_per_user: layer.connections_per_user.unwrap_or(connections),
+            connections_per_address: layer.connections_per_address.unwrap_or(per_address),
+            connections_per_user: layer.connections_per_user.unwrap_or(per_user),
             memory,
             jwks: jwks.filter(|_| is_on),
         })
@@ -246,5 +250,12 @@ mod tests {
             let error = SecurityConfig::new(file(text)).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn one_address_cannot_take_all_places_by_default() {
+        let config = SecurityConfig::new(file("tls_dir = 'a'")).unwrap();
+        let tenth = duramen_broker::limits::CONNECTIONS_MAX / 10;
+        assert!((1..=tenth).contains(&config.connections_per_address));
     }
 }
