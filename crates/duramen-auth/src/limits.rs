@@ -26,7 +26,7 @@ pub const PASSWORD_BYTES_MAX: usize = 1024;
 /// The number of unused setup tokens. Each start of a node adds one, and the oldest ones expire.
 pub const SETUP_TOKENS_MAX: usize = 64;
 
-/// A client that was idle may use its quota for this time at once.
+/// An idle client accumulates unused quota for at most this long.
 pub const BURST: Duration = Duration::from_secs(1);
 
 /// The longest delay of one request. It is below the request timeouts of clients.

@@ -119,7 +119,7 @@ impl Guard {
         checked.inspect_err(|error| self.log.write(Event::Refused, caller, error))
     }
 
-    /// Writes an administrative act to the audit log.
+    /// Writes an administrative operation to the audit log.
     pub(crate) fn audit(&self, caller: &Caller, act: &str) {
         if !self.is_off() {
             self.log.write(Event::Allowed, caller, &act);

@@ -74,7 +74,7 @@ impl Broker {
     }
 
     /// Counts usage against the caller's quota, and returns how long the listener must delay the
-    /// caller. After the delay, an amount of 0 returns the remaining one.
+    /// caller. After the delay, an amount of 0 returns the remaining delay.
     #[must_use]
     pub fn throttle(&self, caller: &Caller, kind: QuotaKind, amount: u64) -> Duration {
         if self.guard.is_off() || matches!(caller.identity().proof, Proof::Node(_)) {

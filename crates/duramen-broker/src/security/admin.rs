@@ -34,7 +34,7 @@ impl Broker {
         Ok(self.guard.access())
     }
 
-    /// Applies a change. It is in effect on all reachable nodes when the call returns.
+    /// Applies a change. Waits a limited time until the other nodes have applied it too.
     ///
     /// # Errors
     /// [`BrokerError`].
