@@ -139,7 +139,7 @@ fn text<T: From<StrBytes>>(text: &str) -> T {
 fn error_code(response: &str) -> i16 {
     let fields = response.split("error_code: ").skip(1);
     fields
-        .map(|rest| rest.split_once(',').unwrap().0.parse::<i16>().unwrap())
+        .map(|rest| rest.split_once([',', ' ']).unwrap().0.parse::<i16>().unwrap())
         .find(|code| *code != 0)
         .unwrap_or(0)
 }
