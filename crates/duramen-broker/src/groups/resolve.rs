@@ -17,11 +17,16 @@ use crate::metadata::MetadataCopy;
 /// # Errors
 /// Returns a description of the problem if the pattern is invalid.
 pub(super) fn compile(pattern: &str) -> Result<Regex, String> {
-    RegexBuilder::new(&format!("^(?:{pattern})$"))
-        .size_limit(limits::PATTERN_COMPILED_BYTES_MAX)
-        .dfa_size_limit(limits::PATTERN_COMPILED_BYTES_MAX)
-        .build()
-        .map_err(|error| error.to_string())
+    let build = |pattern: &str| {
+        RegexBuilder::new(pattern)
+            .size_limit(limits::PATTERN_COMPILED_BYTES_MAX)
+            .dfa_size_limit(limits::PATTERN_COMPILED_BYTES_MAX)
+            .build()
+            .map_err(|error| error.to_string())
+    };
+    // Unbalanced parentheses could be valid between the anchors, and escape them.
+    build(pattern)?;
+    build(&format!("^(?:{pattern})$"))
 }
 
 /// The topics that consumer groups can read, at one metadata index.
@@ -123,5 +128,12 @@ mod tests {
     fn expensive_patterns_are_rejected() {
         assert!(compile("(").is_err());
         assert!(compile("(a{1000}){1000}").is_err());
+    }
+
+    #[test]
+    fn pattern_cannot_escape_its_anchors() {
+        for pattern in ["a)?(x", "a)|(x", "zz)|(?:rders"] {
+            assert!(compile(pattern).is_err(), "{pattern}");
+        }
     }
 }
