@@ -320,8 +320,8 @@ async fn tally(
             Err(_) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     output::note(
-                        "no acknowledgement yet: a disk may be full, or nodes may be down. \
-                         Retrying until --delivery-timeout; press Ctrl-C to stop",
+                        "no acknowledgement yet: a disk may be full, nodes may be down, or a quota \
+                         may apply. Retrying until --delivery-timeout; press Ctrl-C to stop",
                     );
                 }
                 delivery.await
@@ -344,15 +344,40 @@ impl Summary {
         if json {
             return output::json(self);
         }
+        output::line(&self.text())
+    }
+
+    fn text(&self) -> String {
         let count = numbers::grouped(self.acknowledged);
         let rate = numbers::grouped_rate(self.records_per_s);
         let failed = match self.failed {
             0 => String::new(),
-            failed => format!(", {} failed", numbers::grouped(failed)),
+            failed => format!(", {} failed or with an unknown outcome", numbers::grouped(failed)),
         };
-        output::line(&format!(
+        format!(
             "{count} records acknowledged{failed} in {:.2} s ({rate} records/s, {:.1} MB/s)",
             self.seconds, self.mb_per_s
-        ))
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn summary_says_that_unacknowledged_records_may_be_stored() {
+        let summary = Summary {
+            topic: String::new(),
+            read: 2,
+            acknowledged: 1,
+            failed: 1,
+            bytes: 0,
+            seconds: 1.0,
+            records_per_s: 1.0,
+            mb_per_s: 0.0,
+            error: None,
+        };
+        assert!(summary.text().contains("1 failed or with an unknown outcome"));
     }
 }
