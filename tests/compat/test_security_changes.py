@@ -66,7 +66,7 @@ class Kafka(Application):
         group = {"group.id": self.name, "auto.offset.reset": "earliest"}
         self.producer = ck.Producer({**settings, "enable.idempotence": True, "error_cb": self.reporter("producer")})
         self.consumer = ck.Consumer({**settings, **group, "error_cb": self.reporter("consumer")})
-        self.is_reading, self.results = True, []
+        self.is_reading, self.results, self.new_passwords = True, [], []
         self.background(self.produce)
         self.background(self.consume)
 
@@ -82,6 +82,9 @@ class Kafka(Application):
     def consume(self):
         self.consumer.subscribe([self.name])
         while self.is_reading:
+            # A call from another thread would block for as long as this one polls.
+            if self.new_passwords:
+                self.consumer.set_sasl_credentials(self.name, self.new_passwords.pop())
             if (message := self.consumer.poll(0.1)) is None:
                 continue
             if message.error():
@@ -212,9 +215,10 @@ def test_clients_continue_while_credentials_and_permissions_change(servers, appl
     with step("passwords changed", applications):
         for it in applications:
             servers.run(f"user rotate {it.name} --out {it.name}.password")
-        for name, client in [("producer", kafka.producer), ("consumer", kafka.consumer)]:
+        for name in ["producer", "consumer"]:
             kafka.wait_for_error(name, "_AUTHENTICATION")
-            client.set_sasl_credentials(kafka.name, servers.read("kafka.password"))
+        kafka.producer.set_sasl_credentials(kafka.name, servers.read("kafka.password"))
+        kafka.new_passwords.append(servers.read("kafka.password"))
     with step("permission to read withdrawn and granted again", applications):
         acls = [f"--for {it.name} --allow read --topic {it.name}" for it in applications]
         for acl in acls:
