@@ -85,7 +85,8 @@ impl Acceptor {
             )
             && let Some(omitted) = self.log.admit()
         {
-            tracing::warn!(target: "audit", %address, %error, omitted, "rejected a connection");
+            let event = "connection_rejected";
+            tracing::warn!(target: "audit", event, %address, %error, omitted, "rejected a connection");
         }
         accepted.map(|(connection, remote)| (connection, Arc::new(remote)))
     }

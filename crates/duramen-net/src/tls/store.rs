@@ -81,7 +81,8 @@ impl Store {
         if files == previous && files != self.trust().files {
             let trust = Arc::new(Trust::new(files, self.node)?);
             self.state().trust = trust;
-            tracing::info!(target: "audit", dir = %self.dir.display(), "reloaded the certificates");
+            let (event, dir) = ("certificates", self.dir.display());
+            tracing::info!(target: "audit", event, %dir, "reloaded the certificates");
         }
         Ok(())
     }
@@ -107,7 +108,8 @@ impl Store {
         });
         self.state().open.append(&mut all);
         if closed > 0 {
-            tracing::warn!(target: "audit", closed, "closed connections with untrusted certificates");
+            let event = "certificates";
+            tracing::warn!(target: "audit", event, closed, "closed untrusted connections");
         }
     }
 }
