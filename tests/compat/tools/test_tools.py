@@ -144,5 +144,5 @@ def test_users_acls_and_quotas_over_sasl_ssl(request, tmp_path):
     assert "principal=User:ada, host=*, operation=WRITE" in run(acls, "--list")
     run(topics, "--create --topic ada-1", ada)
     run(acls, f"--remove --force {producer}")
-    with pytest.raises(AssertionError, match="TopicAuthorizationException"):
+    with pytest.raises(AssertionError, match='no permission for create on topic "ada-2"'):
         run(topics, "--create --topic ada-2", ada)
