@@ -73,6 +73,7 @@ fn open_host(dir: &Path) -> (Arc<RaftHost>, Env) {
     let env = Env::real();
     let local = NodeIdentity {
         cluster: ClusterId::from_bytes([1; 16]),
+        origin: ClusterId::from_bytes([1; 16]),
         node: NODE,
         incarnation: REPLICA,
         boot_id: 1,

@@ -4,24 +4,40 @@ import http.client
 import json
 import os
 import random
+import re
+import resource
 import shutil
 import socket
 import ssl
 import subprocess
 import time
+from pathlib import Path
+
+import pytest
 
 PROGRAM = os.path.abspath(shutil.which(os.environ.get("DURAMEN", "duramen")) or "duramen")
 HOST = "127.0.0.1"
 GRPC, HTTP, KAFKA = 0, 1, 3
 PATIENCE = 60
+# A test may start this many nodes after the founders.
+ADDED_NODES = 2
 
 
-def wait_for(condition, context=""):
-    deadline = time.monotonic() + PATIENCE
+def wait_for(condition, context="", patience=PATIENCE):
+    deadline = time.monotonic() + patience
     while not (value := condition()):
         assert time.monotonic() < deadline, str(context)
-        time.sleep(0.05)
+        time.sleep(patience / 1200)
     return value
+
+
+def size(variable):
+    """Returns the size of a long test, which runs only if this variable is set."""
+    if variable not in os.environ:
+        pytest.skip(f"{variable} is not set")
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    return int(os.environ[variable])
 
 
 def free_ports(count):
@@ -47,7 +63,7 @@ class Servers:
 
     def __init__(self, home, nodes, options=""):
         self.home, self.ids, self.options = home, range(1, nodes + 1), options
-        self.first_port = wait_for(lambda: free_ports(4 * nodes))
+        self.first_port = wait_for(lambda: free_ports(4 * (nodes + ADDED_NODES)))
         self.processes = {}
         # The output of all commands.
         self.printed = ""
@@ -69,9 +85,9 @@ class Servers:
     def read(self, file):
         return (self.home / file).read_text().strip()
 
-    def spawn(self, line, **options):
+    def spawn(self, line, program=PROGRAM, **options):
         env = {"DURAMEN_SERVERS": self.addresses(GRPC)}
-        return subprocess.Popen([PROGRAM, *line.split()], cwd=self.home, env=env, text=True, **options)
+        return subprocess.Popen([program, *line.split()], cwd=self.home, env=env, text=True, **options)
 
     def run(self, line, login=ADMIN, code=0):
         """Runs a command. Returns its result, or its error if it should fail."""
@@ -93,14 +109,14 @@ class Servers:
         with open(self.home / "ca.pem", "a") as trusted:
             print(self.read(f"{directory}/ca.pem"), file=trusted)
 
-    def start(self, nodes, mode="enforce"):
+    def start(self, nodes, mode="enforce", program=PROGRAM):
         for node in nodes:
             line = f"server --id {node} --dir data-{node} --listen {HOST}:{self.port(node, GRPC)}"
             line += f" --seed {self.addresses(GRPC)} --log-format json --group-initial-delay-ms 0"
             line += f" --exit-with-stdin {self.options}"
             line += f" --tls-dir certs/node-{node} --security {mode}" * (mode != "off")
             with open(self.home / f"{node}.out", "a") as out, open(self.home / f"{node}.log", "a") as log:
-                self.processes[node] = self.spawn(line, stdin=subprocess.PIPE, stdout=out, stderr=log)
+                self.processes[node] = self.spawn(line, program, stdin=subprocess.PIPE, stdout=out, stderr=log)
         for node in nodes:
             wait_for(lambda: self._is_ready(node, mode), self.home / f"{node}.log")
 
@@ -113,6 +129,13 @@ class Servers:
             self.processes[node].terminate()
         for node in nodes:
             assert self.processes[node].wait(PATIENCE) == 0
+
+    def cpu_seconds(self, nodes):
+        stats = [Path(f"/proc/{self.processes[node].pid}/stat").read_text().split() for node in nodes]
+        return sum(int(it[13]) + int(it[14]) for it in stats) / os.sysconf("SC_CLK_TCK")
+
+    def memory_kib(self, node, field):
+        return int(re.search(rf"{field}:\s*(\d+)", Path(f"/proc/{self.processes[node].pid}/status").read_text())[1])
 
     def page(self, node, path, tls=True, token=None, node_dir=None):
         """Returns the status and the text of a page, or None and the error of the connection."""

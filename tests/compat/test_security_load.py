@@ -4,46 +4,27 @@ Use an optimized program and an idle machine: see docs/kafka-tests.md.
 """
 
 import asyncio
-import base64
 import contextlib
-import functools
-import hashlib
-import hmac
 import multiprocessing
 import os
-import random
-import re
-import resource
 import shutil
 import ssl
 import struct
+import subprocess
 import time
 from pathlib import Path
 
 import confluent_kafka as ck
 import pytest
-from secured import HOST, KAFKA, PATIENCE, Servers, wait_for
+from secured import HOST, KAFKA, PATIENCE, Servers, size, wait_for
 
 # The clients share the machine with the servers, so they save the work of verifying them.
 TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 TLS.check_hostname, TLS.verify_mode = False, ssl.CERT_NONE
-SASL_HANDSHAKE, SASL_AUTHENTICATE = 17, 36
+# By default, asyncio allocates 256 KiB per connection, which takes longer than the handshake.
+asyncio.sslproto.SSLProtocol.max_size = 4096
 # All clients have the same address.
 UNLIMITED = "--connections-per-address 0"
-salted_password = functools.cache(hashlib.pbkdf2_hmac)
-
-
-def size(variable):
-    if variable not in os.environ:
-        pytest.skip(f"{variable} is not set")
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    return int(os.environ[variable])
-
-
-def cpu_seconds(servers, nodes):
-    stats = [Path(f"/proc/{servers.processes[node].pid}/stat").read_text().split() for node in nodes]
-    return sum(int(it[13]) + int(it[14]) for it in stats) / os.sysconf("SC_CLK_TCK")
 
 
 def percentiles(seconds):
@@ -62,80 +43,39 @@ async def repeat(count, work):
     return await asyncio.gather(*(limited() for _ in range(count)))
 
 
-async def log_in(port, password):
-    """Connects with TLS, and logs in as admin with SCRAM-SHA-512."""
-    reader, writer = await asyncio.open_connection(HOST, port, ssl=TLS)
-
-    async def call(api, version, length, text):
-        frame = struct.pack(f">hhih{length}", api, version, 1, 0, len(text)) + text
-        writer.write(struct.pack(">i", len(frame)) + frame)
-        response = await reader.readexactly(int.from_bytes(await reader.readexactly(4), "big"))
-        assert response[4:6] == b"\0\0", response
-        return response[12:]
-
-    await call(SASL_HANDSHAKE, 1, "h", b"SCRAM-SHA-512")
-    first = b"n=admin,r=" + os.urandom(16).hex().encode()
-    challenge = await call(SASL_AUTHENTICATE, 0, "i", b"n,," + first)
-    nonce, salt, iterations = (it[2:] for it in challenge.split(b","))
-    salted = salted_password("sha512", password.encode(), base64.b64decode(salt), int(iterations))
-    key, last = hmac.digest(salted, b"Client Key", "sha512"), b"c=biws,r=" + nonce
-    signature = hmac.digest(hashlib.sha512(key).digest(), b",".join([first, challenge, last]), "sha512")
-    proof = bytes(a ^ b for a, b in zip(key, signature))
-    await call(SASL_AUTHENTICATE, 0, "i", last + b",p=" + base64.b64encode(proof))
-    return reader, writer
+def log_in(servers, count, nodes):
+    """Starts the clients of go/logins."""
+    program = servers.home / "logins"
+    subprocess.run(["go", "build", "-o", program, "./logins"], cwd=Path(__file__).parent / "go", check=True)
+    command = [program, str(count), *(f"{HOST}:{servers.port(node, KAFKA)}" for node in nodes)]
+    return subprocess.Popen(command, env={"PASSWORD": servers.read("admin.password")}, stdout=subprocess.PIPE)
 
 
 def test_handshakes_per_second(tmp_path):
     count = size("HANDSHAKES")
-
-    async def connect():
-        _, writer = await log_in(servers.port(1, KAFKA), password)
-        writer.transport.abort()
-
-    with Servers(tmp_path, 1, UNLIMITED) as servers:
-        password = servers.start_secured().read("admin.password")
-        started, before = time.monotonic(), cpu_seconds(servers, [1])
-        asyncio.run(asyncio.wait_for(repeat(count, connect), 10 * PATIENCE))
-        rate, cpu = count / (time.monotonic() - started), (cpu_seconds(servers, [1]) - before) / count
-    print(f"\nTLS and SCRAM: {rate:.0f} per second from one client thread, {cpu * 1000:.2f} ms of server CPU each")
+    with Servers(tmp_path, 1, UNLIMITED) as servers, log_in(servers.start_secured(), count, [1]) as clients:
+        started, before = time.monotonic(), servers.cpu_seconds([1])
+        assert clients.stdout.readline() == b"connected\n"
+        rate, cpu = count / (time.monotonic() - started), (servers.cpu_seconds([1]) - before) / count
+    print(f"\nTLS and SCRAM: {rate:.0f} per second, {cpu * 1000:.2f} ms of server CPU each")
 
 
 def test_clients_reconnect_at_once_after_their_node_is_killed(tmp_path):
-    count, failures, delays = size("RECONNECTS"), [], []
-
-    async def reconnect(reader, killed):
-        with contextlib.suppress(OSError):
-            await reader.read()
-        while True:
-            try:
-                _, writer = await log_in(servers.port(random.choice([1, 2]), KAFKA), password)
-                delays.append(time.monotonic() - killed)
-                return writer
-            except (OSError, EOFError) as error:
-                failures.append(error)
-                await asyncio.sleep(random.uniform(0.1, 1))
-
-    async def scenario():
-        connections = await repeat(count, lambda: log_in(servers.port(3, KAFKA), password))
-        killed, before = time.monotonic(), cpu_seconds(servers, [1, 2])
+    count = size("RECONNECTS")
+    with Servers(tmp_path, 3, UNLIMITED) as servers, log_in(servers.start_secured(), count, [3, 1, 2]) as clients:
+        assert clients.stdout.readline() == b"connected\n"
+        killed, before = time.monotonic(), servers.cpu_seconds([1, 2])
         servers.processes[3].kill()
-        for writer in await asyncio.gather(*(reconnect(reader, killed) for reader, _ in connections)):
-            writer.transport.abort()
-        return cpu_seconds(servers, [1, 2]) - before
-
-    with Servers(tmp_path, 3, UNLIMITED) as servers:
-        password = servers.start_secured().read("admin.password")
-        cpu = asyncio.run(asyncio.wait_for(scenario(), 5 * PATIENCE))
-    print(f"\n{count} clients reconnected: {percentiles(delays)}; {len(failures)} retries; {cpu:.1f} s of server CPU")
+        delays, retries = zip(*((time.monotonic() - killed, int(line)) for line in clients.stdout))
+        cpu = servers.cpu_seconds([1, 2]) - before
+    print(f"\n{len(delays)} clients reconnected: {percentiles(delays)}; {sum(retries)} retries; {cpu:.1f} s of server CPU")
+    assert len(delays) == count
 
 
 @pytest.mark.parametrize("claimed, kib_each", [(100_000_000, 0), (60_000, 48)])
 def test_unauthenticated_connections_use_little_memory(tmp_path, claimed, kib_each):
     """The node rejects the large frame at once, and waits for the rest of the small one."""
     count, open_now, open_counts = size("STRANGERS"), set(), []
-
-    def memory_kib(name):
-        return int(re.search(rf"{name}:\s*(\d+)", Path(f"/proc/{servers.processes[1].pid}/status").read_text())[1])
 
     async def wait_until_closed(reader, writer):
         with contextlib.suppress(OSError):
@@ -156,9 +96,9 @@ def test_unauthenticated_connections_use_little_memory(tmp_path, claimed, kib_ea
 
     with Servers(tmp_path, 1, UNLIMITED) as servers:
         servers.start_secured()
-        before = memory_kib("VmRSS")
+        before = servers.memory_kib(1, "VmRSS")
         asyncio.run(asyncio.wait_for(scenario(), 5 * PATIENCE))
-        growth, most = memory_kib("VmHWM") - before, max(open_counts)
+        growth, most = servers.memory_kib(1, "VmHWM") - before, max(open_counts)
         servers.run("user whoami")
     print(f"\n{len(open_counts)} of {count} connected and claimed {claimed} bytes, {most} at once: RSS +{growth} KiB")
     assert growth < (64 << 10) + most * kib_each

@@ -11,6 +11,7 @@ pub mod fuzzing;
 pub mod groups;
 pub mod guard;
 pub mod hostile;
+pub mod interruptions;
 pub mod kafka;
 pub mod life;
 pub mod mutants;

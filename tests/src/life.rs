@@ -4,7 +4,7 @@
 //! Each round has one [`Event`]. After it, all partitions must have all of their replicas again,
 //! the consumer group must process every record, every group must have its last committed offset,
 //! and no acknowledged record may be missing. The operator only runs `duramen topic alter
-//! --replicas` and `duramen cluster remove-node`. Nothing is repaired by hand.
+//! --replicas` and `duramen node remove`. Nothing is repaired by hand.
 
 mod event;
 mod machines;

@@ -186,6 +186,7 @@ fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
         client_address: format!("{}:7650", name(node)),
         peer_address: format!("{}:7652", name(node)),
         http_address: String::new(),
+        external: Default::default(),
         kafka_address: String::new(),
         group_initial_delay: Duration::ZERO,
         group_retention: Duration::from_secs(30 * 24 * 60 * 60),
@@ -193,6 +194,7 @@ fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
         version: "sim".to_owned(),
         level: FeatureLevel::NEWEST,
         disk_reserve_bytes,
+        balance_bytes_per_second: duramen_broker::limits::BALANCE_BYTES_PER_SECOND,
         files_max: usize::MAX,
         security: duramen_broker::SecurityOptions::default(),
         snapshot_entries: None,
@@ -218,13 +220,18 @@ async fn serve(env: Env, options: StartOptions) -> Result<(), SimError> {
 
 /// Returns a node's description of the partition, with its metadata index.
 pub(crate) async fn describe_on(env: &Env, node: u64) -> Option<(u64, u64, v1::Partition)> {
+    let (index, partitions) = partitions_on(env, node).await?;
+    Some((node, index, partitions.into_iter().next()?))
+}
+
+/// Returns a node's metadata index and its description of all partitions of the topic.
+pub(crate) async fn partitions_on(env: &Env, node: u64) -> Option<(u64, Vec<v1::Partition>)> {
     let address = format!("{}:7650", name(node));
     let mut client = AdminServiceClient::new(Channel::new(env, &address));
     let request = v1::DescribeTopicRequest { name: TOPIC.to_owned(), metadata_index: 0 };
     let answer = tokio::time::timeout(DESCRIBE_TIMEOUT, client.describe_topic(request)).await;
     let reply = answer.ok()?.ok()?.into_inner();
-    let partition = reply.topic?.partitions.into_iter().next()?;
-    Some((node, reply.metadata_index, partition))
+    Some((reply.metadata_index, reply.topic?.partitions))
 }
 
 /// Returns the nodes of the replicas, the leader's first. Only a replica's node knows the leader.

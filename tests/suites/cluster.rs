@@ -7,8 +7,8 @@
 
 #[path = "cluster/addresses.rs"]
 mod addresses;
-#[path = "cluster/backup.rs"]
-mod backup;
+#[path = "cluster/balance.rs"]
+mod balance;
 #[path = "cluster/bench.rs"]
 mod bench;
 #[path = "cluster/command_line.rs"]
@@ -23,6 +23,8 @@ mod dev;
 mod down;
 #[path = "cluster/examples.rs"]
 mod examples;
+#[path = "cluster/exported.rs"]
+mod exported;
 #[path = "cluster/failover.rs"]
 mod failover;
 #[path = "cluster/faults.rs"]
@@ -43,14 +45,20 @@ mod limits;
 mod moves;
 #[path = "cluster/panics.rs"]
 mod panics;
+#[path = "cluster/partitions.rs"]
+mod partitions;
 #[path = "cluster/ready.rs"]
 mod ready;
+#[path = "cluster/recover.rs"]
+mod recover;
 #[path = "cluster/rejoin.rs"]
 mod rejoin;
 #[path = "cluster/replay.rs"]
 mod replay;
 #[path = "cluster/requests.rs"]
 mod requests;
+#[path = "cluster/restore.rs"]
+mod restore;
 #[path = "cluster/retention.rs"]
 mod retention;
 #[path = "cluster/secure.rs"]
@@ -61,6 +69,10 @@ mod secure_http;
 mod seeds;
 #[path = "cluster/stalled.rs"]
 mod stalled;
+#[path = "cluster/stopping.rs"]
+mod stopping;
+#[path = "cluster/tools.rs"]
+mod tools;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

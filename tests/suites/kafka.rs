@@ -3,6 +3,8 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+#[path = "kafka/external.rs"]
+mod external;
 #[path = "kafka/groups.rs"]
 mod groups;
 #[path = "kafka/records.rs"]

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+#[path = "security/audit.rs"]
+mod audit;
 #[path = "security/grpc.rs"]
 mod grpc;
 #[path = "security/harness.rs"]

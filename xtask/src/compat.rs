@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
-use crate::say;
-use crate::steps::cargo_command;
+use crate::steps::{cargo_command, given_program, succeeds};
+use crate::{dist, say};
 
 const USAGE: &str = "\
 usage: cargo xtask compat [SUITE[,SUITE...] [ARGUMENT...]]
@@ -21,7 +21,9 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   node        kafkajs
   tools       Kafka's command-line tools and old Java clients; needs Maven
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
-  librdkafka  the tests of librdkafka; needs a C++ compiler";
+  librdkafka  the tests of librdkafka; needs a C++ compiler
+  deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
+              needs root on Debian, helm or micromamba, and a static program";
 
 const ALL: &str = "python,java,go,node,tools,rdkafka,librdkafka";
 
@@ -33,7 +35,8 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
         say(USAGE);
         return ExitCode::FAILURE;
     };
-    let Some(program) = program(root) else { return ExitCode::FAILURE };
+    let build = if suites.iter().any(|(name, _)| *name == "deploy") { dist::build } else { build };
+    let Some(program) = given_program().or_else(|| build(root)) else { return ExitCode::FAILURE };
     let mut code = ExitCode::SUCCESS;
     for (name, (mut install, mut test)) in suites {
         say(&format!("==> {name}"));
@@ -48,12 +51,8 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
     code
 }
 
-/// Returns the program to test, and builds it if necessary.
-fn program(root: &Path) -> Option<PathBuf> {
-    if let Some(given) = std::env::var_os("DURAMEN") {
-        // The suites run in other directories.
-        return Some(std::path::absolute(&given).unwrap_or_else(|_| given.into()));
-    }
+/// Builds an optimized program.
+fn build(root: &Path) -> Option<PathBuf> {
     let mut build = cargo_command(root);
     build.args(["build", "--locked", "--quiet", "--profile", "campaign", "--package", "duramen"]);
     succeeds(&mut build).then(|| root.join("target/campaign/duramen"))
@@ -78,22 +77,13 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         (install, command("", &python, arguments))
     };
     Some(match name {
-        "python" => python("-m pytest -q --ignore=tools"),
+        "python" => python("-m pytest -q --ignore=tools --ignore=deploy"),
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
+        "deploy" => (Vec::new(), tool("bash", "run")),
         "java" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),
         "go" => (Vec::new(), tool("go", "test -count=1 -vet=off ./...")),
         "node" => (vec![tool("npm", "ci --silent --no-audit --no-fund")], tool("node", "--test")),
         _ => return None,
     })
-}
-
-fn succeeds(command: &mut Command) -> bool {
-    match command.status() {
-        Ok(status) => status.success(),
-        Err(error) => {
-            say(&format!("could not run {}: {error}", command.get_program().display()));
-            false
-        }
-    }
 }

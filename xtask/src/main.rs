@@ -5,6 +5,7 @@
 
 mod campaigns;
 mod compat;
+mod dist;
 mod steps;
 mod tidy;
 
@@ -16,6 +17,7 @@ const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
   check  check format, tidy, generated code, clippy, tests, docs and licenses; changes no files
+  dist   write a static program and its packages to target/dist; DURAMEN=PROGRAM skips the build
   fix    format the code and apply clippy's suggestions
   proto  regenerate the committed code after a change in proto/
   tidy   check the project's own rules; fast
@@ -33,7 +35,7 @@ Long test programs. All support --help and --json, and print their results at th
   life         a cluster grows, loses machines, gets new addresses, shrinks and restarts
   mutants      bugs planted on purpose, each of which must be found
   fuzz         every decoder of bytes from disk or network
-  compat       Kafka's clients and tools, and the test suite of librdkafka";
+  compat       Kafka's clients and tools, the test suite of librdkafka, and deploy/";
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
@@ -49,6 +51,7 @@ fn main() -> ExitCode {
     let command = if arguments.is_empty() { command } else { String::new() };
     let passed = match command.as_str() {
         "check" => steps::run(&root, &steps::CHECK),
+        "dist" => dist::run(&root),
         "fix" => steps::run(&root, &steps::FIX),
         "proto" => steps::run(&root, &steps::PROTO),
         "tidy" => steps::run(&root, &steps::TIDY),

@@ -1,6 +1,6 @@
 //! The steps of each command. They run in order until one fails.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
@@ -164,4 +164,21 @@ fn is_installed(subcommand: &str) -> bool {
     let mut command = Command::new(format!("cargo-{subcommand}"));
     command.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
     command.status().is_ok_and(|status| status.success())
+}
+
+/// Runs a command. Returns whether it succeeded.
+pub(crate) fn succeeds(command: &mut Command) -> bool {
+    match command.status() {
+        Ok(status) => status.success(),
+        Err(error) => {
+            say(&format!("could not run {}: {error}", command.get_program().display()));
+            false
+        }
+    }
+}
+
+/// Returns the absolute path of the program in the variable `DURAMEN`.
+pub(crate) fn given_program() -> Option<PathBuf> {
+    let given = std::env::var_os("DURAMEN")?;
+    Some(std::path::absolute(&given).unwrap_or_else(|_| given.into()))
 }

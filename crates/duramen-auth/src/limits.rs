@@ -32,9 +32,6 @@ pub const BURST: Duration = Duration::from_secs(1);
 /// The longest delay of one request. It is below the request timeouts of clients.
 pub const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// A client is throttled for at most this long after it has stopped exceeding its quota.
-pub const DEBT_MAX: Duration = Duration::from_secs(300);
-
 /// The number of clients whose usage a node tracks separately. Further ones share their quota.
 pub const THROTTLED_CLIENTS_MAX: usize = 20_000;
 

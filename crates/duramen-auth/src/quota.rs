@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::AccessError;
 use crate::identity::check_name;
-use crate::limits::{BURST, DEBT_MAX, DELAY_MAX, NAME_BYTES_MAX, THROTTLED_CLIENTS_MAX};
+use crate::limits::{BURST, DELAY_MAX, NAME_BYTES_MAX, THROTTLED_CLIENTS_MAX};
 
 /// What a quota limits, per second and node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -139,7 +139,7 @@ impl Throttle {
         }
         let nanos = (u128::from(amount) * 1_000_000_000).div_ceil(u128::from(rate.max(1)));
         let cost = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
-        bucket.empty_at = (bucket.empty_at.max(now) + cost).min(now + DEBT_MAX);
+        bucket.empty_at = bucket.empty_at.max(now).saturating_add(cost);
         bucket.empty_at.saturating_sub(now + BURST).min(DELAY_MAX)
     }
 }
@@ -216,9 +216,16 @@ mod tests {
             node = node.with(Each, All, rate);
             assert_eq!(node.delay_ms("ada", "", u64::MAX), DELAY_MAX.as_millis());
             assert_eq!(node.delay_ms("ada", "", u64::MAX), DELAY_MAX.as_millis());
-            node.now += DEBT_MAX - 2 * BURST;
-            assert_eq!(node.delay_ms("ada", "", 0), 1000);
         }
+        assert_eq!(node.with(Each, All, 2).delay_ms("ada", "", 4), 1000);
+    }
+
+    #[test]
+    fn long_debt_is_not_forgiven() {
+        let mut node = Node::default().with(Each, All, 1);
+        assert_eq!(node.delay_ms("ada", "", 3602), DELAY_MAX.as_millis());
+        node.now += Duration::from_secs(3600);
+        assert_eq!(node.delay_ms("ada", "", 0), 1000);
     }
 
     #[test]

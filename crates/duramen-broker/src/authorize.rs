@@ -10,7 +10,7 @@ use duramen_auth::limits::NAME_BYTES_MAX;
 use duramen_auth::{ANY, Access, Decision, Mode, Proof};
 pub use duramen_auth::{Operation, Resource, ResourceKind};
 use duramen_env::Clock;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use self::audit::AuditLog;
 pub(crate) use self::audit::Event;
@@ -28,11 +28,19 @@ pub(crate) struct Guard {
     /// The users and permissions in this node's metadata. Reading them needs no metadata lock.
     pub(crate) access: watch::Sender<Arc<Access>>,
     pub(crate) log: AuditLog,
+    /// The free memory for the permissions that calls remember.
+    grant_bytes: Arc<Semaphore>,
 }
 
 impl Guard {
     pub(crate) fn new(mode: Mode, clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { mode, clock, access: watch::Sender::default(), log: AuditLog::default() })
+        Arc::new(Self {
+            mode,
+            clock,
+            access: watch::Sender::default(),
+            log: AuditLog::default(),
+            grant_bytes: Arc::new(Semaphore::new(limits::REMEMBERED_BYTES_MAX)),
+        })
     }
 
     pub(crate) fn is_off(&self) -> bool {
@@ -70,13 +78,12 @@ impl Guard {
         use Operation::{Alter, AlterConfigs, Create, Delete, Read};
         self.enforce(caller, || self.check(caller, operation, resource, Scope::Name))?;
         match operation {
-            Read if self.mode == Mode::Enforce => caller.remember(operation, resource, Scope::Name),
-            Create | Delete | Alter | AlterConfigs => {
-                self.audit(caller, &format!("{operation} {resource}"))
+            Read => self.remember(caller, operation, resource, Scope::Name),
+            Create | Delete | Alter | AlterConfigs if !self.is_off() => {
+                self.log.try_write(Event::Allowed, caller, &format!("{operation} {resource}"))
             }
-            _ => {}
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     /// Authorizes an operation on all resources whose names start with `prefix`.
@@ -89,10 +96,7 @@ impl Guard {
     ) -> Result<(), BrokerError> {
         let prefix = Resource::new(kind, prefix);
         self.enforce(caller, || self.check(caller, operation, prefix, Scope::Prefix))?;
-        if self.mode == Mode::Enforce {
-            caller.remember(operation, prefix, Scope::Prefix);
-        }
-        Ok(())
+        self.remember(caller, operation, prefix, Scope::Prefix)
     }
 
     /// Authorizes an operation on at least one resource of a kind.
@@ -119,11 +123,22 @@ impl Guard {
         checked.inspect_err(|error| self.log.write(Event::Refused, caller, error))
     }
 
-    /// Writes an administrative operation to the audit log.
-    pub(crate) fn audit(&self, caller: &Caller, act: &str) {
-        if !self.is_off() {
-            self.log.write(Event::Allowed, caller, &act);
+    /// Remembers a checked permission for [`Self::withdrawn`].
+    fn remember(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+        scope: Scope,
+    ) -> Result<(), BrokerError> {
+        if self.mode != Mode::Enforce
+            || caller.remember(operation, resource, scope, &self.grant_bytes)
+        {
+            return Ok(());
         }
+        caller.depend_on(&self.access());
+        // The permissions may have changed since the check.
+        self.check(caller, operation, resource, scope)
     }
 
     /// Waits until the caller loses its identity, or a permission that its call still uses.
@@ -140,7 +155,7 @@ impl Guard {
             has_changed |= changes.borrow_and_update().has_changed();
             let mut checked = self.check_identity(caller);
             if checked.is_ok() && has_changed {
-                checked = caller.recheck(|operation, resource, scope| {
+                checked = caller.recheck(&self.access(), |operation, resource, scope| {
                     self.check(caller, operation, resource, scope)
                 });
             }
@@ -283,5 +298,39 @@ mod tests {
         guard.authorize(&caller, Operation::Read, ORDERS).unwrap();
         let error = timeout(Duration::from_secs(2), guard.withdrawn(&caller)).await.unwrap();
         assert!(matches!(error, BrokerError::Overloaded));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_without_memory_for_its_permissions_is_ended_by_any_change() {
+        let (guard, first, second) = (guard(Mode::Enforce), alice(2000), alice(2000));
+        let room = limits::GRANT_BYTES + "orders".len();
+        guard.grant_bytes.forget_permits(limits::REMEMBERED_BYTES_MAX - room);
+        add_read(&guard, Permission::Allow, ANY);
+        for caller in [&first, &first, &second] {
+            guard.authorize(caller, Operation::Read, ORDERS).unwrap();
+            timeout(Duration::from_secs(60), guard.withdrawn(caller)).await.unwrap_err();
+        }
+        add_read(&guard, Permission::Deny, "other");
+        timeout(Duration::from_secs(60), guard.withdrawn(&first)).await.unwrap_err();
+        let error = timeout(Duration::from_secs(2), guard.withdrawn(&second)).await.unwrap();
+        assert!(matches!(error, BrokerError::Overloaded));
+        drop(first);
+        assert_eq!(guard.grant_bytes.available_permits(), room);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn operation_that_cannot_be_audited_must_be_retried() {
+        let (guard, caller) = (guard(Mode::Permissive), alice(2000));
+        let delete = |caller: &Caller, name: &str| {
+            guard.authorize(caller, Operation::Delete, Resource::Topic(name))
+        };
+        for number in 0..limits::AUDIT_USER_ACTS_MAX {
+            delete(&caller, &number.to_string()).unwrap();
+        }
+        assert!(matches!(delete(&caller, "orders"), Err(BrokerError::Throttled(_))));
+        delete(&caller, "0").unwrap();
+        delete(&Caller::default(), "orders").unwrap();
+        tokio::time::advance(limits::AUDIT_WINDOW).await;
+        delete(&caller, "orders").unwrap();
     }
 }

@@ -1,12 +1,15 @@
 //! The background loops that keep a node and its replicas consistent with the metadata.
 
+mod balance;
 mod clock;
 mod disk;
 mod gauges;
 mod initialize;
 mod join;
 mod locate;
+mod preferred;
 mod queues;
+mod ready;
 mod reconcile;
 mod repair;
 mod replace;
@@ -41,8 +44,11 @@ pub(crate) async fn run(
         () = reconcile::run(local) => Ok(()),
         () = replace::run(local) => Ok(()),
         () = replication::run(local) => Ok(()),
+        () = Box::pin(balance::run(local)) => Ok(()),
         () = retention::run(local) => Ok(()),
         () = queues::run(local) => Ok(()),
+        () = Box::pin(ready::run(local)) => Ok(()),
+        () = Box::pin(preferred::run(local)) => Ok(()),
         () = scrub::run(local) => Ok(()),
         () = disk::run(local) => Ok(()),
         () = clock::run(local) => Ok(()),

@@ -31,7 +31,9 @@ use crate::node_error::NodeError;
 use crate::options::StartOptions;
 use crate::peer_calls;
 use crate::quarantine;
+use crate::recovery;
 use crate::shared_identity::SharedIdentity;
+use crate::stopping;
 
 /// The operations of a node.
 #[derive(Debug)]
@@ -63,6 +65,9 @@ impl Broker {
         let lock = locked.map_err(|source| NodeError::Locked { dir: dir.clone(), source })?;
         if let Err(error) = release_spare(&*env.disk, &dir, options.disk_reserve_bytes) {
             tracing::warn!(%error, "could not determine the free disk space");
+        }
+        if recovery::is_unfinished(&*env.disk, &dir)? {
+            return Err(NodeError::Recovering { dir });
         }
         let identity = SharedIdentity::open(env, dir, options.node)?;
         let client_memory = ClientMemory::with_limits(options.security.memory);
@@ -162,12 +167,16 @@ impl Broker {
         Ok(local)
     }
 
-    /// Checks that the node belongs to a running cluster and that its partitions are served.
+    /// Checks that the node belongs to a running cluster, has caught up, and is not stopping.
     ///
     /// # Errors
     /// Returns a description of what the node is waiting for.
     pub fn ready(&self) -> Result<(), String> {
-        self.local().map_err(|error| error.to_string())?.ready()
+        let local = self.local().map_err(|error| error.to_string())?;
+        if local.host.is_stopping(self.options.node) {
+            return Err(BrokerError::ShuttingDown.to_string());
+        }
+        local.claimed_by().or_else(|| local.unready.borrow().clone()).map_or(Ok(()), Err)
     }
 
     /// Returns the memory that the clients of all listeners share.
@@ -209,6 +218,15 @@ impl Broker {
         self.options.group_retention
     }
 
+    /// Hands all leaderships over and stops seeking new ones. With `wait`, also gives clients a
+    /// moment to find the new leaders, and waits up to that long while a group needs this node for
+    /// its majority. [`Broker::run`] must continue meanwhile, and [`Broker::stop`] must follow.
+    pub async fn prepare_stop(&self, wait: Option<Duration>) {
+        if let Some(local) = self.local.get() {
+            Box::pin(stopping::prepare(local, wait)).await;
+        }
+    }
+
     /// Stops the node; [`Broker::run`] then returns.
     pub fn stop(&self) {
         self.shutdown.send_replace(true);
@@ -233,7 +251,11 @@ impl Broker {
             exchanged = self.identity.exchanged(&self.env.tasks) => return Err(exchanged.into()),
             cluster = self.bootstrap(Arc::clone(&peers)) => cluster?,
         };
-        let local = self.open_or_rejoin(cluster).await?;
+        let local = tokio::select! {
+            biased;
+            local = self.open_or_rejoin(cluster) => local?,
+            _ = stopping.wait_for(|stop| *stop) => return Ok(()),
+        };
         let served = {
             let routes =
                 local.host.peer_routes(Arc::new(peer_calls::Handler::new(Arc::clone(&local))));
@@ -311,6 +333,7 @@ impl Broker {
         let identity = self.identity.get();
         let own = NodeIdentity {
             cluster,
+            origin: identity.origin().unwrap_or(cluster),
             node: identity.node(),
             incarnation: identity.incarnation(),
             boot_id: self.env.random.next_u64(),
@@ -356,7 +379,9 @@ impl Broker {
         let env = self.env.clone();
         let founders = identity.founders().to_vec();
         let (host_of, copy_of) = (Arc::clone(&host), Arc::clone(&copy));
-        let writer = MetadataWriter { host: host_of, copy: copy_of, env, cluster, founders };
+        let leader = Arc::default();
+        let writer =
+            MetadataWriter { host: host_of, copy: copy_of, env, cluster, founders, leader };
         let local = LocalNode::new(
             self.env.clone(),
             host,

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use duramen_metadata::{Node, Outcome, plan_finalize, plan_remove_node};
+use duramen_metadata::{
+    Command, Node, Outcome, Refusal, RemoveError, check_room, plan_finalize, plan_remove_node,
+};
 use duramen_raft::{ClockState, GroupId};
 use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, TopicPartition};
 
@@ -10,6 +12,7 @@ use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::local_node::ResolvedPartition;
+use crate::reports;
 use crate::topics::refused;
 
 /// The state of the cluster, as known to one node.
@@ -64,6 +67,8 @@ pub struct NodeDescription {
     pub level: Option<FeatureLevel>,
     /// Whether it is being removed from the cluster.
     pub leaving: bool,
+    /// Whether it rejects records because its disk is nearly full.
+    pub disk_full: bool,
     /// How far its clock is ahead of those of a majority, in milliseconds. `None` if its clock is
     /// not known, or if no majority agrees.
     pub clock_ahead_ms: Option<i64>,
@@ -109,6 +114,7 @@ impl Broker {
             leaders: leaders.get(&node.id).copied().unwrap_or(0),
             replicas: state.replicas_on(node.id).count(),
             level: local.host.node_level(node.id),
+            disk_full: local.is_disk_full(node.id),
             leaving: state.is_leaving(node.id),
             clock_ahead_ms: clocks.ahead_ms.get(&node.id).copied().filter(|_| is_time_known),
         });
@@ -148,6 +154,25 @@ impl Broker {
         }
     }
 
+    /// Cancels the removal of a node. Returns the metadata index of the change.
+    ///
+    /// # Errors
+    /// [`BrokerError::Remove`] if the node is gone.
+    pub async fn keep_node(
+        &self,
+        caller: &Caller,
+        node: NodeId,
+    ) -> Result<MetadataIndex, BrokerError> {
+        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        match local.writer.propose(&Command::KeepNode(node)).await? {
+            (index, Outcome::NodeRegistered { .. }) => Ok(index),
+            (_, Outcome::Refused(Refusal::UnknownNode { node })) => {
+                Err(RemoveError::UnknownNode { node }.into())
+            }
+            (_, outcome) => Err(refused(outcome)),
+        }
+    }
+
     /// Starts to remove a node. The cluster then moves its replicas to other nodes and unregisters
     /// it. Returns the metadata index of the change.
     ///
@@ -159,11 +184,13 @@ impl Broker {
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
         let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
-        let command = {
-            let state = local.metadata().state();
-            plan_remove_node(&state, node, &local.nodes_down(&state))?
-        };
-        let Some(command) = command else { return Ok(local.metadata().applied()) };
+        let reports = reports::collect(local).await;
+        // Another node may just have started or cancelled a removal.
+        local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
+        let state = local.metadata().state().clone();
+        let command = plan_remove_node(&state, node, &local.nodes_down(&state))?;
+        let Some(command) = command else { return Ok(state.applied()) };
+        check_room(&state, node, &reports)?;
         match local.writer.propose(&command).await? {
             (index, Outcome::NodeRemoved { .. }) => {
                 tracing::info!(%node, "the node is being removed from the cluster");

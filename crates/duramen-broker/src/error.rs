@@ -70,6 +70,9 @@ pub enum BrokerError {
     /// The partition currently has no leader.
     #[error("the partition currently has no leader")]
     NoLeader,
+    /// A restore is filling the topic.
+    #[error("the topic is being restored: wait for `duramen restore`, or run it again")]
+    Restoring,
     /// The client's leader epoch differs from the current one.
     #[error("the leader epoch is {current}, not {known}")]
     LeaderEpoch {
@@ -299,6 +302,7 @@ impl BrokerError {
             | Self::ShuttingDown
             | Self::NotLeader { .. }
             | Self::NoLeader
+            | Self::Restoring
             | Self::StreamReplaced
             | Self::MetadataUnavailable { .. }
             | Self::UnknownOutcome
@@ -349,6 +353,7 @@ impl BrokerError {
             Self::Overloaded => limits::OVERLOADED_RETRY,
             Self::Starting { .. }
             | Self::NoLeader
+            | Self::Restoring
             | Self::StreamReplaced
             | Self::MetadataUnavailable { .. } => limits::NO_LEADER_RETRY,
             Self::Throttled(delay) => *delay,

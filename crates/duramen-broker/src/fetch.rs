@@ -156,6 +156,7 @@ impl Reader {
         local: &Arc<LocalNode>,
         found: &ResolvedPartition,
     ) -> Result<Self, BrokerError> {
+        found.check_complete()?;
         let handle = local.led(found)?;
         let (term, _) = handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
         let local = Arc::clone(local);
@@ -273,7 +274,7 @@ impl Reader {
             }
             let enough = bytes as u64 >= bytes_min;
             if enough || Instant::now() >= deadline {
-                metrics::fetched(bytes);
+                self.count_fetched(bytes);
                 return Ok(Fetched {
                     topic_id: self.topic_id,
                     leader_epoch: self.term,
@@ -292,6 +293,12 @@ impl Reader {
                 return Err(BrokerError::NoLeader);
             }
         }
+    }
+
+    /// Counts the bytes that a fetch returns.
+    pub(crate) fn count_fetched(&self, bytes: usize) {
+        metrics::fetched(bytes);
+        self.handle.traffic.add_read(bytes);
     }
 
     /// Charges memory to the client's connection, then reads batches.

@@ -49,7 +49,7 @@ impl Broker {
         // While the fetch waits, it only counts the new bytes, so that their memory is free for
         // other clients.
         let mut counted = 0;
-        let (mut parts, mut bytes) = loop {
+        let mut parts = loop {
             let (parts, bytes) = read_parts(&mut cursors, bytes_max - counted, account).await;
             // If a partition has more records than the response may contain, waiting does not help.
             let is_final = |part: &Result<Fetched, BrokerError>| match part {
@@ -58,7 +58,7 @@ impl Broker {
             };
             let is_enough = counted + bytes >= bytes_min || !is_all || parts.iter().any(is_final);
             if is_enough || Instant::now() >= deadline {
-                break (parts, bytes);
+                break parts;
             }
             counted += bytes;
             drop(parts);
@@ -70,9 +70,15 @@ impl Broker {
         if counted > 0 {
             drop(parts);
             cursors = Cursor::at_start(targets, &opened);
-            (parts, bytes) = read_parts(&mut cursors, bytes_max, account).await;
+            (parts, _) = read_parts(&mut cursors, bytes_max, account).await;
         }
-        metrics::fetched(usize::try_from(bytes).unwrap_or(usize::MAX));
+        for (cursor, part) in cursors.iter().zip(&parts) {
+            if let bytes @ 1.. =
+                part.iter().flat_map(|it| &it.batches).map(Bytes::len).sum::<usize>()
+            {
+                cursor.reader.count_fetched(bytes);
+            }
+        }
         let mut parts = parts.into_iter();
         let mut next_part = || parts.next().expect("every reader has a cursor");
         opened.into_iter().map(|reader| reader.and_then(|_| next_part())).collect()

@@ -5,12 +5,15 @@ use std::path::Path;
 use bytes::Bytes;
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
 use duramen_env::{SeededRandom, SimDisk};
+use duramen_metadata::NodeReport;
+use duramen_proto::internal::ReportResponse;
 use duramen_record::fuzz::seal_batches;
 use duramen_types::{ClusterId, NodeId, Offset, Timestamp};
 
 use crate::error::BrokerError;
 use crate::identity::{Founder, Identity, Phase};
 use crate::produce;
+use crate::recovery::Surveys;
 
 /// The decoders of this crate.
 pub const DECODERS: &[Decoder] = &[
@@ -18,6 +21,13 @@ pub const DECODERS: &[Decoder] = &[
         name: "node-identity",
         run: identity,
         seeds: identities,
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
+        name: "recovery-plan",
+        run: |bytes| round_trip(bytes, |bytes| Surveys::decode(bytes).ok(), Surveys::encode),
+        seeds: || vec![Surveys::default().encode().into_bytes()],
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },
@@ -30,6 +40,12 @@ pub const DECODERS: &[Decoder] = &[
         memory: MemoryLimit { base: 16 << 20, per_byte: 64 },
     },
 ];
+
+/// Reads the report of another node.
+#[must_use]
+pub fn read_report(response: &ReportResponse) -> NodeReport {
+    crate::reports::read(response)
+}
 
 fn identity(bytes: &[u8]) -> Verdict {
     let decode = |bytes: &[u8]| serde_json::from_slice::<Identity>(bytes).ok();

@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 const NAME: &str = "identity.json";
 const TEMPORARY: &str = "identity.json.new";
 const FORMAT: u32 = 1;
+/// The format of an identity with an `origin`.
+const FORMAT_RECOVERED: u32 = 2;
 
 /// Files and directories that indicate a lost identity if they exist without one.
 const TRACES: [&str; 3] = ["hardstate", "metadata", "partitions"];
@@ -162,6 +164,8 @@ pub struct Identity {
     format: u32,
     node: u64,
     incarnation: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<String>,
     #[serde(flatten)]
     phase: Phase,
 }
@@ -198,8 +202,13 @@ impl Identity {
             }
             sync_names_above(disk, dir).map_err(io("sync the parents of", dir))?;
             let incarnation = draw_incarnation(random);
-            let identity =
-                Self { format: FORMAT, node: node.get(), incarnation, phase: Phase::Empty };
+            let identity = Self {
+                format: FORMAT,
+                node: node.get(),
+                incarnation,
+                origin: None,
+                phase: Phase::Empty,
+            };
             identity.save(disk, dir)?;
             return Ok(identity);
         }
@@ -214,6 +223,11 @@ impl Identity {
         Ok(identity)
     }
 
+    /// Reads the identity of a directory that must have one.
+    pub(crate) fn load(disk: &dyn Disk, dir: &Path) -> Result<Self, IdentityError> {
+        Self::read(disk, &dir.join(NAME))
+    }
+
     fn read(disk: &dyn Disk, path: &Path) -> Result<Self, IdentityError> {
         let io = |action| {
             let path = path.to_owned();
@@ -225,7 +239,7 @@ impl Identity {
         let read = file.read_at(&mut bytes, 0).map_err(io("read"))?;
         bytes.truncate(read);
         match serde_json::from_slice::<Format>(&bytes) {
-            Ok(Format { format: found }) if found > FORMAT => {
+            Ok(Format { format: found }) if found > FORMAT_RECOVERED => {
                 Err(IdentityError::Newer { path: path.to_owned(), found })
             }
             _ => Self::decode(&bytes)
@@ -253,7 +267,7 @@ impl Identity {
     fn decode(bytes: &[u8]) -> Result<Self, serde_json::Error> {
         use serde::de::Error as _;
         let Stored { identity, checksum } = serde_json::from_slice(bytes)?;
-        if identity.format != FORMAT {
+        if !(FORMAT..=FORMAT_RECOVERED).contains(&identity.format) {
             return Err(serde_json::Error::custom("the format version is unknown"));
         }
         if identity.checksum()? != checksum {
@@ -293,6 +307,24 @@ impl Identity {
             | Phase::Joining { cluster, .. }
             | Phase::Member { cluster, .. } => ClusterId::parse(cluster),
         }
+    }
+
+    /// Returns the cluster that the node's logs and votes name. A recovery does not change it.
+    pub(crate) fn origin(&self) -> Option<ClusterId> {
+        self.origin.as_deref().map_or_else(|| self.cluster(), ClusterId::parse)
+    }
+
+    /// Makes the node a member of a recovered cluster. The change is durable when this returns.
+    pub(crate) fn save_recovered(
+        &self,
+        disk: &dyn Disk,
+        dir: &Path,
+        cluster: ClusterId,
+        founders: Vec<Founder>,
+    ) -> Result<(), IdentityError> {
+        let origin = self.origin().map(|origin| origin.to_string());
+        let phase = Phase::Member { cluster: cluster.to_string(), founders };
+        Self { format: FORMAT_RECOVERED, origin, phase, ..self.clone() }.save(disk, dir)
     }
 
     /// Returns the known members of the cluster.
@@ -494,7 +526,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         open(dir.path(), 1, 1).unwrap();
         let path = dir.path().join(NAME);
-        let newer = r#"{"format": 2, "id": {"node": 1}}"#;
+        let newer = r#"{"format": 3, "id": {"node": 1}}"#;
         std::fs::write(&path, newer).unwrap();
         let error = open(dir.path(), 1, 1).unwrap_err();
         assert!(error.to_string().contains("written by a newer version of Duramen"), "{error}");

@@ -1,6 +1,10 @@
 //! Limits and timings of the broker, each with its reason.
 
+mod background;
+
 use std::time::Duration;
+
+pub use self::background::*;
 
 /// Bytes of batches in one produce request.
 pub const PRODUCE_BYTES_MAX: usize = 16 << 20;
@@ -90,6 +94,10 @@ pub const LEADER_SILENCE: Duration = Duration::from_secs(3);
 /// How long a call waits until this node has the metadata that the call requires.
 pub const METADATA_WAIT: Duration = Duration::from_secs(10);
 
+/// How long after its last response a connection to the metadata leader is used again. An idle one
+/// may have broken unnoticed, and would delay a change by seconds.
+pub const PROPOSE_CONNECTION_REUSE: Duration = Duration::from_secs(2);
+
 /// How long a metadata change is retried.
 pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -113,49 +121,9 @@ pub const FORM_WAIT: Duration = Duration::from_secs(5);
 /// Replicas opened at the same time.
 pub const OPENED_IN_PARALLEL: usize = 16;
 
-/// How often the metrics of replicas are updated.
-pub const GAUGES_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How often retention checks the partitions that this node leads.
-pub const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How long a proposal of retention may take. After that, the partition may propose again, so a
-/// partition that cannot commit accumulates few proposals.
-pub const RETENTION_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How often a node compares its clock with those of the other nodes.
-pub const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How often a node compares its clock until it knows the cluster's time. Shorter than an election
-/// timeout, so that a restarted node has seen other clocks before it leads.
-pub const CLOCK_UNKNOWN_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How often the scrubber verifies a replica's whole log.
-pub const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-
-/// How often the scrubber checks which replicas are due.
-pub const SCRUB_POLL: Duration = Duration::from_secs(1);
-
-/// Bytes that the scrubber reads at a time.
-pub const SCRUB_STEP_BYTES: u64 = 1 << 20;
-
-/// Bytes that the scrubber reads per second, so that most of the disk's bandwidth remains for
-/// others.
-pub const SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;
-
 /// A single node is not ready for this long after a node of another cluster considered it a member
 /// of its cluster. Lost links are reopened every second.
 pub const CLAIM_TIME: Duration = Duration::from_secs(10);
-
-/// How often a node checks that its data directory was not replaced.
-pub const DIRECTORY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often the free disk space is checked. In this time, a fast disk can fill less than half of
-/// the reserve.
-pub const DISK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// How often a node that is short of space tries to transfer the leadership of its partitions.
-pub const DISK_HAND_OVER_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Free space below which leaders reject new records. Followers use half of this reserve for
 /// entries in flight; the other half is for trimming, elections and restarts.
@@ -179,14 +147,8 @@ pub const BOOTSTRAP_NOTICE: Duration = Duration::from_secs(5);
 /// Timeout of a call during the bootstrap.
 pub const BOOTSTRAP_CALL: Duration = Duration::from_secs(2);
 
-/// How often a node without a leader of the metadata group searches for the other nodes.
-pub const LOCATE_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Addresses that a node asks in one search. A cluster has fewer nodes.
 pub const LOCATE_ADDRESSES_MAX: usize = 1_000;
-
-/// How often the leader of the metadata group checks the group's voters.
-pub const VOTERS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Largest number of voters in the metadata group. All other nodes are learners.
 pub const METADATA_VOTERS_MAX: usize = 5;
@@ -195,25 +157,6 @@ pub const METADATA_VOTERS_MAX: usize = 5;
 /// Then a live node replaces it as a voter of the metadata group, and another machine can join with
 /// its id.
 pub const DEAD_NODE_AFTER: Duration = Duration::from_secs(30);
-
-/// How often a node checks whether its replica of the metadata has stopped.
-pub const STOPPED_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How often the leader of the metadata group looks for partitions that need other replicas.
-pub const REPLICATION_INTERVAL: Duration = Duration::from_millis(500);
-
-/// How often the leader of a partition checks the progress of a replacement.
-pub const REPLACE_INTERVAL: Duration = Duration::from_millis(200);
-
-/// How often a node checks whether there are replacements. It also does so when the metadata
-/// changes.
-pub const REPLACE_POLL: Duration = Duration::from_secs(1);
-
-/// Timeout of one step of a replacement. After that, the step is determined again.
-pub const REPLACE_STEP: Duration = Duration::from_secs(10);
-
-/// Replacements that a node works on at the same time.
-pub const REPLACED_IN_PARALLEL: usize = 16;
 
 /// Entries that a new replica may lack when it becomes a voter. About as many are in flight.
 pub const PROMOTE_LAG_MAX: u64 = 64;
@@ -334,9 +277,6 @@ pub const BOUNDS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Partitions in one such request.
 pub const BOUNDS_QUERIES_MAX: usize = 10_000;
 
-/// How often the lag of groups is written to the metrics.
-pub const LAG_INTERVAL: Duration = Duration::from_secs(10);
-
 /// Partitions of groups whose lag a node reports in its metrics. For others, the lag is only
 /// available through the API.
 pub const LAG_METRICS_MAX: usize = 20_000;
@@ -401,9 +341,6 @@ pub const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 /// Size of one page of the list of queues.
 pub const QUEUE_PAGE_BYTES: usize = 1 << 20;
 
-/// Interval at which a node starts the dispatchers of partitions that it has begun to lead.
-pub const QUEUES_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Pairs of a queue and a partition that have metrics on one node. Each has about ten series.
 pub const QUEUE_METRICS_MAX: usize = 2_000;
 
@@ -424,10 +361,21 @@ pub const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// permissions, and its client retries.
 pub const REMEMBERED_GRANTS_MAX: usize = 20_000;
 
-/// How long a password waits to be checked. It is below the time that a connection has to log in.
+/// The memory for the remembered permissions of all calls, with the same effect beyond it.
+pub const REMEMBERED_BYTES_MAX: usize = 32 << 20;
+
+/// The memory for a remembered permission, without its name.
+pub const GRANT_BYTES: usize = 96;
+
+/// How long the keys for JWTs stay valid if they cannot be loaded again. The issuer may have
+/// withdrawn one. Most tokens from before an outage of the issuer expire within this time anyway.
+pub const TOKEN_KEYS_LIFETIME: Duration = Duration::from_secs(3600);
+
+/// How long a login waits to be checked. It is below the time that a connection has to log in.
 pub const LOGIN_WAIT: Duration = Duration::from_secs(5);
 
-/// A proxy sends the calls of many users over one connection, which counts for this many of them.
+/// A proxy sends the calls of many users over one connection. Beyond this many, the connection
+/// counts only for those with open calls.
 pub const USERS_COUNTED_PER_CONNECTION: usize = 16;
 
 /// The time to which the limits of the audit log apply. An identical event is written once in it.
@@ -439,5 +387,78 @@ pub const AUDIT_EVENTS_MAX: usize = 1000;
 /// The share of one user at one address in those events.
 pub const AUDIT_CALLER_EVENTS_MAX: usize = 100;
 
+/// The different administrative operations of one user in a window. Further ones must be retried,
+/// because they would be missing from the audit log.
+pub const AUDIT_USER_ACTS_MAX: usize = 5000;
+
 /// The length of an audit event's text, which contains names from requests.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 1024;
+
+/// How often a starting node checks whether it has caught up.
+pub const READY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A replica has caught up when it has applied what its leader had committed this long ago. A
+/// follower of a busy partition never has the very last entry.
+pub const READY_LAG: Duration = Duration::from_secs(1);
+
+/// Leadership transfers of a node at the same time. They share the syncs of their votes; more of
+/// them would only lengthen the pause of each partition.
+pub const TRANSFERS_IN_PARALLEL: usize = 32;
+
+/// Time that a stopping node has for its leadership transfers, even if `stop_wait` is shorter.
+pub const HAND_OVER_WAIT: Duration = Duration::from_secs(15);
+
+/// How long a stopping node answers after its last transfer. Clients retry and refresh their
+/// metadata within 100 to 250 ms.
+pub const STOP_LINGER: Duration = Duration::from_millis(500);
+
+/// How often a stopping node checks whether it is still needed.
+pub const STOP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often leaders check whether they should yield to their preferred replicas.
+pub const RETURN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Leaderships that a node returns per interval: its share of 5,000 partitions takes seconds.
+pub const RETURNS_PER_INTERVAL: usize = 128;
+
+/// How long a preferred replica must be up and caught up before it leads again. A node that
+/// crashes soon after each start then causes no elections.
+pub const RETURN_AFTER: Duration = Duration::from_secs(10);
+
+/// How often failed transfers double [`RETURN_AFTER`]: up to about ten minutes.
+pub const RETURN_DOUBLINGS: u32 = 6;
+
+/// Time between two rounds of the balancer in a balanced cluster. It starts after two rounds that
+/// find moves, so nodes that start together are filled together.
+pub const BALANCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time between two rounds of the balancer while it moves.
+pub const BALANCE_ROUND: Duration = Duration::from_millis(500);
+
+/// Default for the bytes per second that the balancer moves: about half of a gigabit link.
+pub const BALANCE_BYTES_PER_SECOND: u64 = 64 << 20;
+
+/// Moves of replicas that a described plan shows. Later ones would be outdated before their turn.
+pub const PLANNED_MOVES_SHOWN: usize = 200;
+
+/// Descriptions of the balance that a node makes at the same time. Each holds the reports of all
+/// nodes and occupies a thread.
+pub const PLANS_IN_PARALLEL: usize = 2;
+
+/// Time for a node to report its load.
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Shortest time over which a replica's rate is measured.
+pub const WRITE_RATE_INTERVAL: Duration = Duration::from_secs(4);
+
+/// Time over which rates are averaged, so that a burst moves no replica.
+pub const WRITE_RATE_WINDOW: Duration = Duration::from_secs(300);
+
+/// How long a report waits for another node or the file system. `doctor` waits three times as long.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Topics in a page of a backup's catalog: less than a megabyte, with all settings.
+pub const CATALOG_PAGE_TOPICS: usize = 250;
+
+/// Steps of restores that a node executes at the same time. Each holds a request in memory.
+pub const RESTORE_STEPS_IN_PARALLEL: usize = 8;

@@ -4,7 +4,6 @@
 mod claim;
 mod peers;
 mod permissions;
-mod ready;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -26,6 +25,7 @@ use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::files;
 use crate::forward::peers::Peers;
+use crate::free_space::FreeSpace;
 use crate::limits;
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::options::StartOptions;
@@ -80,9 +80,8 @@ pub(crate) struct LocalNode {
     pub(crate) moved: peers::MovedNodes,
     /// The last comparison of the nodes' clocks.
     clocks: RwLock<Clocks>,
-    /// When this process started to run as a node of the cluster.
-    started: Instant,
-    has_served: AtomicBool,
+    /// What the node is waiting for; `None` once it has caught up.
+    pub(crate) unready: watch::Sender<Option<String>>,
     /// Bytes that are waiting or in flight in the produce queues of all partitions.
     pub(crate) queued_bytes: Arc<AtomicUsize>,
     /// Replicas that are not open because the process may not open enough files.
@@ -95,7 +94,10 @@ pub(crate) struct LocalNode {
     pub(crate) queue_rounds: ComputeSlots,
     /// When the last refresh of the metadata began.
     pub(crate) refreshed_at: tokio::sync::Mutex<Option<Instant>>,
+    pub(crate) balance_descriptions: ComputeSlots,
     pub(crate) checks: Checks,
+    pub(crate) restore_steps: tokio::sync::Semaphore,
+    pub(crate) free_space: FreeSpace,
     pub(crate) peers: Peers,
     pub(crate) queues: NodeQueues,
 }
@@ -107,6 +109,11 @@ pub(crate) struct ResolvedPartition {
 }
 
 impl ResolvedPartition {
+    /// Fails while a restore is filling the topic.
+    pub(crate) fn check_complete(&self) -> Result<(), BrokerError> {
+        if self.topic.is_restoring() { Err(BrokerError::Restoring) } else { Ok(()) }
+    }
+
     /// The topic's `max.message.bytes`.
     pub(crate) fn batch_bytes_max(&self) -> usize {
         usize::try_from(self.topic.config().max_message_bytes).unwrap_or(usize::MAX)
@@ -126,7 +133,10 @@ impl LocalNode {
             opening_reads: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
             timestamp_searches: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
             queue_rounds: ComputeSlots::new(env.tasks.clone(), limits::ROUNDS_IN_PARALLEL),
+            balance_descriptions: ComputeSlots::new(env.tasks.clone(), limits::PLANS_IN_PARALLEL),
             checks: Checks::new(env.tasks.clone()),
+            free_space: FreeSpace::default(),
+            restore_steps: tokio::sync::Semaphore::new(limits::RESTORE_STEPS_IN_PARALLEL),
             peers: Peers::default(),
             refreshed_at: tokio::sync::Mutex::default(),
             queues: NodeQueues::default(),
@@ -146,8 +156,7 @@ impl LocalNode {
             claim: claim::Claim::default(),
             moved: peers::MovedNodes::default(),
             clocks: RwLock::default(),
-            started: Instant::now(),
-            has_served: AtomicBool::new(false),
+            unready: watch::Sender::new(Some("the replicas are not checked yet".to_owned())),
             queued_bytes: Arc::default(),
             without_files: AtomicUsize::new(0),
         })
@@ -180,6 +189,7 @@ impl LocalNode {
             client_address: self.options.client_address.clone(),
             peer_address: self.options.peer_address.clone(),
             http_address: self.options.http_address.clone(),
+            external: self.options.external.clone(),
             kafka_address: self.options.kafka_address.clone(),
             rack: self.options.rack.clone(),
             version: self.options.version.clone(),
@@ -346,17 +356,19 @@ fn repair_advice(state: &State, id: TopicPartition) -> String {
     match &partition.replacement {
         Some(_) => {
             "the partition's replicas are being replaced, which needs a majority of them: if \
-                    others are damaged as well, restore their files"
+                    others are damaged as well, restore their files or see \
+             `duramen cluster recover --help`"
                 .to_owned()
         }
         None if count >= 3 => {
             "it will be replaced by a new replica, which needs a majority of the partition's \
-             replicas: if others are damaged as well, restore their files"
+             replicas: if others are damaged as well, restore their files or see \
+             `duramen cluster recover --help`"
                 .to_owned()
         }
         None => format!(
             "the partition has {count} replicas, so there is no majority to add a new \
-             one: restore its files, or delete the topic"
+             one: restore its files, or see `duramen cluster recover --help`"
         ),
     }
 }

@@ -2,26 +2,34 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 
 use duramen_auth::limits::USERS_MAX;
 use duramen_auth::{Digest, Secret, jwt, scram};
 use duramen_env::panics::lock;
 use duramen_env::{Env, Random};
+use duramen_net::counted_address;
+use duramen_types::Timestamp;
+use tokio::time::Instant;
 
 use crate::compute::ComputeSlots;
+use crate::limits;
 
 type Counts = Arc<Mutex<BTreeMap<String, usize>>>;
 
 #[derive(Debug)]
 pub(crate) struct Logins {
-    pub(crate) token_verifier: Mutex<Option<Arc<jwt::Verifier>>>,
+    /// The keys that verify JWTs, and when they were loaded.
+    token_verifier: Mutex<Option<(Arc<jwt::Verifier>, Instant)>>,
+    /// Whether the node has a source of those keys.
+    pub(crate) expects_tokens: AtomicBool,
     /// Keyed hashes of verified passwords, by the fingerprints of their verifiers. They make it
     /// cheap for thousands of clients to reconnect.
     verified: Mutex<BTreeMap<u64, Digest>>,
     /// The key of those hashes. It exists only in this process.
     key: Digest,
-    /// One slot, so that guessed passwords use at most one core.
+    /// One slot, so that guessed passwords and forged tokens use at most one core.
     pub(crate) hashing: ComputeSlots,
     /// Addresses take turns at the slot, so that one address cannot delay all others.
     turns: Vec<tokio::sync::Mutex<()>>,
@@ -39,6 +47,7 @@ impl Logins {
     pub(crate) fn new(env: &Env) -> Self {
         Self {
             token_verifier: Mutex::default(),
+            expects_tokens: AtomicBool::new(false),
             verified: Mutex::default(),
             key: random_digest(&*env.random),
             hashing: ComputeSlots::new(env.tasks.clone(), 1),
@@ -52,6 +61,31 @@ impl Logins {
         self.key.sign(credential)
     }
 
+    fn turn(&self, from: IpAddr) -> &tokio::sync::Mutex<()> {
+        &self.turns[usize::from(self.hash(counted_address(from).to_string().as_bytes()).0[0])]
+    }
+
+    pub(crate) fn set_token_verifier(&self, verifier: jwt::Verifier) {
+        *lock(&self.token_verifier) = Some((Arc::new(verifier), Instant::now()));
+    }
+
+    /// Verifies a JWT. Returns `None` if there are no current keys.
+    pub(crate) async fn verify_token(
+        &self,
+        from: IpAddr,
+        token: &str,
+        now: Timestamp,
+    ) -> Option<Result<jwt::Claims, jwt::JwtError>> {
+        let (verifier, loaded_at) = lock(&self.token_verifier).clone()?;
+        if loaded_at.elapsed() > limits::TOKEN_KEYS_LIFETIME {
+            return None;
+        }
+        let _turn = self.turn(from).lock().await;
+        let token = Secret::new(token);
+        let verify = move || verifier.verify(token.expose(), now);
+        Some(self.hashing.reserve().await.run("check-token", verify).await)
+    }
+
     /// Whether a password matches a verifier.
     pub(crate) async fn matches(
         &self,
@@ -59,8 +93,7 @@ impl Logins {
         verifier: scram::Verifier,
         password: &str,
     ) -> bool {
-        let turn = self.hash(from.to_string().as_bytes()).0[0];
-        let _turn = self.turns[usize::from(turn)].lock().await;
+        let _turn = self.turn(from).lock().await;
         // A known password waits too. Otherwise, a delay would reveal a wrong guess at no cost.
         let slot = self.hashing.reserve().await;
         let (fingerprint, hash) = (verifier.fingerprint(), self.hash(password.as_bytes()));
@@ -130,5 +163,49 @@ mod tests {
         assert!(logins.matches(from, verifier("old"), "old").await);
         assert!(!logins.matches(from, verifier("old"), "guess").await);
         assert!(!logins.matches(from, verifier("new"), "old").await);
+    }
+
+    fn load_keys(logins: &Logins) {
+        let keys = br#"{"keys": [{"kty": "OKP", "crv": "Ed25519",
+            "x": "RxNDb6WnYrlFEH3vHmYytCWQ3K5oF4C3OPobBGtZ6hM"}]}"#;
+        let [issuer, audience, name_claim] = ["a", "b", "sub"].map(str::to_owned);
+        let expected = jwt::Expected { issuer, audience, name_claim };
+        logins.set_token_verifier(jwt::Verifier::new(keys, expected).unwrap());
+    }
+
+    async fn is_token_checked(logins: &Logins) -> bool {
+        logins
+            .verify_token([10, 0, 0, 1].into(), "forged", Timestamp::from_millis(0))
+            .await
+            .is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn token_waits_for_the_slot() {
+        let logins = Logins::new(&Env::real());
+        load_keys(&logins);
+        let slot = logins.hashing.reserve().await;
+        tokio::time::timeout(limits::LOGIN_WAIT, is_token_checked(&logins)).await.unwrap_err();
+        drop(slot);
+        assert!(is_token_checked(&logins).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn token_keys_expire_unless_they_are_loaded_again() {
+        let logins = Logins::new(&Env::real());
+        for _ in 0..2 {
+            load_keys(&logins);
+            for is_current in [true, false] {
+                tokio::time::advance(limits::TOKEN_KEYS_LIFETIME * 2 / 3).await;
+                assert_eq!(is_token_checked(&logins).await, is_current);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn ipv6_network_has_one_turn() {
+        let logins = Logins::new(&Env::real());
+        let turn = |host| logins.turn([0x2001, 0xdb8, 0, 0, 0, 0, 0, host].into());
+        assert!((1..10).all(|host| std::ptr::eq(turn(0), turn(host))));
     }
 }

@@ -1,6 +1,8 @@
 //! The node's copy of the metadata, and changes of the metadata. Any node can create the commands
 //! for a change, and the leader of the metadata group proposes them.
 
+mod leader_channel;
+
 use std::sync::{Arc, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
@@ -8,7 +10,6 @@ use bytes::Bytes;
 use duramen_auth::Access;
 use duramen_env::panics::poisoned;
 use duramen_metadata::{Command, Outcome, Refusal, State};
-use duramen_net::Channel;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_raft::{
@@ -19,6 +20,7 @@ use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, ProducerId, 
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::leader_channel::LeaderChannel;
 use crate::error::BrokerError;
 use crate::identity::Founder;
 use crate::limits;
@@ -209,6 +211,7 @@ pub(crate) struct MetadataWriter {
     pub(crate) cluster: ClusterId,
     /// The nodes of the founding replicas. Used until the metadata contains all nodes.
     pub(crate) founders: Vec<Founder>,
+    pub(crate) leader: Arc<LeaderChannel>,
 }
 
 enum Attempt {
@@ -283,7 +286,8 @@ impl MetadataWriter {
     }
 
     async fn ask(&self, address: &str, command: Bytes) -> Attempt {
-        let mut client = PeerServiceClient::new(Channel::new(&self.env, address));
+        let channel = self.leader.to(&self.env, address);
+        let mut client = PeerServiceClient::new(channel.clone());
         let cluster_id = Bytes::copy_from_slice(self.cluster.as_bytes());
         let request = pb::ProposeMetadataRequest { cluster_id, command };
         let asked = client.propose_metadata(request);
@@ -292,6 +296,7 @@ impl MetadataWriter {
             Ok(Err(status)) => return Attempt::Unknown(status.message().to_owned()),
             Err(_) => return Attempt::Unknown("the metadata leader did not respond".to_owned()),
         };
+        self.leader.keep(channel);
         use pb::propose_metadata_response::Result as Wire;
         match result {
             Some(Wire::Done(done)) => match Outcome::decode(&done.outcome) {

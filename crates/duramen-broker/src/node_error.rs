@@ -35,9 +35,19 @@ pub enum NodeError {
     #[error(
         "this node is no longer a member of the cluster: it was removed, or replaced by a node \
          with the same --id and another data directory (was the disk mounted too late?). To let it \
-         join as a new member, move {dir} away and start the node with an empty directory"
+         join as a new member, move {dir} away and start the node with an empty directory (in \
+         Kubernetes: delete the pod and its volume claim)"
     )]
     Retired {
+        /// The data directory.
+        dir: PathBuf,
+    },
+    /// A recovery has started to change the data directory.
+    #[error(
+        "the recovery of {dir} was interrupted: repeat `duramen cluster recover` with the same \
+         arguments"
+    )]
+    Recovering {
         /// The data directory.
         dir: PathBuf,
     },

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use duramen_auth::{Mode, NameRules};
 use duramen_group::Assignor;
+use duramen_metadata::ExternalAddresses;
 use duramen_net::{Acceptor, MemoryLimits};
 use duramen_types::{FeatureLevel, NodeId};
 
@@ -25,6 +26,8 @@ pub struct StartOptions {
     pub http_address: String,
     /// The address for Kafka clients; empty if there is none.
     pub kafka_address: String,
+    /// The addresses for clients in another network.
+    pub external: ExternalAddresses,
     /// How long the first rebalance of an empty group of Kafka clients waits for more members.
     pub group_initial_delay: Duration,
     /// A group without members and commits is deleted after this time; [`Duration::MAX`] for never.
@@ -38,6 +41,8 @@ pub struct StartOptions {
     pub level: FeatureLevel,
     /// Free disk space in bytes below which the node accepts no records.
     pub disk_reserve_bytes: u64,
+    /// Bytes per second that the balancer moves on average; with 0 it moves only leaders.
+    pub balance_bytes_per_second: u64,
     /// Number of files that the process may open.
     pub files_max: usize,
     /// Entries after which the state of the metadata, or of a group shard, is written as a

@@ -5,8 +5,8 @@ mod actor;
 mod gathering;
 mod overlay;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,8 @@ use crate::groups::coordinator::ShardHandle;
 use crate::groups::shard::Shard;
 use crate::limits;
 use crate::queues::shared::ReplicaQueues;
+use crate::traffic::TrafficCounters;
+use crate::write_rate::WriteRate;
 
 /// Validated batches of one produce request.
 #[derive(Debug)]
@@ -119,6 +121,8 @@ pub(crate) struct PartitionHandle {
     /// The consumer groups, if the partition is a group shard.
     shard: Option<ShardHandle>,
     pub(crate) queues: ReplicaQueues,
+    pub(crate) traffic: TrafficCounters,
+    pub(crate) write_rate: Mutex<WriteRate>,
 }
 
 impl PartitionHandle {
@@ -140,7 +144,9 @@ impl PartitionHandle {
             bytes,
             _actor: actor,
             shard,
+            write_rate: Mutex::default(),
             queues: ReplicaQueues::default(),
+            traffic: TrafficCounters::default(),
         })
     }
 

@@ -13,6 +13,8 @@ use crate::leader_transfer;
 use crate::limits;
 use crate::local_node::LocalNode;
 use crate::metadata::{answer_propose, check_level};
+use crate::reports;
+use crate::stopping::led_groups_at_risk;
 
 /// Answers the calls of other nodes.
 pub(crate) struct Handler {
@@ -103,6 +105,10 @@ impl PeerHandler for Handler {
         pb::FormResponse { accepted: agrees, reason: reason.to_owned() }
     }
 
+    fn is_retired(&self, incarnation: u64) -> bool {
+        self.local.metadata().state().is_retired(ReplicaId::new(incarnation))
+    }
+
     fn claimed(&self, hello: &pb::Hello) {
         self.local.claim.note(hello);
     }
@@ -117,6 +123,14 @@ impl PeerHandler for Handler {
 
     async fn forward(&self, request: pb::ForwardRequest) -> pb::ForwardResponse {
         pb::ForwardResponse { result: execute::answer(&self.local, &request.call).await }
+    }
+
+    fn check_stop(&self, node: NodeId) -> pb::CheckStopResponse {
+        pb::CheckStopResponse { groups_at_risk: led_groups_at_risk(&self.local, node) }
+    }
+
+    fn report(&self) -> pb::ReportResponse {
+        reports::answer(&self.local)
     }
 
     async fn lead(&self, request: pb::LeadRequest) -> pb::LeadResponse {
@@ -146,7 +160,7 @@ fn answer_locate(local: &Arc<LocalNode>, from: Option<pb::Member>) -> pb::Locate
     let Some(from) = from else { return pb::LocateResponse::default() };
     local.note_address(&from);
     pb::LocateResponse {
-        retired: local.metadata().state().is_retired(ReplicaId::new(from.incarnation)),
+        retired: false,
         members: local.cluster_members(),
         own: Some(local.own_address()),
     }

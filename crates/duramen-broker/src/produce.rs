@@ -103,6 +103,7 @@ pub(crate) async fn queue(
     batch_bytes_max: usize,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
+    found.check_complete()?;
     let handle = local.led(found)?;
     if !local.host.may_lead_records(&handle.group) {
         return Err(BrokerError::DiskFull);
@@ -120,6 +121,7 @@ pub(crate) async fn queue(
     let bytes = batches.len();
     let item = ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
     handle.queue(item, refused_for)?;
+    handle.traffic.add_produced(records, bytes);
     let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
     Ok(Queued { answer, timeout, started, bytes, records })
 }

@@ -10,7 +10,7 @@ use duramen_env::panics::lock;
 use duramen_net::Acceptor;
 
 pub use self::login::{Credential, ScramLogin};
-use crate::authorize::Caller;
+use crate::authorize::{Caller, Event};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::metrics::THROTTLED;
@@ -73,10 +73,14 @@ impl Broker {
         self.guard.withdrawn(caller).await
     }
 
-    /// Counts usage against the caller's quota, and returns how long the listener must delay the
-    /// caller. After the delay, an amount of 0 returns the remaining delay.
+    /// Returns how long the listener must delay the caller. A long delay is reported in parts.
     #[must_use]
-    pub fn throttle(&self, caller: &Caller, kind: QuotaKind, amount: u64) -> Duration {
+    pub fn quota_delay(&self, caller: &Caller, kind: QuotaKind) -> Duration {
+        self.charge_quota(caller, kind, 0)
+    }
+
+    /// Counts usage against the caller's quota. Returns the new [`Self::quota_delay`].
+    pub fn charge_quota(&self, caller: &Caller, kind: QuotaKind, amount: u64) -> Duration {
         if self.guard.is_off() || matches!(caller.identity().proof, Proof::Node(_)) {
             return Duration::ZERO;
         }
@@ -86,7 +90,10 @@ impl Broker {
         }
         let (client, now) = ((caller.name(), caller.client_id()), self.env.clock.monotonic());
         let delay = lock(&self.throttle).charge(access.quotas(), client, kind, amount, now);
+        drop(access);
         if amount > 0 && !delay.is_zero() {
+            let text = format!("client id {:?} exceeds the quota {kind}", caller.client_id());
+            self.guard.log.write(Event::Throttled, caller, &text);
             metrics::counter!(THROTTLED, "quota" => kind.to_string()).increment(1);
         }
         delay

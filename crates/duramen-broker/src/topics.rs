@@ -8,8 +8,8 @@ use duramen_metadata::{
     Command, ConfigKey, InertKey, Outcome, PartitionsRequest, Topic, TopicEdit, TopicRequest,
     plan_add_partitions, plan_alter_topic, plan_create_topic, plan_delete_topic,
 };
+use duramen_types::{FeatureLevel, ReplicaId, TopicPartition};
 use duramen_types::{MetadataIndex, NodeId, Offset, PartitionId, ProducerId, Term, TopicId};
-use duramen_types::{ReplicaId, TopicPartition};
 
 use crate::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::broker::Broker;
@@ -172,11 +172,16 @@ impl Broker {
         validate_only: bool,
     ) -> Result<MetadataIndex, BrokerError> {
         let local = self.admit(caller, Operation::Alter, Resource::Topic(&request.name))?;
-        let command = {
+        let mut command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_down(&state);
             plan_add_partitions(&state, &request, &mut || local.env.random.next_u64())?
         };
+        if let Command::AddPartitions(new) = &mut command
+            && local.metadata().level() >= FeatureLevel::FOUR
+        {
+            new.set_time(local.host.time().now());
+        }
         if validate_only {
             return Ok(local.metadata().applied());
         }
@@ -250,6 +255,20 @@ impl Broker {
         let local = self.admit(caller, Operation::DescribeConfigs, Resource::Topic(name))?;
         let described = describe_all(local, &local.find_topic(name, TopicId::NIL)?);
         Ok(TopicDescription { partitions: Vec::new(), ..described })
+    }
+
+    /// Waits until this node knows the metadata up to `index`. Returns the index that it knows.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn wait_for_metadata(
+        &self,
+        caller: &Caller,
+        index: MetadataIndex,
+    ) -> Result<MetadataIndex, BrokerError> {
+        let metadata = self.admit_user(caller)?.metadata();
+        metadata.wait_for(index).await?;
+        Ok(metadata.applied())
     }
 
     /// Returns an unused producer id.
@@ -349,7 +368,7 @@ fn describe_all(local: &LocalNode, topic: &Arc<Topic>) -> TopicDescription {
 }
 
 /// Returns the nodes whose replicas are caught up, if this node is the leader.
-fn in_sync(local: &LocalNode, found: &ResolvedPartition) -> Vec<NodeId> {
+pub(crate) fn in_sync(local: &LocalNode, found: &ResolvedPartition) -> Vec<NodeId> {
     let Some(handle) = local.replicas.get(found.id) else { return Vec::new() };
     if handle.group.serving_term().is_none() {
         return Vec::new();

@@ -1,8 +1,11 @@
 //! Administers topics and the cluster.
 
+pub(crate) mod backup;
+pub(crate) mod balance;
 pub(crate) mod groups;
 mod moves;
 mod nodes;
+mod partitions;
 pub(crate) mod security;
 
 use std::collections::BTreeMap;

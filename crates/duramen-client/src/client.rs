@@ -7,6 +7,7 @@ use duramen_env::Env;
 use duramen_types::{ClusterId, ProducerId};
 
 use crate::admin::Admin;
+use crate::admin::backup::BackupAdmin;
 use crate::admin::groups::{GroupAdmin, GroupSubscription};
 use crate::admin::security::SecurityAdmin;
 use crate::cluster::Cluster;
@@ -89,6 +90,12 @@ impl Client {
     #[must_use]
     pub fn security(&self) -> SecurityAdmin {
         SecurityAdmin::new(Arc::clone(&self.cluster))
+    }
+
+    /// Returns the calls for backups and restores.
+    #[must_use]
+    pub fn backup(&self) -> BackupAdmin {
+        BackupAdmin::new(Arc::clone(&self.cluster))
     }
 
     /// Creates a producer for one topic.

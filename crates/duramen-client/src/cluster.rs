@@ -1,6 +1,7 @@
 //! Calls to the cluster: chooses the node and retries.
 
 mod coordinator;
+mod growth;
 mod login;
 mod node;
 mod pool;

@@ -1,6 +1,7 @@
 //! The consumer: reads the records of chosen partitions exactly once and in order.
 
 pub(crate) mod fetcher;
+mod growth;
 mod options;
 mod record;
 pub(crate) mod slot;
@@ -17,9 +18,10 @@ use duramen_env::TaskHandle;
 use duramen_types::{Offset, PartitionId, TopicId};
 use futures::Stream;
 
-use crate::cluster::{Cluster, PinnedTopic};
+use crate::cluster::{Cluster, PinnedTopic, lock};
 use crate::{ClientError, Start};
 use fetcher::{Credit, Fetcher};
+use growth::{Added, Growth};
 use slot::{Ready, Slot};
 
 pub use options::{ConsumerOptions, End, OutOfRange, TimeRange};
@@ -52,6 +54,7 @@ pub struct Consumer {
     topic: PinnedTopic,
     /// Sorted by partition.
     slots: Vec<Arc<Slot>>,
+    added: Added,
     times: TimeRange,
     waker: Arc<futures::task::AtomicWaker>,
     /// Index of the slot that is read next.
@@ -93,11 +96,19 @@ impl Consumer {
             fetchers.push(cluster.env.tasks.critical("client-fetcher", fetcher.run()));
             slots.push(slot);
         }
+        let (added, times) = (Added::default(), options.times);
+        if options.partitions.is_none() && options.end == End::Never {
+            let (waker, added, topic) = (Arc::clone(&waker), Arc::clone(&added), topic.clone());
+            let growth =
+                Growth { cluster: Arc::clone(&cluster), topic, options, credit, waker, added };
+            fetchers.push(cluster.env.tasks.critical("client-growth", growth.run()));
+        }
         Ok(Self {
             cluster,
             topic,
             slots,
-            times: options.times,
+            added,
+            times,
             waker,
             turn: 0,
             current: None,
@@ -147,6 +158,7 @@ impl Consumer {
             }
         }
         self.waker.register(context.waker());
+        self.slots.append(&mut lock(&self.added));
         let mut all_over = true;
         for step in 0..self.slots.len() {
             let place = (self.turn + step) % self.slots.len();

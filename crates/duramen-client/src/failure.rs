@@ -126,6 +126,11 @@ impl Failure {
         )
     }
 
+    /// Whether a quota of the client has caused the rejection.
+    pub(crate) fn is_throttled(&self) -> bool {
+        matches!(self, Self::Refused(error) if error.throttled)
+    }
+
     /// How long the node asks the client to wait.
     pub(crate) fn wait(&self) -> Duration {
         match self {

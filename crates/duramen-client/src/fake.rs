@@ -1,6 +1,8 @@
 //! A cluster of fake nodes in this process, for testing the client's guarantees. It checks sequence
 //! numbers like a real one, and injects faults on request.
 
+#![expect(clippy::result_large_err, reason = "the fake returns the errors of the wire format")]
+
 mod group_service;
 pub(crate) mod groups;
 mod memory;
@@ -349,7 +351,10 @@ impl Fake {
                 Routes::new(AdminServiceServer::with_interceptor(node.clone(), node.clone()))
                     .add_service(GroupServiceServer::new(node))
                     .add_service(log);
-            let (tasks, options) = (env.tasks.clone(), ServerOptions::default());
+            // A listener with a memory budget has the limits for clients.
+            let memory = Some(duramen_net::ClientMemory::new(1 << 40));
+            let options = ServerOptions { memory, ..ServerOptions::default() };
+            let tasks = env.tasks.clone();
             let server = serve(tasks, listener.into(), routes, options, std::future::pending());
             servers.push(env.tasks.critical("fake-node", server));
         }

@@ -58,6 +58,8 @@ mod tls;
 #[cfg(test)]
 mod fake;
 
+pub use admin::backup::BackupAdmin;
+pub use admin::balance::{BalanceDescription, NodeLoad, PartitionMove};
 pub use admin::groups::{
     Clamp, CommittedOffset, ExportedOffset, GroupAdmin, GroupDescription, GroupList, GroupMember,
     GroupOffset, GroupPartition, GroupPhase, GroupReason, GroupSubscription, ListedGroup,

@@ -15,6 +15,10 @@ pub(crate) const ATTEMPTS_PER_CALL: u32 = 3;
 /// skipped.
 pub(crate) const DESCRIBE_ATTEMPT: Duration = Duration::from_secs(1);
 
+/// How often producers and consumers look for new partitions. Producers disagree about the partition
+/// of a key until all have looked, so this is much shorter than Kafka's five minutes.
+pub(crate) const GROWTH_INTERVAL: Duration = Duration::from_secs(10);
+
 /// How long the client checks whether an administrative call without a response was successful.
 /// This is longer than an election, and longer than the distribution of new metadata.
 pub(crate) const LOOK_UP: Duration = Duration::from_secs(3);

@@ -3,6 +3,7 @@
 
 mod accumulator;
 mod delivery;
+mod growing;
 mod in_flight;
 mod options;
 mod pace;
@@ -26,6 +27,7 @@ use tokio::time::Instant;
 use crate::ClientError;
 use crate::cluster::{Cluster, PinnedTopic};
 use accumulator::{Accumulator, Append};
+use growing::Growing;
 use sealed::Taken;
 use worker::Worker;
 
@@ -36,7 +38,8 @@ pub use options::{ProducerOptions, ProducerPosition, ProducerRecord};
 /// records and logs a warning, so call [`flush`](Self::flush) or [`close`](Self::close) first.
 ///
 /// The partition of a record is chosen by the caller, or by the hash of its key, as in Kafka.
-/// Records without a key use one partition per batch.
+/// Records without a key use one partition per batch. Partitions that are added to the topic are used
+/// within about 20 seconds, except by a producer with a [`ProducerPosition`].
 ///
 /// ```no_run
 /// # async fn example(client: duramen_client::Client) -> Result<(), duramen_client::ClientError> {
@@ -87,7 +90,7 @@ pub(crate) struct Shared {
     /// The allocated producer id; `None` if the producer is not idempotent or continues another
     /// one.
     identity: Option<(ProducerId, ProducerEpoch)>,
-    cells: Vec<Cell>,
+    cells: Growing<Cell>,
     /// The remaining capacity for records in flight, in bytes.
     room: Arc<Semaphore>,
     sticky: Mutex<Sticky>,
@@ -107,6 +110,10 @@ struct Cell {
 }
 
 impl Cell {
+    fn new(cluster: &Cluster) -> Self {
+        Self { accumulator: Mutex::new(Accumulator::new(&cluster.monitor)), ..Self::default() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Accumulator> {
         self.accumulator.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -129,12 +136,8 @@ impl Producer {
         let topic = cluster.pin_topic(topic).await?;
         let draws_id = options.idempotent && options.position.is_none();
         let identity = if draws_id { Some(cluster.init_producer().await?) } else { None };
-        let cell = |_| Cell {
-            accumulator: Mutex::new(Accumulator::new(&cluster.monitor)),
-            ..Cell::default()
-        };
         let shared = Shared {
-            cells: (0..topic.partitions).map(cell).collect(),
+            cells: Growing::new(topic.partitions, || Cell::new(&cluster)),
             room: Arc::new(Semaphore::new(options.in_flight_bytes)),
             cluster,
             topic,
@@ -146,7 +149,11 @@ impl Producer {
             flushes: AtomicU64::new(0),
         };
         let (shared, runtime) = (Arc::new(shared), Handle::current());
-        let workers = Workers { shared: Arc::clone(&shared), tasks: Mutex::default(), runtime };
+        let follow = || {
+            shared.cluster.env.tasks.critical("client-growth", Arc::clone(&shared).follow_growth())
+        };
+        let tasks = Mutex::new(Vec::from_iter(shared.may_grow().then(follow)));
+        let workers = Workers { shared: Arc::clone(&shared), tasks, runtime };
         Ok(Self { shared, workers: Arc::new(workers) })
     }
 
@@ -156,10 +163,10 @@ impl Producer {
         self.shared.topic.id
     }
 
-    /// The topic's number of partitions.
+    /// The number of partitions that the producer currently uses.
     #[must_use]
     pub fn partitions(&self) -> u32 {
-        self.shared.topic.partitions
+        self.shared.cells.count()
     }
 
     /// The size of records that can be sent now without waiting.
@@ -180,6 +187,10 @@ impl Producer {
     pub async fn send(&self, record: ProducerRecord) -> Result<Delivery, ClientError> {
         let shared = &*self.shared;
         let bytes = shared.check(&record)?;
+        if record.partition.is_some_and(|id| id.get() >= self.partitions()) && shared.may_grow() {
+            Box::pin(shared.cluster.refresh(&shared.topic)).await?;
+            shared.grow(shared.cluster.partitions(&shared.topic));
+        }
         let taken = Taken::take(&shared.room, bytes.min(shared.options.in_flight_bytes)).await;
         // The producer may have been closed during the wait.
         shared.check_open()?;
@@ -193,7 +204,7 @@ impl Producer {
     /// The errors of [`send`](Self::send) and of its delivery.
     pub async fn send_now(&self, record: ProducerRecord) -> Result<RecordMetadata, ClientError> {
         let delivery = self.send(record).await?;
-        if let Some(cell) = self.shared.cells.get(delivery.partition.get() as usize) {
+        if let Some(cell) = self.shared.cells.get(delivery.partition.get()) {
             cell.lock().end_linger();
             cell.wake.notify_one();
         }
@@ -223,7 +234,7 @@ impl Producer {
             RecordRef { key: record.key.as_deref(), value: record.value.as_deref(), timestamp };
         let place = shared.place(record, bytes)?;
         let partition = PartitionId::new(place);
-        let cell = usize::try_from(place).ok().and_then(|place| shared.cells.get(place));
+        let cell = shared.cells.get(place);
         let cell = cell.ok_or_else(|| shared.unknown_partition(partition))?;
         let Append { delivery, wake } = cell.lock().append(
             partition,
@@ -251,15 +262,15 @@ impl Producer {
     }
 
     /// Sends all accepted records without lingering, and waits until the outcome of each is known,
-    /// whether it is a success or a failure. This takes at most
+    /// whether it is a success or a failure. Without a quota, this takes at most
     /// [`ProducerOptions::delivery_timeout`]. The deliveries contain the outcomes.
     pub async fn flush(&self) {
         let shared = &*self.shared;
         let _flush = Flush::begin(shared);
-        for cell in &shared.cells {
+        for cell in shared.cells.iter() {
             cell.wake.notify_one();
         }
-        for cell in &shared.cells {
+        for cell in shared.cells.iter() {
             let outcomes = cell.lock().unresolved();
             for outcome in outcomes {
                 outcome.wait().await;
@@ -299,6 +310,21 @@ impl Producer {
 }
 
 impl Shared {
+    /// A producer that another process may continue must keep each key in its partition.
+    const fn may_grow(&self) -> bool {
+        self.options.position.is_none()
+    }
+
+    fn grow(&self, partitions: u32) {
+        self.cells.grow(partitions, || Cell::new(&self.cluster));
+    }
+
+    async fn follow_growth(self: Arc<Self>) {
+        loop {
+            self.grow(self.cluster.grown(&self.topic, self.cells.count()).await);
+        }
+    }
+
     /// Checks that a record may be sent. Returns its size.
     fn check(&self, record: &ProducerRecord) -> Result<usize, ClientError> {
         self.check_open()?;
@@ -333,7 +359,7 @@ impl Shared {
     fn die(&self, error: ClientError) {
         tracing::debug!(topic = %self.topic.name, %error, "producer has stopped");
         if self.dead.set(error).is_ok() {
-            for cell in &self.cells {
+            for cell in self.cells.iter() {
                 cell.wake.notify_one();
             }
         }
@@ -358,7 +384,7 @@ impl Shared {
 
     /// Chooses the partition of a record.
     fn place(&self, record: &ProducerRecord, bytes: usize) -> Result<u32, ClientError> {
-        let count = self.topic.partitions;
+        let count = self.cells.count();
         match (record.partition, &record.key) {
             (Some(partition), _) if partition.get() < count => Ok(partition.get()),
             (Some(partition), _) => Err(self.unknown_partition(partition)),
@@ -373,14 +399,14 @@ impl Shared {
     /// no space for the record.
     fn sticky_place(&self, bytes: usize) -> u32 {
         let batch_of = |place: u32| {
-            let cell = usize::try_from(place).ok().and_then(|place| self.cells.get(place));
+            let cell = self.cells.get(place);
             cell.map_or(0, |cell| cell.lock().batch_number(bytes, &self.options))
         };
         let mut sticky = self.sticky.lock().unwrap_or_else(PoisonError::into_inner);
         if sticky.batch == Some(batch_of(sticky.partition)) {
             return sticky.partition;
         }
-        let count = u64::from(self.topic.partitions);
+        let count = u64::from(self.cells.count());
         let random = self.cluster.random();
         // Start with any partition, and then always switch to a different one.
         let next = match sticky.batch {

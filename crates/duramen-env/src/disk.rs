@@ -118,6 +118,12 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Any error of the operating system.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
 
+    /// Returns the kind of the file system that holds `path`, if it is known to be in memory or on
+    /// the network. A sync there may not make data durable.
+    fn unsuitable_file_system(&self, _path: &Path) -> Option<&'static str> {
+        None
+    }
+
     /// Takes an exclusive lock on a file, which is created if necessary. The lock is released when
     /// the guard is dropped or the process ends.
     ///

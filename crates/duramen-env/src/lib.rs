@@ -14,6 +14,7 @@ mod net;
 pub mod panics;
 pub mod planted;
 mod random;
+mod resolver;
 mod rope;
 mod tasks;
 pub mod witness;
@@ -28,6 +29,7 @@ pub use disk::{
 pub use net::SimNet;
 pub use net::{Connection, Listener, Net, NoNet, RealNet};
 pub use random::{Random, RealRandom, SeededRandom};
+pub use resolver::use_built_in_resolver;
 pub use rope::{Rope, UNCOPIED_BYTES_MIN};
 pub use tasks::{SimDelays, TaskHandle, Tasks};
 

@@ -1,5 +1,7 @@
 //! The admin service: topics and the cluster.
 
+mod partitions;
+
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -11,8 +13,9 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::gate::split;
+use crate::report;
 use crate::service::answered;
-use crate::{limits, translate};
+use crate::{balance, limits, translate};
 
 /// The admin service of a node.
 pub(crate) struct AdminApi {
@@ -100,6 +103,30 @@ impl AdminService for AdminApi {
         answered(moved.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
+    async fn move_leader(
+        &self,
+        request: Request<v1::MoveLeaderRequest>,
+    ) -> Result<Response<v1::MoveLeaderResponse>, Status> {
+        let (caller, request) = split(request);
+        answered(partitions::move_leader(&self.broker, &caller, request).await)
+    }
+
+    async fn add_partitions(
+        &self,
+        request: Request<v1::AddPartitionsRequest>,
+    ) -> Result<Response<v1::AddPartitionsResponse>, Status> {
+        let (caller, request) = split(request);
+        answered(partitions::add_partitions(&self.broker, &caller, request).await)
+    }
+
+    async fn delete_records(
+        &self,
+        request: Request<v1::DeleteRecordsRequest>,
+    ) -> Result<Response<v1::DeleteRecordsResponse>, Status> {
+        let (caller, request) = split(request);
+        answered(partitions::delete_records(&self.broker, &caller, request).await)
+    }
+
     async fn describe_cluster(
         &self,
         request: Request<v1::DescribeClusterRequest>,
@@ -108,6 +135,14 @@ impl AdminService for AdminApi {
         let index = MetadataIndex::new(request.metadata_index);
         let described = self.broker.describe_cluster(&caller, index).await;
         answered(described.map(|cluster| translate::cluster(&cluster)))
+    }
+
+    async fn describe_node(
+        &self,
+        request: Request<v1::DescribeNodeRequest>,
+    ) -> Result<Response<v1::DescribeNodeResponse>, Status> {
+        let (caller, request) = split(request);
+        answered(self.broker.describe_node(&caller, request.probe).await.map(report::node))
     }
 
     async fn finalize_cluster(
@@ -121,6 +156,34 @@ impl AdminService for AdminApi {
             previous: finalized.previous.get(),
             metadata_index: finalized.metadata_index.get(),
         }))
+    }
+
+    async fn keep_node(
+        &self,
+        request: Request<v1::KeepNodeRequest>,
+    ) -> Result<Response<v1::KeepNodeResponse>, Status> {
+        let (caller, request) = split(request);
+        let kept = self.broker.keep_node(&caller, NodeId::new(request.node_id)).await;
+        answered(kept.map(|index| v1::KeepNodeResponse { metadata_index: index.get() }))
+    }
+
+    async fn pause_balance(
+        &self,
+        request: Request<v1::PauseBalanceRequest>,
+    ) -> Result<Response<v1::PauseBalanceResponse>, Status> {
+        let (caller, request) = split(request);
+        let set = self.broker.pause_balance(&caller, request.paused).await;
+        answered(set.map(|index| v1::PauseBalanceResponse { metadata_index: index.get() }))
+    }
+
+    async fn describe_balance(
+        &self,
+        request: Request<v1::DescribeBalanceRequest>,
+    ) -> Result<Response<v1::DescribeBalanceResponse>, Status> {
+        let (caller, request) = split(request);
+        let index = MetadataIndex::new(request.metadata_index);
+        let described = self.broker.describe_balance(&caller, request.plan, index).await;
+        answered(described.map(balance::response))
     }
 
     async fn remove_node(

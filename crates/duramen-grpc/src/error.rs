@@ -5,6 +5,7 @@ use duramen_auth::AccessError;
 use duramen_broker::BrokerError;
 use duramen_group::Refusal as GroupRefusal;
 use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, ReplaceError};
+use duramen_net::Side;
 use duramen_proto::v1;
 use duramen_proto::v1::ErrorCode;
 use duramen_queue::QueueError;
@@ -20,11 +21,11 @@ use crate::limits;
 /// The domain of the reasons in `google.rpc.ErrorInfo`.
 const ERROR_DOMAIN: &str = "duramen";
 
-/// Converts a node to its wire format.
+/// Converts a node to its wire format, with the address for the client of the current call.
 pub(crate) fn node(node: &Node) -> v1::Node {
     v1::Node {
         id: node.id.get(),
-        address: node.client_address.clone(),
+        address: Side::of_call().address(&node.client_address, &node.external.client).to_owned(),
         http_address: node.http_address.clone(),
         rack: node.rack.clone(),
     }
@@ -36,6 +37,7 @@ pub(crate) fn to_wire(error: &BrokerError) -> v1::Error {
         code: code(error).into(),
         message: describe(error),
         retry_after_ms: u32::try_from(error.retry_after().as_millis()).unwrap_or(u32::MAX),
+        throttled: matches!(error, BrokerError::Throttled(_)),
         ..v1::Error::default()
     };
     match error {
@@ -75,6 +77,7 @@ fn code(error: &BrokerError) -> ErrorCode {
     match error {
         BrokerError::Starting { .. }
         | BrokerError::NoLeader
+        | BrokerError::Restoring
         | BrokerError::StreamReplaced
         | BrokerError::UnissuedProducer { .. }
         | BrokerError::MetadataUnavailable { .. } => ErrorCode::Unavailable,
@@ -353,6 +356,7 @@ mod tests {
             client_address: "b:7650".to_owned(),
             peer_address: "b:7652".to_owned(),
             http_address: String::new(),
+            external: Default::default(),
             kafka_address: String::new(),
             rack: String::new(),
             version: String::new(),

@@ -9,8 +9,8 @@ use duramen_broker::{
     Broker, BrokerError, Caller, FetchLimits, Fetched, PartitionName, Position, Reader,
 };
 use duramen_env::Env;
-use duramen_net::Account;
 use duramen_net::grpc::Charged;
+use duramen_net::{Account, Side};
 use duramen_proto::v1;
 use duramen_types::Offset;
 use futures::{Stream, TryStreamExt as _};
@@ -139,7 +139,8 @@ pub(crate) async fn stream(
     };
     let (out, answers) = mpsc::channel(limits::FETCH_ANSWERS_WAITING);
     let session = Session { start, credit: credit_bytes, account, out };
-    let task = env.tasks.request("fetch-stream", session.serve(broker, caller, requests));
+    let serving = Side::of_call().scope(session.serve(broker, caller, requests));
+    let task = env.tasks.request("fetch-stream", serving);
     Ok(owned(answers, task))
 }
 

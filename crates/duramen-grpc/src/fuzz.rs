@@ -46,6 +46,9 @@ const REQUESTS: &[Request] = &[
         run: plain::<v1::RemoveNodeRequest>,
         seed: || v1::RemoveNodeRequest { node_id: 3 }.encode_to_vec(),
     },
+    Request { run: plain::<v1::KeepNodeRequest>, seed: || vec![8, 1] },
+    Request { run: plain::<v1::PauseBalanceRequest>, seed: || vec![8, 1] },
+    Request { run: plain::<v1::DescribeBalanceRequest>, seed: || vec![8, 1] },
     Request { run: plain::<v1::InitProducerRequest>, seed: Vec::new },
     Request { run: plain::<v1::IdentifyRequest>, seed: Vec::new },
     Request { run: member, seed: join_request },
@@ -54,6 +57,7 @@ const REQUESTS: &[Request] = &[
     Request { run: plain::<v1::ResetOffsetsRequest>, seed: commit_offsets_request },
     Request { run: plain::<v1::DeleteOffsetsRequest>, seed: || vec![10, 1, b'g', 18, 2, 24, 1] },
     Request { run: plain::<v1::RemoveMemberRequest>, seed: || vec![10, 1, b'g', 18, 1, b'm'] },
+    Request { run: plain::<v1::DescribeNodeRequest>, seed: || vec![8, 1] },
 ];
 
 fn request(bytes: &[u8]) -> Verdict {
@@ -221,6 +225,7 @@ fn state() -> State {
         client_address: "127.0.0.1:7650".into(),
         peer_address: "127.0.0.1:7651".into(),
         http_address: String::new(),
+        external: Default::default(),
         kafka_address: String::new(),
         rack: String::new(),
         version: "0".into(),

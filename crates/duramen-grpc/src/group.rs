@@ -91,7 +91,8 @@ impl GroupApi {
         let after = request.after.map(|after| partition_from_wire(&self.broker, caller, &after));
         let after = after.transpose()?;
         let (described, own) = self.broker.describe_group(caller, &group).await?;
-        let response = move || translate::description(&described, own.as_ref().map(node), after);
+        let own = own.as_ref().map(node);
+        let response = move || translate::description(&described, own, after);
         Ok(self.env.tasks.compute("group-description", response).await)
     }
 

@@ -4,6 +4,8 @@
 //! Reflection and health checks are enabled. The broker authorizes every call in a single place.
 
 mod admin;
+mod backup;
+mod balance;
 mod discovery;
 mod error;
 mod faults;
@@ -17,9 +19,10 @@ mod limits;
 mod produce;
 mod queue;
 mod quota;
+mod report;
 mod security;
 mod serve;
 mod service;
 mod translate;
 
-pub use serve::{serve, serve_with_faults};
+pub use serve::{GrpcOptions, serve, serve_with};

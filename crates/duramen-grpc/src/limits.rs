@@ -26,6 +26,13 @@ pub(crate) const REQUEST_BYTES_MAX: usize = (16 << 20) + (64 << 10);
 /// Largest fetch or receive request in bytes: some names and numbers. A waiting call keeps it.
 pub(crate) const FETCH_REQUEST_BYTES_MAX: usize = 4 << 10;
 
+/// Largest request for health or reflection, in bytes: one name. Health needs no identity.
+pub(crate) const NAME_REQUEST_BYTES_MAX: usize = 1 << 10;
+
+/// ACLs or quotas in one response. With the longest names, they take less than 3 MiB. All users and
+/// keys fit into 4 MiB, so their list has no pages.
+pub(crate) const ACCESS_PAGE_ITEMS: usize = 4_096;
+
 /// Largest request without records, in bytes: ten thousand offsets, partitions or settings.
 pub(crate) const SMALL_REQUEST_BYTES_MAX: usize = 1 << 20;
 

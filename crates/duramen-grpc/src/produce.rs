@@ -8,6 +8,7 @@ use std::time::Duration;
 use duramen_auth::QuotaKind::ProduceBytes;
 use duramen_broker::{Broker, BrokerError, Caller, ProduceRequest, Produced, Queued};
 use duramen_env::{Env, TaskHandle};
+use duramen_net::Side;
 use duramen_proto::v1;
 use duramen_types::{MetadataIndex, PartitionId};
 use futures::stream::FuturesUnordered;
@@ -78,7 +79,8 @@ pub(crate) fn stream(
     requests: MessageStream<v1::ProduceRequest>,
 ) -> impl Stream<Item = Result<v1::ProduceResponse, Status>> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::STREAM_REQUESTS_MAX);
-    let task = env.tasks.request("produce-stream", serve(broker, caller, requests, out));
+    let serving = Side::of_call().scope(serve(broker, caller, requests, out));
+    let task = env.tasks.request("produce-stream", serving);
     owned(answers, task)
 }
 

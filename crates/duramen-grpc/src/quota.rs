@@ -34,7 +34,7 @@ impl<'a> Quota<'a> {
 
     /// Returns the debt, or an error if it is too long for a call to wait.
     pub(crate) fn check(self) -> Result<Duration, BrokerError> {
-        match self.count(0) {
+        match self.debt() {
             // The retry arrives before the caller's streams continue.
             debt if debt > CALL_DELAY_MAX => Err(BrokerError::Throttled(debt - CALL_DELAY_MAX / 2)),
             debt => Ok(debt),
@@ -51,7 +51,7 @@ impl<'a> Quota<'a> {
 
     /// Admits work without a delay, up to a much longer debt than other calls may cause.
     pub(crate) fn admit_urgent(self, amount: usize) -> Result<(), BrokerError> {
-        if amount > 0 && self.count(0) >= DELAY_MAX {
+        if amount > 0 && self.debt() >= DELAY_MAX {
             return Err(BrokerError::Throttled(BURST));
         }
         self.count(amount);
@@ -66,7 +66,7 @@ impl<'a> Quota<'a> {
     ) -> Result<Duration, Duration> {
         let mut waited = Duration::ZERO;
         loop {
-            let debt = self.count(0);
+            let debt = self.debt();
             if debt > patience.saturating_sub(waited) {
                 return Err(debt);
             }
@@ -89,8 +89,13 @@ impl<'a> Quota<'a> {
         }
     }
 
-    fn count(self, amount: usize) -> Duration {
-        self.broker.throttle(self.caller, self.kind, amount as u64)
+    /// Counts work that can no longer be delayed or rejected.
+    pub(crate) fn count(self, amount: usize) {
+        self.broker.charge_quota(self.caller, self.kind, amount as u64);
+    }
+
+    fn debt(self) -> Duration {
+        self.broker.quota_delay(self.caller, self.kind)
     }
 }
 

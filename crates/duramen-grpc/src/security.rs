@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use duramen_auth::Operation::{Alter, Describe, DescribeConfigs};
-use duramen_auth::{ANY, Change, KeyId, Mode, Secret};
+use duramen_auth::{Change, KeyId, Mode, Resource, Secret};
 use duramen_broker::{Broker, BrokerError};
 use duramen_proto::v1;
 use duramen_proto::v1::security_service_server::SecurityService;
@@ -109,6 +109,10 @@ impl SecurityService for SecurityApi {
     async fn add_acls(&self, request: Request<v1::AclList>) -> Reply<v1::AccessChanged> {
         let (caller, request) = split(request);
         let acls = translate::acls_from_wire(request).map_err(|it| status(&it))?;
+        let (kind, name) = Resource::Cluster.parts();
+        if acls.iter().any(|acl| acl.kind == kind && !acl.matches_name(name)) {
+            return changed(Err(invalid("name", "must be empty or kafka-cluster for the cluster")));
+        }
         changed(self.broker.change_access(&caller, Change::AddAcls(acls)).await)
     }
 
@@ -125,12 +129,13 @@ impl SecurityService for SecurityApi {
         answered(removed.await)
     }
 
-    async fn list_acls(&self, request: Request<v1::ListAclsRequest>) -> Reply<v1::AclList> {
-        let (caller, v1::ListAclsRequest { user }) = split(request);
-        let access = self.broker.access(&caller, Describe).map_err(|it| status(&it))?;
-        let acls = access.acls().iter();
-        let acls = acls.filter(|acl| user.is_empty() || acl.user == user || acl.user == ANY);
-        Ok(Response::new(translate::acls(acls)))
+    async fn list_acls(
+        &self,
+        request: Request<v1::ListAclsRequest>,
+    ) -> Reply<v1::ListAclsResponse> {
+        let (caller, request) = split(request);
+        let access = self.broker.access(&caller, Describe);
+        answered(access.and_then(|access| translate::acl_page(&access, request)))
     }
 
     async fn test_acl(&self, request: Request<v1::TestAclRequest>) -> Reply<v1::TestAclResponse> {
@@ -148,8 +153,10 @@ impl SecurityService for SecurityApi {
         &self,
         request: Request<v1::ListQuotasRequest>,
     ) -> Reply<v1::ListQuotasResponse> {
-        let (caller, _) = split(request);
+        let (caller, request) = split(request);
         let access = self.broker.access(&caller, DescribeConfigs);
-        answered(access.map(|access| translate::quotas(access.quotas())))
+        answered(
+            access.map(|access| translate::quota_page(access.quotas(), request.after.as_ref())),
+        )
     }
 }

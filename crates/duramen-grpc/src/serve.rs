@@ -10,6 +10,7 @@ use duramen_net::ServerOptions;
 use duramen_net::grpc::{Beside, Metered};
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_server::AdminServiceServer;
+use duramen_proto::v1::backup_service_server::BackupServiceServer;
 use duramen_proto::v1::discovery_service_server::DiscoveryServiceServer;
 use duramen_proto::v1::group_service_server::GroupServiceServer;
 use duramen_proto::v1::log_service_server::LogServiceServer;
@@ -20,6 +21,7 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 
 use crate::admin::AdminApi;
+use crate::backup::BackupApi;
 use crate::discovery::DiscoveryApi;
 use crate::faults::WithFaults;
 use crate::gate::protect;
@@ -33,34 +35,29 @@ use crate::service::{LogApi, LogHandler};
 /// Interval at which the health service checks whether the node is ready.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The configuration of the listener.
+#[derive(Debug, Default)]
+pub struct GrpcOptions {
+    /// A second listener, whose clients receive the external addresses of the nodes.
+    pub external: Option<Arc<dyn Listener>>,
+    /// Faults to inject, for tests of clients.
+    pub faults: Option<Arc<dyn CallFaults>>,
+}
+
 /// Serves clients on a listener until `shutdown` completes and the open calls have ended.
 pub async fn serve<S>(env: &Env, listener: Arc<dyn Listener>, broker: Arc<Broker>, shutdown: S)
 where
     S: Future<Output = ()> + Send,
 {
-    let handler = Box::new(BrokerHandler::new(env, &broker));
-    serve_with(env, listener, broker, handler, shutdown).await;
+    serve_with(env, listener, broker, GrpcOptions::default(), shutdown).await;
 }
 
-/// Like [`serve`], but injects faults.
-pub async fn serve_with_faults<S>(
+/// Like [`serve`], with options.
+pub async fn serve_with(
     env: &Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
-    faults: Arc<dyn CallFaults>,
-    shutdown: S,
-) where
-    S: Future<Output = ()> + Send,
-{
-    let handler = Box::new(WithFaults { inner: BrokerHandler::new(env, &broker), faults });
-    serve_with(env, listener, broker, handler, shutdown).await;
-}
-
-async fn serve_with(
-    env: &Env,
-    listener: Arc<dyn Listener>,
-    broker: Arc<Broker>,
-    handler: Box<dyn LogHandler>,
+    GrpcOptions { external, faults }: GrpcOptions,
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let (reporter, health) = tonic_health::server::health_reporter();
@@ -68,7 +65,8 @@ async fn serve_with(
     let mut routes = RoutesBuilder::default();
     let (request_bytes, response_bytes) =
         (limits::SMALL_REQUEST_BYTES_MAX, duramen_net::limits::MESSAGE_BYTES_MAX);
-    let log = Arc::new(LogApi::new(handler));
+    let name_bytes = limits::NAME_REQUEST_BYTES_MAX;
+    let log = Arc::new(LogApi::new(log_handler(BrokerHandler::new(env, &broker), faults)));
     let log_service = LogServiceServer::from_arc(Arc::clone(&log))
         .max_decoding_message_size(request_bytes)
         .max_encoding_message_size(response_bytes);
@@ -85,6 +83,9 @@ async fn serve_with(
         .max_encoding_message_size(response_bytes);
     let discovery_service = DiscoveryServiceServer::new(DiscoveryApi::new(Arc::clone(&broker)))
         .max_decoding_message_size(request_bytes);
+    let backups = Arc::new(BackupApi::new(Arc::clone(&broker)));
+    let backup_service = BackupServiceServer::from_arc(Arc::clone(&backups))
+        .max_decoding_message_size(request_bytes);
     let security_service = SecurityServiceServer::new(SecurityApi::new(Arc::clone(&broker)))
         .max_decoding_message_size(request_bytes)
         .max_encoding_message_size(response_bytes);
@@ -97,15 +98,16 @@ async fn serve_with(
         .add_service(Beside::new(Metered::new(queue_service), move |request| {
             queues.direct(request)
         }))
+        .add_service(Beside::new(Metered::new(backup_service), move |it| backups.direct(it)))
         .add_service(Metered::new(discovery_service))
         .add_service(Metered::new(security_service))
-        .add_service(Metered::new(health));
+        .add_service(Metered::new(health.max_decoding_message_size(name_bytes)));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
         .build_v1();
     match reflection {
         Ok(reflection) => {
-            routes.add_service(Metered::new(reflection));
+            routes.add_service(Metered::new(reflection.max_decoding_message_size(name_bytes)));
         }
         Err(error) => tracing::error!(%error, "could not build the reflection service"),
     }
@@ -113,9 +115,16 @@ async fn serve_with(
     let acceptor = broker.acceptor().clone();
     let memory = Some(Arc::clone(broker.client_memory()));
     let connections_max = Arc::new(move || broker.connections_max());
-    let options = ServerOptions { connections_max, memory, acceptor };
+    let options = ServerOptions { connections_max, memory, acceptor, external };
     duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
     drop(watched);
+}
+
+fn log_handler(inner: BrokerHandler, faults: Option<Arc<dyn CallFaults>>) -> Box<dyn LogHandler> {
+    match faults {
+        None => Box::new(inner),
+        Some(faults) => Box::new(WithFaults { inner, faults }),
+    }
 }
 
 /// Updates the health service when the node's state changes.
@@ -131,6 +140,7 @@ async fn watch(broker: Arc<Broker>, reporter: HealthReporter) {
             "",
             "duramen.v1.LogService",
             "duramen.v1.AdminService",
+            "duramen.v1.BackupService",
             "duramen.v1.GroupService",
             "duramen.v1.QueueService",
             "duramen.v1.SecurityService",

@@ -216,6 +216,7 @@ pub(crate) fn cluster(cluster: &ClusterDescription) -> v1::DescribeClusterRespon
         leaders: count(described.leaders),
         replicas: count(described.replicas),
         level: described.level.map(FeatureLevel::get),
+        disk_full: described.disk_full,
         leaving: described.leaving,
         clock_ahead_ms: described.clock_ahead_ms,
     });

@@ -1,11 +1,19 @@
 //! Splits addresses into host and port.
 
+use duramen_metadata::Node;
+use duramen_net::Side;
+
 /// Splits `HOST:PORT`. An IPv6 address loses its brackets.
 pub(crate) fn split_address(address: &str) -> Option<(String, i32)> {
     let (host, port) = address.rsplit_once(':')?;
     let port: u16 = port.parse().ok()?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     Some((host.to_owned(), port.into()))
+}
+
+/// Returns the address of a node for the clients of a listener.
+pub(crate) fn address_of(node: &Node, side: Side) -> &str {
+    side.address(&node.kafka_address, &node.external.kafka)
 }
 
 #[cfg(test)]

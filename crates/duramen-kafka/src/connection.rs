@@ -189,7 +189,7 @@ impl Server {
         self.answer(api, header, message, frame.charge).await?;
         let delay = throttle::delay(&self.context, api);
         self.muted_until = (!delay.is_zero()).then(|| Instant::now() + delay);
-        // The permissions that a request remembers can take megabytes, which nothing counts now.
+        // The permissions that a request remembers take memory that other calls need.
         self.context.caller = self.login.caller().clone();
         Ok(())
     }

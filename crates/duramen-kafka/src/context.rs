@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use duramen_auth::{Mode, Operation, Resource};
 use duramen_broker::{Broker, BrokerError, CallFaults, Caller};
-use duramen_env::Env;
-use duramen_net::{Account, Remote};
+use duramen_env::{Env, Listener};
+use duramen_net::{Account, Remote, Side};
 
 use crate::share::ShareState;
 
@@ -16,6 +16,8 @@ pub struct KafkaOptions {
     pub auto_create_topics: bool,
     /// The number of partitions of topics that clients create without specifying it; 0 means 1.
     pub default_partitions: u32,
+    /// A second listener, whose clients receive the external addresses of the nodes.
+    pub external: Option<Arc<dyn Listener>>,
     /// Faults to inject, for tests of clients.
     pub faults: Option<Arc<dyn CallFaults>>,
 }
@@ -34,6 +36,7 @@ pub(crate) struct Context {
     /// The memory of the connection's responses.
     pub(crate) account: Account,
     pub(crate) remote: Arc<Remote>,
+    pub(crate) side: Side,
     /// The caller of the current request.
     pub(crate) caller: Caller,
 }
@@ -88,6 +91,7 @@ impl Context {
             client_address: String::new(),
             peer_address: String::new(),
             http_address: String::new(),
+            external: Default::default(),
             kafka_address: String::new(),
             group_initial_delay: Duration::ZERO,
             group_retention: Duration::MAX,
@@ -95,6 +99,7 @@ impl Context {
             version: "test".to_owned(),
             level: FeatureLevel::NEWEST,
             disk_reserve_bytes: 0,
+            balance_bytes_per_second: 0,
             files_max: usize::MAX,
             security: duramen_broker::SecurityOptions { mode, ..Default::default() },
             snapshot_entries: None,
@@ -109,6 +114,7 @@ impl Context {
             options: KafkaOptions::default(),
             share: Arc::default(),
             connection: 0,
+            side: Side::Internal,
             host: "".into(),
             remote: Arc::new(Remote::encrypted([127, 0, 0, 1].into(), None)),
             caller: Caller::default(),

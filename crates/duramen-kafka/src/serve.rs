@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use duramen_broker::{Broker, Caller};
 use duramen_env::{Connection, Env, Listener};
-use duramen_net::{Account, Remote};
+use duramen_net::{Account, Listeners, Remote};
 use tokio::sync::watch;
 
 use crate::calls::close_share_sessions;
@@ -20,21 +20,22 @@ pub async fn serve<S>(
     env: &Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
-    options: KafkaOptions,
+    mut options: KafkaOptions,
     shutdown: S,
 ) where
     S: Future<Output = ()> + Send,
 {
     let (stop, stopping) = watch::channel(false);
     tokio::pin!(shutdown);
+    let listeners = Listeners { internal: listener, external: options.external.take() };
     let share = Arc::default();
     for number in 0..u64::MAX {
         let accepted = tokio::select! {
             biased;
             () = &mut shutdown => break,
-            accepted = listener.accept() => accepted,
+            accepted = listeners.accept() => accepted,
         };
-        let (connection, peer) = match accepted {
+        let (connection, peer, side) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "could not accept a connection of a Kafka client");
@@ -53,6 +54,7 @@ pub async fn serve<S>(
             options: options.clone(),
             share: Arc::clone(&share),
             connection: number,
+            side,
             host: peer.ip().to_string().into(),
             account: Account::open(broker.client_memory()),
             remote: Arc::new(Remote::plaintext(peer.ip())),

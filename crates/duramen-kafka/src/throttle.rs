@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use duramen_auth::QuotaKind::{self, FetchBytes, ProduceBytes, Requests};
-use duramen_auth::limits::{DEBT_MAX, DELAY_MAX};
-use tokio::time::{Instant, sleep};
+use duramen_auth::limits::DELAY_MAX;
+use tokio::time::sleep;
 
 use crate::api::Api;
 use crate::context::Context;
@@ -16,7 +16,9 @@ use crate::context::Context;
 /// Returns how long the client must pause after a request.
 pub(crate) fn delay(context: &Context, api: Api) -> Duration {
     match api {
-        Api::Fetch | Api::ShareFetch => backlog(context, api).max(charge(context, FetchBytes, 0)),
+        Api::Fetch | Api::ShareFetch => {
+            backlog(context, api).max(context.broker.quota_delay(&context.caller, FetchBytes))
+        }
         _ => backlog(context, api),
     }
 }
@@ -34,9 +36,9 @@ pub(crate) fn backlog(context: &Context, api: Api) -> Duration {
 /// Counts a request and waits for its turn. It is counted first, so that the connections of a
 /// client are served in order.
 pub(crate) async fn wait_for_turn(context: &Context, api: Api, bytes: usize) {
-    let (started, mut wait) = (Instant::now(), backlog(context, api));
+    let mut wait = backlog(context, api);
     // The broker reports only a part of a long delay.
-    while wait >= DELAY_MAX && started.elapsed() < DEBT_MAX {
+    while wait >= DELAY_MAX {
         sleep(wait).await;
         wait = backlog(context, api);
     }
@@ -49,11 +51,17 @@ pub(crate) fn count_request(context: &Context, api: Api, bytes: usize) {
 }
 
 pub(crate) fn may_fetch(context: &Context) -> bool {
-    charge(context, FetchBytes, 0).is_zero()
+    context.broker.quota_delay(&context.caller, FetchBytes).is_zero()
 }
 
-pub(crate) fn count_fetched(context: &Context, bytes: usize) {
-    charge(context, FetchBytes, bytes);
+/// Counts the records of a response. Returns `false` if they must not be sent, because other
+/// connections have used up the quota while this one waited.
+pub(crate) fn admit_fetched(context: &Context, bytes: usize) -> bool {
+    let is_admitted = bytes == 0 || may_fetch(context);
+    if is_admitted {
+        charge(context, FetchBytes, bytes);
+    }
+    is_admitted
 }
 
 fn charge_request(context: &Context, api: Api, requests: usize, bytes: usize) -> Duration {
@@ -72,5 +80,5 @@ fn charge_request(context: &Context, api: Api, requests: usize, bytes: usize) ->
 }
 
 fn charge(context: &Context, kind: QuotaKind, amount: usize) -> Duration {
-    context.broker.throttle(&context.caller, kind, amount as u64)
+    context.broker.charge_quota(&context.caller, kind, amount as u64)
 }

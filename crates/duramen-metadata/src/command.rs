@@ -60,6 +60,12 @@ pub enum Command {
     },
     /// Removes a node from the cluster, in two steps.
     RemoveNode(RemoveNode),
+    /// Cancels the removal of a node.
+    KeepNode(NodeId),
+    /// Like [`Command::ReplaceReplicas`], for a change that the cluster may also cancel by itself.
+    ReplaceAutomatically(ReplaceReplicas),
+    /// Pauses the balancer, or resumes it.
+    PauseBalance(bool),
     /// Creates a queue.
     CreateQueue(QueueChange),
     /// Changes the topics and settings of a queue.
@@ -73,6 +79,10 @@ pub enum Command {
     },
     /// Changes users, API keys, ACLs or quotas.
     ChangeAccess(Change),
+    /// Makes the replicas on these nodes the preferred leaders of their partitions. Entries after
+    /// [`PREFERRED_LEADERS_MAX`](crate::PREFERRED_LEADERS_MAX), for unknown replicas and for
+    /// unformed partitions are skipped; [`Outcome::MarksSet`](crate::Outcome::MarksSet) counts them.
+    PreferLeaders(Vec<(TopicPartition, NodeId)>),
 }
 
 impl Command {
@@ -81,6 +91,12 @@ impl Command {
     #[must_use]
     pub const fn needs(&self) -> FeatureLevel {
         match self {
+            Self::KeepNode(_)
+            | Self::ReplaceAutomatically(_)
+            | Self::PauseBalance(_)
+            | Self::PreferLeaders(_) => FeatureLevel::FOUR,
+            Self::RegisterNode(node) if !node.external.is_empty() => FeatureLevel::FOUR,
+            Self::AddPartitions(new) if new.has_time() => FeatureLevel::FOUR,
             Self::ChangeAccess(_) => FeatureLevel::THREE,
             Self::CreateQueue(_) | Self::AlterQueue(_) | Self::DeleteQueue { .. } => {
                 FeatureLevel::TWO
@@ -161,6 +177,17 @@ pub struct NewPartitions {
     pub first: PartitionId,
     /// The partitions and their replicas, none of which is formed yet.
     pub partitions: Vec<Partition>,
+}
+
+impl NewPartitions {
+    /// Records when the partitions are added, which needs feature level 4.
+    pub fn set_time(&mut self, now: Timestamp) {
+        self.partitions.iter_mut().for_each(|partition| partition.added_at = Some(now));
+    }
+
+    const fn has_time(&self) -> bool {
+        matches!(self.partitions.as_slice(), [Partition { added_at: Some(_), .. }, ..])
+    }
 }
 
 /// Records the creation of a log or a Raft group. It is committed after the creation is durable and

@@ -90,6 +90,7 @@ mod tests {
                 client_address: String::new(),
                 peer_address: String::new(),
                 http_address: String::new(),
+                external: Default::default(),
                 kafka_address: String::new(),
                 rack: String::new(),
                 version: String::new(),

@@ -13,12 +13,12 @@ mod tests;
 
 use bytes::Bytes;
 use duramen_proto::internal as proto;
-use duramen_types::{ClusterId, FeatureLevel, NodeId, Offset, ReplicaId, TopicId};
+use duramen_types::{ClusterId, FeatureLevel, NodeId, Offset, ReplicaId, Timestamp, TopicId};
 
 use crate::config::Settings;
 use crate::error::DecodeError;
 use crate::limits::PARTITIONS_MAX;
-use crate::topic::{Node, Partition, Replacement, Replica};
+use crate::topic::{ExternalAddresses, Node, Partition, Replacement, Replica};
 
 /// The version of messages that every node can read, independently of feature levels.
 const VERSION: u32 = 1;
@@ -59,6 +59,8 @@ fn encode_node(node: &Node) -> proto::MetadataNode {
         peer_address: node.peer_address.clone(),
         http_address: node.http_address.clone(),
         kafka_address: node.kafka_address.clone(),
+        external_client_address: node.external.client.clone(),
+        external_kafka_address: node.external.kafka.clone(),
         rack: node.rack.clone(),
         version: node.version.clone(),
         replicas_max: node.replicas_max,
@@ -73,6 +75,10 @@ fn decode_node(node: proto::MetadataNode) -> Node {
         peer_address: node.peer_address,
         http_address: node.http_address,
         kafka_address: node.kafka_address,
+        external: ExternalAddresses {
+            client: node.external_client_address,
+            kafka: node.external_kafka_address,
+        },
         rack: node.rack,
         version: node.version,
         replicas_max: node.replicas_max,
@@ -99,6 +105,7 @@ fn encode_partition(partition: &Partition) -> proto::MetadataPartition {
         proto::MetadataReplacement {
             old_replica_id,
             new_replica,
+            automatic: replacement.automatic,
             promoting: replacement.promoting,
             other_old_replica_ids,
             other_new_replicas,
@@ -109,6 +116,7 @@ fn encode_partition(partition: &Partition) -> proto::MetadataPartition {
         formed: partition.formed,
         replacement: partition.replacement.as_ref().map(replacement),
         first_offset: partition.first_offset.get(),
+        added_at: partition.added_at.map(Timestamp::as_millis),
     }
 }
 
@@ -157,13 +165,15 @@ fn decode_partition(partition: proto::MetadataPartition) -> Result<Partition, De
     let replacement = partition.replacement.map(|found| Replacement {
         old: decode_old(found.old_replica_id, &found.other_old_replica_ids),
         new: decode_new(found.new_replica.as_ref(), &found.other_new_replicas),
+        automatic: found.automatic,
         promoting: found.promoting,
     });
     if replacement.as_ref().is_some_and(|found| !found.is_valid_for(&replicas)) {
         return Err(DecodeError::Field { field: "replacement" });
     }
     let first_offset = Offset::new(partition.first_offset);
-    Ok(Partition { replicas, formed: partition.formed, replacement, first_offset })
+    let added_at = partition.added_at.map(Timestamp::from_millis);
+    Ok(Partition { replicas, added_at, formed: partition.formed, replacement, first_offset })
 }
 
 fn decode_partitions(

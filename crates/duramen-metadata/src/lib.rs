@@ -13,6 +13,7 @@
 //! commands can affect. It does not check settings, because the known keys and values may differ
 //! between versions of Duramen, while the result of `apply` must not.
 
+mod balance;
 mod command;
 mod config;
 mod error;
@@ -26,9 +27,12 @@ mod queue;
 mod remove;
 mod replace;
 mod replication;
+mod report;
+mod restore;
 mod state;
 mod topic;
 
+pub use balance::{BalancePlan, Move, free_moves, plan_balance, start_move};
 pub use command::{
     AdvanceReplacement, Command, FormedMark, NewPartitions, NewTopic, RemoveNode, ReplaceReplicas,
     ReplacementStep, TopicChange,
@@ -38,7 +42,7 @@ pub use error::{ConfigError, DecodeError, PlanError};
 pub use finalize::{FinalizeError, plan_finalize};
 pub use limits::{
     DELETED_TOPICS_MAX, GROUP_SHARDS, GROUPS_TOPIC, NAME_BYTES_MAX, PARTITIONS_MAX,
-    QUEUE_TOPICS_MAX, QUEUES_MAX, REMOVED_REPLICAS_MAX, REPLACEMENTS_MAX,
+    PREFERRED_LEADERS_MAX, QUEUE_TOPICS_MAX, QUEUES_MAX, REMOVED_REPLICAS_MAX, REPLACEMENTS_MAX,
     REPLICATION_FACTOR_DEFAULT, RESERVED_PREFIX, RETIRED_INCARNATIONS_MAX, WEIGHT_MAX,
 };
 pub use outcome::{Outcome, Refusal};
@@ -49,11 +53,13 @@ pub use plan::{
     plan_register_node,
 };
 pub use queue::{Queue, QueueChange, Queues, Subscription};
-pub use remove::{RemoveError, plan_remove_node};
+pub use remove::{RemoveError, check_room, plan_remove_node};
 pub use replace::{
     ReplaceError, plan_cancel_change, plan_cancel_move, plan_move_replica, plan_reassign,
     plan_repair,
 };
-pub use replication::{Reachability, plan_replication};
+pub use replication::{Reachability, is_resizing, plan_replication};
+pub use report::{NodeReport, ReplicaLoad, Reports};
+pub use restore::{RESTORED_FROM, RESTORED_UNTIL, RESTORING};
 pub use state::State;
-pub use topic::{Node, Partition, Replacement, Replica, Topic};
+pub use topic::{ExternalAddresses, Node, Partition, Replacement, Replica, Topic};

@@ -32,6 +32,25 @@ pub const RETIRED_INCARNATIONS_MAX: usize = 10_000;
 /// small ones in little time, and few enough that copying large ones does not slow down clients.
 pub const REPLACEMENTS_MAX: usize = 4;
 
+/// Maximum number of partitions whose preferred leader one command changes. It is then about 30 kB.
+pub const PREFERRED_LEADERS_MAX: usize = 1_000;
+
+/// Replacements under way at which the balancer starts no more. Its rate limit holds back large
+/// partitions, so this may be more than [`REPLACEMENTS_MAX`].
+pub(crate) const BALANCE_MOVES_MAX: usize = 8;
+
+/// Distance of a node from the mean, in percent, above which the balancer starts.
+pub(crate) const BALANCE_START_PERCENT: i128 = 10;
+
+/// Distance at which it stops. It is smaller, so that a small change does not start it again.
+pub(crate) const BALANCE_STOP_PERCENT: i128 = 5;
+
+/// Distance from the mean, in bytes, that is never worth a move.
+pub(crate) const BALANCE_SLACK_BYTES: i128 = 16 << 20;
+
+/// The same in written bytes per second.
+pub(crate) const BALANCE_SLACK_RATE: i128 = 1 << 20;
+
 /// Default replication factor, if there are enough nodes.
 pub const REPLICATION_FACTOR_DEFAULT: u32 = 3;
 

@@ -35,9 +35,9 @@ pub enum Outcome {
         /// The topic's id.
         topic: TopicId,
     },
-    /// The marks are set.
+    /// The marks or the preferred leaders are set.
     MarksSet {
-        /// The number of ignored marks, whose topics were deleted.
+        /// The number of skipped entries, for example because their topics were deleted.
         unknown: u32,
     },
     /// The replacement is in the requested state, now or by an earlier attempt.
@@ -69,6 +69,8 @@ pub enum Outcome {
     },
     /// The users, API keys, ACLs or quotas are changed, now or by an earlier attempt.
     AccessChanged,
+    /// The balancer is paused or resumed.
+    BalanceSet,
     /// Nothing was changed.
     Refused(Refusal),
 }
@@ -155,7 +157,7 @@ pub enum Refusal {
     /// All other nodes are being removed already.
     #[error("the last node of a cluster cannot be removed")]
     LastNode,
-    /// The node still has replicas, so it cannot be unregistered yet.
+    /// The node still has replicas, or a topic needs it for its number of replicas.
     #[error("node {node} still has replicas")]
     NodeInUse {
         /// The node.

@@ -158,7 +158,7 @@ fn move_leader(replicas: &mut [usize], to: usize) {
 }
 
 /// Mixes two numbers with the finalizer of `SplitMix64` (Steele, Lea, Flood 2014).
-fn mix(seed: u64, number: u64) -> u64 {
+pub(crate) fn mix(seed: u64, number: u64) -> u64 {
     let mut x = seed ^ number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -12,8 +12,9 @@ use crate::limits::{
     RESERVED_PREFIX,
 };
 use crate::placement::place;
+use crate::restore::is_mark;
 use crate::state::State;
-use crate::topic::{Node, Partition, Replica, Topic};
+use crate::topic::{ExternalAddresses, Node, Partition, Replica, Topic};
 
 /// A request to create a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -269,7 +270,7 @@ pub fn plan_alter_topic(state: &State, edit: &TopicEdit) -> Result<Command, Plan
     for key in unset {
         // A key that was set by another version can be removed even if this version does not know
         // it.
-        if !topic.settings.contains_key(key) && InertKey::find(key).is_none() {
+        if is_mark(key) || (!topic.settings.contains_key(key) && InertKey::find(key).is_none()) {
             ConfigKey::parse(key)?;
         }
     }
@@ -320,6 +321,9 @@ pub fn plan_register_node(state: &State, node: &Node) -> Option<Command> {
         // different states after an upgrade.
         node.kafka_address.clear();
         node.replicas_max = 0;
+    }
+    if state.require(FeatureLevel::FOUR).is_err() {
+        node.external = ExternalAddresses::default();
     }
     (state.node(node.id) != Some(&node)).then_some(Command::RegisterNode(node))
 }
@@ -382,6 +386,7 @@ mod tests {
             client_address: format!("n{id}:9093"),
             peer_address: format!("n{id}:9094"),
             http_address: String::new(),
+            external: Default::default(),
             kafka_address: String::new(),
             rack: String::new(),
             version: "0.1.0".into(),

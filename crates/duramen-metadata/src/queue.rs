@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use duramen_types::{LedgerId, QueueId, TopicId};
+use duramen_types::{LedgerId, QueueId, TopicId, TopicPartition};
 
 use crate::config::Settings;
 
@@ -28,7 +28,7 @@ pub struct Subscription {
     /// The topic's share of the deliveries.
     pub weight: u32,
     /// The topic's number of partitions when it was added. The queue reads later partitions from
-    /// their first record.
+    /// their first record. A recovery lowers the number if a partition restarts empty.
     pub partitions: u32,
 }
 
@@ -91,6 +91,18 @@ impl Queues {
             if readers.is_empty() {
                 self.by_topic.remove(topic);
             }
+        }
+    }
+
+    /// Makes the queues of a partition that restarts empty read it from its first record.
+    pub(crate) fn restart_partition(&mut self, id: TopicPartition) {
+        let is_affected = |queue: &&Arc<Queue>| {
+            queue.topics.get(&id.topic).is_some_and(|it| it.partitions > id.partition.get())
+        };
+        let affected = self.of_topic(id.topic).map(|(_, queue)| queue).filter(is_affected);
+        for mut queue in affected.map(|queue| Queue::clone(queue)).collect::<Vec<_>>() {
+            queue.topics.entry(id.topic).and_modify(|it| it.partitions = id.partition.get());
+            self.insert(queue);
         }
     }
 

@@ -1,11 +1,16 @@
 //! Planning of the removal of a node.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use duramen_types::{NodeId, PartitionId};
+use duramen_types::{NodeId, PartitionId, TopicPartition};
 
 use crate::command::{Command, RemoveNode};
+use crate::report::Reports;
 use crate::state::State;
+
+/// Number of partitions that an error names.
+const EXAMPLES: usize = 10;
 
 /// Why a node cannot be removed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,10 +37,23 @@ pub enum RemoveError {
         /// The number of nodes without the removed one.
         left: usize,
     },
+    /// The other nodes lack disk space, or may not open enough files.
+    #[error(
+        "{replicas} replicas with {bytes} bytes have no room on the other nodes, among them \
+         {examples}: add a node, free disk space, or raise the limit for open files (ulimit -n)"
+    )]
+    NoRoom {
+        /// The number of replicas without room.
+        replicas: usize,
+        /// Their size.
+        bytes: u64,
+        /// The largest of them, as `TOPIC/PARTITION`.
+        examples: Box<str>,
+    },
     /// The node is down, and no majority of a partition's replicas is left that could replace it.
     #[error(
         "partition {partition} of topic {topic:?} has no majority without node {node}, which is down: \
-         start the node, or delete the topic"
+         start the node, delete the topic, or see `duramen cluster recover --help`"
     )]
     NoMajority {
         /// The topic.
@@ -82,6 +100,55 @@ pub fn plan_remove_node(
     Ok(Some(Command::RemoveNode(RemoveNode { node, incarnation, is_last: false })))
 }
 
+/// Checks that the other nodes have room for the replicas of a node, and for those of the nodes
+/// that are leaving already. A node without a report is assumed to have disk space.
+///
+/// # Errors
+/// [`RemoveError::NoRoom`].
+pub fn check_room(state: &State, node: NodeId, reports: &Reports) -> Result<(), RemoveError> {
+    let room = reports.room(state);
+    let others = state.candidates(&BTreeSet::new()).into_iter().filter(|it| it.node != node);
+    let mut others: Vec<_> =
+        others.map(|it| (room.get(&it.node).copied().unwrap_or(u64::MAX), it)).collect();
+    let mut due = Vec::new();
+    for topic in state.topics() {
+        let wanted = others.len().min(topic.replication_factor as usize);
+        for (partition, placed) in topic.partitions() {
+            let (leaving, held): (Vec<_>, Vec<_>) = placed
+                .next_replicas()
+                .iter()
+                .map(|held| held.node)
+                .partition(|it| *it == node || state.is_leaving(*it));
+            if !leaving.is_empty() {
+                let bytes = reports.bytes(TopicPartition { topic: topic.id, partition }, placed);
+                due.push((Reverse(bytes), &topic.name, partition, held, wanted));
+            }
+        }
+    }
+    due.sort_unstable();
+    let (mut names, mut total) = (Vec::new(), 0_u64);
+    for (Reverse(bytes), topic, partition, mut held, wanted) in due {
+        for _ in 0..wanted.saturating_sub(held.len()) {
+            let fitting = others.iter_mut().filter(|(room, it)| {
+                *room > bytes && !it.is_overfull(1) && !held.contains(&it.node)
+            });
+            if let Some((room, target)) = fitting.max_by_key(|(room, _)| *room) {
+                *room -= bytes;
+                target.replicas += 1;
+                held.push(target.node);
+            } else {
+                names.push(format!("{topic}/{partition}"));
+                total = total.saturating_add(bytes);
+            }
+        }
+    }
+    if names.is_empty() {
+        return Ok(());
+    }
+    let examples = names[..names.len().min(EXAMPLES)].join(", ").into();
+    Err(RemoveError::NoRoom { replicas: names.len(), bytes: total, examples })
+}
+
 #[cfg(test)]
 mod tests {
     use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, ReplicaId, Timestamp};
@@ -105,6 +172,7 @@ mod tests {
                 rack: String::new(),
                 version: String::new(),
                 replicas_max: 0,
+                external: Default::default(),
                 kafka_address: String::new(),
             };
             state.apply(MetadataIndex::new(1 + id), &Command::RegisterNode(node));

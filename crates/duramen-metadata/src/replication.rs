@@ -14,6 +14,7 @@ use crate::limits::{GROUPS_TOPIC, REPLACEMENTS_MAX};
 use crate::placement::{Candidate, place_more};
 use crate::plan::internal_replicas;
 use crate::replace::{cancel, draw};
+use crate::report::Reports;
 use crate::state::State;
 use crate::topic::{Partition, Replacement, Replica, Topic};
 
@@ -24,6 +25,10 @@ pub struct Reachability {
     pub down: BTreeSet<NodeId>,
     /// The voters of the metadata group.
     pub voters: BTreeSet<ReplicaId>,
+    /// Nodes that cannot receive replicas: they have been down for long, or their disks are full.
+    pub unfit: BTreeSet<NodeId>,
+    /// The latest reports. A node without one is assumed to have room.
+    pub reports: Reports,
 }
 
 impl Reachability {
@@ -42,7 +47,8 @@ impl Reachability {
 ///
 /// 1. Internal topics get three replicas once there are three nodes.
 /// 2. A removed node without replicas and without a vote is unregistered.
-/// 3. A replacement that is no longer wanted is cancelled.
+/// 3. A replacement that is no longer wanted is cancelled, and so is an automatic one to an unfit
+///    node.
 /// 4. A partition gets missing replicas, or loses surplus ones and those on removed nodes. Only
 ///    [`REPLACEMENTS_MAX`] partitions change at the same time. Changes that wait for a node that
 ///    is down do not count.
@@ -96,7 +102,11 @@ fn change_partition(
                 nodes.has_majority(placed.members().filter(|held| !now.old.contains(&held.id)));
             // If replicas are only removed, a new plan can keep those that are up.
             let keeps_wrong_replicas = now.new.is_empty() && !has_next_majority;
-            if !now.promoting && (keeps_wrong_replicas || is_unwanted(state, topic, placed, now)) {
+            let is_stuck =
+                now.automatic && now.new.iter().any(|new| nodes.unfit.contains(&new.node));
+            if !now.promoting
+                && (keeps_wrong_replicas || is_stuck || is_unwanted(state, topic, placed, now))
+            {
                 return Some(cancel(TopicPartition { topic: topic.id, partition }, now));
             }
             let is_up = |new: &Replica| !nodes.down.contains(&new.node);
@@ -107,16 +117,23 @@ fn change_partition(
     if under_way >= REPLACEMENTS_MAX {
         return None;
     }
-    let candidates = state.candidates(&nodes.down);
+    let candidates = state.candidates(&(&nodes.down | &nodes.unfit));
+    let room = nodes.reports.room(state);
     // Consumer groups come first: they are small, and all topics need them.
     let internal = state.topics().filter(|topic| topic.is_internal());
     for topic in internal.chain(state.topics().filter(|topic| !topic.is_internal())) {
         for (partition, placed) in topic.partitions() {
-            if !placed.formed || placed.replacement.is_some() {
+            if !placed.formed || placed.replacement.is_some() || !needs_resize(state, topic, placed)
+            {
                 continue;
             }
             let replicas = wanted_replicas(state, topic);
-            let change = resize(state, nodes, (placed, replicas), &candidates, random);
+            let bytes = nodes.reports.bytes(TopicPartition { topic: topic.id, partition }, placed);
+            let mut candidates = candidates.clone();
+            for candidate in &mut candidates {
+                candidate.avoid |= room.get(&candidate.node).is_some_and(|room| *room <= bytes);
+            }
+            let change = resize(state, nodes, (placed, replicas), &mut candidates, random);
             let Some((old, places)) = change else { continue };
             let mut new: Vec<Replica> = Vec::with_capacity(places.len());
             for node in places {
@@ -124,10 +141,28 @@ fn change_partition(
             }
             let (topic, instead_of) = (topic.id, None);
             let replace = ReplaceReplicas { topic, partition, old, new, instead_of };
-            return Some(Command::ReplaceReplicas(replace));
+            return Some(if state.level() < FeatureLevel::FOUR {
+                Command::ReplaceReplicas(replace)
+            } else {
+                Command::ReplaceAutomatically(replace)
+            });
         }
     }
     None
+}
+
+/// Whether a node is being removed, or a partition has to change its number of replicas.
+#[must_use]
+pub fn is_resizing(state: &State) -> bool {
+    !state.leaving.is_empty()
+        || state
+            .topics()
+            .any(|topic| topic.partitions.iter().any(|found| needs_resize(state, topic, found)))
+}
+
+fn needs_resize(state: &State, topic: &Topic, partition: &Partition) -> bool {
+    partition.replicas.len() != wanted_replicas(state, topic)
+        || partition.replicas.iter().any(|held| state.is_leaving(held.node))
 }
 
 /// Returns the topic's replication factor, limited by the number of nodes.
@@ -146,12 +181,12 @@ fn is_unwanted(state: &State, topic: &Topic, partition: &Partition, now: &Replac
 }
 
 /// Returns the replicas to remove from a partition, and the nodes for new replicas.
-/// Returns `None` if the partition needs no change, or if the nodes for the change are down.
+/// Returns `None` if the nodes for the change are down or have no room.
 fn resize(
     state: &State,
     nodes: &Reachability,
     (partition, wanted): (&Partition, usize),
-    candidates: &[Candidate],
+    candidates: &mut [Candidate],
     random: &mut dyn FnMut() -> u64,
 ) -> Option<(Vec<ReplicaId>, Vec<NodeId>)> {
     let (leaving, mut staying): (Vec<Replica>, Vec<Replica>) =
@@ -163,21 +198,26 @@ fn resize(
         // better.
         let cost = |at: &usize| {
             let node = staying[*at].node;
-            (nodes.down.contains(&node), load(node), *at)
+            let in_rack =
+                |held: &&Replica| held.node == node || shares_rack(state, held.node, node);
+            (nodes.down.contains(&node), staying.iter().filter(in_rack).count(), load(node), *at)
         };
         let surplus = (0..staying.len()).max_by_key(cost)?;
         old.push(staying.remove(surplus).id);
     }
     let held: Vec<NodeId> = staying.iter().map(|held| held.node).collect();
     let missing = wanted - staying.len();
-    if old.is_empty() && missing == 0 {
-        return None;
-    }
+
     // All missing replicas join at once: a group of two voters would stop when either is lost.
-    let new = place_more(&mut candidates.to_vec(), &held, missing, random())?;
+    let new = place_more(candidates, &held, missing, random())?;
     let up = staying.iter().filter(|held| !nodes.down.contains(&held.node)).count() + new.len();
     let is_possible = nodes.has_majority(partition.replicas.iter()) && up > wanted / 2;
     is_possible.then_some((old, new))
+}
+
+fn shares_rack(state: &State, one: NodeId, other: NodeId) -> bool {
+    let both = state.node(one).zip(state.node(other));
+    both.is_some_and(|(one, other)| !one.rack.is_empty() && one.rack == other.rack)
 }
 
 #[cfg(test)]
@@ -222,6 +262,7 @@ mod tests {
                 rack: String::new(),
                 version: String::new(),
                 replicas_max: 0,
+                external: Default::default(),
                 kafka_address: String::new(),
             }));
         }

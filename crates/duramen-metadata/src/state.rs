@@ -3,6 +3,7 @@
 mod partitions;
 mod query;
 mod queues;
+mod recover;
 mod replace;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -42,6 +43,7 @@ pub struct State {
     pub(crate) removed: Remembered<ReplicaId>,
     /// Nodes that are being removed. They get no new replicas.
     pub(crate) leaving: BTreeSet<NodeId>,
+    pub(crate) balance_paused: bool,
     pub(crate) queues: Arc<Queues>,
     pub(crate) access: Arc<Access>,
 }
@@ -86,8 +88,15 @@ impl State {
                 self.delete_records(*partition, *first_offset)
             }
             Command::DeleteTopic { name, topic } => self.delete(name, *topic),
+            Command::PreferLeaders(leaders) => Ok(self.prefer_leaders(leaders)),
             Command::MarkFormed(marks) => Ok(self.mark(marks)),
-            Command::ReplaceReplicas(replace) => self.replace(replace),
+            Command::ReplaceReplicas(replace) => self.replace(replace, false),
+            Command::ReplaceAutomatically(replace) => self.replace(replace, true),
+            Command::KeepNode(node) => self.keep_node(*node),
+            Command::PauseBalance(paused) => {
+                self.balance_paused = *paused;
+                Ok(Outcome::BalanceSet)
+            }
             Command::AdvanceReplacement(advance) => self.advance_replacement(advance),
             Command::AllocateProducers { count } => self.allocate(*count),
             Command::FinalizeLevel { level } => Ok(self.finalize(*level)),

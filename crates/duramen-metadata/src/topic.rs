@@ -8,7 +8,7 @@ use crate::config::{Settings, TopicConfig};
 use crate::limits::GROUPS_TOPIC;
 
 /// A node of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Node {
     /// The node's number, which the operator chose.
     pub id: NodeId,
@@ -22,6 +22,8 @@ pub struct Node {
     pub http_address: String,
     /// The address (`HOST:PORT`) for Kafka clients; empty if disabled.
     pub kafka_address: String,
+    /// The addresses for clients in another network.
+    pub external: ExternalAddresses,
     /// The node's rack, for spreading replicas; empty if unknown.
     pub rack: String,
     /// The node's version of Duramen.
@@ -29,6 +31,21 @@ pub struct Node {
     /// The largest number of replicas that the node can have, because of its limit for open files;
     /// 0 if unknown.
     pub replicas_max: u64,
+}
+
+/// The addresses (`HOST:PORT`) of a node's external listeners. That of a disabled one is empty.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExternalAddresses {
+    /// The address for clients.
+    pub client: String,
+    /// The address for Kafka clients.
+    pub kafka: String,
+}
+
+impl ExternalAddresses {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.client.is_empty() && self.kafka.is_empty()
+    }
 }
 
 /// A replica of a partition.
@@ -67,6 +84,8 @@ pub struct Replacement {
     pub new: Vec<Replica>,
     /// Whether the new replicas may be voters in the partition's Raft group.
     pub promoting: bool,
+    /// Whether the cluster has planned it by itself, and may cancel it.
+    pub automatic: bool,
 }
 
 impl Replacement {
@@ -116,6 +135,9 @@ pub struct Partition {
     /// The first record that clients may read. Earlier ones were deleted by a client, and their
     /// segments are removed later.
     pub first_offset: Offset,
+    /// When it was added to its topic; `None` if it was created with the topic, or below feature
+    /// level 4.
+    pub added_at: Option<Timestamp>,
 }
 
 impl Partition {
@@ -152,6 +174,20 @@ impl Partition {
     #[must_use]
     pub fn replica_ids(&self) -> BTreeSet<ReplicaId> {
         self.replicas.iter().map(|replica| replica.id).collect()
+    }
+
+    /// The replicas after the current replacement, if any. New ones take the places of old ones,
+    /// because the first replica is the preferred leader.
+    pub(crate) fn next_replicas(&self) -> Vec<Replica> {
+        let Some(now) = &self.replacement else { return self.replicas.clone() };
+        let mut new = now.new.iter();
+        let places = self
+            .replicas
+            .iter()
+            .filter_map(|held| if now.old.contains(&held.id) { new.next() } else { Some(held) });
+        let mut replicas: Vec<Replica> = places.copied().collect();
+        replicas.extend(new);
+        replicas
     }
 
     /// The ids of the replicas after the current replacement, if any.

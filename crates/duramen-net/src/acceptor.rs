@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -29,6 +29,8 @@ pub(crate) enum Alpn {
 
 /// Secures an accepted connection.
 pub(crate) trait Handshake: Send + Sync + std::fmt::Debug {
+    fn certificate_expires_at_ms(&self) -> i64;
+
     fn run(
         &self,
         connection: Connection,
@@ -47,10 +49,16 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Limits the number of open connections from one IP address.
+    /// Limits the number of open connections from one [`counted_address`].
     #[must_use]
     pub fn with_connections_per_address(self, connections: usize) -> Self {
         Self { per_address: Some(connections), ..self }
+    }
+
+    /// Returns when the listener's certificate expires, in ms since 1970; `None` without TLS.
+    #[must_use]
+    pub fn certificate_expires_at_ms(&self) -> Option<i64> {
+        self.handshake.as_ref().map(|handshake| handshake.certificate_expires_at_ms())
     }
 
     /// Admits a connection for Kafka's protocol or HTTP/1. Call it in the connection's own task,
@@ -73,7 +81,7 @@ impl Acceptor {
         alpn: Alpn,
     ) -> io::Result<(Connection, Arc<Remote>)> {
         let address = peer.ip().to_canonical();
-        let accepted = match (self.count(connection, address), &self.handshake) {
+        let accepted = match (self.count(connection, counted_address(address)), &self.handshake) {
             (Ok(connection), Some(handshake)) => handshake.run(connection, address, alpn).await,
             (counted, _) => counted.map(|connection| (connection, Remote::plaintext(address))),
         };
@@ -101,6 +109,16 @@ impl Acceptor {
         }
         counts.insert(address, open + 1);
         Ok(Counted { counts: Arc::clone(&self.counts), address }.wrap(connection))
+    }
+}
+
+/// Returns the address for which limits count a client. For IPv6 this is the /64 network, because
+/// one machine can use all of its addresses.
+#[must_use]
+pub fn counted_address(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+        address @ IpAddr::V4(_) => address,
     }
 }
 
@@ -147,5 +165,16 @@ mod tests {
         assert!(from("10.0.0.1:3").await.is_ok());
         drop(second);
         assert!(acceptor.counts.lock().unwrap().is_empty());
+    }
+
+    #[tokio::test]
+    async fn ipv6_network_counts_as_one_address() {
+        let acceptor = Acceptor::default().with_connections_per_address(1);
+        let from =
+            |peer: &str| acceptor.accept(Box::new(tokio::io::empty()), peer.parse().unwrap());
+        let (_open, remote) = from("[2001:db8::1]:1").await.unwrap();
+        assert_eq!(remote.address.to_string(), "2001:db8::1");
+        assert!(from("[2001:db8::8000:0:0:2]:1").await.is_err());
+        assert!(from("[2001:db8:0:1::1]:1").await.is_ok());
     }
 }

@@ -8,19 +8,20 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use duramen_env::{Connection, Listener};
+use duramen_env::Connection;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 use crate::limits;
 use crate::log_limit::LogLimit;
+use crate::side::{Listeners, Side};
 
 /// Returns the maximum number of open connections.
 pub(crate) type ConnectionsMax = Arc<dyn Fn() -> usize + Send + Sync>;
 
 /// The connections of a listener.
 pub(crate) struct Incoming {
-    listener: Arc<dyn Listener>,
+    listeners: Listeners,
     connections_max: ConnectionsMax,
     /// Shared by all open connections.
     open: Arc<()>,
@@ -28,15 +29,15 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    pub(crate) fn new(listener: Arc<dyn Listener>, connections_max: ConnectionsMax) -> Self {
-        Self { listener, connections_max, open: Arc::new(()), log: LogLimit::default() }
+    pub(crate) fn new(listeners: Listeners, connections_max: ConnectionsMax) -> Self {
+        Self { listeners, connections_max, open: Arc::new(()), log: LogLimit::default() }
     }
 
     /// Waits for the next connection. Returns it with the number of other open ones. Failed accepts
     /// are logged. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> (Accepted, SocketAddr, usize) {
+    pub(crate) async fn next(&mut self) -> (Accepted, SocketAddr, Side, usize) {
         loop {
-            let (connection, peer) = match self.listener.accept().await {
+            let (connection, peer, side) = match self.listeners.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     tracing::warn!(%error, "could not accept a connection");
@@ -47,7 +48,7 @@ impl Incoming {
             let open = Arc::strong_count(&self.open) - 1;
             if open < (self.connections_max)() {
                 let _open = Arc::clone(&self.open);
-                return (Accepted::new(connection, _open), peer, open);
+                return (Accepted::new(connection, _open), peer, side, open);
             }
             if self.log.admit().is_some() {
                 tracing::warn!(

@@ -22,16 +22,20 @@ mod memory;
 mod remote;
 #[cfg(feature = "server")]
 mod server;
+#[cfg(feature = "server")]
+mod side;
 #[cfg(feature = "tls")]
 pub mod tls;
 mod tls_error;
 
 #[cfg(feature = "server")]
-pub use acceptor::Acceptor;
+pub use acceptor::{Acceptor, counted_address};
 pub use channel::{Channel, ChannelError};
 pub use memory::{Account, Charge, ClientMemory, MemoryLimits, charged};
 #[cfg(feature = "server")]
 pub use remote::{Certificate, Remote};
 #[cfg(feature = "server")]
 pub use server::{ServerOptions, serve};
+#[cfg(feature = "server")]
+pub use side::{Listeners, Side};
 pub use tls_error::TlsError;

@@ -102,8 +102,8 @@ pub const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes that are read from a client before it has authenticated: enough for the largest tokens.
 pub const UNAUTHENTICATED_BYTES_MAX: usize = 128 << 10;
 
-/// Connections from one address to the peer listener of a secured node. A node opens one for each
-/// metadata change in flight.
+/// Connections from one address to the peer listener of a secured node. Nodes of older versions
+/// open one for each metadata change in flight.
 pub const PEER_CONNECTIONS_MAX: usize = 4_096;
 
 /// Encrypted bytes that one system call reads: four TLS records.

@@ -22,6 +22,7 @@ use crate::incoming::{Accepted, ConnectionsMax, Incoming};
 use crate::limits;
 use crate::memory::{Account, ClientMemory};
 use crate::remote::Remote;
+use crate::side::{Listeners, Side};
 
 /// Limits of one listener. The default is for other nodes, which are trusted.
 #[derive(Clone)]
@@ -32,6 +33,8 @@ pub struct ServerOptions {
     pub memory: Option<Arc<ClientMemory>>,
     /// Admits the connections. Every request has their `Arc<Remote>` in its extensions.
     pub acceptor: Acceptor,
+    /// A second listener, whose calls have [`Side::External`]. Both share the limits.
+    pub external: Option<Arc<dyn Listener>>,
 }
 
 impl fmt::Debug for ServerOptions {
@@ -46,6 +49,7 @@ impl Default for ServerOptions {
             connections_max: Arc::new(|| usize::MAX),
             memory: None,
             acceptor: Acceptor::default(),
+            external: None,
         }
     }
 }
@@ -64,10 +68,11 @@ pub async fn serve<S>(
     // Notifies all connections of the shutdown, even if this future is dropped.
     let (stopping, _) = watch::channel(());
     let routes = routes.prepare();
-    let mut incoming = Incoming::new(listener, options.connections_max);
+    let listeners = Listeners { internal: listener, external: options.external };
+    let mut incoming = Incoming::new(listeners, options.connections_max);
     tokio::pin!(shutdown);
     loop {
-        let (accepted, peer, others) = tokio::select! {
+        let (accepted, peer, side, others) = tokio::select! {
             () = &mut shutdown => break,
             accepted = incoming.next() => accepted,
         };
@@ -87,7 +92,7 @@ pub async fn serve<S>(
                 // The layer below TLS has counted the handshake as the preface.
                 connection = Box::new(Accepted::new(connection, Arc::default()));
             }
-            let calls = Calls { routes, account, remote, tasks: own_tasks };
+            let calls = Calls { routes, account, remote, side, tasks: own_tasks };
             serve_connection(connection, window, calls, stopping).await;
         });
     }
@@ -174,6 +179,7 @@ struct Calls {
     routes: Routes,
     account: Option<Account>,
     remote: Arc<Remote>,
+    side: Side,
     tasks: Tasks,
 }
 
@@ -206,6 +212,7 @@ where
     /// Runs a call until its response has been sent.
     fn execute(&self, call: F) {
         let counted = self.account.as_ref().map(Account::count_call);
+        let call = self.side.scope(call);
         self.tasks.connection("grpc-call", async move {
             call.await;
             drop(counted);

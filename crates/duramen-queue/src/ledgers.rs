@@ -44,6 +44,12 @@ impl Ledgers {
         Self { ledgers, outbox: Outbox::default(), newest, open_messages }
     }
 
+    /// Builds a state that only counts open messages.
+    #[cfg(test)]
+    pub(crate) fn with_open_messages(open_messages: usize) -> Self {
+        Self { open_messages, ..Self::default() }
+    }
+
     /// Applies the next ledger entry of the log.
     ///
     /// # Errors

@@ -19,6 +19,7 @@
 //!               └─ dropped ───────────────────────────────▶ ended
 //! ```
 
+mod backup;
 mod call;
 mod dispatcher;
 mod error;
@@ -41,6 +42,7 @@ mod sender;
 #[cfg(test)]
 mod tests;
 
+pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError};
 pub use call::{
     Call, Carry, Delivery, DeliveryId, Outcome, Output, Peek, Reply, Settled, Settlement, Take,
     Taken, Ticket, WorkerReply,

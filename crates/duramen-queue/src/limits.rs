@@ -89,3 +89,21 @@ pub(crate) const CACHE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Size of a decompressed batch. The broker accepts no larger ones from producers.
 pub(crate) const OPENED_BATCH_BYTES: usize = 64 << 20;
+
+/// A page of a backup ends after this many bytes, so that its entry has an ordinary size.
+pub(crate) const PAGE_BYTES: usize = 512 << 10;
+
+/// A page also ends after this many bytes of ledger entries were read for it.
+pub(crate) const PAGE_READ_BYTES: usize = 32 << 20;
+
+/// Memory of the records in a page. Its outputs must fit one produce request.
+pub(crate) const PAGE_RECORD_BYTES_MAX: usize = 16 << 20;
+
+/// Open messages of a restored partition: its limit, and the reserve of 10,000 queues. As many
+/// further queues can use their reserve before a replica would reject the state.
+pub(crate) const RESTORED_MESSAGES_MAX: usize =
+    PARTITION_OPEN_MESSAGES_MAX + 10_000 * OPEN_MESSAGES_RESERVED;
+
+/// Offsets, totals and producer ids in a backup: nine years of a million records per second. Sums
+/// of such numbers do not overflow.
+pub const RESTORED_COUNT_MAX: u64 = 1 << 48;

@@ -91,6 +91,8 @@ pub struct Policy {
     ttl_ms: Option<i64>,
     pub(crate) keeps_expired: bool,
     pub(crate) duplicate_window_ms: Option<i64>,
+    /// Records up to this append time may come from a backup, which lacks their original one.
+    pub restored_until: Option<Timestamp>,
     pub(crate) in_flight_max: usize,
 }
 
@@ -125,6 +127,7 @@ impl Policy {
             ttl_ms: get.value("ttl", |text| limit(text, "none", CENTURY_MS))?,
             keeps_expired: get.value("expired", |text| either(text, "bury", "drop"))?,
             duplicate_window_ms: get.value("dedup.window", window)?,
+            restored_until: None,
             in_flight_max: get.value("max.in.flight", |text| number(text, 1..=100_000))?,
         })
     }

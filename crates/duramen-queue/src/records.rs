@@ -42,6 +42,10 @@ pub(crate) struct EntryContents {
 }
 
 impl EntryContents {
+    pub(crate) fn decode(payload: &[u8]) -> Result<Self, ReadError> {
+        decode_entry(payload).map(|cached| cached.value)
+    }
+
     pub(crate) fn into_changes(self) -> impl Iterator<Item = Change> {
         let attachments = self.attachments.into_iter().map(|((id, offset, _), attachment)| {
             Change::Ledger(id, LedgerChange::Attach(offset, Box::new(attachment)))

@@ -1,5 +1,6 @@
 //! Tests of queues, through the calls of a dispatcher.
 
+mod backup;
 mod bytes;
 mod dead;
 mod delivery;

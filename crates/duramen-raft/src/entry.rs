@@ -10,6 +10,8 @@
 //! | internal, `REJECTED`  | empty: a proposal whose batches did not   | 0       |
 //! |                       | continue their producers' sequences       |         |
 //! | internal, `LEDGER`    | changes of the ledgers of queues          | 0       |
+//! | internal, `RESTORED`  | empty: all earlier producers are unknown  | 0       |
+//! | data                  | empty: offsets that a restore skips       | ≥ 1     |
 
 use duramen_log::{Frame, FrameKind};
 use duramen_types::LogIndex;
@@ -24,6 +26,7 @@ pub(crate) const COMMAND: u8 = 2;
 pub(crate) const LOG_START: u8 = 3;
 pub(crate) const REJECTED: u8 = 4;
 pub(crate) const LEDGER: u8 = 5;
+pub(crate) const RESTORED: u8 = 6;
 
 /// Encodes a frame kind for messages between nodes: 0 is data, other values are internal kinds plus
 /// one.
@@ -54,7 +57,8 @@ pub(crate) fn from_frame(frame: Frame) -> Result<Entry, WireError> {
         FrameKind::Internal(MEMBERSHIP) => {
             LogPayload::Membership(wire::decode_membership(&frame.payload)?)
         }
-        FrameKind::Data | FrameKind::Internal(COMMAND | LOG_START | REJECTED | LEDGER) => {
+        FrameKind::Data
+        | FrameKind::Internal(COMMAND | LOG_START | REJECTED | LEDGER | RESTORED) => {
             LogPayload::Stored
         }
         FrameKind::Internal(kind) => return Err(NewerVersion::of_entry(kind).into()),

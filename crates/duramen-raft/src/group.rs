@@ -6,7 +6,7 @@ mod maintenance;
 mod tick;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use duramen_env::TaskHandle;
@@ -25,11 +25,12 @@ use tokio::time::Instant;
 use self::clock::GroupClock;
 use self::maintenance::maintain;
 use crate::DiskRoom;
+use crate::condition::NodeCondition;
 use crate::hibernation::Hibernation;
 use crate::limits;
 use crate::machine::Machine;
 use crate::metrics;
-use crate::network::{Acknowledged, Loss, Members};
+use crate::network::{Acknowledged, Links, Loss, Members};
 use crate::proposal::Proposal;
 use crate::replica::{Progress, Replica};
 use crate::time::ClusterTime;
@@ -128,8 +129,10 @@ pub struct RaftGroup {
     acknowledged: Arc<Acknowledged>,
     clock: GroupClock,
     hibernation: Hibernation,
-    /// Whether the node's disk has room for records.
-    room: watch::Receiver<DiskRoom>,
+    condition: watch::Receiver<NodeCondition>,
+    pub(crate) links: Arc<Links>,
+    /// One past the highest index that a leader has reported as committed.
+    leader_commit_end: AtomicU64,
     maintenance: std::sync::Mutex<Option<TaskHandle<()>>>,
     /// The log's end index when the replica was opened.
     end_when_opened: LogIndex,
@@ -154,7 +157,8 @@ impl RaftGroup {
         raft: RaftHandle,
         members: Members,
         acknowledged: Arc<Acknowledged>,
-        room: watch::Receiver<DiskRoom>,
+        condition: watch::Receiver<NodeCondition>,
+        links: Arc<Links>,
     ) -> Self {
         let clock = GroupClock::new();
         let maintenance = std::sync::Mutex::new(None);
@@ -173,7 +177,9 @@ impl RaftGroup {
             acknowledged,
             clock,
             hibernation,
-            room,
+            condition,
+            links,
+            leader_commit_end: AtomicU64::new(0),
             maintenance,
             end_when_opened,
         };
@@ -237,7 +243,7 @@ impl RaftGroup {
     /// because retention needs it to free some: while space is short, only a part of the records
     /// that fit into memory may wait for the disk.
     pub(crate) fn stores_records(&self) -> bool {
-        match *self.room.borrow() {
+        match self.condition.borrow().room {
             DiskRoom::Enough => true,
             DiskRoom::Short => !self.is_disk_behind(),
             DiskRoom::Exhausted => false,

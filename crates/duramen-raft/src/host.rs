@@ -2,6 +2,8 @@
 
 mod error;
 mod files;
+mod offline;
+mod stopping;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,9 @@ use tonic::service::Routes;
 use self::error::is_corrupt;
 pub use self::error::{GroupOpenError, HostError};
 use self::files::{PARTITIONS, has_replicas};
-use self::sync::LogSync;
+pub use self::offline::{LogEnd, OfflineReplica};
+use self::sync::{LogSync, SyncTimes};
+use crate::condition::NodeCondition;
 use crate::fail_stop::FailStop;
 use crate::group::RaftGroup;
 use crate::group_commit::GroupCommit;
@@ -79,7 +83,8 @@ pub struct RaftHost {
     groups: Arc<RaftGroups>,
     hard_state: Arc<HardState>,
     syncs: Arc<Semaphore>,
-    room: watch::Sender<DiskRoom>,
+    sync_times: Arc<SyncTimes>,
+    condition: watch::Sender<NodeCondition>,
     level: ClusterLevel,
     time: ClusterTime,
     fail_stop: FailStop,
@@ -110,7 +115,7 @@ impl RaftHost {
         prepared.map_err(|source| HostError::Prepare { path: partitions, source })?;
         let has_replicas = has_replicas(env, dir)
             .map_err(|source| HostError::Prepare { path: dir.to_owned(), source })?;
-        let owner = Owner { cluster: local.cluster, node: local.node };
+        let owner = Owner { cluster: local.origin, node: local.node };
         let tasks = env.tasks.clone();
         let hard_state = HardState::open(&env.disk, dir, owner, has_replicas, tasks)?;
         let groups = Arc::new(RaftGroups::default());
@@ -121,11 +126,12 @@ impl RaftHost {
             env: env.clone(),
             dir: dir.into(),
             local,
+            sync_times: Arc::default(),
             links,
             groups,
             hard_state: Arc::new(hard_state),
             syncs: Arc::new(Semaphore::new(limits::SYNCS_IN_PARALLEL)),
-            room: watch::Sender::default(),
+            condition: watch::Sender::default(),
             level: ClusterLevel::default(),
             time: ClusterTime::new(Arc::clone(&env.clock)),
             fail_stop,
@@ -138,8 +144,8 @@ impl RaftHost {
     /// The peer service, for the listener that other nodes reach.
     #[must_use]
     pub fn peer_routes(&self, handler: Arc<dyn PeerHandler>) -> Routes {
-        let (groups, room) = (Arc::clone(&self.groups), self.room.subscribe());
-        PeerServer::routes(&self.env, self.local, groups, room, handler)
+        let (groups, condition) = (Arc::clone(&self.groups), self.condition.subscribe());
+        PeerServer::routes(&self.env, self.local, groups, condition, handler)
     }
 
     /// The identity of this node.
@@ -197,14 +203,15 @@ impl RaftHost {
 
     /// Sets how much room the disk has for records, and notifies the other nodes.
     pub fn set_disk_room(&self, room: DiskRoom) {
-        let has_changed = |known: &mut DiskRoom| std::mem::replace(known, room) != room;
-        self.room.send_if_modified(has_changed);
+        let has_changed =
+            |known: &mut NodeCondition| std::mem::replace(&mut known.room, room) != room;
+        self.condition.send_if_modified(has_changed);
     }
 
     /// Whether the disk has room for records.
     #[must_use]
     pub fn disk_room(&self) -> DiskRoom {
-        *self.room.borrow()
+        self.condition.borrow().room
     }
 
     /// Whether a replica may accept new records if it leads: this node and a majority of the
@@ -310,8 +317,9 @@ impl RaftHost {
             }
             None => io("start")(Box::new(error)),
         })?;
-        let room = self.room.subscribe();
-        let group = Arc::new(RaftGroup::new(replica, raft, members, acknowledged, room));
+        let (condition, links) = (self.condition.subscribe(), Arc::clone(&self.links));
+        let group =
+            Arc::new(RaftGroup::new(replica, raft, members, acknowledged, condition, links));
         group.start();
         self.groups.insert(Arc::clone(&group));
         if is_partition {
@@ -394,7 +402,7 @@ impl RaftHost {
     }
 
     fn log_identity(&self, replica: ReplicaId) -> LogIdentity {
-        LogIdentity { cluster: self.local.cluster, replica }
+        LogIdentity { cluster: self.local.origin, replica }
     }
 
     fn parts(
@@ -404,7 +412,8 @@ impl RaftHost {
         log: Arc<Log>,
         machine: Option<Box<dyn StateMachine>>,
     ) -> ReplicaParts {
-        let sync = LogSync { log: Arc::clone(&log), clock: Arc::clone(&self.env.clock) };
+        let (clock, times) = (Arc::clone(&self.env.clock), Arc::clone(&self.sync_times));
+        let sync = LogSync { log: Arc::clone(&log), clock, times };
         let tasks = self.env.tasks.clone();
         ReplicaParts {
             env: self.env.clone(),

@@ -12,6 +12,7 @@
 
 mod checkpoint;
 mod checkpoints;
+mod condition;
 mod config;
 mod disk_room;
 mod entry;
@@ -53,7 +54,7 @@ pub use disk_room::{DiskRoom, keep_spare, release_spare};
 pub use fail_stop::FailStop;
 pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
-pub use host::{GroupOpenError, GroupSpec, HostError, RaftHost};
+pub use host::{GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost};
 pub use ledgers::{Hold, QueueTrim};
 pub use level::ClusterLevel;
 pub use membership::{ChangeError, GroupMembers, ReplicaLag, TransferError};
@@ -61,7 +62,7 @@ pub use network::service::PeerHandler;
 pub use network::{Loss, NodeIdentity};
 pub use partition::{Expiry, FetchedBatches, TrimTarget};
 pub use producers::{BatchId, Check};
-pub use proposal::{BatchSummary, Batches, Proposal};
+pub use proposal::{BatchSummary, Batches, Proposal, Restored};
 pub use replica::Progress;
 pub use runtime::seed_elections;
 pub use state_machine::{RestoreError, StateImage, StateMachine};

@@ -73,7 +73,7 @@ impl Machine {
             FrameKind::Internal(entry::LOG_START) => self.move_log_start(frame),
             FrameKind::Data
             | FrameKind::Internal(
-                entry::BLANK | entry::COMMAND | entry::REJECTED | entry::LEDGER,
+                entry::BLANK | entry::COMMAND | entry::REJECTED | entry::LEDGER | entry::RESTORED,
             ) => {}
             FrameKind::Internal(kind) => {
                 return Err(self.replica.bad_entry(NewerVersion::of_entry(kind).into()));

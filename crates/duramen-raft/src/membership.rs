@@ -84,6 +84,12 @@ pub enum TransferError {
         /// The target.
         to: ReplicaId,
     },
+    /// The target's node is about to stop. Nothing was tried.
+    #[error("could not hand over leadership: the node of replica {to} is stopping")]
+    Stopping {
+        /// The target.
+        to: ReplicaId,
+    },
     /// The target did not become the leader in time. The group accepts no writes until the next
     /// election, which has been started.
     #[error("could not hand over leadership: replica {to} did not take over in time")]
@@ -151,6 +157,12 @@ impl RaftGroup {
         let metrics = self.server().borrow_watched();
         let configs = metrics.membership_config.membership().get_joint_config();
         configs.iter().all(|voters| voters.iter().filter(is_counted).count() > voters.len() / 2)
+    }
+
+    /// Returns the node of a member, if it is known.
+    #[must_use]
+    pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
+        self.members().read().unwrap_or_else(poisoned).get(&replica).copied()
     }
 
     /// Whether the group has learners.
@@ -279,7 +291,10 @@ impl RaftGroup {
         let members = self.members().read().unwrap_or_else(poisoned);
         let others = replication.into_iter().filter(|(id, _)| {
             let is_other = *id != self.replica() && voters.contains(id);
-            is_other && members.get(id).is_some_and(|node| is_suitable(*node))
+            is_other
+                && members
+                    .get(id)
+                    .is_some_and(|node| is_suitable(*node) && !self.links.is_stopping(*node))
         });
         others.min_by_key(|(id, lag)| (lag.entries, lag.silent_for, *id)).map(|(id, _)| id)
     }
@@ -311,6 +326,9 @@ impl RaftGroup {
         }
         if lag.entries > limits::TRANSFER_LAG_ENTRIES_MAX {
             return Err(TransferError::Behind { to, entries: lag.entries });
+        }
+        if self.node_of(to).is_some_and(|node| self.links.is_stopping(node)) {
+            return Err(TransferError::Stopping { to });
         }
         self.hand_over(status.term.get());
         let triggered = self.raft().trigger().transfer_leader(to.get()).await;

@@ -53,6 +53,9 @@ pub(crate) struct RaftGroups {
 impl RaftGroups {
     #[expect(clippy::cast_precision_loss, reason = "a node has far fewer than 2^52 groups")]
     pub(crate) fn report(self) {
+        // Creates the counters, so that alerts notice their first change.
+        metrics::counter!(ACKNOWLEDGED_LOST).increment(0);
+        metrics::counter!(ELECTIONS).increment(0);
         metrics::gauge!(GROUPS).set(self.all as f64);
         metrics::gauge!(GROUPS_LED).set(self.led as f64);
         metrics::gauge!(GROUPS_HIBERNATING).set(self.hibernating as f64);

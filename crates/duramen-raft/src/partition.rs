@@ -170,6 +170,20 @@ impl RaftGroup {
         self.replica.set_log_start_target(target.index);
     }
 
+    /// Trims the offsets that a restore has skipped, if the node stopped before it did so. The entry
+    /// with the new log start is not applied again if it lies before a checkpoint. Blocks.
+    pub fn trim_skipped(&self) {
+        let applied_end = self.progress().borrow().applied_end;
+        let mut offset = self.replica.log.start().base_offset;
+        while let Ok(Some(header)) = self.replica.log.frame_for_offset(offset)
+            && header.payload_len == 0
+            && header.index.next() < applied_end
+        {
+            self.replica.set_log_start_target(header.index.next());
+            offset = header.end_offset();
+        }
+    }
+
     /// Whether so many bytes are waiting for a sync that nothing more should be proposed. The
     /// followers of a leader can commit entries that the leader itself has not synced.
     #[must_use]
@@ -188,6 +202,12 @@ impl RaftGroup {
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
         self.segments().iter().map(|segment| segment.bytes).sum()
+    }
+
+    /// The first index in the log.
+    #[must_use]
+    pub fn log_start(&self) -> LogIndex {
+        self.replica.log.start().first_index
     }
 
     /// One past the last index in the log.

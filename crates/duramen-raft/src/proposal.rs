@@ -22,6 +22,22 @@ pub enum Proposal {
     LogStart(LogIndex),
     /// Changes of the ledgers of a partition's queues. Needs feature level 2.
     Ledger(Bytes),
+    /// A part of a backup. It is rejected unless it gets this log index, so the log is exactly as
+    /// the proposer has seen it. Needs feature level 4.
+    Restore(LogIndex, Box<Restored>),
+}
+
+/// An entry that fills a new partition from a backup.
+#[derive(Debug)]
+pub enum Restored {
+    /// Advances the offset by this number, which is not zero. The entry must be trimmed afterwards.
+    Skip(u32),
+    /// Batches whose producers belong to another cluster. Their sequences are not checked.
+    Batches(Batches),
+    /// Changes of the ledgers.
+    Ledger(Bytes),
+    /// Forgets the producers of all earlier batches.
+    End,
 }
 
 impl Proposal {
@@ -31,6 +47,12 @@ impl Proposal {
             | Self::Command(payload)
             | Self::Ledger(payload) => payload.len(),
             Self::LogStart(_) => size_of::<u64>(),
+            Self::Restore(_, restored) => match &**restored {
+                Restored::Batches(Batches { payload, .. }) | Restored::Ledger(payload) => {
+                    payload.len()
+                }
+                Restored::Skip(_) | Restored::End => 0,
+            },
         }
     }
 }
@@ -41,6 +63,7 @@ impl fmt::Display for Proposal {
             Self::Batches(batches) => write!(f, "{} records", batches.records),
             Self::Command(command) => write!(f, "command of {} bytes", command.len()),
             Self::Ledger(changes) => write!(f, "ledger entry of {} bytes", changes.len()),
+            Self::Restore(index, _) => write!(f, "restored entry {index}"),
             Self::LogStart(index) => write!(f, "log start {index}"),
         }
     }

@@ -20,7 +20,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use crate::entry;
 use crate::limits;
 use crate::metrics;
-use crate::proposal::{Batches, Proposal};
+use crate::proposal::{Batches, ProducerRun, Proposal, Restored};
 use crate::replica::Replica;
 use crate::tracker::Tracker;
 use crate::types::{
@@ -104,6 +104,19 @@ impl LogStore {
             LogPayload::Proposed(Proposal::Batches(batches)) => {
                 return self.append_batches(entry.log_id, batches);
             }
+            LogPayload::Proposed(Proposal::Restore(index, restored)) => match *restored {
+                _ if index.get() != entry.log_id.index => (entry::REJECTED, Bytes::new()),
+                Restored::Skip(records) => {
+                    let frame = self.new_frame(entry.log_id, FrameKind::Data, Bytes::new());
+                    return self.append_frame(NewFrame { records, ..frame }).map(drop);
+                }
+                Restored::Batches(batches) => {
+                    let runs = batches.producer_runs();
+                    return self.append_data(entry.log_id, batches, &runs);
+                }
+                Restored::Ledger(changes) => (entry::LEDGER, changes),
+                Restored::End => (entry::RESTORED, Bytes::new()),
+            },
             LogPayload::Stored => return Err(io::Error::other("a stored entry was proposed")),
         };
         self.append_internal(entry.log_id, kind, payload)
@@ -123,11 +136,15 @@ impl LogStore {
         if !self.replica.lock_tracker(|tracker| tracker.producers.accepts(&run_ids)) {
             return self.append_internal(id, entry::REJECTED, Bytes::new());
         }
+        self.append_data(id, batches, &runs)
+    }
+
+    fn append_data(&self, id: LogId, batches: Batches, runs: &[ProducerRun]) -> io::Result<()> {
         let Batches { records, max_timestamp, .. } = batches;
         let payload = batches.stamped(self.replica.log.end_offset(), term_of(&id));
         let frame = self.new_frame(id, FrameKind::Data, payload.map_err(io::Error::other)?);
         let header = self.append_frame(NewFrame { records, max_timestamp, ..frame })?;
-        self.replica.lock_tracker(|tracker| tracker.appended_runs(&header, &runs));
+        self.replica.lock_tracker(|tracker| tracker.appended_runs(&header, runs));
         Ok(())
     }
 

@@ -75,6 +75,10 @@ impl Tracker {
                 let applied = self.ledgers.apply(LedgerEntry::new(index.get()), &frame.payload);
                 applied.map_err(|source| TrackError::Ledger { index, source })
             }
+            FrameKind::Internal(entry::RESTORED) => {
+                self.producers = Producers::default();
+                Ok(())
+            }
             FrameKind::Internal(_) => Ok(()),
         }
     }

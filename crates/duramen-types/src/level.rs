@@ -14,6 +14,7 @@ use std::fmt;
 /// | 1 | Kafka's consumer groups, added partitions, deleted records, removed nodes. |
 /// | 2 | Queues, and calls that a node forwards to a leader. |
 /// | 3 | Users, API keys, ACLs and quotas. |
+/// | 4 | Balancing, preferred leaders, external addresses, restored partitions, recovery. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.
@@ -29,8 +30,10 @@ impl FeatureLevel {
     pub const TWO: Self = Self(2);
     /// The level that adds users and permissions.
     pub const THREE: Self = Self(3);
+    /// The level that adds balancing, restoring and recovery.
+    pub const FOUR: Self = Self(4);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::THREE;
+    pub const NEWEST: Self = Self::FOUR;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]

@@ -2,6 +2,9 @@
 
 use duramen_client::{ClientError, TlsError};
 
+/// An operation, the kind of a resource, and its name.
+pub(crate) type Permission = (&'static str, &'static str, String);
+
 /// Returns a hint if the error or its cause concerns security.
 pub(crate) fn security_hint(error: &ClientError) -> Option<String> {
     let hint = match error {
@@ -25,10 +28,29 @@ pub(crate) fn security_hint(error: &ClientError) -> Option<String> {
     Some(hint.to_owned())
 }
 
+/// Returns a hint that grants the permissions to a denied user.
+pub(crate) fn grant_all(error: &ClientError, needed: &[Permission]) -> Option<String> {
+    let ClientError::Denied { message } = error else { return None };
+    let (user, _) = split_denial(message).filter(|_| !needed.is_empty())?;
+    let commands = needed.iter().map(|(operation, kind, name)| {
+        format!("duramen acl add --for {user} --allow {operation} --{kind} {}", shell_word(name))
+    });
+    Some(format!("as an administrator: {}", commands.collect::<Vec<_>>().join(" && ")))
+}
+
+/// Splits a node's message into the user, quoted for a shell, and the permission.
+fn split_denial(message: &str) -> Option<(String, &str)> {
+    let (user, rest) = message.strip_prefix("user ")?.split_once(" has no permission for ")?;
+    Some((shell_word(&unquote(user)?), rest))
+}
+
+fn unquote(text: &str) -> Option<String> {
+    serde_json::from_str(text).ok()
+}
+
 /// Returns the command that grants the permission in a node's message.
 fn missing_acl(message: &str) -> Option<String> {
-    let unquote = |text| serde_json::from_str::<String>(text).ok();
-    let (user, rest) = message.strip_prefix("user ")?.split_once(" has no permission for ")?;
+    let (user, rest) = split_denial(message)?;
     let (operation, resource) = rest.split_once(" on ")?;
     let mut resource = match resource.split_once(' ')? {
         ("the", "cluster") => "--cluster".to_owned(),
@@ -48,7 +70,7 @@ fn missing_acl(message: &str) -> Option<String> {
     if operation == "describe" && resource != "--cluster" {
         resource.push_str("  # or read or write, which include describe");
     }
-    let (user, operation) = (shell_word(&unquote(user)?), shell_word(operation));
+    let operation = shell_word(operation);
     Some(format!("duramen acl add --for {user} --allow {operation} {resource}"))
 }
 

@@ -7,8 +7,10 @@
 //! DIR/issued/        all certificates of each node and client, including replaced ones
 //! ```
 
+use std::fs::{DirBuilder, File};
 use std::io;
 use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use duramen_net::TlsError;
@@ -29,6 +31,9 @@ pub(crate) fn create(
     now: Timestamp,
     days: u16,
 ) -> Result<Vec<PathBuf>, CliError> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(CliError::file("create", dir))?;
+    let _lock = lock(dir)?;
     if !dir.join(CA_FILE).exists() && !dir.join(CA_KEY_FILE).exists() {
         let ca = Authority::generate(validity(now, CA_DAYS)).map_err(failed)?;
         private_file::write(&dir.join(CA_KEY_FILE), &ca.key)?;
@@ -60,6 +65,7 @@ pub(crate) fn revoke(
     files: Vec<PathBuf>,
     now: Timestamp,
 ) -> Result<PathBuf, CliError> {
+    let _lock = lock(dir)?;
     let (authority, _) = open(dir)?;
     let path = dir.join(CRL_FILE);
     let mut list = read_optional(&path)?;
@@ -69,6 +75,26 @@ pub(crate) fn revoke(
     list.map_or(Ok(()), |list| private_file::write(&path, &list))?;
     copy_crl(dir)?;
     Ok(path)
+}
+
+/// Fails while another command uses the directory. One would overwrite the changes of the other.
+fn lock(dir: &Path) -> Result<Lock, CliError> {
+    let path = dir.join(".lock");
+    let file = File::options().append(true).create(true).mode(0o600).open(&path);
+    let file = file.map_err(CliError::file("create", &path))?;
+    file.try_lock().map_err(|error| {
+        CliError::Failed(format!("another command may be using {}: {error}", dir.display()))
+    })?;
+    Ok(Lock(file))
+}
+
+struct Lock(File);
+
+impl Drop for Lock {
+    /// Closing the file is not enough while a starting child process shares it.
+    fn drop(&mut self) {
+        drop(self.0.unlock());
+    }
 }
 
 /// Copies the revocation list, if there is one, into the directories of the nodes.
@@ -119,4 +145,21 @@ fn read_optional(path: &Path) -> Result<Option<String>, CliError> {
 
 fn failed(error: TlsError) -> CliError {
     CliError::Failed(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrent_commands_cannot_lose_a_revocation() {
+        let (temporary, now) = (tempfile::tempdir().unwrap(), duramen_env::Env::real().clock.now());
+        let (dir, ada) = (temporary.path(), [Subject::Client("ada".into())]);
+        create(dir, &ada, now, 1).unwrap();
+        let during_revocation = ada.iter().cloned().inspect(|_| {
+            assert!(revoke(dir, ada.iter().cloned(), Vec::new(), now).is_err());
+            assert!(create(dir, &ada, now, 1).is_err());
+        });
+        assert!(revoke(dir, during_revocation, Vec::new(), now).unwrap().exists());
+    }
 }

@@ -1,15 +1,16 @@
 //! The command line: global options and all commands.
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::{
-    acl, bench, certs, cluster, consume, dev, dlq, dump, group, import, produce, queue, quota,
-    replay, topic, user, verify,
+    acl, backup, bench, certs, cluster, consume, dev, dlq, doctor, dump, group, import, manual,
+    node, produce, profile, queue, quota, replay, top, topic, user, verify,
 };
 use crate::context::Context;
 use crate::error::CliError;
 use crate::global_args::GlobalArgs;
 use crate::login::{Login, LoginArgs};
+use crate::profiles::{Profile, environment};
 use crate::server;
 
 const EXAMPLES: &str = "\
@@ -36,15 +37,21 @@ pub(crate) struct Cli {
 
 impl Cli {
     /// Reads the certificates and credentials if the command connects to an existing cluster.
-    pub(crate) fn load_login(&self) -> Result<Login, CliError> {
+    pub(crate) fn load_login(&self, profile: &Profile) -> Result<Login, CliError> {
         let advice = match &self.command {
             Command::Server(_) => "a server needs --tls-dir",
+            Command::Health(_) => "use the server's --tls-dir",
             Command::Dev(_) => "use --secure",
             Command::Bench(command) if command.starts_cluster() => "use --secure, or --servers",
-            Command::Certs(_) | Command::Verify(_) | Command::Dump(_) => {
+            Command::Completions(_)
+            | Command::Man(_)
+            | Command::Certs(_)
+            | Command::Profile(_)
+            | Command::Verify(_)
+            | Command::Dump(_) => {
                 return Ok(Login::default());
             }
-            _ => return self.login.clone().load(|name| std::env::var(name).ok()),
+            _ => return profile.login(self.login.clone(), environment),
         };
         if self.login != LoginArgs::default() {
             let rule = "these options for TLS and credentials are for connecting to a cluster";
@@ -61,6 +68,8 @@ pub(crate) enum Command {
     Dev(dev::DevArgs),
     /// Run one node
     Server(server::ServerArgs),
+    /// Check whether the node on this machine is ready
+    Health(server::health::HealthArgs),
     /// Create, list, describe, alter and delete topics
     #[command(subcommand)]
     Topic(topic::TopicCommand),
@@ -82,9 +91,19 @@ pub(crate) enum Command {
     /// Copy topics and consumer groups from another system
     #[command(subcommand)]
     Import(import::ImportCommand),
-    /// Show the nodes of the cluster
+    /// Describe, balance, finalize and recover the cluster
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
+    /// Check the cluster and say what needs attention
+    Doctor(doctor::DoctorArgs),
+    /// Watch rates, lag, leaders and disks
+    Top(top::TopArgs),
+    /// Save the servers and credentials of clusters under names
+    #[command(subcommand)]
+    Profile(profile::ProfileCommand),
+    /// List and remove nodes
+    #[command(subcommand)]
+    Node(node::NodeCommand),
     /// Manage users, passwords and API keys
     #[command(subcommand)]
     User(user::UserCommand),
@@ -97,13 +116,21 @@ pub(crate) enum Command {
     /// Create and revoke certificates for TLS
     #[command(subcommand)]
     Certs(certs::CertsCommand),
-    /// Check the files of a data directory for damage
+    /// Save topics, queues and offsets to a directory or to S3
+    Backup(backup::BackupArgs),
+    /// Restore a backup into a running cluster
+    Restore(backup::RestoreArgs),
+    /// Check the files of a data directory or a backup for damage
     Verify(verify::VerifyArgs),
     /// Show the contents of a segment file
     Dump(dump::DumpArgs),
     /// Measure throughput and latency
     #[command(subcommand)]
     Bench(bench::BenchCommand),
+    /// Print a script that completes commands in a shell
+    Completions(manual::CompletionsArgs),
+    /// Write a manual page for each command
+    Man(manual::ManArgs),
 }
 
 impl Command {
@@ -116,6 +143,7 @@ impl Command {
         match self {
             Self::Dev(args) => Box::pin(dev::run(args, context)).await,
             Self::Server(args) => Box::pin(server::run(args, context)).await,
+            Self::Health(args) => Box::pin(server::health::run(args, context)).await,
             Self::Topic(command) => Box::pin(topic::run(command, context)).await,
             Self::Produce(args) => Box::pin(produce::run(args, context)).await,
             Self::Consume(args) => Box::pin(consume::run(args, context)).await,
@@ -125,11 +153,19 @@ impl Command {
             Self::Replay(args) => Box::pin(replay::run(args, context)).await,
             Self::Import(command) => Box::pin(import::run(command, context)).await,
             Self::Cluster(command) => Box::pin(cluster::run(command, context)).await,
+            Self::Node(command) => Box::pin(node::run(command, context)).await,
             Self::User(command) => Box::pin(user::run(command, context)).await,
             Self::Acl(command) => Box::pin(acl::run(command, context)).await,
             Self::Quota(command) => Box::pin(quota::run(command, context)).await,
+            Self::Doctor(args) => Box::pin(doctor::run(args, context)).await,
+            Self::Top(args) => Box::pin(top::run(args, context)).await,
+            Self::Profile(command) => profile::run(command, &context),
             Self::Certs(command) => certs::run(command, &context),
-            Self::Verify(args) => verify::run(args, &context),
+            Self::Backup(args) => Box::pin(backup::backup(args, context)).await,
+            Self::Restore(args) => Box::pin(backup::restore(args, context)).await,
+            Self::Verify(args) => Box::pin(verify::run(args, &context)).await,
+            Self::Completions(args) => args.run(Cli::command()),
+            Self::Man(args) => args.run(Cli::command()),
             Self::Dump(args) => dump::run(&args, &context),
             Self::Bench(command) => Box::pin(bench::run(command, context)).await,
         }
@@ -138,8 +174,6 @@ impl Command {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]
@@ -171,5 +205,16 @@ mod tests {
     fn invalid_usage_has_exit_code_2() {
         let error = Cli::try_parse_from(["duramen", "topic", "create"]).unwrap_err();
         assert_eq!(error.exit_code(), 2);
+    }
+
+    #[test]
+    fn man_writes_pages_for_nested_commands() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("man1");
+        let cli = Cli::parse_from(["duramen", "man", dir.to_str().unwrap()]);
+        let Command::Man(args) = cli.command else { panic!("{cli:?}") };
+        args.run(Cli::command()).unwrap();
+        let page = std::fs::read_to_string(dir.join("duramen-topic-create.1")).unwrap();
+        assert!(page.contains(r"\-\-partitions"), "{page}");
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use duramen_client::{Client, ClientOptions};
 
+use crate::confirm::{ConfirmArgs, confirm};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::limits::DEFAULT_SERVER;
@@ -14,6 +15,7 @@ use crate::limits::DEFAULT_SERVER;
 pub(crate) struct ClientArgs {
     /// Addresses of some nodes; the others are discovered
     #[arg(long, env = "DURAMEN_SERVERS", value_delimiter = ',', value_name = "HOST:PORT")]
+    #[arg(short = 'b', alias = "brokers")]
     #[arg(default_value = DEFAULT_SERVER)]
     pub(crate) servers: Vec<String>,
     /// Timeout for calls, including retries
@@ -22,6 +24,12 @@ pub(crate) struct ClientArgs {
 }
 
 impl ClientArgs {
+    /// Asks on a terminal whether to perform an action. The question names the cluster, which a
+    /// profile may have selected.
+    pub(crate) fn confirm(&self, action: &str, ask: ConfirmArgs) -> Result<(), CliError> {
+        confirm(&format!("{action} on {}?", self.servers.join(",")), ask.yes)
+    }
+
     /// Connects.
     pub(crate) async fn connect(&self, context: &Context) -> Result<Client, CliError> {
         connect(context, &self.servers, self.timeout).await
@@ -34,11 +42,7 @@ pub(crate) async fn connect(
     servers: &[String],
     timeout: Duration,
 ) -> Result<Client, CliError> {
-    if let Some(server) = servers.iter().find(|server| !is_address(server)) {
-        return Err(CliError::Usage(format!(
-            "{server:?} is not an address; use --servers HOST:PORT, for example {DEFAULT_SERVER}"
-        )));
-    }
+    check_addresses(servers)?;
     let options = ClientOptions {
         seeds: servers.to_vec(),
         client_id: "duramen-cli".into(),
@@ -62,6 +66,16 @@ pub(crate) fn split_address(text: &str) -> Option<(&str, u16)> {
         return None;
     }
     Some((host, port.parse().ok()?))
+}
+
+/// Checks the value of `--servers`.
+pub(crate) fn check_addresses(servers: &[String]) -> Result<(), CliError> {
+    if let Some(server) = servers.iter().find(|server| !is_address(server)) {
+        return Err(CliError::Usage(format!(
+            "{server:?} is not an address; use --servers HOST:PORT, for example {DEFAULT_SERVER}"
+        )));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

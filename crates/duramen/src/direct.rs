@@ -45,6 +45,15 @@ impl DirectAdmin {
         said(self.within(client.describe_cluster(self.request(request))).await)
     }
 
+    /// Returns the node's report about itself.
+    pub(crate) async fn describe_node(
+        &self,
+        request: v1::DescribeNodeRequest,
+    ) -> Result<v1::DescribeNodeResponse, Status> {
+        let mut client = self.client.clone();
+        self.within(client.describe_node(self.request(request))).await.map(Response::into_inner)
+    }
+
     /// Describes a topic as seen by the node.
     pub(crate) async fn describe_topic(&self, name: &str) -> Result<Option<v1::Topic>, String> {
         let mut client = self.client.clone();

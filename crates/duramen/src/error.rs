@@ -25,6 +25,14 @@ pub(crate) enum CliError {
     /// The cluster rejected a request or is unreachable.
     #[error(transparent)]
     Client(#[from] ClientError),
+    /// A permission is missing.
+    #[error("{message}")]
+    Denied {
+        /// The refusal with its causes.
+        message: String,
+        /// How to grant all permissions that the command needs.
+        hint: String,
+    },
     /// The Kafka cluster to import from could not be read.
     #[error(transparent)]
     Kafka(#[from] duramen_kafka::SourceError),
@@ -81,6 +89,14 @@ impl CliError {
         move |source| Self::File { action, path, source }
     }
 
+    /// Makes the hint of a denial list all of these permissions. A node names only the first one
+    /// that is missing.
+    pub(crate) fn needing(self, needed: &[advice::Permission]) -> Self {
+        let Self::Client(error) = &self else { return self };
+        let Some(hint) = advice::grant_all(error, needed) else { return self };
+        Self::Denied { message: self.full_text(), hint }
+    }
+
     /// The process's exit code.
     pub(crate) fn exit_code(&self) -> ExitCode {
         match self {
@@ -108,7 +124,16 @@ impl CliError {
 
     /// Returns a hint for solving the problem, if any.
     fn hint(&self) -> Option<String> {
-        let Self::Client(error) = self else { return None };
+        let error = match self {
+            Self::Client(error) => error,
+            Self::Denied { hint, .. } => return Some(hint.clone()),
+            _ => return None,
+        };
+        if let ClientError::Timeout { last: Some(last), .. } = error
+            && let Some(hint) = last.code().and_then(code_hint)
+        {
+            return Some(hint.to_owned());
+        }
         if let Some(hint) = advice::security_hint(error) {
             return Some(hint);
         }
@@ -173,6 +198,7 @@ fn code_hint(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::UnknownUser => Some("duramen user list"),
         ErrorCode::UserExists => Some("use another name, or see: duramen user rotate --help"),
         ErrorCode::SecurityDisabled => Some("duramen dev --secure starts a secured local cluster"),
+        ErrorCode::Overloaded => Some("send less, or ask an administrator for: duramen quota list"),
         ErrorCode::JobRunning => Some("duramen dlq status NAME"),
         ErrorCode::NoReply => {
             Some("raise --timeout, or start a worker: duramen queue work NAME --reply -- COMMAND")
@@ -197,5 +223,22 @@ mod tests {
     fn missing_topic_has_a_hint_for_creating_it() {
         let error = CliError::from(ClientError::UnknownTopic { topic: "quakes".into() });
         assert!(error.hint().unwrap().starts_with("duramen topic create quakes"));
+    }
+
+    #[test]
+    fn timeout_has_the_hint_of_its_last_refusal() {
+        let last = ClientError::Refused { code: ErrorCode::Overloaded, message: "".into() };
+        let (after, last) = (std::time::Duration::ZERO, Some(last.into()));
+        let error = ClientError::Timeout { what: "deliver", after, maybe_done: false, last };
+        assert!(CliError::from(error).hint().unwrap().ends_with("duramen quota list"));
+    }
+
+    #[test]
+    fn denial_lists_all_permissions_of_the_command() {
+        let message = r#"user "ada" has no permission for describe on topic "a""#.into();
+        let needed = [("read", "topic", "a".to_owned()), ("read", "group", "b c".to_owned())];
+        let hint = CliError::from(ClientError::Denied { message }).needing(&needed).hint().unwrap();
+        assert!(hint.contains("duramen acl add --for ada --allow read --topic a && "), "{hint}");
+        assert!(hint.ends_with("duramen acl add --for ada --allow read --group 'b c'"), "{hint}");
     }
 }

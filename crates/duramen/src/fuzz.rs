@@ -3,8 +3,10 @@
 use bytes::Bytes;
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
 
+use crate::archive::format::{EXAMPLE, Manifest};
 use crate::commands::produce::fuzz_line;
 use crate::commands::replay::fuzz_state;
+use crate::profiles::Profiles;
 use crate::render::Template;
 use crate::server::read_config;
 use crate::time::{TimeSpec, parse_instant, show};
@@ -15,6 +17,13 @@ pub const DECODERS: &[Decoder] = &[
         name: "server-config",
         run: |bytes| text(bytes, read_config),
         seeds: || vec![CONFIG.as_bytes().to_vec()],
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
+        name: "profiles",
+        run: |bytes| text(bytes, |text| Profiles::parse(text).is_ok()),
+        seeds: || vec![b"current = 'a'\n[profiles.a]\nservers = ['a:1']\ntls = true".to_vec()],
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },
@@ -33,6 +42,13 @@ pub const DECODERS: &[Decoder] = &[
             Some(false) => Verdict::Broken("a state changes when it is written and read"),
         },
         seeds: || vec![fuzz_state::seed()],
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
+        name: "backup-manifest",
+        run: |json| verdict(Manifest::decode(&Manifest::with_header(json)).is_ok()),
+        seeds: || vec![EXAMPLE.into()],
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },

@@ -11,6 +11,9 @@ pub(crate) struct GlobalArgs {
     /// Print results as JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
+    /// Use the servers and credentials of this profile, or of none [env: DURAMEN_PROFILE]
+    #[arg(long, global = true, value_name = "NAME")]
+    pub(crate) profile: Option<String>,
     /// Log filter: a level, or a list such as "info,duramen_raft=debug"; default: RUST_LOG
     #[arg(long, global = true, value_name = "FILTER")]
     pub(crate) log: Option<String>,

@@ -1,9 +1,12 @@
 //! The `duramen` command: a server, a local cluster for development, and tools.
 
 mod advice;
+mod archive;
+mod arguments;
 mod certificates;
 mod cli;
 mod commands;
+mod confirm;
 mod connect;
 mod context;
 mod direct;
@@ -20,26 +23,25 @@ mod numbers;
 mod output;
 mod partitions;
 mod private_file;
+mod profiles;
 mod render;
 mod secret_file;
 mod server;
 mod signals;
+mod survey;
 mod table;
 mod threads;
 mod time;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
-use cli::Cli;
 use context::Context;
 use error::CliError;
 
 /// Runs the command and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    match run(Cli::parse()) {
+    match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             error.report();
@@ -48,16 +50,18 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn run(cli: Cli) -> Result<(), CliError> {
+fn run() -> Result<(), CliError> {
+    let (cli, profile) = arguments::parse()?;
     // This also applies to the nodes that `dev` and `bench` start.
     duramen_env::raise_open_files();
+    duramen_env::use_built_in_resolver();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads::asynchronous()?)
         .enable_all()
         .thread_name("duramen")
         .build()
         .map_err(|source| CliError::System { action: "start the async runtime", source })?;
-    let context = Context::new(&cli.global, cli.load_login()?);
+    let context = Context::new(&cli.global, cli.load_login(&profile)?);
     let outcome = runtime.block_on(Box::pin(cli.command.run(context)));
     // An abandoned read from stdin must not keep the process running.
     runtime.shutdown_background();

@@ -183,3 +183,45 @@ pub(crate) const SECRET_FILE_BYTES_MAX: usize = 4 << 20;
 
 /// A client in use reads such a file again after this time.
 pub(crate) const SECRET_FILE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Default of `stop_wait`. With [`STOP_TIMEOUT`], it fits into the minute that supervisors allow.
+pub(crate) const STOP_WAIT: Duration = Duration::from_secs(30);
+
+/// How often `health --wait` and the reports to systemd check the node.
+pub(crate) const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Timeout of one health check. Container engines allow a few seconds.
+pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Bytes that `health` reads of a response, which is one line after its headers.
+pub(crate) const HEALTH_RESPONSE_BYTES: u64 = 8 << 10;
+
+/// How long `doctor` and `top` wait for a node, and for all consumer groups.
+pub(crate) const SURVEY_CALL: Duration = Duration::from_secs(3);
+
+/// Groups that are described at once. Each description makes a node ask the partitions' leaders.
+pub(crate) const SURVEY_GROUPS_IN_PARALLEL: usize = 8;
+
+/// The time that `doctor` gives a lagging replica to catch up: a few heartbeats.
+pub(crate) const DOCTOR_RECHECK: Duration = Duration::from_millis(500);
+
+/// The examples per finding, so that a report fits on a screen.
+pub(crate) const DOCTOR_EXAMPLES: usize = 5;
+
+/// Partitions or files that a backup, a restore or a check works on at the same time.
+pub(crate) const BACKUP_JOBS: usize = 4;
+
+/// Bytes of batches in one call of a backup or a restore. A larger batch is sent alone.
+pub(crate) const BACKUP_CALL_BYTES: u32 = 1 << 20;
+
+/// How often a backup reads the ledgers or lists the groups before it fails.
+pub(crate) const BACKUP_ATTEMPTS: u32 = 5;
+
+/// A file of batches ends after this size. Each job holds one file in memory.
+pub(crate) const CHUNK_BYTES: usize = 8 << 20;
+
+/// Size of a file of a backup: more than a full chunk and the largest batch.
+pub(crate) const BACKUP_FILE_BYTES_MAX: u64 = 32 << 20;
+
+/// Size of a backup's manifest. It has room for the names of six million files, or 48 TB.
+pub(crate) const MANIFEST_BYTES_MAX: u64 = 512 << 20;

@@ -194,7 +194,7 @@ impl ClusterPlan {
         let mut command = Command::new(program);
         // Variables that configure the user's own server must not affect these nodes.
         let variables = server::ENVIRONMENT.into_iter().chain(server::SECURITY_ENVIRONMENT);
-        for variable in variables.chain(IDENTITY_ENVIRONMENT) {
+        for variable in variables.chain(server::EXTERNAL_ENVIRONMENT).chain(IDENTITY_ENVIRONMENT) {
             command.env_remove(variable);
         }
         command

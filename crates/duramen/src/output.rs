@@ -32,6 +32,11 @@ pub(crate) fn note(text: &str) {
     drop(writeln!(io::stderr().lock(), "{text}"));
 }
 
+/// Writes a question to stderr, without a line break. Errors are ignored.
+pub(crate) fn prompt(text: &str) {
+    drop(write!(io::stderr().lock(), "{text}"));
+}
+
 /// Writes bytes to stderr without blocking other tasks if its reader is slow. Errors are ignored.
 pub(crate) async fn forward(bytes: &[u8]) {
     let mut stderr = tokio::io::stderr();
@@ -52,4 +57,9 @@ pub(crate) fn is_closed() -> bool {
     let mut polled = [PollFd::new(&stdout, PollFlags::empty())];
     poll(&mut polled, Some(&Timespec::default())).is_ok()
         && polled[0].revents().contains(PollFlags::ERR)
+}
+
+/// Replaces line feeds and other control characters, which would disturb a terminal.
+pub(crate) fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
 }

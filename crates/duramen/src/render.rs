@@ -1,6 +1,7 @@
 //! Formats records as JSON, text or with a template.
 
 mod json;
+mod printf;
 mod template;
 mod text;
 
@@ -104,6 +105,14 @@ pub(crate) struct RenderArgs {
         "print_key",
     ])]
     template: Option<String>,
+    /// Custom format as in kcat and rpk: %t topic, %p partition, %o offset, %k key, %v or %s value,
+    /// %h headers, %d or %T timestamp
+    #[arg(long, short = 'f', value_name = "FORMAT", value_parser = printf::to_template)]
+    #[arg(conflicts_with_all = [
+        "format", "print_timestamp", "print_partition", "print_offset", "print_headers",
+        "print_key", "template",
+    ])]
+    printf: Option<String>,
 }
 
 /// Formats records.
@@ -117,7 +126,7 @@ pub(crate) enum Renderer {
 impl RenderArgs {
     /// Returns the selected renderer.
     pub(crate) fn renderer(&self, json: bool) -> Result<Renderer, CliError> {
-        if let Some(template) = &self.template {
+        if let Some(template) = self.template.as_ref().or(self.printf.as_ref()) {
             let template = Template::parse(template, &self.null)
                 .map_err(|error| CliError::Usage(error.to_string()))?;
             return Ok(Renderer::Template(template));

@@ -1,9 +1,13 @@
 //! `duramen server`: one node of a cluster.
 
+mod address;
 mod config;
+mod external;
 mod faults;
+pub(crate) mod health;
 mod http;
 mod jwks;
+mod notify;
 mod panics;
 mod run;
 mod security;
@@ -21,6 +25,8 @@ pub(crate) use config::ENVIRONMENT;
 #[cfg(feature = "fuzz")]
 pub(crate) use config::read as read_config;
 use config::{Layer, ServerConfig};
+pub(crate) use external::EXTERNAL_ENVIRONMENT;
+use external::ExternalLayer;
 pub(crate) use security_config::SECURITY_ENVIRONMENT;
 use security_config::SecurityLayer;
 
@@ -34,7 +40,8 @@ Examples:
 Servers started with the same seed list form a cluster; further servers join through any seed.
 Options can also be set in the --config file or the environment: --id is `id` in the file and
 DURAMEN_ID in the environment. Flags override variables, and variables override the file.
-SIGTERM and SIGINT shut the server down cleanly.";
+SIGTERM hands the node's leaderships over, and waits while a partition needs the node for its
+majority. SIGINT or a second signal skips the wait.";
 
 /// Options of `duramen server`. Missing ones are taken from the environment, the configuration file
 /// or the defaults.
@@ -87,6 +94,9 @@ pub(crate) struct ServerArgs {
     /// Stop accepting records when free disk space falls below this [default: 268435456]
     #[arg(long, value_name = "BYTES")]
     disk_reserve_bytes: Option<u64>,
+    /// Bytes per second that the balancer moves; 0 moves only leaders [default: 67108864]
+    #[arg(long, value_name = "BYTES")]
+    balance_bytes_per_second: Option<u64>,
     /// Assignor of consumer groups: uniform or range; use the same on every node [default: uniform]
     #[arg(long, value_name = "NAME")]
     group_assignor: Option<String>,
@@ -102,12 +112,17 @@ pub(crate) struct ServerArgs {
     /// Default number of partitions for topics that Kafka clients create [default: 1]
     #[arg(long, value_name = "N")]
     default_partitions: Option<u32>,
+    /// How long SIGTERM waits while a partition needs this node for its majority [default: 30s]
+    #[arg(long, value_name = "DURATION")]
+    stop_wait: Option<String>,
     /// Exit when stdin is closed, for programs that start servers and may crash
     #[arg(long)]
     exit_with_stdin: bool,
     /// Inject the faults that are ordered on stdin, with this random seed; for `dev --faults`
     #[arg(long, hide = true, value_name = "SEED", requires = "exit_with_stdin")]
     faults_from_stdin: Option<u64>,
+    #[command(flatten)]
+    external: Box<ExternalLayer>,
     #[command(flatten)]
     security: Box<SecurityLayer>,
 }
@@ -144,17 +159,11 @@ enum Stdin {
 impl ServerArgs {
     /// Combines flags, environment variables, the configuration file and the defaults.
     fn resolve(self, context: &Context) -> Result<ServerConfig, CliError> {
-        let environment = Layer::from_environment(|name| std::env::var(name).ok())?;
-        let file = self.config.clone();
-        let file = file.or_else(|| std::env::var_os(config::FILE_VARIABLE).map(PathBuf::from));
-        let file = match file.filter(|path| !path.as_os_str().is_empty()) {
-            Some(path) => Layer::from_file(&path)?,
-            None => Layer::default(),
-        };
+        let below = Layer::load(self.config.clone())?;
         let mut flags = self.layer();
         flags.log.clone_from(&context.log.filter);
         flags.log_format = context.log.format;
-        ServerConfig::new(flags.or(environment).or(file))
+        ServerConfig::new(flags.or(below))
     }
 
     fn layer(self) -> Layer {
@@ -173,12 +182,15 @@ impl ServerArgs {
             rack: self.rack,
             insecure: self.insecure,
             disk_reserve_bytes: self.disk_reserve_bytes,
+            balance_bytes_per_second: self.balance_bytes_per_second,
             group_assignor: self.group_assignor,
             group_initial_delay_ms: self.group_initial_delay_ms,
             group_retention_days: self.group_retention_days,
             auto_create_topics: self.auto_create_topics,
             default_partitions: self.default_partitions,
+            external: *self.external,
             security: *self.security,
+            stop_wait: self.stop_wait,
             log: None,
             log_format: None,
         }

@@ -61,10 +61,17 @@ impl Signals {
 
     /// Waits for the next signal. Cancel safe.
     pub(crate) async fn next(&mut self) {
-        self.grace = tokio::select! {
-            _ = self.interrupt.recv() => Some(limits::INTERRUPT_GRACE),
-            _ = self.terminate.recv() => Some(limits::TERMINATE_GRACE),
+        self.next_kind().await;
+    }
+
+    /// Like [`Self::next`], and returns which signal arrived.
+    pub(crate) async fn next_kind(&mut self) -> SignalKind {
+        let (kind, grace) = tokio::select! {
+            _ = self.interrupt.recv() => (SignalKind::interrupt(), limits::INTERRUPT_GRACE),
+            _ = self.terminate.recv() => (SignalKind::terminate(), limits::TERMINATE_GRACE),
         };
+        self.grace = Some(grace);
+        kind
     }
 
     /// Returns the time for cleaning up, if a signal has arrived.

@@ -7,16 +7,17 @@ use crate::output;
 
 /// Prints a table to stdout.
 pub(crate) fn print(header: &[&str], rows: Vec<Vec<String>>) -> Result<(), CliError> {
+    output::write(text(header, rows).as_bytes())
+}
+
+/// Formats a table, with a line break after each row.
+pub(crate) fn text(header: &[&str], rows: Vec<Vec<String>>) -> String {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(header).add_rows(rows);
     for column in table.column_iter_mut() {
         column.set_padding((0, 2));
     }
-    let text = table.to_string();
-    for row in text.lines() {
-        output::line(row.trim_end())?;
-    }
-    Ok(())
+    table.to_string().lines().flat_map(|row| [row.trim_end(), "\n"]).collect()
 }
 
 /// Formats ids, separated by commas.

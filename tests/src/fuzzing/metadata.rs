@@ -3,12 +3,15 @@
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
 use duramen_metadata::{
     AdvanceReplacement, Command, FormedMark, NewTopic, Node, Outcome, Partition, Refusal,
-    RemoveNode, ReplaceReplicas, ReplacementStep, Replica, Settings, State, TopicChange,
+    RemoveNode, ReplaceReplicas, ReplacementStep, Replica, Reports, Settings, State, TopicChange,
+    check_room, plan_balance,
 };
+use duramen_proto::internal::{ReportResponse, ReportedReplica};
 use duramen_types::{
     ClusterId, FeatureLevel, MetadataIndex, NodeId, PartitionId, ProducerId, ReplicaId, Timestamp,
     TopicId,
 };
+use prost::Message as _;
 
 /// The decoders of the metadata log, its snapshots and the leader's responses.
 pub(super) const DECODERS: &[Decoder] = &[
@@ -33,7 +36,47 @@ pub(super) const DECODERS: &[Decoder] = &[
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },
+    Decoder {
+        name: "peer-report",
+        run: report,
+        seeds: reports,
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
 ];
+
+/// Decodes the report of a node, and plans with it.
+fn report(bytes: &[u8]) -> Verdict {
+    let Ok(response) = ReportResponse::decode(bytes) else { return Verdict::Refused };
+    let report = duramen_broker::fuzz::read_report(&response);
+    let reports = Reports([1, 2].map(|node| (NodeId::new(node), report.clone())).into());
+    let mut state = State::default();
+    // The balancer would wait for the change of the topic.
+    let commands = commands().into_iter().filter(|it| !matches!(it, Command::AlterTopic(_)));
+    for (index, command) in (1..).zip(commands) {
+        state.apply(MetadataIndex::new(index), &command);
+        let _room = check_room(&state, NodeId::new(1), &reports);
+        if !plan_balance(&state, &reports, true, 1).is_empty() {
+            return Verdict::Broken("the balancer moves the only replica of the cluster");
+        }
+    }
+    Verdict::Accepted
+}
+
+fn reports() -> Vec<Vec<u8>> {
+    let state = state();
+    let seed = |bytes| {
+        let replicas = state.partitions().map(|(id, _)| ReportedReplica {
+            topic_id: id.topic.as_bytes().to_vec().into(),
+            partition: id.partition.get(),
+            bytes,
+            rate: Some(bytes),
+            leads: true,
+        });
+        ReportResponse { free_bytes: bytes, room_bytes: u64::MAX, replicas: replicas.collect() }
+    };
+    [1 << 30, u64::MAX].map(|bytes| seed(bytes).encode_to_vec()).into()
+}
 
 /// Decodes and applies a command. The outcome and the new state must survive encoding and decoding.
 fn command(bytes: &[u8]) -> Verdict {
@@ -93,6 +136,7 @@ fn commands() -> Vec<Command> {
         client_address: "a:1".into(),
         peer_address: "a:2".into(),
         http_address: "a:3".into(),
+        external: Default::default(),
         kafka_address: String::new(),
         rack: "r".into(),
         version: "1".into(),
@@ -141,6 +185,8 @@ fn commands() -> Vec<Command> {
             incarnation: ReplicaId::new(5),
             is_last: false,
         }),
+        Command::KeepNode(NodeId::new(2)),
+        Command::PauseBalance(true),
         Command::AllocateProducers { count: 300 },
         Command::DeleteTopic { name: "t".into(), topic },
     ]

@@ -1,7 +1,9 @@
 //! Decoders for queues: ledger entries and snapshots, filters and settings.
 
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
-use duramen_queue::{Filter, Ledgers, Policy, SETTINGS};
+use duramen_queue::{Destination, Filter, ImportTarget, Ledgers, Policy, SETTINGS};
+use duramen_record::{BatchBuilder, Compression, PlainRecord};
+use duramen_types::{LedgerId, Offset, TopicId};
 
 /// The decoders of ledgers, and the parsers of text from clients.
 pub(super) const DECODERS: &[Decoder] = &[
@@ -12,6 +14,13 @@ pub(super) const DECODERS: &[Decoder] = &[
         seal: None,
         // A change of 11 bytes opens up to 255 messages, and the round trip holds them twice.
         memory: MemoryLimit { base: 64 << 10, per_byte: 8 << 10 },
+    },
+    Decoder {
+        name: "queue-backup-page",
+        run: backup_page,
+        seeds: backup_pages,
+        seal: None,
+        memory: MemoryLimit { base: 16 << 20, per_byte: 1 << 10 },
     },
     Decoder {
         name: "queue-filter",
@@ -50,4 +59,27 @@ fn ledgers() -> Vec<Vec<u8>> {
     let (output, producer) = (route(&[0, 0, 1, 1, b'v', 0, 6, 5]), route(&[2, 6, 7]));
     let (send, sent) = (route(&[3, 1]), route(&[4, 1]));
     vec![[begin, dead, error, end, job].concat(), [output, producer, send, sent].concat()]
+}
+
+/// Checks that replicas can apply the entry of every accepted page.
+fn backup_page(page: &[u8]) -> Verdict {
+    let target = ImportTarget { ledger: LedgerId::new(1), end_offset: Offset::new(1 << 20) };
+    let (empty, topic) = (Ledgers::default(), Destination { topic: TopicId::NIL, partitions: 9 });
+    match empty.import_ledger(target, page).or_else(|_| empty.import_outputs(page, |_| Some(topic)))
+    {
+        Ok(entry) if Ledgers::decode(&entry).is_err() => Verdict::Broken("the entry is invalid"),
+        result => verdict(result.is_ok()),
+    }
+}
+
+/// Returns pages as `docs/format/backup.md` describes them.
+fn backup_pages() -> Vec<Vec<u8>> {
+    let mut builder = BatchBuilder::new(Compression::None);
+    PlainRecord::default().append_to(&mut builder).expect("the batch has room");
+    let batch = builder.finish(None).expect("the batch has a record");
+    let record = [&[u8::try_from(batch.len()).expect("the record is empty")], &batch[..]].concat();
+    let (begin, dead) =
+        ([0, 1, 0, 0, 0, 9, 3, 0, 0, 0, 0, 0, 0, 0], [1, 5, 3, 1, 6, 0, 4, 3, 2, 1, 1, 9]);
+    let ledger = [&begin[..], &dead, &[2, 8], &record, &[3, 1, b'e']].concat();
+    vec![ledger, [&[4, 1, b't', 2, 0, 5], &record[..]].concat()]
 }

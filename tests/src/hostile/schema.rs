@@ -204,7 +204,9 @@ fn varint(mut value: u64, into: &mut Vec<u8>) {
 
 fn number(message: &str, field: &str, random: &SeededRandom) -> u64 {
     // Topics with thousands of partitions are valid, but would only slow the machine down.
-    if message.ends_with(".CreateTopicRequest") && field == "partitions" {
+    let creates =
+        message.ends_with(".CreateTopicRequest") || message.ends_with(".AddPartitionsRequest");
+    if creates && field == "partitions" {
         return pick(random, &[0, 1, 2, 10_001, 0x7fff_ffff, 0xffff_ffff]);
     }
     // Never remove a node under test.
@@ -251,6 +253,8 @@ fn text(message: &str, field: &str, random: &SeededRandom) -> String {
         "filter" => {
             pick(random, &["", "", "!exists key", "header.ttl in (1, '2')", "((!"]).to_owned()
         }
+        // The receipts refer to the records of the queues' topic.
+        "topic" if message.ends_with(".DeleteRecordsRequest") => pick(random, &TOPICS).to_owned(),
         "topic" if message.ends_with(".MessageId") || random.below(4) == 0 => {
             QUEUE_TOPIC.to_owned()
         }

@@ -176,7 +176,7 @@ impl Machines {
     }
 
     async fn remove(&self, id: u64) -> Outcome {
-        self.operate(&["cluster", "remove-node", &id.to_string()]).await
+        self.operate(&["node", "remove", &id.to_string()]).await
     }
 
     /// Removes a stopped machine from the list. Returns its data directory.

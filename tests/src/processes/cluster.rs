@@ -154,7 +154,7 @@ impl Cluster {
     /// # Errors
     /// A node does not end, or ends with an error.
     pub async fn terminate_all(&mut self) -> Outcome {
-        self.nodes.iter().try_for_each(Node::ask_to_end)?;
+        self.nodes.iter_mut().for_each(Node::close_stdin);
         for node in &mut self.nodes {
             let status = node.ended().await?;
             if !status.success() {

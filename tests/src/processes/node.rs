@@ -204,12 +204,13 @@ impl Node {
         self.signal(Signal::KILL)
     }
 
-    /// Shuts the node down cleanly and waits until it has ended.
+    /// Shuts the node down cleanly and waits until it has ended. This sends SIGINT, so the node
+    /// stops even if partitions lose their majority.
     ///
     /// # Errors
     /// The node is not running, does not end, or ends with an error.
     pub async fn terminate(&mut self) -> Outcome {
-        self.ask_to_end()?;
+        self.signal(Signal::INT)?;
         let status = self.ended().await?;
         if status.success() {
             return Ok(());

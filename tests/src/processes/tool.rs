@@ -65,6 +65,8 @@ impl Tool {
             .env("DURAMEN_SERVERS", &self.servers)
             .env("HOME", &self.home)
             .env_remove("XDG_STATE_HOME")
+            .env_remove("XDG_CONFIG_HOME")
+            .env_remove("DURAMEN_PROFILE")
             .env_remove("RUST_LOG")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

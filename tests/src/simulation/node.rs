@@ -124,6 +124,7 @@ impl Node {
             client_address: format!("{}:7650", self.name),
             peer_address: format!("{}:7652", self.name),
             http_address: String::new(),
+            external: Default::default(),
             kafka_address: if plan.has_kafka {
                 format!("{}:9092", self.name)
             } else {
@@ -135,6 +136,7 @@ impl Node {
             version: "sim".to_owned(),
             level: if is_old { FeatureLevel::BASE } else { FeatureLevel::NEWEST },
             disk_reserve_bytes: DISK_RESERVE_BYTES,
+            balance_bytes_per_second: 0,
             files_max: usize::MAX,
             security: duramen_broker::SecurityOptions::default(),
             snapshot_entries: Some(plan.snapshot_entries),

@@ -1,5 +1,8 @@
 //! Short scenarios on the simulated cluster.
 
+mod growth;
+mod upgrade;
+
 use duramen_client::{GroupOptions, GroupSubscription, ProducerOptions, QueueChange};
 use duramen_proto::v1::log_service_client::LogServiceClient;
 use duramen_raft::limits::MAJORITY_SILENCE_MAX;

@@ -116,11 +116,11 @@ async fn grown_cluster_survives_the_loss_of_its_first_node() {
     let client = cluster.client().await.unwrap();
     check_groups(&client).await.unwrap();
     Load::resume(&client, TOPIC, options, &history).complete().await.unwrap();
-    refuse(&cluster, &["cluster", "remove-node", "1"], "add a node first").await;
+    refuse(&cluster, &["node", "remove", "1"], "add a node first").await;
     cluster.nodes.push(node(4, &addresses[1]));
     cluster.node(4).start().unwrap();
     cluster.node(4).wait_ready().await.unwrap();
-    cluster.tool().succeed(&["cluster", "remove-node", "1"]).await.unwrap();
+    cluster.tool().succeed(&["node", "remove", "1"]).await.unwrap();
     cluster.wait_ready().await.unwrap();
     cluster.wait_voters(&[2, 3, 4]).await.unwrap();
     for topic in [TOPIC, GROUPS_TOPIC] {
@@ -131,7 +131,7 @@ async fn grown_cluster_survives_the_loss_of_its_first_node() {
     cluster.tool().succeed(&["topic", "alter", TOPIC, "--replicas", "1"]).await.unwrap();
     let controller = client.admin().describe_cluster().await.unwrap().controller;
     let gone = controller.unwrap().get();
-    cluster.tool().succeed(&["cluster", "remove-node", &gone.to_string()]).await.unwrap();
+    cluster.tool().succeed(&["node", "remove", &gone.to_string()]).await.unwrap();
     let status = cluster.node(gone).ended().await.unwrap();
     assert!(!status.success(), "{status}");
     assert!(cluster.node(gone).log().unwrap().contains("no longer a member of the cluster"));
@@ -159,7 +159,7 @@ async fn two_of_three_machines_are_replaced_one_after_the_other() {
         cluster.nodes.push(new);
         // The new node takes over the vote without any command.
         cluster.wait_voters(&[lost + 1, lost + 2, lost + 3]).await.unwrap();
-        cluster.tool().succeed(&["cluster", "remove-node", &lost.to_string()]).await.unwrap();
+        cluster.tool().succeed(&["node", "remove", &lost.to_string()]).await.unwrap();
     }
     cluster.wait_in_sync(TOPIC, 3).await.unwrap();
     let client = cluster.client().await.unwrap();

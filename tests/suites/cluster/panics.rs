@@ -54,6 +54,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
         client_address: address,
         peer_address: peers.local_addr()?.to_string(),
         http_address: String::new(),
+        external: Default::default(),
         kafka_address: String::new(),
         group_initial_delay: Duration::ZERO,
         group_retention: Duration::MAX,
@@ -62,6 +63,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
         level: FeatureLevel::NEWEST,
         files_max: usize::MAX,
         disk_reserve_bytes: 0,
+        balance_bytes_per_second: 0,
         security: duramen_broker::SecurityOptions::default(),
         snapshot_entries: None,
         group_shards: Some(1),
@@ -72,7 +74,8 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
     let serving = async move {
         let faults = Arc::new(Panics);
         let never = std::future::pending();
-        duramen_grpc::serve_with_faults(&serving, clients.into(), served, faults, never).await;
+        let options = duramen_grpc::GrpcOptions { external: None, faults: Some(faults) };
+        duramen_grpc::serve_with(&serving, clients.into(), served, options, never).await;
     };
     env.tasks.critical("clients", serving).detach();
     Ok((broker, peers.into()))

@@ -117,7 +117,7 @@ async fn permissions(shell: &Shell<'_>) -> Outcome {
     shell.expect("queue create jobs", 0, "").await?;
     let produce = format!("produce jobs --file input {SHOP}");
     let test = "acl test --for shop --operation write --topic jobs";
-    shell.expect(&produce, 1, "duramen acl add --for shop").await?;
+    shell.expect(&produce, 1, "duramen acl add --for shop --allow write").await?;
     shell.expect(test, 1, "denied").await?;
     let added = shell.json("acl add --for shop --allow write --topic jo --prefixed").await?;
     assert_eq!(shell.json("acl list --for shop").await?, added);

@@ -1,5 +1,9 @@
 //! Unusual produce and fetch requests.
 
+use duramen_env::Env;
+use duramen_net::Channel;
+use duramen_proto::v1::DescribeNodeRequest;
+use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_record::fuzz::seal_batches;
 use duramen_record::{BatchBuilder, Compression, RecordRef};
 use duramen_types::Timestamp;
@@ -73,5 +77,17 @@ async fn fetch_that_waits_for_more_bytes_reads_each_batch_at_most_twice() {
     assert_eq!(i32::try_from(records.len()), Ok(bytes));
     let read = cluster.nodes[0].metric("duramen_read_bytes_total").await.unwrap().unwrap();
     assert!(read <= f64::from(2 * bytes), "read {read} bytes to return {bytes}");
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn fetched_bytes_appear_in_the_report_of_the_node() {
+    let (cluster, mut wire) = node().await;
+    wire.call(produce(batch(10, None), -1), 9).await.unwrap();
+    wire.fetch(0, 10_000).await;
+    let mut admin = AdminServiceClient::new(Channel::new(&Env::real(), &cluster.addresses()[0]));
+    let report = admin.describe_node(DescribeNodeRequest::default()).await.unwrap().into_inner();
+    let topic = report.topics.iter().find(|topic| topic.name == TOPIC).unwrap();
+    assert_eq!(topic.partitions[0].read_bytes, batch(10, None).len() as u64);
     cluster.passed();
 }

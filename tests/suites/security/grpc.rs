@@ -2,6 +2,8 @@
 
 #[path = "grpc/floods.rs"]
 mod floods;
+#[path = "grpc/limits.rs"]
+mod limits;
 #[path = "grpc/logins.rs"]
 mod logins;
 #[path = "grpc/quotas.rs"]
@@ -65,6 +67,16 @@ impl GrpcNode {
                 "{path}: {status}"
             );
         }
+    }
+
+    /// Connects the SDK as `ada`.
+    async fn sdk(&self) -> duramen_client::Client {
+        let env = duramen_env::Env {
+            net: Arc::new(self.node.client(Some("ada"))),
+            ..duramen_env::Env::real()
+        };
+        let options = duramen_client::ClientOptions::new([&self.node.grpc_address]);
+        duramen_client::Client::with_env(env, options).await.unwrap()
     }
 
     /// Replaces the permissions of `ada`.

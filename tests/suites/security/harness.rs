@@ -14,6 +14,7 @@ use duramen_net::tls::{Authority, ClientTls, NodeTls, Plaintext, Subject, TlsNet
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
 use tempfile::TempDir;
 
+pub(crate) const CONNECTIONS_PER_USER: usize = 1_000;
 const ADMIN_PASSWORD: &str = "heartwood";
 
 /// A cluster of one node. It runs until the test's runtime ends.
@@ -57,6 +58,7 @@ impl Node {
             mode,
             clients: tls.clients(),
             peers: tls.peers(),
+            connections_per_user: CONNECTIONS_PER_USER,
             ..Default::default()
         };
         env.net = Arc::new(tls);
@@ -124,6 +126,7 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
         client_address: address,
         peer_address: peers.local_addr().unwrap().to_string(),
         http_address: String::new(),
+        external: Default::default(),
         kafka_address: kafka_address.clone(),
         group_initial_delay: Duration::ZERO,
         group_retention: Duration::MAX,
@@ -132,6 +135,7 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
         level: FeatureLevel::NEWEST,
         files_max: usize::MAX,
         disk_reserve_bytes: 0,
+        balance_bytes_per_second: 0,
         security,
         snapshot_entries: None,
         group_shards: Some(1),

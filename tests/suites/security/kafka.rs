@@ -314,3 +314,15 @@ async fn consumer_above_its_quota_gets_no_records_on_new_connections() {
         assert_eq!((answer.responses.len(), answer.throttle_time_ms), (topics, 10_000));
     }
 }
+
+#[tokio::test]
+async fn waiting_fetches_do_not_evade_a_quota() {
+    let (node, mut wire) = with_quota("consumer_byte_rate").await;
+    let mut waiting = [node.ada().await, node.ada().await, node.ada().await];
+    let poll = fetch().with_min_bytes(1).with_max_wait_ms(20_000);
+    let mut polls =
+        Box::pin(futures::future::join_all(waiting.iter_mut().map(|wire| wire.call(&poll, 12))));
+    timeout(Duration::from_millis(500), &mut polls).await.unwrap_err();
+    assert_eq!(code_of(&mut wire, &produce(-1, 100_000), 9).await, 0);
+    assert_eq!(polls.await.into_iter().flat_map(|answer| answer.unwrap().responses).count(), 1);
+}

@@ -7,7 +7,9 @@ use duramen_env::Env;
 use duramen_net::ChannelError;
 use duramen_net::tls::Subject;
 use duramen_proto::internal::peer_frame::Frame;
-use duramen_proto::internal::{Hello, JoinRequest, LocateRequest, Member, PeerFrame};
+use duramen_proto::internal::{
+    CheckStopRequest, Hello, JoinRequest, LocateRequest, Member, PeerFrame,
+};
 use tonic::{Code, Status};
 
 use crate::harness::Node;
@@ -16,14 +18,16 @@ use crate::wire::{Wire, code, message};
 const PROTO: &str = include_str!("../../../proto/duramen/internal/v1/peer.proto");
 
 /// Each call, and whether it contains the id of its sender.
-const CALLS: [(&str, bool); 8] = [
+const CALLS: [(&str, bool); 10] = [
     ("Link", true),
     ("ProposeMetadata", false),
     ("Form", false),
     ("Join", true),
     ("Locate", true),
     ("Bounds", false),
+    ("Report", false),
     ("Lead", false),
+    ("CheckStop", true),
     ("Forward", false),
 ];
 
@@ -36,6 +40,7 @@ async fn call(wire: &Wire, name: &str) -> Result<(), Status> {
         "Link" => wire.call(&path, message!(PeerFrame: frame = hello)).await,
         "Join" => wire.call(&path, message!(JoinRequest: member = member)).await,
         "Locate" => wire.call(&path, message!(LocateRequest: from = member)).await,
+        "CheckStop" => wire.call(&path, message!(CheckStopRequest: node_id = 2_u64)).await,
         _ => wire.call(&path, ()).await,
     }
 }

@@ -13,7 +13,7 @@ const TUNING: &str = "tuning";
 /// A constant of a `limits.rs`: its crate and its name.
 type Limit<'a> = (&'a str, &'a str);
 
-/// Compares the constants of all `limits.rs` with the page.
+/// Compares the constants of all `limits.rs` and their submodules with the page.
 pub(super) fn check(files: &[File]) -> Vec<Finding> {
     let Some(page) = files.iter().find(|file| file.path == PAGE) else {
         return vec![Finding::new(PAGE, 0, "the page is missing")];
@@ -21,7 +21,7 @@ pub(super) fn check(files: &[File]) -> Vec<Finding> {
     let mut limits = BTreeMap::new();
     for file in files {
         let dir = file.path.strip_prefix("crates/");
-        let Some(package) = dir.and_then(|path| path.strip_suffix("/src/limits.rs")) else {
+        let Some((package, _)) = dir.and_then(|path| path.split_once("/src/limits")) else {
             continue;
         };
         for (number, line) in (1..).zip(file.text.lines()) {
@@ -134,5 +134,12 @@ mod tests {
                 "docs/limits.md:2: duramen-a has no limit C",
             ]
         );
+    }
+
+    #[test]
+    fn limits_in_submodules_need_rows() {
+        let files = [("crates/duramen-a/src/limits/b.rs", LIMITS), (PAGE, "")];
+        let files = files.map(|(path, text)| File { path: path.into(), text: text.into() });
+        assert_eq!(check(&files).len(), 2);
     }
 }

@@ -1,16 +1,17 @@
 //! The caller of an operation.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use duramen_auth::limits::NAME_BYTES_MAX;
-use duramen_auth::{Identity, Operation, Proof, Resource, ResourceKind};
+use duramen_auth::{Access, Identity, Operation, Proof, Resource, ResourceKind};
 use duramen_env::panics::lock;
 use serde::{Deserialize, Serialize};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::BrokerError;
-use crate::limits::REMEMBERED_GRANTS_MAX;
+use crate::limits::{GRANT_BYTES, REMEMBERED_GRANTS_MAX};
 
 /// The caller of one call or stream. Clones belong to the same call. The default is anonymous.
 #[derive(Clone, Debug)]
@@ -30,8 +31,14 @@ pub(crate) struct Origin {
 struct Call {
     client_id: String,
     /// The permissions that the call continues to use after they were checked.
-    grants: Mutex<BTreeSet<(Operation, ResourceKind, String, Scope)>>,
+    grants: Mutex<BTreeMap<Grant, OwnedSemaphorePermit>>,
+    /// The permissions of the cluster when a grant first found no memory.
+    depends_on: OnceLock<Weak<Access>>,
+    /// Keeps the connection counted for the user.
+    login: Option<Arc<()>>,
 }
+
+type Grant = (Operation, ResourceKind, String, Scope);
 
 /// The resources that a check concerns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,6 +56,11 @@ impl Caller {
         Self::from(Origin { identity, address })
     }
 
+    /// Returns the caller of another call, which holds the marker of a login.
+    pub(crate) fn with_login(self, login: Option<Arc<()>>) -> Self {
+        Self { call: Arc::new(Call { login, ..Call::default() }), ..self }
+    }
+
     /// Creates a caller without an identity.
     #[must_use]
     pub fn anonymous(address: IpAddr) -> Self {
@@ -61,7 +73,7 @@ impl Caller {
         let client_id = client_id[..client_id.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
         Self {
             origin: Arc::clone(&self.origin),
-            call: Arc::new(Call { client_id, ..Call::default() }),
+            call: Arc::new(Call { client_id, login: self.call.login.clone(), ..Call::default() }),
         }
     }
 
@@ -97,26 +109,46 @@ impl Caller {
         Origin::clone(&self.origin)
     }
 
-    pub(super) fn remember(&self, operation: Operation, resource: Resource<'_>, scope: Scope) {
+    /// Returns `false` if there is no memory for the permission.
+    pub(super) fn remember(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+        scope: Scope,
+        memory: &Arc<Semaphore>,
+    ) -> bool {
         let (kind, name) = resource.parts();
+        // No ACL has a longer name, so the rest cannot change a decision.
+        let name = &name[..name.ceil_char_boundary(NAME_BYTES_MAX + 1)];
+        let grant = (operation, kind, name.to_owned(), scope);
         let mut grants = lock(&self.call.grants);
-        if grants.len() <= REMEMBERED_GRANTS_MAX {
-            // No ACL has a longer name, so the rest cannot change a decision.
-            let name = &name[..name.ceil_char_boundary(NAME_BYTES_MAX + 1)];
-            grants.insert((operation, kind, name.to_owned(), scope));
+        if grants.len() > REMEMBERED_GRANTS_MAX || grants.contains_key(&grant) {
+            return true;
         }
+        let bytes = u32::try_from(GRANT_BYTES + name.len()).unwrap_or(u32::MAX);
+        let Ok(charge) = Arc::clone(memory).try_acquire_many_owned(bytes) else { return false };
+        grants.insert(grant, charge);
+        true
+    }
+
+    /// Makes [`Self::recheck`] fail after any change of these permissions.
+    pub(super) fn depend_on(&self, access: &Arc<Access>) {
+        self.call.depends_on.get_or_init(|| Arc::downgrade(access));
     }
 
     /// Checks the remembered permissions again. If there were too many, the client must retry.
     pub(super) fn recheck(
         &self,
+        access: &Arc<Access>,
         check: impl Fn(Operation, Resource<'_>, Scope) -> Result<(), BrokerError>,
     ) -> Result<(), BrokerError> {
         let grants = lock(&self.call.grants);
-        if grants.len() > REMEMBERED_GRANTS_MAX {
+        let is_stale =
+            self.call.depends_on.get().is_some_and(|old| !old.ptr_eq(&Arc::downgrade(access)));
+        if is_stale || grants.len() > REMEMBERED_GRANTS_MAX {
             return Err(BrokerError::Overloaded);
         }
-        grants.iter().try_for_each(|(operation, kind, name, scope)| {
+        grants.keys().try_for_each(|(operation, kind, name, scope)| {
             check(*operation, Resource::new(*kind, name), *scope)
         })
     }

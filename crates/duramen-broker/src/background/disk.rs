@@ -27,6 +27,7 @@ async fn watch(local: &LocalNode) {
         match local.env.tasks.blocking("disk-space", looking).await {
             Ok(free) => {
                 crate::metrics::disk_free(free);
+                local.free_space.record(local.env.clock.monotonic(), free);
                 let (before, room) = (local.host.disk_room(), DiskRoom::of(free, reserve));
                 local.host.set_disk_room(room);
                 if room != before {

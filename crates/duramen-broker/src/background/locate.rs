@@ -25,11 +25,13 @@ pub(super) async fn run(local: &LocalNode) -> NodeError {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        if !local.is_lost() {
+        let asked = if local.is_lost() {
+            ask_all(local).await
+        } else {
             local.forget_unreachable();
-            continue;
-        }
-        if let Err(Retired) = ask_all(local).await {
+            ask_unreachable(local).await
+        };
+        if let Err(Retired) = asked {
             return NodeError::Retired { dir: local.options.dir.clone() };
         }
     }
@@ -37,6 +39,15 @@ pub(super) async fn run(local: &LocalNode) -> NodeError {
 
 /// This node's incarnation was replaced by a later one, or the node was removed from the cluster.
 struct Retired;
+
+/// Asks the nodes without a link whether they continue without this one. Nodes that a recovery has
+/// declared lost may return together and elect a leader.
+async fn ask_unreachable(local: &LocalNode) -> Result<(), Retired> {
+    let down = local.nodes_down(&local.metadata().state());
+    let addresses: Vec<_> = down.iter().filter_map(|node| local.host.node_address(*node)).collect();
+    let answers = join_all(addresses.iter().map(|address| ask(local, address))).await;
+    if answers.iter().flatten().any(|answer| answer.retired) { Err(Retired) } else { Ok(()) }
+}
 
 /// Identifies the node at each seed address, and at each address that the responses contain.
 async fn ask_all(local: &LocalNode) -> Result<(), Retired> {

@@ -267,6 +267,10 @@ async fn open(local: &LocalNode, placed: Placed) -> bool {
     }
     match opened {
         Ok(group) => {
+            if placed.topic.restored_from().is_some() {
+                let group = Arc::clone(&group);
+                local.env.tasks.blocking("trim-skipped", move || group.trim_skipped()).await;
+            }
             let shard = shard.map(|copy| {
                 let (id, group) = (placed.id.partition, Arc::clone(&group));
                 let shard = Shard::new(&local.writer, &local.options, id, group, copy);

@@ -295,7 +295,7 @@ mod tests {
     fn changing(replicas: &[u64], old: &[u64], new: &[u64], promoting: bool) -> Partition {
         let formed = |ids: &[u64]| ids.iter().copied().map(replica).collect();
         let old = old.iter().copied().map(ReplicaId::new).collect();
-        let replacement = Some(Replacement { old, new: formed(new), promoting });
+        let replacement = Some(Replacement { old, new: formed(new), promoting, automatic: false });
         Partition { replicas: formed(replicas), formed: true, replacement, ..Partition::default() }
     }
 

@@ -2,11 +2,11 @@
 //! and the removal of nodes. The leader of the metadata group does this; the leaders of the
 //! partitions then carry out each replacement (`replace`).
 
-use duramen_metadata::{Command, Outcome, Reachability, plan_replication};
+use duramen_metadata::{Command, Outcome, Reachability, Reports, is_resizing, plan_replication};
 use duramen_raft::GroupId;
 
-use crate::limits;
 use crate::local_node::LocalNode;
+use crate::{limits, reports};
 
 /// Runs forever.
 pub(super) async fn run(local: &LocalNode) {
@@ -14,28 +14,45 @@ pub(super) async fn run(local: &LocalNode) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         interval.tick().await;
-        while let Some(command) = plan(local) {
-            match local.writer.propose(&command).await {
-                Ok((_, Outcome::Refused(refusal))) => {
-                    tracing::debug!(?command, %refusal, "a planned change was refused");
-                    break;
-                }
-                Ok(_) => tracing::info!(?command, "applied a planned change"),
-                Err(error) => {
-                    tracing::debug!(?command, %error, "could not propose a planned change");
-                    break;
-                }
+        let needs_room = is_controller(local) && is_resizing(&local.metadata().state());
+        let reports = if needs_room { reports::collect(local).await } else { Reports::default() };
+        let mut nodes = Reachability { reports, ..Reachability::default() };
+        while let Some(command) = plan(local, &mut nodes) {
+            if !propose(local, &command).await {
+                break;
             }
+            tracing::info!(?command, "applied a planned change");
         }
     }
 }
 
+/// Whether this node leads the metadata group.
+pub(super) fn is_controller(local: &LocalNode) -> bool {
+    local.host.group(GroupId::Metadata).is_some_and(|group| group.serving_term().is_some())
+}
+
+/// Proposes a planned change. Returns whether it was applied.
+pub(super) async fn propose(local: &LocalNode, command: &Command) -> bool {
+    match local.writer.propose(command).await {
+        Ok((_, Outcome::Refused(refusal))) => {
+            tracing::debug!(?command, %refusal, "a planned change was refused");
+        }
+        Ok(_) => return true,
+        Err(error) => tracing::debug!(?command, %error, "could not propose a planned change"),
+    }
+    false
+}
+
 /// The next change, if this node leads the metadata group.
-fn plan(local: &LocalNode) -> Option<Command> {
+fn plan(local: &LocalNode, nodes: &mut Reachability) -> Option<Command> {
     let group = local.host.group(GroupId::Metadata)?;
     group.serving_term()?;
-    let voters = group.membership().voters;
+    nodes.voters = group.membership().voters;
     let state = local.metadata().state();
-    let nodes = Reachability { down: local.nodes_down(&state), voters };
-    plan_replication(&state, &nodes, &mut || local.env.random.next_u64())
+    nodes.down = local.nodes_down(&state);
+    let unfit = state.nodes().filter(|node| {
+        local.is_disk_full(node.id) || local.silence.of(node.incarnation) >= limits::DEAD_NODE_AFTER
+    });
+    nodes.unfit = unfit.map(|node| node.id).collect();
+    plan_replication(&state, nodes, &mut || local.env.random.next_u64())
 }

@@ -56,7 +56,8 @@ pub(super) async fn run(local: &Arc<LocalNode>) {
 fn decide(local: &LocalNode, id: TopicPartition, group: &RaftGroup) -> Option<(QueueTrim, Term)> {
     let (config, first_offset) = {
         let state = local.metadata().state();
-        let topic = state.topic_by_id(id.topic).filter(|topic| !topic.is_internal())?;
+        let topic =
+            state.topic_by_id(id.topic).filter(|it| !it.is_internal() && !it.is_restoring())?;
         (topic.config(), topic.partition(id.partition)?.first_offset)
     };
     let now = local.host.time().confirmed();

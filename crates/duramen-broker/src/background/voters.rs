@@ -1,10 +1,10 @@
-//! Maintains the voters of the metadata group: an odd number of live nodes, at most five. This is
-//! done by the group's leader.
+//! Maintains the voters of the metadata group: an odd number of live nodes, at most five, spread
+//! over the racks. This is done by the group's leader.
 //!
 //! All other nodes are learners and have the same metadata, so a learner can replace a dead voter
 //! at once. If the replaced node comes back, it is a learner.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use duramen_metadata::Node;
@@ -33,7 +33,7 @@ pub(super) async fn run(local: &LocalNode) {
             continue;
         };
         let view = look(local, &group);
-        if let Some(voters) = target(&view) {
+        if let Some(voters) = target(&view).or_else(|| spread(&view)) {
             match group.exchange_voters(&voters).await {
                 Ok(()) => tracing::info!(?voters, "the voters of the metadata group changed"),
                 Err(error) => tracing::warn!(%error, "could not change the metadata voters"),
@@ -71,6 +71,8 @@ struct View {
     caught_up: BTreeSet<ReplicaId>,
     /// Voters that have not responded for a long time.
     dead: BTreeSet<ReplicaId>,
+    /// The racks of the members that have one.
+    racks: BTreeMap<ReplicaId, String>,
 }
 
 fn look(local: &LocalNode, group: &RaftGroup) -> View {
@@ -98,8 +100,10 @@ fn look(local: &LocalNode, group: &RaftGroup) -> View {
     let (leaving, staying): (Vec<&Node>, Vec<&Node>) =
         state.nodes().partition(|node| state.is_leaving(node.id));
     let incarnations = |nodes: Vec<&Node>| nodes.iter().map(|node| node.incarnation).collect();
+    let racked = state.nodes().filter(|node| !node.rack.is_empty());
     View {
         own,
+        racks: racked.map(|node| (node.incarnation, node.rack.clone())).collect(),
         settled: group.is_membership_settled(),
         registered: incarnations(staying),
         leaving: incarnations(leaving),
@@ -143,6 +147,20 @@ fn target(view: &View) -> Option<BTreeSet<ReplicaId>> {
     let is_changed = voters != *current || !view.settled;
     let is_safe = has_majority(current, &view.alive) && has_majority(&voters, &view.alive);
     (grows && is_changed && is_safe).then_some(voters)
+}
+
+/// Exchanges a voter for a learner whose rack has at least two voters fewer, if all voters are well.
+fn spread(view: &View) -> Option<BTreeSet<ReplicaId>> {
+    let GroupMembers { voters, learners } = &view.members;
+    let is_well = |id: &ReplicaId| view.registered.contains(id) && view.caught_up.contains(id);
+    let in_rack = |id: &&ReplicaId| {
+        let rack = view.racks.get(*id);
+        voters.iter().filter(|voter| rack.is_some() && view.racks.get(*voter) == rack).count()
+    };
+    let old = voters.iter().filter(|id| **id != view.own).max_by_key(in_rack)?;
+    let new = learners.iter().filter(|id| is_well(id)).min_by_key(in_rack)?;
+    let is_due = view.settled && voters.iter().all(is_well) && in_rack(&old) >= in_rack(&new) + 2;
+    is_due.then(|| voters ^ &BTreeSet::from([*old, *new]))
 }
 
 /// Whether a majority of voters is alive. A change needs majorities of both the old and the new
@@ -283,5 +301,18 @@ mod tests {
     #[test]
     fn complete_set_of_voters_does_not_change() {
         assert_eq!(target(&view(&[1, 2, 3], &[])), None);
+    }
+
+    #[test]
+    fn voters_are_spread_over_the_racks() {
+        let racked = |view| {
+            let racks = (1..).map(ReplicaId::new).zip(["a", "a", "b", "c"].map(String::from));
+            spread(&View { racks: racks.collect(), ..view })
+        };
+        assert_eq!(racked(view(&[1, 2, 3], &[4])), Some(ids(&[2, 3, 4])));
+        assert_eq!(racked(view(&[2, 3, 4], &[1])), None);
+        assert_eq!(racked(view(&[1, 2, 3], &[4]).silent(&[3])), None);
+        assert_eq!(racked(view(&[1, 2, 3], &[4]).leaving(&[4])), None);
+        assert_eq!(spread(&view(&[1, 2, 3], &[4])), None, "no racks");
     }
 }

@@ -103,10 +103,24 @@ impl PeerService for FormServer {
         Err(not_yet())
     }
 
+    async fn report(
+        &self,
+        _request: Request<pb::ReportRequest>,
+    ) -> Result<Response<pb::ReportResponse>, Status> {
+        Err(not_yet())
+    }
+
     async fn lead(
         &self,
         _request: Request<pb::LeadRequest>,
     ) -> Result<Response<pb::LeadResponse>, Status> {
+        Err(not_yet())
+    }
+
+    async fn check_stop(
+        &self,
+        _request: Request<pb::CheckStopRequest>,
+    ) -> Result<Response<pb::CheckStopResponse>, Status> {
         Err(not_yet())
     }
 

@@ -49,8 +49,8 @@ pub struct Granted {
     pub since: MemberEpoch,
     /// The committed offset.
     pub committed: Option<CommittedOffset>,
-    /// When the topic was created; `None` if it is unknown or there is a committed offset.
-    pub topic_created_at: Option<Timestamp>,
+    /// When the partition was created; `None` if it is unknown or there is a committed offset.
+    pub created_at: Option<Timestamp>,
 }
 
 /// The response to a heartbeat.
@@ -185,9 +185,8 @@ impl GroupSession {
         };
         let granted = found.granted.into_iter().map(|(partition, since)| {
             let committed = group.committed(partition).cloned();
-            let topic_created_at =
-                if committed.is_none() { self.created_at(partition.topic) } else { None };
-            Granted { partition, since, committed, topic_created_at }
+            let created_at = if committed.is_none() { self.created_at(partition) } else { None };
+            Granted { partition, since, committed, created_at }
         });
         let granted: Vec<Granted> = granted.collect();
         // The permissions may have changed, or another user may have made the subscription.
@@ -211,8 +210,13 @@ impl GroupSession {
         })
     }
 
-    fn created_at(&self, topic: TopicId) -> Option<Timestamp> {
-        self.local.metadata().state().topic_by_id(topic).map(|topic| topic.created_at)
+    fn created_at(&self, id: TopicPartition) -> Option<Timestamp> {
+        let topic = Arc::clone(self.local.metadata().state().topic_by_id(id.topic)?);
+        Some(match topic.partition(id.partition) {
+            Some(partition) => partition.added_at.unwrap_or(topic.created_at),
+            // An earlier coordinator has assigned it, and this node has not heard of it yet.
+            None => self.local.host.time().now(),
+        })
     }
 
     /// Handles a heartbeat.

@@ -50,7 +50,7 @@ impl ShardCopy {
     }
 
     /// Returns the state. The guard must not be held across an `await`.
-    pub(super) fn state(&self) -> RwLockReadGuard<'_, State> {
+    pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().unwrap_or_else(poisoned)
     }
 

@@ -64,7 +64,7 @@ impl LocalNode {
             "this node created cluster {own} by itself, but node {node} of cluster {cluster} knows \
              it as node {id}. Was its data directory lost? To let it join cluster {cluster} again, \
              start it with an empty directory and --seed with the other nodes; otherwise run \
-             `duramen cluster remove-node {id}` there"
+             `duramen node remove {id}` there"
         ))
     }
 }

@@ -88,6 +88,11 @@ impl LocalNode {
         joining.insert(replica, node);
     }
 
+    /// Whether a node is up and has less free space than its reserve.
+    pub(crate) fn is_disk_full(&self, node: NodeId) -> bool {
+        self.host.is_node_up(node) && !self.host.has_room(node)
+    }
+
     /// Whether this node has not heard from a leader of the metadata group for a while.
     pub(crate) fn is_lost(&self) -> bool {
         let group = self.host.group(GroupId::Metadata);

@@ -74,6 +74,7 @@ fn calls_of(
     id: TopicPartition,
 ) -> Result<mpsc::Sender<(Call, PendingCall)>, BrokerError> {
     let found = local.find_by_id(id)?;
+    found.check_complete()?;
     let handle = local.led(&found)?;
     // A disconnected leader keeps its term, but calls must not wait for it.
     if handle.group.led_ago().is_none_or(|ago| ago > duramen_raft::limits::MAJORITY_SILENCE_MAX) {

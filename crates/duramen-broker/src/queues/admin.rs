@@ -243,7 +243,10 @@ impl Broker {
         if let Some(command) = command {
             propose(local, &command).await?;
             let open = OpenQueue::find(local, None, &planned.name).await?;
-            for summary in in_parallel(open.sources().iter().map(|it| open.summary(it))).await {
+            let mut sources = open.sources();
+            // A restore creates the ledgers of its topics.
+            sources.retain(|it| !local.find_by_id(it.id).is_ok_and(|it| it.topic.is_restoring()));
+            for summary in in_parallel(sources.iter().map(|it| open.summary(it))).await {
                 summary?;
             }
         }

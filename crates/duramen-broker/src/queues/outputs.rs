@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use duramen_env::TaskHandle;
 use duramen_queue::{SendOutcome, Sending, WorkerReply};
+use duramen_record::BatchView;
 use duramen_types::{NodeId, TopicId, TopicPartition};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -78,7 +79,7 @@ async fn produce(local: Arc<LocalNode>, Sending { destination, batches }: Sendin
         tracing::warn!(partition = %destination, "discarding outputs for a deleted topic");
         return SendOutcome::Deleted;
     }
-    let produced = match batches {
+    let produced = match batches.filter(|batches| !has_outdated_producer(&local, batches)) {
         Some(batches) => send::produce(&local, None, destination, batches).await,
         None => Err(BrokerError::UnknownProducer),
     };
@@ -93,4 +94,12 @@ async fn produce(local: Arc<LocalNode>, Sending { destination, batches }: Sendin
         tokio::time::sleep(error.retry_after().max(limits::OUTPUT_RETRY)).await;
     }
     outcome.unwrap_or(SendOutcome::Failed)
+}
+
+/// Whether the batches' producer id is from before a recovery. The outbox or its destination may
+/// have lost entries since. With the same id, outputs would be dropped as duplicates, or be rejected
+/// forever because of a gap.
+fn has_outdated_producer(local: &LocalNode, batches: &[u8]) -> bool {
+    let stamp = BatchView::parse_front(batches).ok().and_then(|(first, _)| first.header().producer);
+    stamp.is_some_and(|stamp| local.metadata().state().predates_recovery(stamp.id))
 }

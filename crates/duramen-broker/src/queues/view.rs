@@ -73,6 +73,8 @@ impl View {
         policies.retain(|id, _| queues.contains_key(id));
         for (id, queue) in queues.iter().filter(|(id, it)| parsed.queues.get(id) != Some(it)) {
             let mut policy = Policy::parse(&queue.name, &queue.settings)?;
+            let topic = self.local.metadata().state().topic_by_id(self.id.topic).cloned();
+            policy.restored_until = topic.and_then(|topic| topic.restored_until());
             let subscription = queue.topics.get(&self.id.topic);
             if subscription.is_some_and(|it| self.id.partition.get() >= it.partitions) {
                 policy.start = Start::Earliest;

@@ -173,18 +173,20 @@ impl Broker {
         Ok(slot.run("hash-password", move || Mechanism::ALL.map(derive).into()).await)
     }
 
-    /// The audit log is written first, because the change may be applied although the client
-    /// cancels the call.
+    /// The request is audited first, because the change may be applied although the client cancels
+    /// the call.
     async fn commit_audited(&self, caller: &Caller, change: Change) -> Result<(), BrokerError> {
         self.guard.access().check(&change)?;
-        change.describe().iter().for_each(|act| self.guard.log.write(Event::Changed, caller, act));
-        self.commit_access(change).await.inspect_err(|error| {
-            self.guard.log.write(
-                Event::Changed,
-                caller,
-                &format_args!("the change was not confirmed: {error}"),
-            );
-        })
+        let (acts, log) = (change.describe(), &self.guard.log);
+        acts.iter().for_each(|act| log.write(Event::Requested, caller, act));
+        let committed = self.commit_access(change).await;
+        for act in &acts {
+            match &committed {
+                Ok(()) => log.write(Event::Changed, caller, act),
+                Err(error) => log.write(Event::Unconfirmed, caller, &format!("{act}: {error}")),
+            }
+        }
+        committed
     }
 
     async fn commit_access(&self, change: Change) -> Result<(), BrokerError> {

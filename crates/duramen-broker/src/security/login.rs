@@ -1,6 +1,7 @@
 //! Turns the credentials of a connection into a caller.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use base64::Engine as _;
@@ -43,13 +44,19 @@ pub struct ScramLogin {
 struct Session {
     /// The hash of the last `Authorization` header, and its caller.
     last: Option<(Digest, Caller)>,
-    users: BTreeMap<String, UserConnection>,
+    /// The users that the connection counts for, each with the marker that its callers hold.
+    users: BTreeMap<String, (UserConnection, Arc<()>)>,
 }
 
 impl Broker {
-    /// Sets or replaces the keys that verify JWTs.
+    /// Makes missing keys for JWTs a temporary error. Clients give up after a failed login.
+    pub fn expect_token_verifier(&self) {
+        self.logins.expects_tokens.store(true, Ordering::Relaxed);
+    }
+
+    /// Sets or replaces the keys that verify JWTs. They expire unless they are set again.
     pub fn set_token_verifier(&self, verifier: jwt::Verifier) {
-        *lock(&self.logins.token_verifier) = Some(Arc::new(verifier));
+        self.logins.set_token_verifier(verifier);
     }
 
     /// Returns the caller that the connection's certificate identifies, or an anonymous one.
@@ -139,7 +146,7 @@ impl Broker {
                 };
                 self.guard.access().identify_key(key).ok_or_else(unknown)?
             }
-            Credential::Bearer(token) => self.verify_token(remote, token)?,
+            Credential::Bearer(token) => self.verify_token(remote, token).await?,
         };
         self.accept_login(remote, identity)
     }
@@ -235,15 +242,22 @@ impl Broker {
         }
     }
 
-    fn verify_token(&self, remote: &Remote, token: &str) -> Result<Identity, BrokerError> {
-        let Some(verifier) = lock(&self.logins.token_verifier).clone() else {
+    async fn verify_token(&self, remote: &Remote, token: &str) -> Result<Identity, BrokerError> {
+        let verifying = self.logins.verify_token(remote.address, token, self.env.clock.now());
+        let verified = tokio::time::timeout(limits::LOGIN_WAIT, verifying).await;
+        let Some(verified) = verified.map_err(|_| BrokerError::Deadline(limits::LOGIN_WAIT))?
+        else {
+            if self.logins.expects_tokens.load(Ordering::Relaxed) {
+                let reason = "it has no current keys for JWTs (--jwks)".to_owned();
+                return Err(BrokerError::Starting { reason });
+            }
             return Err(self.reject_login(
                 remote,
                 "",
-                "the token is not an API key, and this node has no keys to verify JWTs (--jwks)",
+                "the token is not an API key, and this node has no current keys for JWTs (--jwks)",
             ));
         };
-        let claims = verifier.verify(token, self.env.clock.now()).map_err(|error| {
+        let claims = verified.map_err(|error| {
             self.guard.log.write(Event::LoginFailed, &Caller::anonymous(remote.address), &error);
             BrokerError::Unauthenticated { reason: "the token is invalid or has expired" }
         })?;
@@ -262,11 +276,12 @@ impl Broker {
             let connection = self.logins.connect(&identity.name, most);
             let connection = connection.ok_or(BrokerError::TooManyConnections { most })?;
             if users.len() >= limits::USERS_COUNTED_PER_CONNECTION {
-                users.pop_first();
+                users.retain(|_, (_, marker)| Arc::strong_count(marker) > 1);
             }
-            users.insert(identity.name.clone(), connection);
+            users.insert(identity.name.clone(), (connection, Arc::default()));
         }
         remote.mark_authenticated();
-        Ok(Caller::new(identity, remote.address))
+        let marker = users.get(&identity.name).map(|(_, marker)| Arc::clone(marker));
+        Ok(Caller::new(identity, remote.address).with_login(marker))
     }
 }

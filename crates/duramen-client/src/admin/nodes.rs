@@ -65,6 +65,8 @@ pub struct NodeDescription {
     pub level: Option<u32>,
     /// Whether it is being removed from the cluster.
     pub leaving: bool,
+    /// Whether it rejects records because its disk is nearly full.
+    pub disk_full: bool,
     /// How far its clock is ahead of those of a majority of the nodes, in milliseconds; `None` if that
     /// is not known.
     pub clock_ahead_ms: Option<i64>,
@@ -103,6 +105,19 @@ impl Admin {
             .await?;
         self.cluster.saw_metadata_index(answer.metadata_index);
         Ok(Finalized { level: answer.level, previous: answer.previous })
+    }
+
+    /// Cancels the removal of a node. The balancer then fills it again.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with `INVALID_REQUEST` if the node is gone.
+    pub async fn keep_node(&self, node: NodeId) -> Result<(), ClientError> {
+        let node_id = node.get();
+        let asked = self.cluster.call_any("cancel the removal", |node| async move {
+            node.admin().keep_node(v1::KeepNodeRequest { node_id }).await
+        });
+        self.cluster.saw_metadata_index(asked.await?.metadata_index);
+        Ok(())
     }
 
     /// Starts to remove a node. The cluster moves its replicas to other nodes in the background.
@@ -150,6 +165,7 @@ pub(crate) fn describe_node(node: v1::ClusterNode) -> NodeDescription {
         replicas: node.replicas,
         level: node.level,
         leaving: node.leaving,
+        disk_full: node.disk_full,
         clock_ahead_ms: node.clock_ahead_ms,
     }
 }

@@ -116,9 +116,18 @@ impl SecurityAdmin {
 
     /// Returns all ACLs, or those that apply to a user.
     pub async fn list_acls(&self, user: Option<&str>) -> Result<Vec<Acl>, ClientError> {
-        let request = v1::ListAclsRequest { user: user.unwrap_or_default().to_owned() };
         let send = |mut node: Service, request| async move { node.list_acls(request).await };
-        Ok(self.call("list the ACLs", request, send).await?.acls)
+        let (mut acls, mut more) = (Vec::new(), true);
+        while more {
+            let request = v1::ListAclsRequest {
+                user: user.unwrap_or_default().to_owned(),
+                after: acls.last().cloned(),
+            };
+            let page = self.call("list the ACLs", request, send).await?;
+            more = page.more && !page.acls.is_empty();
+            acls.extend(page.acls);
+        }
+        Ok(acls)
     }
 
     /// Explains whether a user may perform an operation.
@@ -139,7 +148,14 @@ impl SecurityAdmin {
     /// Returns the quotas.
     pub async fn list_quotas(&self) -> Result<Vec<Quota>, ClientError> {
         let send = |mut node: Service, request| async move { node.list_quotas(request).await };
-        Ok(self.call("list the quotas", v1::ListQuotasRequest {}, send).await?.quotas)
+        let (mut quotas, mut more) = (Vec::new(), true);
+        while more {
+            let request = v1::ListQuotasRequest { after: quotas.last().cloned() };
+            let page = self.call("list the quotas", request, send).await?;
+            more = page.more && !page.quotas.is_empty();
+            quotas.extend(page.quotas);
+        }
+        Ok(quotas)
     }
 
     async fn call<R: Clone, T, F: Future<Output = Result<Response<T>, Status>>>(

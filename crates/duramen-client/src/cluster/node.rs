@@ -8,6 +8,7 @@ use duramen_net::grpc::{Messages, call};
 use duramen_net::{Channel, limits};
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_client::AdminServiceClient;
+use duramen_proto::v1::backup_service_client::BackupServiceClient;
 use duramen_proto::v1::group_service_client::GroupServiceClient;
 use duramen_proto::v1::log_service_client::LogServiceClient;
 use duramen_proto::v1::queue_service_client::QueueServiceClient;
@@ -117,6 +118,11 @@ impl Node {
 
     pub(crate) fn security(&self) -> SecurityServiceClient<Named> {
         SecurityServiceClient::new(self.calls.clone())
+            .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn backup(&self) -> BackupServiceClient<Named> {
+        BackupServiceClient::new(self.messages.clone())
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }
 

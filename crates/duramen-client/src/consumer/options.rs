@@ -58,7 +58,8 @@ impl From<Range<Timestamp>> for TimeRange {
 /// Options of a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerOptions {
-    /// The partitions to read; `None` means all.
+    /// The partitions to read; `None` means all. With [`End::Never`], that includes partitions that
+    /// are added later, which are read from their first record.
     pub partitions: Option<Vec<PartitionId>>,
     /// Where to start. Default: the first retained record, as in a group.
     pub start: Start,

@@ -37,8 +37,8 @@ pub struct GroupOptions {
     /// Where to start in partitions without a committed offset. The position is looked up once and
     /// committed immediately. Default: the first retained record.
     ///
-    /// With [`Start::Last`], a topic that is created after this consumer has subscribed, or while
-    /// the whole group is stopped, is read from its first record.
+    /// With [`Start::Last`], a topic or partition that is created after this consumer has
+    /// subscribed, or while the whole group is stopped, is read from its first record.
     pub start: Start,
     /// What to do if the committed offset is no longer retained. Default: continue at the first
     /// retained record and report a [`GroupEvent::Jumped`](super::GroupEvent::Jumped).

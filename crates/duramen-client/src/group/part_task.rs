@@ -1,6 +1,6 @@
 //! The task that finds the position of an assigned partition and fetches it.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use duramen_proto::v1::ErrorCode;
 use duramen_types::{Offset, PartitionId, Term};
@@ -77,10 +77,14 @@ async fn locate_once(
     start: &StartPart,
 ) -> Result<Located, ClientError> {
     terms.cluster.refresh(topic).await?;
+    let partition: PartitionId = start.name.partition;
+    // The coordinator can learn of an added partition earlier than the node that has responded.
+    if partition.get() >= terms.cluster.partitions(topic) {
+        return Err(ClientError::UnknownPartition { topic: Arc::clone(&topic.name), partition });
+    }
     if let Some(offset) = start.committed {
         return Ok(Located { offset, leader_epoch: Term::ZERO });
     }
-    let partition: PartitionId = start.name.partition;
     let asked = [(partition, start.initial)].into();
     let found = terms.cluster.list_offsets(topic, &asked).await?;
     let found =

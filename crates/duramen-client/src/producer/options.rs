@@ -26,7 +26,7 @@ pub struct ProducerOptions {
     /// Maximum size of undelivered records. Beyond that, `send` waits. Default 32 MiB.
     pub in_flight_bytes: usize,
     /// Maximum time for delivering a record, including retries. All records in a request expire
-    /// with the oldest one. Default 120 s.
+    /// with the oldest one. The time restarts after each pause for a quota. Default 120 s.
     pub delivery_timeout: Duration,
     /// Whether each record is stored exactly once and in order. Without idempotence, there is only
     /// one request in flight per partition, and records that may have been stored are not sent

@@ -53,6 +53,8 @@ pub(super) struct Worker {
     redirects: u32,
     unknown_topic: u32,
     backoff: Backoff,
+    /// The end of the last pause for a quota. Delivery timeouts restart there.
+    throttled_until: Option<Instant>,
     last: Option<Arc<ClientError>>,
 }
 
@@ -76,6 +78,7 @@ impl Worker {
             redirects: 0,
             unknown_topic: 0,
             backoff: Backoff::default(),
+            throttled_until: None,
             last: None,
         }
     }
@@ -83,9 +86,7 @@ impl Worker {
     /// Runs until the producer aborts it.
     pub(super) async fn run(mut self) {
         let shared = Arc::clone(&self.shared);
-        let Some(cell) =
-            usize::try_from(self.partition.get()).ok().and_then(|place| shared.cells.get(place))
-        else {
+        let Some(cell) = shared.cells.get(self.partition.get()) else {
             return;
         };
         loop {
@@ -174,7 +175,8 @@ impl Worker {
     fn seal(&mut self, open: super::accumulator::Open) -> Option<Sealed> {
         let base_sequence = self.next_sequence;
         let stamp = self.identity.map(|(id, epoch)| ProducerStamp { id, epoch, base_sequence });
-        let expires = end_of(open.since, self.shared.options.delivery_timeout);
+        let since = self.throttled_until.map_or(open.since, |until| until.max(open.since));
+        let expires = end_of(since, self.shared.options.delivery_timeout);
         let sealed = Sealed::seal(open, stamp, expires);
         let batch = sealed.map_err(|error| self.shared.on_unsent(error)).ok()?;
         self.next_sequence = self.next_sequence.advance(batch.records);
@@ -326,6 +328,9 @@ impl Worker {
             return;
         }
         self.last = Some(Arc::new(first.clone().into_error()));
+        if first.is_throttled() {
+            self.restart_timeouts(Instant::now() + first.wait());
+        }
         if first.is_about_load() {
             self.pace.refused();
             return self.pause(&first).await;
@@ -339,6 +344,15 @@ impl Worker {
         self.failures += 1;
         self.pause(&first).await;
         self.refresh().await;
+    }
+
+    /// Keeps a quota from failing records. A possibly stored batch keeps its deadline, because the
+    /// partition recognizes its duplicate only for a limited time.
+    fn restart_timeouts(&mut self, at: Instant) {
+        self.throttled_until = Some(at);
+        for batch in self.retry.iter_mut().filter(|batch| !batch.maybe_stored) {
+            batch.expires = end_of(at, self.shared.options.delivery_timeout);
+        }
     }
 
     /// Waits before the next attempt, but not beyond the deadline of the oldest batch.
@@ -423,7 +437,8 @@ impl Worker {
         while let Some(batch) = self.retry.pop_front_if(|batch| batch.expires <= now) {
             batch.fail(error.clone());
         }
-        let Some(then) = now.checked_sub(after) else { return };
+        let then = now.checked_sub(after).filter(|then| self.throttled_until < Some(*then));
+        let Some(then) = then else { return };
         loop {
             let older = cell.lock().take_older(then);
             let Some(open) = older else { return };
@@ -471,7 +486,7 @@ mod tests {
         let fake = Fake::with_topic(3, 1).await;
         let options = ProducerOptions { linger: Duration::ZERO, ..ProducerOptions::default() };
         let producer = fake.client().await.producer("t", options).await.unwrap();
-        let cell = &producer.shared.cells[0];
+        let cell = producer.shared.cells.get(0).unwrap();
         // Keeps the producer from starting its own worker.
         cell.started.store(true, std::sync::atomic::Ordering::Release);
         let mut worker = Worker::new(Arc::clone(&producer.shared), PartitionId::new(0));

@@ -82,6 +82,10 @@ impl Disk for FaultyDisk {
         Ok(self.faults.free_bytes(self.disk.free_bytes(path)?))
     }
 
+    fn unsuitable_file_system(&self, path: &Path) -> Option<&'static str> {
+        self.disk.unsuitable_file_system(path)
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
         self.disk.lock(path)
     }

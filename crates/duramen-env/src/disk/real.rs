@@ -87,6 +87,20 @@ impl Disk for RealDisk {
         Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
     }
 
+    fn unsuitable_file_system(&self, path: &Path) -> Option<&'static str> {
+        // The numbers are listed in statfs(2).
+        match i128::from(rustix::fs::statfs(path).ok()?.f_type) {
+            0x0102_1994 => Some("tmpfs"),
+            0x8584_58f6 => Some("ramfs"),
+            0x6969 => Some("NFS"),
+            0x517b | 0xfe53_4d42 | 0xff53_4d42 => Some("SMB"),
+            0x00c3_6400 => Some("CephFS"),
+            0x0102_1997 => Some("9p"),
+            0x6573_5546 => Some("FUSE"),
+            _ => None,
+        }
+    }
+
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
         rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive)?;
@@ -260,5 +274,11 @@ mod tests {
         assert_eq!(RealDisk.lock(&path).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         drop(first);
         RealDisk.lock(&path).unwrap();
+    }
+
+    #[test]
+    fn memory_file_system_is_recognized() {
+        assert_eq!(RealDisk.unsuitable_file_system(Path::new("/dev/shm")), Some("tmpfs"));
+        assert_eq!(RealDisk.unsuitable_file_system(Path::new("/proc")), None);
     }
 }

@@ -7,9 +7,9 @@ use duramen_auth::QuotaKind::Requests;
 use duramen_broker::{Assignment, Broker, BrokerError, Caller, Done, GroupSession, MemberAction};
 use duramen_env::Env;
 use duramen_group::MemberEpoch;
-use duramen_net::Account;
 use duramen_net::grpc::Messages;
 use duramen_net::limits::MEMORY_PER_BYTE;
+use duramen_net::{Account, Side};
 use duramen_proto::v1;
 use duramen_proto::v1::member_request::Request;
 use duramen_proto::v1::member_response::Response;
@@ -39,7 +39,8 @@ pub(super) fn stream(
     account: Account,
 ) -> impl Stream<Item = Answer> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::MEMBER_ANSWERS_WAITING);
-    let task = env.tasks.request("group-member", serve(broker, caller, requests, account, out));
+    let serving = Side::of_call().scope(serve(broker, caller, requests, account, out));
+    let task = env.tasks.request("group-member", serving);
     owned(answers, task)
 }
 

@@ -141,7 +141,7 @@ pub(super) fn assignment(assignment: &Assignment) -> v1::MemberAssignment {
         partition: Some(partition_to_wire(names, granted.partition)),
         since: granted.since.get(),
         committed: granted.committed.as_ref().map(offset),
-        topic_created_at: granted.topic_created_at.map(Timestamp::as_millis),
+        topic_created_at: granted.created_at.map(Timestamp::as_millis),
     });
     let revoked = assignment.revoked.iter();
     v1::MemberAssignment {

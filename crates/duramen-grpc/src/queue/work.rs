@@ -151,6 +151,8 @@ pub(super) async fn request(
 ) -> Result<Charged<v1::RequestResponse>, BrokerError> {
     let (request, charge) = request.charge(account)?;
     let quota = Quota::new(broker, caller, ProduceBytes);
+    let replies = Quota::new(broker, caller, FetchBytes);
+    replies.check()?;
     quota.admit(quota.size(&request)).await?;
     let record = required(request.record)?;
     let timeout = Duration::from_millis(request.timeout_ms.into());
@@ -160,6 +162,7 @@ pub(super) async fn request(
     // The reply is a slice of a worker's call, which may be much larger.
     reply.copy_out();
     let message = v1::RequestResponse { reply: Some(record_to_wire(reply)) };
+    replies.count(replies.size(&message));
     Ok(Charged { message, charge: Some(Arc::new(charge)) })
 }
 

@@ -10,6 +10,7 @@ use duramen_auth::{
 use duramen_broker::BrokerError;
 use duramen_proto::v1;
 
+use crate::limits;
 use crate::translate::invalid;
 
 pub(super) fn users(access: &Access) -> v1::ListUsersResponse {
@@ -88,6 +89,26 @@ pub(super) fn acls<'a>(acls: impl Iterator<Item = &'a Acl>) -> v1::AclList {
     v1::AclList { acls: acls.map(acl).collect() }
 }
 
+pub(super) fn acl_page(
+    access: &Access,
+    request: v1::ListAclsRequest,
+) -> Result<v1::ListAclsResponse, BrokerError> {
+    /// The order in which the ACLs are stored.
+    fn rank(acl: &Acl) -> (&str, &str, &Acl) {
+        (&acl.user, &acl.name, acl)
+    }
+    let (user, after) = (request.user, request.after.map(acl_from_wire).transpose()?);
+    let rest = access.acls().iter().skip_while(|it| Some(rank(it)) <= after.as_ref().map(rank));
+    let (acls, more) =
+        page(rest.filter(|it| user.is_empty() || it.user == user || it.user == ANY).map(acl));
+    Ok(v1::ListAclsResponse { acls, more })
+}
+
+/// Returns the items of a response, and whether there are more.
+fn page<T>(mut items: impl Iterator<Item = T>) -> (Vec<T>, bool) {
+    (items.by_ref().take(limits::ACCESS_PAGE_ITEMS).collect(), items.next().is_some())
+}
+
 fn acl(acl: &Acl) -> v1::Acl {
     let kind = match acl.kind {
         ResourceKind::Cluster => v1::ResourceKind::Cluster,
@@ -153,7 +174,11 @@ pub(super) fn quota_change(wire: v1::Quota) -> Change {
     Change::SetQuotas(entity, rates.collect())
 }
 
-pub(super) fn quotas(quotas: &Quotas) -> v1::ListQuotasResponse {
+pub(super) fn quota_page(quotas: &Quotas, after: Option<&v1::Quota>) -> v1::ListQuotasResponse {
+    /// Orders names before the defaults.
+    fn rank(quota: &v1::Quota) -> [(bool, bool, &String); 2] {
+        [&quota.user, &quota.client_id].map(|name| (name.is_empty(), name == ANY, name))
+    }
     let name = |selector: &Selector| match selector {
         Selector::All => String::new(),
         Selector::Each => ANY.to_owned(),
@@ -170,11 +195,17 @@ pub(super) fn quotas(quotas: &Quotas) -> v1::ListQuotasResponse {
             requests: rate(QuotaKind::Requests),
         }
     });
-    v1::ListQuotasResponse { quotas: listed.collect() }
+    let mut rest: Vec<_> = listed.filter(|it| Some(rank(it)) > after.map(rank)).collect();
+    rest.sort_by(|one, other| rank(one).cmp(&rank(other)));
+    let (quotas, more) = page(rest.into_iter());
+    v1::ListQuotasResponse { quotas, more }
 }
 
 #[cfg(test)]
 mod tests {
+    use duramen_auth::limits::{KEYS_MAX, NAME_BYTES_MAX, QUOTAS_MAX, USERS_MAX};
+    use prost::Message as _;
+
     use super::*;
 
     fn wire(kind: i32, operation: i32) -> v1::Acl {
@@ -197,5 +228,34 @@ mod tests {
         let unnamed = |kind| acl_from_wire(v1::Acl { name: String::new(), ..wire(kind, 1) });
         assert_eq!(unnamed(1).unwrap().name, "kafka-cluster");
         assert!(unnamed(2).is_err());
+    }
+
+    #[test]
+    fn all_quotas_are_listed_in_pages_below_four_mebibytes() {
+        let name = |number: usize| format!("{number:0NAME_BYTES_MAX$}");
+        let entity = |it| QuotaEntity {
+            user: Selector::Named(name(it / 3)),
+            client_id: Selector::Named(name(it)),
+        };
+        let quotas = (0..QUOTAS_MAX).map(|it| ((QuotaKind::Requests, entity(it)), 1)).collect();
+        let mut listed = Vec::new();
+        for more in [true, true, false] {
+            let page = quota_page(&quotas, listed.last());
+            assert!(page.encoded_len() < 4 << 20 && page.more == more);
+            listed.extend(page.quotas);
+        }
+        assert!(listed.into_iter().map(|it| it.client_id).eq((0..QUOTAS_MAX).map(name)));
+    }
+
+    #[test]
+    fn all_users_and_keys_fit_into_four_mebibytes() {
+        let key = v1::ApiKey {
+            id: duramen_auth::KeyId(u64::MAX).to_string(),
+            signing: true,
+            created_at: -1,
+        };
+        let (name, keys) = ("u".repeat(NAME_BYTES_MAX), vec![key; KEYS_MAX.div_ceil(USERS_MAX)]);
+        let user = v1::User { name, admin: true, has_password: true, created_at: -1, keys };
+        assert!(v1::ListUsersResponse { users: vec![user; USERS_MAX] }.encoded_len() < 4 << 20);
     }
 }

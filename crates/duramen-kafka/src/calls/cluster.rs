@@ -43,7 +43,12 @@ pub(super) async fn describe_cluster(
         endpoint_type,
         cluster_id: cluster.cluster.to_string(),
         controller_id: cluster.controller.map_or(-1, node_id),
-        brokers: cluster.nodes.iter().filter_map(broker).map(described).collect(),
+        brokers: cluster
+            .nodes
+            .iter()
+            .filter_map(|node| broker(node, context.side))
+            .map(described)
+            .collect(),
         cluster_authorized_operations: operations(context, includes_operations, Resource::Cluster),
         ..Default::default()
     }

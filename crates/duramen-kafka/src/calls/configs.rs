@@ -7,6 +7,7 @@ use duramen_broker::{BrokerError, TopicDescription};
 use duramen_metadata::TopicEdit;
 
 use super::{distinct, node_id, share};
+use crate::address::address_of;
 use crate::context::Context;
 use crate::error::{Failure, admin_code, code, describe, error_fields};
 use crate::format::RequestHeader;
@@ -138,7 +139,9 @@ async fn find_settings(
             let retention_minutes = context.broker.group_retention().as_secs() / 60;
             Ok(settings::of_node(&NodeFacts {
                 id,
-                address: own.map(|node| node.kafka_address.clone()).unwrap_or_default(),
+                address: own
+                    .map(|node| address_of(node, context.side).to_owned())
+                    .unwrap_or_default(),
                 rack: own.map(|node| node.rack.clone()).unwrap_or_default(),
                 protocol: if context.is_secured() { "SASL_SSL" } else { "PLAINTEXT" },
                 nodes: cluster.nodes.len(),

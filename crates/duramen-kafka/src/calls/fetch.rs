@@ -43,8 +43,11 @@ pub(super) async fn fetch(
     };
     let (fetched, fault) = faults::fetch_many(context, targets, wanted).await;
     let batches = fetched.iter().flatten().flat_map(|part| &part.batches);
-    throttle::count_fetched(context, batches.map(bytes::Bytes::len).sum());
-    let node_endpoints = endpoints(fetched.iter().filter_map(|part| part.as_ref().err()));
+    if !throttle::admit_fetched(context, batches.map(bytes::Bytes::len).sum()) {
+        return (FetchResponse::default(), fault);
+    }
+    let node_endpoints =
+        endpoints(context.side, fetched.iter().filter_map(|part| part.as_ref().err()));
     let reads_committed = request.isolation_level == 1;
     let mut fetched = fetched.into_iter();
     let topics = request.topics.into_iter().map(|FetchTopic { topic, topic_id, partitions }| {

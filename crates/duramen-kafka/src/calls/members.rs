@@ -14,7 +14,7 @@ use duramen_group::{
 };
 
 use super::node_id;
-use crate::address::split_address;
+use crate::address::{address_of, split_address};
 use crate::consumer;
 use crate::context::Context;
 use crate::error::{classic_code, code, describe, group_code};
@@ -70,7 +70,7 @@ async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
         return refused(key, code::INVALID_GROUP_ID, "the group's name is invalid".into());
     };
     match context.broker.find_coordinator(&context.caller(), &group).await {
-        Ok(found) => match split_address(&found.node.kafka_address) {
+        Ok(found) => match split_address(address_of(&found.node, context.side)) {
             Some((host, port)) => Coordinator {
                 key,
                 node_id: node_id(found.node.id),

@@ -3,10 +3,11 @@
 use duramen_auth::Resource;
 use duramen_broker::{BrokerError, PartitionRoute, TopicRoutes};
 use duramen_metadata::{Node, TopicRequest as NewTopic, is_topic_name};
+use duramen_net::Side;
 use duramen_types::{NodeId, TopicId};
 
 use super::{distinct, epoch, node_id, operations};
-use crate::address::split_address;
+use crate::address::{address_of, split_address};
 use crate::context::Context;
 use crate::error::{admin_code, code, topic_code};
 use crate::format::RequestHeader;
@@ -42,7 +43,7 @@ pub(super) async fn metadata(
     let found = asked.into_iter().zip(routes).map(|it| topic(context, includes_topics, it));
     let includes_cluster = request.include_cluster_authorized_operations;
     MetadataResponse {
-        brokers: cluster.nodes.iter().filter_map(broker).collect(),
+        brokers: cluster.nodes.iter().filter_map(|node| broker(node, context.side)).collect(),
         cluster_id: Some(cluster.cluster.to_string()),
         controller_id: cluster.controller.map_or(-1, node_id),
         topics: found.collect(),
@@ -88,8 +89,8 @@ async fn find(
     found
 }
 
-pub(super) fn broker(node: &Node) -> Option<MetadataResponseBroker> {
-    let (host, port) = split_address(&node.kafka_address)?;
+pub(super) fn broker(node: &Node, side: Side) -> Option<MetadataResponseBroker> {
+    let (host, port) = split_address(address_of(node, side))?;
     let rack = (!node.rack.is_empty()).then(|| node.rack.clone());
     Some(MetadataResponseBroker { node_id: node_id(node.id), host, port, rack })
 }

@@ -13,13 +13,14 @@ use duramen_broker::{
     BrokerError, Call, ProducePayload, ProduceRequest as Request, Produced, Queued,
 };
 use duramen_metadata::Node;
+use duramen_net::Side;
 use duramen_types::{MetadataIndex, PartitionId, Term, TopicId};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
 use super::{Answer, epoch, node_id};
-use crate::address::split_address;
+use crate::address::{address_of, split_address};
 use crate::api::Api;
 use crate::context::Context;
 use crate::error::{Rejected, code, describe, topic_code};
@@ -77,8 +78,9 @@ pub(crate) async fn start(
         started.push((TopicProduceResponse { name, topic_id, ..Default::default() }, queued));
     }
     let throttle_time_ms = throttle::delay_ms(context, Api::Produce);
+    let side = context.side;
     Ok(async move {
-        let answer = ProduceResponse { throttle_time_ms, ..finish(started).await };
+        let answer = ProduceResponse { throttle_time_ms, ..finish(started, side).await };
         fault.happen().await?;
         if acks != 0 {
             return Ok(Some(response(&header, Api::Produce, &answer)));
@@ -126,7 +128,7 @@ async fn queue(
 }
 
 /// Waits until all batches are stored or have failed.
-async fn finish(started: Started) -> ProduceResponse {
+async fn finish(started: Started, side: Side) -> ProduceResponse {
     let mut answer = ProduceResponse::default();
     let mut leaders = BTreeMap::new();
     for (mut topic, queued) in started {
@@ -139,7 +141,7 @@ async fn finish(started: Started) -> ProduceResponse {
         });
         for (index, stored) in join_all(stored).await {
             if let Err(Failure::Broker(error)) = &stored {
-                leaders.extend(leader_of(error).map(|(node, _)| (node.id, endpoint(node))));
+                leaders.extend(leader_of(error).map(|(node, _)| (node.id, endpoint(node, side))));
             }
             topic.partition_responses.push(partition(index, topic.topic_id, stored));
         }
@@ -198,14 +200,17 @@ pub(super) fn current_leader(error: &BrokerError) -> LeaderIdAndEpoch {
 }
 
 /// Returns the addresses of the leaders in errors.
-pub(super) fn endpoints<'a>(errors: impl Iterator<Item = &'a BrokerError>) -> Vec<NodeEndpoint> {
-    let leaders = errors.filter_map(leader_of).map(|(node, _)| (node.id, endpoint(node)));
+pub(super) fn endpoints<'a>(
+    side: Side,
+    errors: impl Iterator<Item = &'a BrokerError>,
+) -> Vec<NodeEndpoint> {
+    let leaders = errors.filter_map(leader_of).map(|(node, _)| (node.id, endpoint(node, side)));
     let leaders: BTreeMap<_, _> = leaders.collect();
     leaders.into_values().flatten().collect()
 }
 
-fn endpoint(node: &Node) -> Option<NodeEndpoint> {
-    let (host, port) = split_address(&node.kafka_address)?;
+fn endpoint(node: &Node, side: Side) -> Option<NodeEndpoint> {
+    let (host, port) = split_address(address_of(node, side))?;
     let rack = (!node.rack.is_empty()).then(|| node.rack.clone());
     Some(NodeEndpoint { node_id: node_id(node.id), host, port, rack })
 }

@@ -111,16 +111,21 @@ async fn alter_entity(
             (!remove).then(|| decode_rate(*value)).transpose()?,
         );
     }
-    let change = Change::SetQuotas(decode_entity(&entry.entity)?, rates);
+    let is_removal = rates.values().all(Option::is_none);
+    let change = Change::SetQuotas(decode_entity(&entry.entity, is_removal)?, rates);
     if validate_only {
         return access.check(&change).map_err(|error| access_failure(error.into()));
     }
     context.broker.change_access(&context.caller, change).await.map_err(access_failure)
 }
 
-fn decode_entity(parts: &[EntityPart]) -> Result<QuotaEntity, Failure> {
+fn decode_entity(parts: &[EntityPart], is_removal: bool) -> Result<QuotaEntity, Failure> {
     let mut entity = QuotaEntity { user: Selector::All, client_id: Selector::All };
     for part in parts {
+        // The native API would list this quota as the default, although it limits no other name.
+        if !is_removal && part.entity_name.as_deref() == Some(duramen_auth::ANY) {
+            return Err(invalid("* is not a name: use the default entity"));
+        }
         let selector = part.entity_name.clone().map_or(Selector::Each, Selector::Named);
         match part.entity_type.as_str() {
             USER if entity.user == Selector::All => entity.user = selector,
@@ -195,5 +200,12 @@ mod tests {
         };
         assert_eq!([found(EXACT, true), found(DEFAULT, false)], [[0], [1]]);
         assert_eq!([found(EXACT, false), found(ANY, true)], [[0, 2], [0, 1]]);
+    }
+
+    #[test]
+    fn quota_for_the_name_star_can_only_be_removed() {
+        let parts = [EntityPart { entity_type: USER.into(), entity_name: Some("*".into()) }];
+        assert!(decode_entity(&parts, false).is_err());
+        assert!(decode_entity(&parts, true).is_ok());
     }
 }

@@ -67,6 +67,10 @@ impl Command {
             Self::FinalizeLevel { level } => {
                 Wire::FinalizeLevel(proto::FinalizeLevel { level: level.get() })
             }
+            Self::PreferLeaders(leaders) => Wire::PreferLeaders(encode_leaders(leaders)),
+            Self::KeepNode(node) => Wire::KeepNode(node.get()),
+            Self::ReplaceAutomatically(it) => Wire::ReplaceAutomatically(encode_replace(it)),
+            Self::PauseBalance(paused) => Wire::PauseBalance(*paused),
             Self::CreateQueue(new) => Wire::CreateQueue(encode_change(new)),
             Self::AlterQueue(change) => Wire::AlterQueue(encode_change(change)),
             Self::DeleteQueue { name, id } => {
@@ -155,6 +159,10 @@ impl Command {
             Wire::FinalizeLevel(finalize) => {
                 Ok(Self::FinalizeLevel { level: FeatureLevel::new(finalize.level) })
             }
+            Wire::PreferLeaders(prefer) => decode_leaders(&prefer).map(Self::PreferLeaders),
+            Wire::KeepNode(node) => Ok(Self::KeepNode(NodeId::new(node))),
+            Wire::ReplaceAutomatically(it) => decode_replace(&it).map(Self::ReplaceAutomatically),
+            Wire::PauseBalance(paused) => Ok(Self::PauseBalance(paused)),
             Wire::CreateQueue(new) => decode_change(new).map(Self::CreateQueue),
             Wire::AlterQueue(change) => decode_change(change).map(Self::AlterQueue),
             Wire::DeleteQueue(delete) => {
@@ -192,6 +200,26 @@ pub(super) fn decode_new_topic(topic: proto::CreateTopic) -> Result<NewTopic, De
         settings: decode_settings(topic.settings),
         created_at: Timestamp::from_millis(topic.created_at),
     })
+}
+
+fn encode_leaders(leaders: &[(TopicPartition, NodeId)]) -> proto::PreferLeaders {
+    let leaders = leaders.iter().map(|(id, node)| proto::PreferredLeader {
+        topic_id: encode_id(id.topic.as_bytes()),
+        partition: id.partition.get(),
+        node_id: node.get(),
+    });
+    proto::PreferLeaders { leaders: leaders.collect() }
+}
+
+fn decode_leaders(
+    prefer: &proto::PreferLeaders,
+) -> Result<Vec<(TopicPartition, NodeId)>, DecodeError> {
+    let leaders = prefer.leaders.iter().map(|leader| {
+        let topic = decode_topic_id(&leader.topic_id)?;
+        let partition = PartitionId::new(leader.partition);
+        Ok((TopicPartition { topic, partition }, NodeId::new(leader.node_id)))
+    });
+    leaders.collect()
 }
 
 fn encode_mark(mark: &FormedMark) -> proto::FormedMark {

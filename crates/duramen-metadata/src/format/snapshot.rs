@@ -36,6 +36,7 @@ impl State {
             deleted_topics: self.deleted.iter().map(|id| encode_id(id.as_bytes())).collect(),
             next_producer_id: self.next_producer,
             removed_replicas: self.removed.iter().map(ReplicaId::get).collect(),
+            balance_paused: self.balance_paused,
             level: self.level.get(),
             queues: self.queues.iter().map(|queue| encode_queue(queue)).collect(),
             access: access.unwrap_or_default().into(),
@@ -53,6 +54,7 @@ impl State {
         check_version(message.version)?;
         let mut state = Self {
             applied: MetadataIndex::new(message.applied),
+            balance_paused: message.balance_paused,
             next_producer: message.next_producer_id,
             level: FeatureLevel::new(message.level),
             ..Self::default()

@@ -36,6 +36,7 @@ fn commands() -> Vec<Command> {
             client_address: "a:1".into(),
             peer_address: "a:2".into(),
             http_address: "a:3".into(),
+            external: Default::default(),
             kafka_address: String::new(),
             rack: "r".into(),
             version: "1".into(),

@@ -1,16 +1,31 @@
-//! Executes the commands that add partitions and delete records.
+//! Executes the commands that add partitions, delete records and prefer leaders.
 
 use std::sync::Arc;
 
-use duramen_types::{Offset, ReplicaId, TopicPartition};
+use duramen_types::{NodeId, Offset, ReplicaId, TopicPartition};
 
 use super::State;
 use crate::command::NewPartitions;
-use crate::limits::PARTITIONS_MAX;
+use crate::limits::{PARTITIONS_MAX, PREFERRED_LEADERS_MAX};
 use crate::outcome::{Outcome, Refusal};
 use crate::topic::Partition;
 
 impl State {
+    pub(super) fn prefer_leaders(&mut self, leaders: &[(TopicPartition, NodeId)]) -> Outcome {
+        let asked = leaders.iter().take(PREFERRED_LEADERS_MAX);
+        let done = asked.filter_map(|(id, node)| self.prefer_leader(*id, *node)).count();
+        Outcome::MarksSet { unknown: u32::try_from(leaders.len() - done).unwrap_or(u32::MAX) }
+    }
+
+    fn prefer_leader(&mut self, id: TopicPartition, node: NodeId) -> Option<()> {
+        // The first entry of a Raft group names the first replica's node. Several replicas may
+        // write that entry, so the order must not change until the group is formed.
+        let partition = self.partition(id).filter(|partition| partition.formed)?;
+        let place = partition.replicas.iter().position(|replica| replica.node == node)?;
+        self.placed_mut(id.topic, id.partition)?.replicas[..=place].rotate_right(1);
+        Some(())
+    }
+
     pub(super) fn delete_records(
         &mut self,
         id: TopicPartition,

@@ -77,6 +77,12 @@ impl State {
         self.leaving.contains(&node)
     }
 
+    /// Whether an operator has paused the automatic moves of leaders and replicas.
+    #[must_use]
+    pub fn is_balance_paused(&self) -> bool {
+        self.balance_paused
+    }
+
     /// Returns the number of nodes that are not being removed.
     #[must_use]
     pub fn staying_nodes(&self) -> usize {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_types::{PartitionId, ReplicaId, TopicId};
+use duramen_types::{FeatureLevel, NodeId, PartitionId, ReplicaId, TopicId};
 
 use super::State;
 use crate::command::{AdvanceReplacement, RemoveNode, ReplaceReplicas, ReplacementStep};
@@ -17,10 +17,14 @@ fn name((old, new): (ReplicaId, ReplicaId)) -> ReplicaId {
 }
 
 impl State {
-    pub(super) fn replace(&mut self, command: &ReplaceReplicas) -> Result<Outcome, Refusal> {
+    pub(super) fn replace(
+        &mut self,
+        command: &ReplaceReplicas,
+        automatic: bool,
+    ) -> Result<Outcome, Refusal> {
         let ReplaceReplicas { topic, partition: id, old, new, instead_of } = command;
         let new = new.iter().map(|new| Replica { formed: false, ..*new }).collect();
-        let asked = Replacement { old: old.clone(), new, promoting: false };
+        let asked = Replacement { old: old.clone(), new, promoting: false, automatic };
         let done = Ok(Outcome::ReplacementSet { replica: name(asked.key()) });
         let first = Refusal::UnknownReplica { replica: asked.key().0 };
         let partition = self.placed(*topic, *id).ok_or(first)?;
@@ -59,7 +63,8 @@ impl State {
             return Err(Refusal::BadReplacement);
         }
         let partition = self.placed_mut(*topic, *id).ok_or(first)?;
-        partition.replacement = Some(asked);
+        let automatic = partition.replacement.as_ref().map_or(automatic, |now| now.automatic);
+        partition.replacement = Some(Replacement { automatic, ..asked });
         if let Some(superseded) = superseded {
             self.removed.push(superseded, REMOVED_REPLICAS_MAX);
         }
@@ -111,8 +116,8 @@ impl State {
                 Vec::new()
             }
             ReplacementStep::Finish => {
+                partition.replicas = partition.next_replicas();
                 partition.replacement = None;
-                exchange(&mut partition.replicas, &current);
                 current.old
             }
             ReplacementStep::Cancel => {
@@ -126,6 +131,12 @@ impl State {
         done
     }
 
+    pub(super) fn keep_node(&mut self, node: NodeId) -> Result<Outcome, Refusal> {
+        self.node(node).ok_or(Refusal::UnknownNode { node })?;
+        self.leaving.remove(&node);
+        Ok(Outcome::NodeRegistered { previous: None })
+    }
+
     pub(super) fn remove_node(&mut self, command: &RemoveNode) -> Result<Outcome, Refusal> {
         let RemoveNode { node, incarnation, is_last } = *command;
         let done = Ok(Outcome::NodeRemoved { node });
@@ -136,6 +147,13 @@ impl State {
         if !is_last {
             if self.nodes.keys().all(|id| *id == node || self.leaving.contains(id)) {
                 return Err(Refusal::LastNode);
+            }
+            // The plan does not know of concurrent removals. Earlier versions lack this check.
+            let is_checked = self.level >= FeatureLevel::FOUR && !self.is_leaving(node);
+            let staying = self.staying_nodes();
+            let mut topics = self.topics.values().filter(|topic| !topic.is_internal());
+            if is_checked && topics.any(|topic| topic.replication_factor as usize >= staying) {
+                return Err(Refusal::NodeInUse { node });
             }
             self.leaving.insert(node);
             return done;
@@ -154,19 +172,12 @@ impl State {
         self.topics.get(&topic)?.partition(partition)
     }
 
-    fn placed_mut(&mut self, topic: TopicId, partition: PartitionId) -> Option<&mut Partition> {
+    pub(super) fn placed_mut(
+        &mut self,
+        topic: TopicId,
+        partition: PartitionId,
+    ) -> Option<&mut Partition> {
         let at = usize::try_from(partition.get()).ok()?;
         Arc::make_mut(self.topics.get_mut(&topic)?).partitions.get_mut(at)
     }
-}
-
-/// Puts new replicas at the places of old ones, because the first replica is the preferred leader.
-fn exchange(replicas: &mut Vec<Replica>, replacement: &Replacement) {
-    let mut new = replacement.new.iter().copied();
-    for held in replicas.iter_mut().filter(|held| replacement.old.contains(&held.id)) {
-        let Some(next) = new.next() else { break };
-        *held = next;
-    }
-    replicas.retain(|held| !replacement.old.contains(&held.id));
-    replicas.extend(new);
 }

@@ -1,6 +1,7 @@
 //! Tests of the metadata state machine with fixed and random sequences of commands.
 
 mod access;
+mod level_four;
 mod queues;
 
 use duramen_types::{Timestamp, TopicPartition};
@@ -19,6 +20,7 @@ fn node(id: u64, incarnation: u64) -> Node {
         client_address: format!("n{id}:9093"),
         peer_address: format!("n{id}:9094"),
         http_address: String::new(),
+        external: Default::default(),
         kafka_address: String::new(),
         rack: String::new(),
         version: "0.1.0".into(),

@@ -107,7 +107,7 @@ impl Authority {
     /// Returns a revocation list with the entries of `list` and with `certificates`.
     ///
     /// # Errors
-    /// If the list or a certificate is invalid or belongs to another CA.
+    /// If the list or a certificate is invalid or belongs to another CA, or is the CA itself.
     pub fn revoke(
         &self,
         list: Option<&str>,
@@ -121,6 +121,11 @@ impl Authority {
             let certificate = parse(&der)?;
             let verified = certificate.verify_signature(Some(own.public_key()));
             verified.map_err(|_| foreign("the certificate"))?;
+            if der == self.certificate {
+                return Err(TlsError::Invalid(format!(
+                    "a CA cannot revoke itself: remove it from {CA_FILE}"
+                )));
+            }
             revoked.insert(certificate.raw_serial().to_vec(), now);
         }
         let lists: Vec<CertificateRevocationListDer<'_>> =

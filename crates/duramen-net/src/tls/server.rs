@@ -59,6 +59,10 @@ pub(super) struct TlsServer {
 }
 
 impl Handshake for TlsServer {
+    fn certificate_expires_at_ms(&self) -> i64 {
+        self.store.trust().expires_at_ms
+    }
+
     fn run(
         &self,
         mut socket: Connection,

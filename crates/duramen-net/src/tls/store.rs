@@ -43,7 +43,7 @@ impl fmt::Debug for Store {
 
 impl Store {
     pub(super) fn open(env: &Env, dir: &Path, node: u64) -> Result<Self, TlsError> {
-        let last_read = Arc::new(Files::read(&*env.disk, dir)?);
+        let last_read = Arc::new(Files::read(&*env.disk, dir, node)?);
         let trust = Arc::new(Trust::new(Arc::clone(&last_read), node)?);
         let state = Mutex::new(State { trust, last_read, open: Vec::new() });
         Ok(Self { env: env.clone(), dir: dir.to_owned(), node, state })
@@ -76,7 +76,7 @@ impl Store {
     /// Reads the files. Changed files are used when two calls in a row have read the same contents,
     /// because half of a list of CAs is also valid.
     pub(super) fn reload(&self) -> Result<(), TlsError> {
-        let files = Arc::new(Files::read(&*self.env.disk, &self.dir)?);
+        let files = Arc::new(Files::read(&*self.env.disk, &self.dir, self.node)?);
         let previous = std::mem::replace(&mut self.state().last_read, Arc::clone(&files));
         if files == previous && files != self.trust().files {
             let trust = Arc::new(Trust::new(files, self.node)?);

@@ -373,3 +373,30 @@ async fn peer_listener_closes_its_oldest_unfinished_handshake() {
     assert!(matches!(silent[0].1.as_mut().now_or_never(), Some(Err(_))));
     assert!(silent[1].1.as_mut().now_or_never().is_none());
 }
+
+#[tokio::test]
+async fn nodes_that_share_a_directory_use_the_files_with_their_id() {
+    let (ca, first) = cluster();
+    let dir = first.dir.path();
+    let open = |id| NodeTls::open(&Env::real(), dir, id, Plaintext::Rejected);
+    let second = ca.issue(&node_subject(2));
+    std::fs::write(dir.join("node-2.pem"), &second.certificate).unwrap();
+    std::fs::write(dir.join("node-2.key"), &second.key).unwrap();
+    assert_eq!([1, 2, 3].map(|id| open(id).is_ok()), [true, true, false]);
+}
+
+#[test]
+fn appended_revocation_list_is_used() {
+    let ca = Ca::new();
+    let (node, first, second) = (ca.node(1, Plaintext::Rejected), ca.user(), ca.user());
+    node.replace("crl.pem", &[ca.crl(&[&first]), ca.crl(&[&first, &second])].concat()).unwrap();
+    let chain = pem::sections("chain", second.certificate.as_bytes()).unwrap();
+    let verified = super::trust::verify(&*node.tls.store.trust().client_verifier, &chain);
+    assert_eq!(verified, Err(rustls::CertificateError::Revoked.into()));
+}
+
+#[test]
+fn ca_cannot_revoke_itself() {
+    let ca = Ca::new();
+    assert!(ca.authority.revoke(None, &ca.own.certificate, day(0)).is_err());
+}

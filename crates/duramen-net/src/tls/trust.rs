@@ -1,5 +1,6 @@
 //! One version of a node's certificate files, and the decisions that follow from it.
 
+use std::cmp::Reverse;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use duramen_env::{Disk, OpenMode};
 use duramen_types::NameKind;
 use rustls::client::{Resumption, WebPkiServerVerifier};
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
@@ -42,7 +43,7 @@ pub(super) struct Files {
 }
 
 impl Files {
-    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, TlsError> {
+    pub(super) fn read(disk: &dyn Disk, dir: &Path, node: u64) -> Result<Self, TlsError> {
         let read = |name: &str| {
             let file = disk.open(&dir.join(name), OpenMode::Read)?;
             match usize::try_from(file.len()?) {
@@ -55,10 +56,15 @@ impl Files {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             other => other.map(Some).map_err(TlsError::invalid(name)),
         };
+        // The pods of a StatefulSet share one directory, whose files are named after their ids.
+        let own = |name: &'static str| match read(&name.replace('.', &format!("-{node}."))) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => required(name),
+            other => other.map_err(TlsError::invalid(name)),
+        };
         Ok(Self {
             ca: required(CA_FILE)?,
-            chain: required(NODE_FILE)?,
-            key: required(KEY_FILE)?,
+            chain: own(NODE_FILE)?,
+            key: own(KEY_FILE)?,
             client_ca: optional(CLIENT_CA_FILE)?,
             crl: optional(CRL_FILE)?,
         })
@@ -88,7 +94,7 @@ impl Trust {
         if let Some(client_ca) = &files.client_ca {
             roots.extend(pem::roots(CLIENT_CA_FILE, client_ca)?.roots);
         }
-        let crls = files.crl.as_ref().map_or(Ok(Vec::new()), |crl| pem::sections(CRL_FILE, crl))?;
+        let crls = files.crl.as_deref().map_or(Ok(Vec::new()), revocation_lists)?;
         let verifier = |roots| {
             WebPkiClientVerifier::builder_with_provider(roots, pem::provider())
                 .with_crls(crls.clone())
@@ -140,6 +146,18 @@ pub(super) fn verify(
 ) -> Result<(), rustls::Error> {
     let (own, issuers) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
     verifier.verify_client_cert(own, issuers, UnixTime::now()).map(|_| ())
+}
+
+/// Returns the newest lists first, because a verifier uses only the first list of each CA.
+fn revocation_lists(file: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    let mut lists: Vec<CertificateRevocationListDer<'_>> = pem::sections(CRL_FILE, file)?;
+    lists.sort_by_cached_key(|der| {
+        let parsed = x509_parser::parse_x509_crl(der).ok();
+        Reverse(
+            parsed.map(|(_, list)| (list.crl_number().cloned(), list.last_update().timestamp())),
+        )
+    });
+    Ok(lists)
 }
 
 fn check_own(

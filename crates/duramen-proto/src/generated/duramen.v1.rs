@@ -31,6 +31,9 @@ pub struct Error {
     pub high_watermark: ::core::option::Option<u64>,
     #[prost(bytes = "bytes", tag = "8")]
     pub current_topic_id: ::prost::bytes::Bytes,
+    /// Set with OVERLOADED if the cause is a quota of the caller.
+    #[prost(bool, tag = "9")]
+    pub throttled: bool,
 }
 /// A node, with the addresses that clients use.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -440,6 +443,61 @@ pub struct MoveReplicaRequest {
     #[prost(uint64, tag = "6")]
     pub metadata_index: u64,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveLeaderRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// A node with a replica of the partition.
+    #[prost(uint64, tag = "3")]
+    pub to: u64,
+    #[prost(uint64, tag = "4")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MoveLeaderResponse {
+    #[prost(uint64, tag = "1")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddPartitionsRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The number of partitions afterwards. It must be higher than the current one.
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    #[prost(uint64, tag = "3")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddPartitionsResponse {
+    #[prost(uint64, tag = "1")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRecordsRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// 16 bytes; empty means the topic that currently has this name.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    /// The first record to keep; at most the high watermark.
+    #[prost(uint64, tag = "4")]
+    pub before: u64,
+    #[prost(uint64, tag = "5")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteRecordsResponse {
+    /// The first remaining offset. It is higher than `before` if more was deleted earlier.
+    #[prost(uint64, tag = "1")]
+    pub log_start_offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub metadata_index: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeClusterRequest {
     #[prost(uint64, tag = "1")]
@@ -522,6 +580,159 @@ pub struct ClusterNode {
     /// if it is not known, or if no majority agrees.
     #[prost(sint64, optional, tag = "10")]
     pub clock_ahead_ms: ::core::option::Option<i64>,
+    /// Whether the node rejects records because its disk is nearly full.
+    #[prost(bool, tag = "11")]
+    pub disk_full: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepNodeRequest {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepNodeResponse {
+    #[prost(uint64, tag = "1")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseBalanceRequest {
+    /// False resumes.
+    #[prost(bool, tag = "1")]
+    pub paused: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PauseBalanceResponse {
+    #[prost(uint64, tag = "1")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeBalanceRequest {
+    #[prost(uint64, tag = "1")]
+    pub metadata_index: u64,
+    /// Return the balancer's next moves instead of the moves under way.
+    #[prost(bool, tag = "2")]
+    pub plan: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeBalanceResponse {
+    #[prost(bool, tag = "1")]
+    pub paused: bool,
+    /// The nodes that have answered.
+    #[prost(message, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeLoad>,
+    #[prost(message, repeated, tag = "3")]
+    pub moves: ::prost::alloc::vec::Vec<PartitionMove>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeLoad {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub leaders: u64,
+    /// The size of its replicas.
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    /// What is written to its replicas, over the last minutes.
+    #[prost(uint64, tag = "4")]
+    pub bytes_per_second: u64,
+    #[prost(uint64, tag = "5")]
+    pub free_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionMove {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// "leader" for a preferred leader. For a replica, the reason: "balance", "drain", "resize",
+    /// "repair" or "manual".
+    #[prost(string, tag = "3")]
+    pub kind: ::prost::alloc::string::String,
+    /// 0 if a replica is added.
+    #[prost(uint64, tag = "4")]
+    pub from: u64,
+    /// 0 if a replica is removed, or if its new node is not chosen yet.
+    #[prost(uint64, tag = "5")]
+    pub to: u64,
+    /// The bytes that are left to copy.
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeNodeRequest {
+    /// Also examine the file system and call the other nodes, for at most a second.
+    #[prost(bool, tag = "1")]
+    pub probe: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeNodeResponse {
+    /// A monotonic time, for computing rates from two responses.
+    #[prost(uint64, tag = "1")]
+    pub uptime_ms: u64,
+    /// Whether the node leads the metadata group with a majority, or hears its leader.
+    #[prost(bool, tag = "2")]
+    pub has_metadata_leader: bool,
+    #[prost(bool, tag = "3")]
+    pub balance_paused: bool,
+    #[prost(uint64, optional, tag = "4")]
+    pub disk_free_bytes: ::core::option::Option<u64>,
+    /// With less free space, the node rejects records.
+    #[prost(uint64, tag = "5")]
+    pub disk_reserve_bytes: u64,
+    /// 0 without lasting growth, and during the first hour.
+    #[prost(uint64, tag = "6")]
+    pub disk_growth_bytes_per_day: u64,
+    /// The kind of the file system, if it is in memory or on the network. Needs `probe`.
+    #[prost(string, optional, tag = "7")]
+    pub unsuitable_file_system: ::core::option::Option<::prost::alloc::string::String>,
+    /// Of the last 1,000 syncs; absent before the first 100.
+    #[prost(uint64, optional, tag = "8")]
+    pub sync_p99_us: ::core::option::Option<u64>,
+    /// The number of replicas that the limit of open files allows.
+    #[prost(uint64, tag = "9")]
+    pub replicas_max: u64,
+    /// Absent without TLS.
+    #[prost(sint64, optional, tag = "10")]
+    pub certificate_expires_in_ms: ::core::option::Option<i64>,
+    /// Connected nodes that do not answer at their address for clients. Needs `probe`.
+    #[prost(uint64, repeated, tag = "11")]
+    pub unreachable_nodes: ::prost::alloc::vec::Vec<u64>,
+    /// Includes internal topics, and partitions without a replica on this node.
+    #[prost(message, repeated, tag = "12")]
+    pub topics: ::prost::alloc::vec::Vec<TopicReport>,
+    /// Whether topics were left out because the caller may not describe them.
+    #[prost(bool, tag = "13")]
+    pub has_hidden_topics: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicReport {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionReport>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionReport {
+    #[prost(uint32, tag = "1")]
+    pub id: u32,
+    #[prost(uint64, repeated, tag = "2")]
+    pub replicas: ::prost::alloc::vec::Vec<u64>,
+    /// Empty unless the responding node leads the partition.
+    #[prost(uint64, repeated, tag = "3")]
+    pub in_sync: ::prost::alloc::vec::Vec<u64>,
+    /// Why the node's replica is out of service; otherwise empty.
+    #[prost(string, tag = "4")]
+    pub problem: ::prost::alloc::string::String,
+    /// The size of the node's replica.
+    #[prost(uint64, tag = "5")]
+    pub bytes: u64,
+    /// The traffic of clients since the replica was opened.
+    #[prost(uint64, tag = "6")]
+    pub produced_records: u64,
+    #[prost(uint64, tag = "7")]
+    pub produced_bytes: u64,
+    #[prost(uint64, tag = "8")]
+    pub read_bytes: u64,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -772,6 +983,81 @@ pub mod admin_service_client {
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "MoveReplica"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes a replica the preferred leader of its partition, and transfers the leadership to it.
+        pub async fn move_leader(
+            &mut self,
+            request: impl tonic::IntoRequest<super::MoveLeaderRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::MoveLeaderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/MoveLeader",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "MoveLeader"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds partitions to a topic. Producers then send most keys to other partitions than before.
+        pub async fn add_partitions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AddPartitionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AddPartitionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/AddPartitions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "AddPartitions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes the oldest records of a partition. Only the partition's leader accepts this call.
+        pub async fn delete_records(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/DeleteRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "DeleteRecords"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn describe_cluster(
             &mut self,
             request: impl tonic::IntoRequest<super::DescribeClusterRequest>,
@@ -794,6 +1080,31 @@ pub mod admin_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "DescribeCluster"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Reports the state of the responding node. Needs no leader and wakes no idle partition.
+        pub async fn describe_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/DescribeNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "DescribeNode"));
             self.inner.unary(req, path, codec).await
         }
         /// Raises the cluster's feature level to the newest one that all nodes support. After that, no
@@ -846,6 +1157,412 @@ pub mod admin_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "RemoveNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Cancels the removal of a node.
+        pub async fn keep_node(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeepNodeRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KeepNodeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/KeepNode",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "KeepNode"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the loads of all nodes, and the moves that are under way or planned.
+        pub async fn describe_balance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeBalanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeBalanceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/DescribeBalance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "DescribeBalance"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Pauses or resumes the balancer. Moves under way continue.
+        pub async fn pause_balance(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PauseBalanceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PauseBalanceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/PauseBalance",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "PauseBalance"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CatalogTopic {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// 16 bytes. Ignored in requests.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partitions: u32,
+    #[prost(uint32, tag = "4")]
+    pub replication_factor: u32,
+    /// The explicit settings.
+    #[prost(map = "string, string", tag = "5")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The id of the backup from which the topic was created, as 32 hexadecimal digits; otherwise empty.
+    #[prost(string, tag = "6")]
+    pub backup: ::prost::alloc::string::String,
+    /// Whether the restore is unfinished. Ignored in requests.
+    #[prost(bool, tag = "7")]
+    pub restoring: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCatalogRequest {
+    /// Returns only topics with names after this one.
+    #[prost(string, tag = "1")]
+    pub after: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListCatalogResponse {
+    /// Sorted by name. Empty after the last topic.
+    #[prost(message, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<CatalogTopic>,
+    #[prost(uint64, tag = "2")]
+    pub metadata_index: u64,
+    /// All producer ids of the cluster are lower.
+    #[prost(uint64, tag = "3")]
+    pub producer_id_end: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupPartition {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// 16 bytes; empty means the topic that currently has this name.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(uint64, tag = "4")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportLedgerRequest {
+    #[prost(message, optional, tag = "1")]
+    pub partition: ::core::option::Option<BackupPartition>,
+    /// Empty for the unsent outputs.
+    #[prost(string, tag = "2")]
+    pub queue: ::prost::alloc::string::String,
+    /// Empty for the first page; otherwise the cursor of the previous response.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub cursor: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportLedgerResponse {
+    /// See docs/format/backup.md. May be empty.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub page: ::prost::bytes::Bytes,
+    /// Empty after the last page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub cursor: ::prost::bytes::Bytes,
+    /// The page contains the records of its messages before this offset.
+    #[prost(uint64, tag = "3")]
+    pub log_start_offset: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreTopicRequest {
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<CatalogTopic>,
+    /// The cluster reserves no lower producer ids from now on.
+    #[prost(uint64, tag = "2")]
+    pub producer_id_end: u64,
+    /// Opens the topic for clients instead of creating it.
+    #[prost(bool, tag = "3")]
+    pub finish: bool,
+    #[prost(uint64, tag = "4")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RestoreTopicResponse {
+    #[prost(message, optional, tag = "1")]
+    pub topic: ::core::option::Option<CatalogTopic>,
+    #[prost(uint64, tag = "2")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestorePartitionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub partition: ::core::option::Option<BackupPartition>,
+    /// The steps, in their order.
+    #[prost(oneof = "restore_partition_request::Step", tags = "2, 3, 4, 5")]
+    pub step: ::core::option::Option<restore_partition_request::Step>,
+}
+/// Nested message and enum types in `RestorePartitionRequest`.
+pub mod restore_partition_request {
+    /// The steps, in their order.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Step {
+        /// Moves the start and the end of an empty log towards this offset. Repeat the call until
+        /// `end_offset` has reached it.
+        #[prost(uint64, tag = "2")]
+        SkipTo(u64),
+        /// Consecutive batches. They are appended only if their first offset is the end of the log.
+        #[prost(bytes, tag = "3")]
+        Batches(::prost::bytes::Bytes),
+        #[prost(message, tag = "4")]
+        Page(super::LedgerPage),
+        #[prost(message, tag = "5")]
+        Complete(super::CompletePartition),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LedgerPage {
+    /// Empty for unsent outputs.
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub page: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CompletePartition {
+    /// The call fails if the log ends elsewhere.
+    #[prost(uint64, tag = "1")]
+    pub end_offset: u64,
+    /// Deletes the records before this offset, which is within the first batch; otherwise 0.
+    #[prost(uint64, tag = "2")]
+    pub delete_before: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestorePartitionResponse {
+    /// One past the last committed record.
+    #[prost(uint64, tag = "1")]
+    pub end_offset: u64,
+}
+/// Generated client implementations.
+pub mod backup_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct BackupServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> BackupServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> BackupServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            BackupServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Lists all topics with their stored settings. Fails if the caller may not read every topic and
+        /// queue, so that a backup is never incomplete without notice.
+        pub async fn list_catalog(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListCatalogRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCatalogResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/ListCatalog",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "ListCatalog"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a page of a queue's ledger, or of a partition's unsent outputs. Needs the leader.
+        pub async fn export_ledger(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportLedgerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportLedgerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/ExportLedger",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "ExportLedger"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Creates a topic that only RestorePartition can use, or opens such a topic for clients. Needs
+        /// feature level 4. A repeated call has no effect.
+        pub async fn restore_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreTopicResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/RestoreTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreTopic"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Executes one step of the restore of a partition. Needs the leader. A repeated call has no effect.
+        pub async fn restore_partition(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestorePartitionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestorePartitionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/RestorePartition",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "RestorePartition"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -1192,7 +1909,8 @@ pub struct GrantedPartition {
     pub committed: ::core::option::Option<CommittedOffset>,
     /// The cluster's time when the topic was created, in milliseconds since the epoch; absent if there
     /// is a committed offset. A member that wants only new records should start at the first record
-    /// if the topic is newer than its subscription.
+    /// if the topic is newer than its subscription. For a partition that was added to the topic later,
+    /// this is the time when it was added.
     #[prost(int64, optional, tag = "4")]
     pub topic_created_at: ::core::option::Option<i64>,
 }
@@ -3495,6 +4213,17 @@ pub struct ListAclsRequest {
     /// Only the ACLs that apply to this user; empty for all.
     #[prost(string, tag = "1")]
     pub user: ::prost::alloc::string::String,
+    /// Returns only ACLs after this one.
+    #[prost(message, optional, tag = "2")]
+    pub after: ::core::option::Option<Acl>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListAclsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub acls: ::prost::alloc::vec::Vec<Acl>,
+    /// There are more ACLs than fit into the response. Request them with the last one as `after`.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TestAclRequest {
@@ -3537,12 +4266,19 @@ pub struct Quota {
     #[prost(uint64, optional, tag = "5")]
     pub requests: ::core::option::Option<u64>,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListQuotasRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListQuotasRequest {
+    /// Returns only quotas after this one.
+    #[prost(message, optional, tag = "1")]
+    pub after: ::core::option::Option<Quota>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListQuotasResponse {
     #[prost(message, repeated, tag = "1")]
     pub quotas: ::prost::alloc::vec::Vec<Quota>,
+    /// There are more quotas than fit into the response. Request them with the last one as `after`.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3926,7 +4662,10 @@ pub mod security_service_client {
         pub async fn list_acls(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAclsRequest>,
-        ) -> std::result::Result<tonic::Response<super::AclList>, tonic::Status> {
+        ) -> std::result::Result<
+            tonic::Response<super::ListAclsResponse>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await

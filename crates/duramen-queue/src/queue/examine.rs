@@ -104,7 +104,7 @@ impl Queue {
                 let time = round.partition.append_time(frontier)?.unwrap_or(round.now.time);
                 let since = time.saturating_add_millis(-window_ms);
                 let next = first_appended_since(round.partition, first..frontier, since)?;
-                self.duplicates.insert(Duplicates::new(window_ms, next))
+                self.duplicates.insert(Duplicates::new(window_ms, self.policy.restored_until, next))
             }
         };
         duplicates.next = duplicates.next.max(first);

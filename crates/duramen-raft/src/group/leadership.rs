@@ -3,13 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use duramen_types::{NodeId, Term, Timestamp};
+use duramen_types::{LogIndex, NodeId, Term, Timestamp};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::RaftGroup;
 use crate::limits;
+use crate::types::LogId;
 
 impl RaftGroup {
     /// Time since this replica, as the leader, sent the last request that a majority answered.
@@ -95,6 +96,19 @@ impl RaftGroup {
     /// Whether the leader of a term has started a leadership transfer.
     pub(crate) fn is_handed_over(&self, term: u64) -> bool {
         self.clock.handed_over_term.load(Ordering::Relaxed) == term
+    }
+
+    /// Records the commit index in a leader's request.
+    pub(crate) fn note_leader_commit(&self, commit: Option<LogId>) {
+        let end = commit.map_or(0, |commit| commit.index.saturating_add(1));
+        self.leader_commit_end.fetch_max(end, Ordering::Relaxed);
+    }
+
+    /// One past the highest index that a leader has reported as committed since this replica was
+    /// opened. This replica may not have that entry yet.
+    #[must_use]
+    pub fn leader_commit_end(&self) -> LogIndex {
+        LogIndex::new(self.leader_commit_end.load(Ordering::Relaxed))
     }
 
     /// Whether the group has a leader that serves: this replica, or one that has sent something to

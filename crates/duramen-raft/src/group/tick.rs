@@ -2,6 +2,7 @@
 //! otherwise.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use openraft::ServerState;
@@ -16,7 +17,7 @@ impl RaftGroup {
     /// Called by the shared ticker. The leader sends heartbeats. Another replica starts an election
     /// if its election timeout has passed and `campaigns` is not zero. Returns whether this replica
     /// is the leader. Never waits: a group that cannot take a message immediately is busy, and
-    /// therefore alive.
+    /// therefore alive. A stopping node lets the other voters campaign first.
     pub(crate) fn tick(&self, now: Instant, campaigns: &mut u32) -> bool {
         let now = self.clock.at_ms(now);
         let heard = self.clock.heard_ms.load(Ordering::Relaxed);
@@ -63,6 +64,11 @@ impl RaftGroup {
         let timeout = if alone { 0 } else { timeout };
         if is_voter && now.saturating_sub(heard) >= timeout {
             if !alone {
+                // It must campaign in the end, because it may have the only complete log.
+                let overdue = Duration::from_millis(now.saturating_sub(heard) - timeout);
+                if self.condition.borrow().is_stopping && overdue < limits::ELECTION_TIMEOUT_MAX {
+                    return false;
+                }
                 let Some(left) = campaigns.checked_sub(1) else {
                     self.clock.postpone(&*self.replica.env.random);
                     return false;

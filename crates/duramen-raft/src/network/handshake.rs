@@ -11,6 +11,8 @@ pub(super) const LINK_PATH: &str = "/duramen.internal.v1.PeerService/Link";
 pub struct NodeIdentity {
     /// The cluster it belongs to.
     pub cluster: ClusterId,
+    /// The cluster that its files name. It differs from `cluster` if the node survived a recovery.
+    pub origin: ClusterId,
     /// Its node id.
     pub node: NodeId,
     /// The incarnation of its data directory.

@@ -65,6 +65,8 @@ struct Shared {
     level: AtomicU32,
     /// Whether the other node has reported that its disk is short of space.
     short_of_space: AtomicBool,
+    /// Whether the other node has announced its stop.
+    stopping: AtomicBool,
     next_id: AtomicU64,
     waiting: Mutex<Waiting>,
 }
@@ -100,6 +102,7 @@ impl Link {
             up: AtomicBool::new(false),
             level: AtomicU32::new(FeatureLevel::BASE.get()),
             short_of_space: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
             next_id: AtomicU64::new(1),
             waiting: Mutex::new(Waiting::default()),
         });
@@ -120,6 +123,10 @@ impl Link {
     /// space.
     pub(super) fn is_short_of_space(&self) -> bool {
         self.shared.short_of_space.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.shared.stopping.load(Ordering::Relaxed)
     }
 
     /// Sends a call and waits for its reply.
@@ -310,6 +317,7 @@ impl Shared {
                 }
             }
             Frame::Status(status) => {
+                self.stopping.store(status.stopping, Ordering::Relaxed);
                 self.short_of_space.store(status.short_of_space, Ordering::Relaxed);
             }
             _ => {}
@@ -349,6 +357,7 @@ async fn run(shared: Arc<Shared>, queue: mpsc::Receiver<Outgoing>) {
     loop {
         let reason = connect_and_pump(&shared, &queue).await;
         let was_up = shared.up.swap(false, Ordering::Relaxed);
+        shared.stopping.store(false, Ordering::Relaxed);
         shared.short_of_space.store(false, Ordering::Relaxed);
         shared.fail_all(&mut *queue.lock().await);
         let to = shared.channel.address();

@@ -112,6 +112,11 @@ impl Links {
         self.lock().get(&node).is_some_and(has_room)
     }
 
+    /// Whether another node can be reached and has announced its stop.
+    pub(crate) fn is_stopping(&self, node: NodeId) -> bool {
+        self.lock().get(&node).is_some_and(|peer| peer.urgent.is_stopping())
+    }
+
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Peer>> {
         self.peers.lock().unwrap_or_else(poisoned)
     }

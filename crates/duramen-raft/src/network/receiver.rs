@@ -23,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::DiskRoom;
+use crate::condition::NodeCondition;
 use crate::group::RaftGroup;
 use crate::hibernation::follower::Sleepers;
 use crate::limits;
@@ -34,26 +35,28 @@ use crate::wire::{self, WireError};
 type Parked = Pin<Box<dyn Future<Output = Frame> + Send>>;
 pub(crate) type Replies = Pin<Box<dyn Stream<Item = Frame> + Send>>;
 
-/// Serves one link until it is lost. `room` is set if the sender must know whether this node's disk
-/// has room. It is notified of every change, and at the start if there is not enough room.
+/// Serves one link until it is lost. `condition` is set if the sender must know this node's
+/// condition. It is notified of every change, and at the start unless the condition is the default.
 pub(super) async fn serve(
     groups: Arc<RaftGroups>,
     clock: Arc<dyn Clock>,
     mut incoming: Messages<pb::PeerFrame>,
     out: mpsc::Sender<Result<pb::PeerFrame, Status>>,
-    mut room: Option<watch::Receiver<DiskRoom>>,
+    mut condition: Option<watch::Receiver<NodeCondition>>,
 ) {
     let mut parked: FuturesUnordered<Parked> = FuturesUnordered::new();
     let mut heartbeats: SelectAll<Replies> = SelectAll::new();
     let mut sleepers = Sleepers::default();
-    if let Some(room) = room.as_mut().filter(|room| *room.borrow() != DiskRoom::Enough) {
-        room.mark_changed();
+    if let Some(condition) =
+        condition.as_mut().filter(|it| *it.borrow() != NodeCondition::default())
+    {
+        condition.mark_changed();
     }
     loop {
         let may_park = parked.len() + heartbeats.len() < limits::LINK_APPENDS_PARKED_MAX;
         tokio::select! {
             biased;
-            Some(status) = next_status(&mut room) => {
+            Some(status) = next_status(&mut condition) => {
                 if out.send(Ok(pb::PeerFrame { frame: Some(status) })).await.is_err() {
                     return;
                 }
@@ -96,13 +99,14 @@ pub(super) async fn serve(
     }
 }
 
-/// Waits until the disk's room for records changes. `None` if the sender need not know, or if there
+/// Waits until the node's condition changes. `None` if the sender need not know, or if there
 /// will be no more changes.
-async fn next_status(room: &mut Option<watch::Receiver<DiskRoom>>) -> Option<Frame> {
-    let room = room.as_mut()?;
-    room.changed().await.ok()?;
-    let short_of_space = *room.borrow_and_update() != DiskRoom::Enough;
-    Some(Frame::Status(pb::NodeStatus { short_of_space }))
+async fn next_status(condition: &mut Option<watch::Receiver<NodeCondition>>) -> Option<Frame> {
+    let condition = condition.as_mut()?;
+    condition.changed().await.ok()?;
+    let NodeCondition { room, is_stopping } = *condition.borrow_and_update();
+    let short_of_space = room != DiskRoom::Enough;
+    Some(Frame::Status(pb::NodeStatus { short_of_space, stopping: is_stopping }))
 }
 
 /// Returns the work for a frame, if there is any.
@@ -190,6 +194,7 @@ async fn append_to(
     // This is recorded before the response, which may wait for a slow disk. Requests of an earlier
     // leader do not count.
     if request.vote.committed && request.vote.leader_id.term >= group.status().term.get() {
+        group.note_leader_commit(request.leader_commit);
         group.led();
     }
     match group.raft().append_entries(request).await {

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::handshake::{LINK_PATH, NodeIdentity};
 use super::receiver;
-use crate::DiskRoom;
+use crate::condition::NodeCondition;
 use crate::limits;
 use crate::registry::RaftGroups;
 
@@ -44,14 +44,25 @@ pub trait PeerHandler: Send + Sync + 'static {
     /// Returns the addresses of the cluster's nodes to a node that cannot find them.
     async fn locate(&self, request: pb::LocateRequest) -> pb::LocateResponse;
 
+    /// Whether this incarnation of a node has left the cluster for good.
+    fn is_retired(&self, _incarnation: u64) -> bool {
+        false
+    }
+
     /// Called when a node of another cluster considers this node a member of its cluster.
     fn claimed(&self, hello: &pb::Hello);
 
     /// Returns the readable offsets of partitions that this node leads.
     async fn bounds(&self, request: pb::BoundsRequest) -> pb::BoundsResponse;
 
+    /// Returns the load of this node.
+    fn report(&self) -> pb::ReportResponse;
+
     /// Transfers the leadership of a partition that this node leads.
     async fn lead(&self, request: pb::LeadRequest) -> pb::LeadResponse;
+
+    /// Counts the groups that this node leads and that need a stopping node for their majority.
+    fn check_stop(&self, node: NodeId) -> pb::CheckStopResponse;
 
     /// Executes a call that another node received from a client.
     async fn forward(&self, request: pb::ForwardRequest) -> pb::ForwardResponse;
@@ -62,7 +73,7 @@ pub(crate) struct PeerServer {
     env: Env,
     local: NodeIdentity,
     groups: Arc<RaftGroups>,
-    room: watch::Receiver<DiskRoom>,
+    condition: watch::Receiver<NodeCondition>,
     handler: Arc<dyn PeerHandler>,
 }
 
@@ -71,10 +82,10 @@ impl PeerServer {
         env: &Env,
         local: NodeIdentity,
         groups: Arc<RaftGroups>,
-        room: watch::Receiver<DiskRoom>,
+        condition: watch::Receiver<NodeCondition>,
         handler: Arc<dyn PeerHandler>,
     ) -> Routes {
-        let server = Arc::new(Self { env: env.clone(), local, groups, room, handler });
+        let server = Arc::new(Self { env: env.clone(), local, groups, condition, handler });
         let generated = PeerServiceServer::from_arc(Arc::clone(&server))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -107,7 +118,8 @@ impl PeerServer {
         };
         check_node(remote.as_ref(), hello.node_id)?;
         if let Err(refused) = self.check_cluster(&hello.cluster_id) {
-            if hello.to_node == self.local.node.get() {
+            if hello.to_node == self.local.node.get() && !self.handler.is_retired(hello.incarnation)
+            {
                 self.handler.claimed(&hello);
             }
             return Err(refused);
@@ -117,9 +129,9 @@ impl PeerServer {
         let greeting = Ok(self.local.hello(hello.class(), NodeId::ZERO));
         out.send(greeting).await.map_err(|_| Status::cancelled("the link was closed"))?;
         let groups = Arc::clone(&self.groups);
-        let room = (hello.class() == pb::LinkClass::Urgent).then(|| self.room.clone());
+        let condition = (hello.class() == pb::LinkClass::Urgent).then(|| self.condition.clone());
         let clock = Arc::clone(&self.env.clock);
-        let serving = receiver::serve(groups, clock, incoming, out, room);
+        let serving = receiver::serve(groups, clock, incoming, out, condition);
         let task = self.env.tasks.critical("peer-receiver", serving);
         let answers = ReceiverStream::new(answers);
         Ok(LinkAnswers { answers, _task: task })
@@ -207,6 +219,10 @@ impl PeerService for PeerServer {
         let claimed = request.get_ref().from.as_ref().map_or(0, |member| member.node_id);
         check_node(request.extensions().get(), claimed)?;
         let request = request.into_inner();
+        // A node that a recovery has declared lost still uses the cluster's earlier id.
+        if request.from.as_ref().is_some_and(|from| self.handler.is_retired(from.incarnation)) {
+            return Ok(Response::new(pb::LocateResponse { retired: true, ..Default::default() }));
+        }
         self.check_cluster(&request.cluster_id)?;
         Ok(Response::new(self.handler.locate(request).await))
     }
@@ -218,6 +234,24 @@ impl PeerService for PeerServer {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         Ok(Response::new(self.handler.bounds(request).await))
+    }
+
+    async fn check_stop(
+        &self,
+        request: Request<pb::CheckStopRequest>,
+    ) -> Result<Response<pb::CheckStopResponse>, Status> {
+        check_node(request.extensions().get(), request.get_ref().node_id)?;
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        Ok(Response::new(self.handler.check_stop(NodeId::new(request.node_id))))
+    }
+
+    async fn report(
+        &self,
+        request: Request<pb::ReportRequest>,
+    ) -> Result<Response<pb::ReportResponse>, Status> {
+        self.check_cluster(&request.get_ref().cluster_id)?;
+        Ok(Response::new(self.handler.report()))
     }
 
     async fn lead(

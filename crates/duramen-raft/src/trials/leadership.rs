@@ -200,6 +200,45 @@ fn leadership_is_not_transferred_to_a_replica_that_is_down_or_lacks_entries() {
 }
 
 #[test]
+fn stopping_node_leads_only_if_no_other_node_does() {
+    let mut cluster = Cluster::of_three(16);
+    cluster.write(10);
+    cluster.settle(PARTITION, &[1, 2, 3]);
+    let (leader, followers) = (cluster.leader(PARTITION), cluster.followers(PARTITION));
+    let term = cluster.group(leader, PARTITION).status().term;
+    for node in &followers {
+        cluster.call(*node, |host| async move { host.announce_stop() });
+    }
+    cluster.pass(limits::ELECTION_TIMEOUT_MIN);
+    let to = replica(followers[0], 1);
+    let refused = cluster.call(leader, move |host| async move {
+        host.group(PARTITION).unwrap().transfer_leader(to).await
+    });
+    assert_eq!(refused, Err(TransferError::Stopping { to }));
+    cluster.write(10);
+    cluster.crash(leader, None);
+    cluster.pass(limits::ELECTION_TIMEOUT_MIN * 2);
+    for node in followers {
+        assert_eq!(cluster.group(node, PARTITION).status().term, term);
+    }
+    cluster.leader_but(PARTITION, leader);
+    cluster.write(10);
+}
+
+#[test]
+fn lagging_follower_knows_the_commit_index_of_its_leader() {
+    let mut cluster = Cluster::of_three(14);
+    cluster.write(10);
+    let (leader, behind) = (cluster.leader(PARTITION), cluster.followers(PARTITION)[0]);
+    cluster.node(leader).gate.hang_busiest(&address(behind));
+    cluster.write(10);
+    cluster.pass(limits::ELECTION_TIMEOUT_MIN);
+    let applied = |node| cluster.group(node, PARTITION).progress().borrow().applied_end;
+    assert!(applied(behind) < applied(leader));
+    assert_eq!(cluster.group(behind, PARTITION).leader_commit_end(), applied(leader));
+}
+
+#[test]
 fn group_elects_a_leader_after_a_failed_transfer() {
     let mut cluster = Cluster::of_three(15);
     cluster.write(30);

@@ -157,6 +157,7 @@ impl Node {
             Env { net: Arc::new(GateNet(self.gate.clone())), ..Env::sim(seed, &self.disk, clock) };
         let local = NodeIdentity {
             cluster: CLUSTER,
+            origin: CLUSTER,
             node: NodeId::new(self.id),
             incarnation: replica(self.id, 1),
             boot_id: starts,
@@ -204,6 +205,14 @@ struct NoCalls;
 impl PeerHandler for NoCalls {
     async fn bounds(&self, _request: pb::BoundsRequest) -> pb::BoundsResponse {
         pb::BoundsResponse::default()
+    }
+
+    fn check_stop(&self, _: NodeId) -> pb::CheckStopResponse {
+        pb::CheckStopResponse::default()
+    }
+
+    fn report(&self) -> pb::ReportResponse {
+        pb::ReportResponse::default()
     }
 
     async fn lead(&self, _request: pb::LeadRequest) -> pb::LeadResponse {

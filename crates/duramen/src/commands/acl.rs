@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use duramen_client::{Acl, AclDecision, AclOperation, AclTest, ResourceKind};
 use serde_json::{Value, json};
 
+use crate::confirm::ConfirmArgs;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -44,7 +45,12 @@ pub(crate) enum AclCommand {
     Add(ChangeArgs),
     /// Remove ACLs
     #[command(after_help = REMOVE)]
-    Remove(ChangeArgs),
+    Remove {
+        #[command(flatten)]
+        args: ChangeArgs,
+        #[command(flatten)]
+        ask: ConfirmArgs,
+    },
     /// List the ACLs
     #[command(after_help = "Examples:\n  duramen acl list\n  duramen acl list --for shop")]
     List {
@@ -162,7 +168,9 @@ pub(crate) async fn run(command: AclCommand, context: Context) -> Result<(), Cli
             connect(&args.scope.client).await?.add_acls(args.acls()).await?;
             print(&args.acls(), &context)
         }
-        AclCommand::Remove(args) => {
+        AclCommand::Remove { args, ask } => {
+            let action = format!("Remove these ACLs of {}", args.scope.principal);
+            args.scope.client.confirm(&action, ask)?;
             let mut acls = args.acls();
             let removed = connect(&args.scope.client).await?.remove_acls(acls.clone()).await?;
             print(&removed, &context)?;

@@ -82,7 +82,7 @@ pub(crate) enum BenchCommand {
 #[derive(Clone, Debug, Args)]
 pub(crate) struct BenchArgs {
     /// Cluster to measure; default: start a temporary cluster
-    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT")]
+    #[arg(long, short = 'b', value_delimiter = ',', value_name = "HOST:PORT")]
     servers: Vec<String>,
     /// Number of nodes of the temporary cluster
     #[arg(long, default_value_t = 3, conflicts_with = "servers")]

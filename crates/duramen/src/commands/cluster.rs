@@ -1,13 +1,16 @@
-//! `duramen cluster`: shows the cluster, raises its feature level and removes nodes.
+//! `duramen cluster`: shows the cluster, raises its feature level and controls its balance.
+
+mod balance;
 
 use clap::{Args, Subcommand};
-use duramen_client::{Admin, ClusterDescription, Finalized, NodeDescription, NodeId};
+use duramen_client::{ClusterDescription, Finalized, NodeDescription};
 use serde::Serialize;
 
+use super::recover;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::{limits, output, table};
+use crate::{output, table};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -23,15 +26,6 @@ Run it when all nodes run the new version and you no longer need to go back to t
 then, nodes only write what the old version can read, and reject requests for new features.
 `duramen cluster describe` shows the level of the cluster and the newest one of each node.";
 
-const REMOVE_EXAMPLES: &str = "\
-Examples:
-  duramen cluster remove-node 3
-  duramen cluster remove-node 3 --no-wait
-
-The other nodes take over the replicas of the node, which may be running or lost. Then the cluster
-forgets it, and the node stops if it still runs. To replace a lost machine, start the new one under
-another --id first, then remove the old one. A removed machine can join again with an empty directory.";
-
 /// The cluster.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -41,9 +35,15 @@ pub(crate) enum ClusterCommand {
     /// Complete an upgrade and enable the features that all nodes support; cannot be undone
     #[command(after_help = FINALIZE_EXAMPLES)]
     Finalize(FinalizeArgs),
-    /// Remove a node permanently, after moving its replicas to other nodes
-    #[command(after_help = REMOVE_EXAMPLES)]
-    RemoveNode(RemoveNodeArgs),
+    /// Continue with the surviving nodes after a majority is lost for good; may lose records
+    #[command(after_help = recover::EXAMPLES)]
+    Recover(recover::RecoverArgs),
+    /// Show, pause or resume the automatic balancing of leaders and replicas
+    #[command(after_help = balance::EXAMPLES)]
+    Balance(balance::BalanceArgs),
+    /// Show the moves of replicas that are under way
+    #[command(after_help = balance::MOVES_EXAMPLES)]
+    Moves(ClientArgs),
 }
 
 #[derive(Debug, Args)]
@@ -58,50 +58,14 @@ pub(crate) struct FinalizeArgs {
     client: ClientArgs,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct RemoveNodeArgs {
-    /// The node
-    node: u64,
-    /// Do not wait for the end of the removal, which continues in the background
-    #[arg(long)]
-    no_wait: bool,
-    #[command(flatten)]
-    client: ClientArgs,
-}
-
 /// Runs one of the commands.
 pub(crate) async fn run(command: ClusterCommand, context: Context) -> Result<(), CliError> {
     match command {
         ClusterCommand::Describe(args) => describe(args, context).await,
+        ClusterCommand::Recover(args) => Box::pin(recover::run(args, context)).await,
         ClusterCommand::Finalize(args) => finalize(args, context).await,
-        ClusterCommand::RemoveNode(args) => remove_node(args, context).await,
-    }
-}
-
-async fn remove_node(args: RemoveNodeArgs, context: Context) -> Result<(), CliError> {
-    let admin = args.client.connect(&context).await?.admin();
-    let node = NodeId::new(args.node);
-    admin.remove_node(node).await?;
-    if !args.no_wait {
-        wait_until_removed(&admin, node).await?;
-    }
-    if context.json {
-        return output::json(&serde_json::json!({ "node": args.node, "removed": !args.no_wait }));
-    }
-    let state = if args.no_wait { "is being removed" } else { "was removed" };
-    output::line(&format!("node {node} {state}"))
-}
-
-/// Waits until a node is removed. Reports how many replicas are left on it.
-async fn wait_until_removed(admin: &Admin, node: NodeId) -> Result<(), CliError> {
-    let mut replicas_before = None;
-    loop {
-        let nodes = admin.describe_cluster().await?.nodes;
-        let Some(leaving) = nodes.iter().find(|known| known.id == node) else { return Ok(()) };
-        if replicas_before.replace(leaving.replicas) != Some(leaving.replicas) {
-            output::note(&format!("{} replicas are left on node {node}", leaving.replicas));
-        }
-        tokio::time::sleep(limits::MOVE_INTERVAL).await;
+        ClusterCommand::Balance(args) => balance::run(args, context).await,
+        ClusterCommand::Moves(client) => balance::moves(client, context).await,
     }
 }
 
@@ -134,6 +98,11 @@ async fn describe(args: DescribeArgs, context: Context) -> Result<(), CliError> 
     for node in cluster.nodes.iter().filter(|node| node.leaving) {
         let NodeDescription { id, replicas, .. } = node;
         output::line(&format!("node {id} is being removed: {replicas} replicas are left on it\n"))?;
+    }
+    for NodeDescription { id, .. } in cluster.nodes.iter().filter(|node| node.disk_full) {
+        output::line(&format!(
+            "the disk of node {id} is full: free space or lower the retention\n"
+        ))?;
     }
     let rows = cluster.nodes.into_iter().map(row);
     let header = [
@@ -211,6 +180,7 @@ struct NodeJson {
     /// The newest feature level that the node supports.
     level: Option<u32>,
     leaving: bool,
+    disk_full: bool,
     /// How far the node's clock is ahead of those of a majority.
     clock_ahead_ms: Option<i64>,
 }
@@ -230,6 +200,7 @@ impl ClusterJson {
             replicas: node.replicas,
             level: node.level,
             leaving: node.leaving,
+            disk_full: node.disk_full,
             clock_ahead_ms: node.clock_ahead_ms,
         });
         Self {

@@ -24,6 +24,7 @@ Examples:
   duramen consume quakes                                   read all records and exit
   duramen consume quakes --last 3 --json                   last three records of each partition
   duramen consume quakes --partition 2 --offset 100 --count 10
+  duramen consume quakes -p 2 -o -5 -n 3 -f '%o %k %v'     options of rpk and kcat
   duramen consume quakes --since 2018-02-01 --print-key
   duramen consume quakes --offset last --follow --template '{time} {key}'
   duramen consume quakes orders --group billing --follow   share partitions with a group
@@ -46,10 +47,11 @@ pub(crate) struct ConsumeArgs {
     #[arg(value_name = "TOPIC", required_unless_present = "pattern")]
     topics: Vec<String>,
     /// Read only this partition; can be repeated
-    #[arg(long)]
+    #[arg(long, short)]
     partition: Vec<u32>,
-    /// Where to start in each partition: an offset, first or last
-    #[arg(long, value_name = "N|first|last", value_parser = Position::parse)]
+    /// Where to start in each partition: an offset, -N for the last N records, first or last
+    #[arg(long, short, allow_negative_numbers = true, value_name = "N|-N|first|last")]
+    #[arg(value_parser = Position::parse)]
     #[arg(conflicts_with_all = ["since", "last"])]
     offset: Option<Position>,
     /// Read only records with this timestamp or a later one
@@ -59,7 +61,7 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "N")]
     last: Option<u64>,
     /// Exit after this many records
-    #[arg(long, value_name = "N")]
+    #[arg(long, short = 'n', short_alias = 'c', value_name = "N")]
     count: Option<u64>,
     /// Wait for new records at the end
     #[arg(long)]
@@ -77,21 +79,33 @@ pub(crate) struct ConsumeArgs {
 pub(crate) enum Position {
     At(u64),
     First,
-    Last,
+    /// This many records before the end.
+    Last(u64),
 }
 
 impl Position {
     fn parse(text: &str) -> Result<Self, String> {
         match text {
-            "first" | "earliest" => Ok(Self::First),
-            "last" | "latest" => Ok(Self::Last),
-            _ => text.parse().map(Self::At).map_err(|_| "must be a number, first or last".into()),
+            "first" | "earliest" | "start" | "beginning" => Ok(Self::First),
+            "last" | "latest" | "end" => Ok(Self::Last(0)),
+            _ => text
+                .strip_prefix('-')
+                .map_or_else(|| text.parse().map(Self::At), |last| last.parse().map(Self::Last))
+                .map_err(|_| "must be a number, first or last".into()),
         }
     }
 }
 
 /// Runs the command.
 pub(crate) async fn run(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
+    let topics = args.topics.iter().map(|topic| ("read", "topic", topic.clone()));
+    let group = args.group.group.clone().map(|group| ("read", "group", group));
+    // Only the node knows the permission that a pattern needs.
+    let needed: Vec<_> = topics.chain(group).filter(|_| args.group.pattern.is_none()).collect();
+    Box::pin(consume(args, context)).await.map_err(|error| error.needing(&needed))
+}
+
+async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
     if let Some(group) = args.group.group.clone() {
         return group::run(&args, &group, &context).await;
     }
@@ -128,7 +142,7 @@ impl ConsumeArgs {
     fn start(&self, since: Option<Timestamp>) -> Start {
         match (self.offset, since, self.last) {
             (Some(Position::At(offset)), ..) => Start::Offset(Offset::new(offset)),
-            (Some(Position::Last), ..) => Start::Last(0),
+            (Some(Position::Last(last)), ..) => Start::Last(last),
             (_, Some(since), _) => Start::Timestamp(since),
             (_, _, Some(last)) => Start::Last(last),
             _ => Start::First,
@@ -250,8 +264,9 @@ mod tests {
     fn position_is_a_number_or_a_name() {
         assert_eq!(Position::parse("12"), Ok(Position::At(12)));
         assert_eq!(Position::parse("first"), Ok(Position::First));
-        assert_eq!(Position::parse("latest"), Ok(Position::Last));
-        assert!(Position::parse("-1").is_err());
+        assert_eq!(Position::parse("latest"), Ok(Position::Last(0)));
+        assert_eq!(Position::parse("-3"), Ok(Position::Last(3)));
+        assert!(Position::parse("--1").is_err());
         assert!(Position::parse("middle").is_err());
     }
 }

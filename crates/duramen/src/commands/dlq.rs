@@ -6,10 +6,11 @@ mod progress;
 use clap::{Args, Subcommand};
 use duramen_client::{MessageId, MessageState, PeekedMessage};
 
-use super::queue::message::{MessageJson, id_text, parse_id, printable};
+use super::queue::message::{MessageJson, id_text, parse_id};
 use super::queue::{ChangeArgs, QueueArgs, explain, peek};
 use crate::context::Context;
 use crate::error::CliError;
+use crate::output::printable;
 use crate::render::text_or_base64;
 use crate::{output, table, time};
 

@@ -14,6 +14,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use duramen_client::{GroupPhase, NamedPartition};
 use serde::Serialize;
 
+use crate::confirm::ConfirmArgs;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -146,7 +147,7 @@ pub(crate) struct ExplainArgs {
     #[arg(long)]
     topic: Option<String>,
     /// Explain only this partition
-    #[arg(long, requires = "topic")]
+    #[arg(long, short, requires = "topic")]
     partition: Option<u32>,
     #[command(flatten)]
     client: ClientArgs,
@@ -191,7 +192,7 @@ pub(crate) struct HowArgs {
     #[arg(long)]
     topic: Option<String>,
     /// Reset only this partition
-    #[arg(long, requires = "topic")]
+    #[arg(long, short, requires = "topic")]
     partition: Option<u32>,
     /// Show the changes without applying them
     #[arg(long)]
@@ -224,8 +225,10 @@ pub(crate) struct DeleteArgs {
     #[arg(long, requires = "offsets")]
     topic: Option<String>,
     /// Delete only the offset of this partition
-    #[arg(long, requires = "offsets")]
+    #[arg(long, short, requires = "offsets")]
     partition: Option<u32>,
+    #[command(flatten)]
+    ask: ConfirmArgs,
     #[command(flatten)]
     client: ClientArgs,
 }

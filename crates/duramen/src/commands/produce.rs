@@ -34,8 +34,9 @@ Examples:
   duramen produce quakes --file quakes.ndjson --key-field id --timestamp-field time
   seq 1000 | duramen produce numbers
   printf 'k1:v1\\nk2:v2\\n' | duramen produce pairs --key-separator :
+  echo | duramen produce users -k anna -Z                  a null value
   echo hello | duramen produce emails --delay 10m --ttl 1h
-  duramen produce quakes --file backup.ndjson --format records
+  duramen produce quakes --file records.ndjson --format records
 
 The value of a record is the whole unchanged line, even with --format json. Only --format records
 differs: it restores the output of `consume --json`. Lines are sent as soon as they are read. The
@@ -60,10 +61,17 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "FIELD")]
     timestamp_field: Option<String>,
     /// Use the text before this separator as the key; only for lines that are not JSON
-    #[arg(long, value_name = "TEXT", conflicts_with_all = ["key_field", "timestamp_field"])]
+    #[arg(long, short = 'K', value_name = "TEXT")]
+    #[arg(conflicts_with_all = ["key_field", "timestamp_field"])]
     key_separator: Option<String>,
+    /// Key of every record
+    #[arg(long, short, conflicts_with_all = ["key_field", "key_separator"])]
+    key: Option<String>,
+    /// Write empty values as null; only for lines that are not JSON
+    #[arg(long, short = 'Z', alias = "tombstone")]
+    empty_as_null: bool,
     /// Header to add to every record
-    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair)]
+    #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_pair)]
     header: Vec<(String, String)>,
     /// Queues deliver each record this long after it is stored, such as 10m
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
@@ -75,12 +83,12 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     ttl: Option<Duration>,
     /// Partition to write to; default: by key, or any partition without a key
-    #[arg(long)]
+    #[arg(long, short)]
     partition: Option<u32>,
     /// Compression of batches
-    #[arg(long, value_enum, default_value_t)]
+    #[arg(long, short = 'z', value_enum, default_value_t)]
     compression: Codec,
-    /// Maximum time for delivering a record, including retries
+    /// Maximum time for delivering a record, including retries; it restarts after a quota's pause
     #[arg(long, value_parser = humantime::parse_duration, default_value = "2m")]
     delivery_timeout: Duration,
     #[command(flatten)]
@@ -144,7 +152,9 @@ pub(crate) async fn run(args: ProduceArgs, context: Context) -> Result<(), CliEr
         record_bytes_max: limits::RECORD_BYTES_MAX,
         ..ProducerOptions::default()
     };
-    let producer = client.producer(&args.topic, options).await?;
+    let explain =
+        |error| CliError::Client(error).needing(&[("write", "topic", args.topic.clone())]);
+    let producer = client.producer(&args.topic, options).await.map_err(explain)?;
     let start = context.env.clock.monotonic();
     let mut pump = Pump { producer, parser, bar, read: 0, bytes: 0 };
     let (deliveries, waiting) = mpsc::channel(limits::DELIVERIES);
@@ -192,6 +202,9 @@ impl ProduceArgs {
             None if has_fields => LineFormat::Json,
             None => LineFormat::Lines,
         };
+        if self.empty_as_null && format != LineFormat::Lines {
+            return Err(CliError::Usage("--empty-as-null needs --format lines".into()));
+        }
         if self.key_separator.as_deref() == Some("") {
             return Err(CliError::Usage("--key-separator must not be empty".into()));
         }
@@ -201,6 +214,8 @@ impl ProduceArgs {
         });
         Ok(LineParser {
             format,
+            key: self.key.clone().map(Into::into),
+            empty_as_null: self.empty_as_null,
             key_field: self.key_field.clone(),
             timestamp_field: self.timestamp_field.clone(),
             key_separator: self.key_separator.clone(),
@@ -321,7 +336,8 @@ async fn tally(
                 if !std::mem::replace(&mut has_warned, true) {
                     output::note(
                         "no acknowledgement yet: a disk may be full, nodes may be down, or a quota \
-                         may apply. Retrying until --delivery-timeout; press Ctrl-C to stop",
+                         may apply. Retrying until --delivery-timeout, which a quota extends; \
+                         press Ctrl-C to stop",
                     );
                 }
                 delivery.await

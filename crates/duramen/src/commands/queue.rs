@@ -13,6 +13,7 @@ mod work;
 use clap::{Args, Subcommand};
 use duramen_client::Queue;
 
+use crate::confirm::ConfirmArgs;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -163,6 +164,16 @@ pub(crate) struct ChangeArgs {
     /// Show what would happen, without changing anything
     #[arg(long)]
     pub(super) dry_run: bool,
+    #[command(flatten)]
+    ask: ConfirmArgs,
+}
+
+impl ChangeArgs {
+    /// Asks before messages are removed. The queue's name follows `action` in the question.
+    pub(super) fn confirm(&self, action: &str) -> Result<(), CliError> {
+        let ask = ConfirmArgs { yes: self.ask.yes || self.dry_run };
+        self.queue.client.confirm(&format!("{action} queue {}", self.queue.name), ask)
+    }
 }
 
 /// Runs one of the commands.

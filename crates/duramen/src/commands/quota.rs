@@ -5,6 +5,7 @@ use clap::{Args, Subcommand, value_parser};
 use duramen_client::Quota;
 use serde_json::{Value, json};
 
+use crate::confirm::ConfirmArgs;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -48,6 +49,8 @@ pub(crate) enum QuotaCommand {
         #[arg(long)]
         requests: bool,
         #[command(flatten)]
+        ask: ConfirmArgs,
+        #[command(flatten)]
         owner: OwnerArgs,
     },
     /// List the quotas
@@ -88,7 +91,8 @@ pub(crate) async fn run(command: QuotaCommand, context: Context) -> Result<(), C
         QuotaCommand::Set { rates, owner } => {
             (owner, [rates.produce_bytes, rates.fetch_bytes, rates.requests])
         }
-        QuotaCommand::Remove { produce_bytes, fetch_bytes, requests, owner } => {
+        QuotaCommand::Remove { produce_bytes, fetch_bytes, requests, ask, owner } => {
+            owner.client.confirm("Remove these limits", ask)?;
             let chosen = [produce_bytes, fetch_bytes, requests];
             (owner, chosen.map(|is_chosen| (is_chosen || chosen == [false; 3]).then_some(0)))
         }

@@ -46,7 +46,7 @@ pub(crate) struct ReplayArgs {
     /// Topic to read
     topic: String,
     /// Read only this partition; can be repeated
-    #[arg(long)]
+    #[arg(long, short)]
     partition: Vec<u32>,
     /// Start at this offset in each partition
     #[arg(long, value_name = "N")]

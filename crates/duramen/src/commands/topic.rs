@@ -1,6 +1,8 @@
 //! `duramen topic`: create, list, describe, alter and delete topics, and move their replicas.
 
+mod delete;
 mod moves;
+mod partitions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +41,7 @@ Examples:
   duramen topic alter quakes --config retention.ms=1d
   duramen topic alter quakes --reset retention.ms
   duramen topic alter quakes --replicas 3
+  duramen topic alter quakes --partitions 12
 
 Replicas are added and removed in the background. `duramen topic describe` shows the progress.";
 
@@ -64,15 +67,19 @@ pub(crate) enum TopicCommand {
     /// Show a topic, its partitions and its configuration
     #[command(after_help = DESCRIBE)]
     Describe(NameArgs),
-    /// Change the configuration of a topic, or its number of replicas
+    /// Change the configuration of a topic, or its number of partitions or replicas
     #[command(after_help = ALTER)]
     Alter(AlterArgs),
     /// Move a replica of a partition to another node
     #[command(after_help = MOVE)]
     Move(moves::MoveArgs),
+    /// Move the leadership of a partition to another replica
+    Lead(partitions::LeadArgs),
+    /// Delete the oldest records of a partition permanently
+    DeleteRecords(partitions::DeleteRecordsArgs),
     /// Delete a topic and all of its records permanently
     #[command(after_help = DELETE)]
-    Delete(NameArgs),
+    Delete(delete::DeleteArgs),
 }
 
 #[derive(Debug, Args)]
@@ -118,7 +125,7 @@ pub(crate) struct AlterArgs {
     name: String,
     /// Configuration key with its new value
     #[arg(long, short, value_name = "KEY=VALUE", value_parser = parse_pair)]
-    #[arg(required_unless_present_any = ["reset", "replicas"])]
+    #[arg(required_unless_present_any = ["reset", "replicas", "partitions"])]
     config: Vec<(String, String)>,
     /// Configuration key to reset to its default
     #[arg(long, value_name = "KEY")]
@@ -126,6 +133,8 @@ pub(crate) struct AlterArgs {
     /// New number of replicas per partition
     #[arg(long, short, value_parser = clap::value_parser!(u32).range(1..))]
     replicas: Option<u32>,
+    #[command(flatten)]
+    growth: partitions::GrowthArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -146,7 +155,9 @@ pub(crate) async fn run(command: TopicCommand, context: Context) -> Result<(), C
         TopicCommand::Describe(args) => describe(&args, &context).await,
         TopicCommand::Alter(args) => alter(args, &context).await,
         TopicCommand::Move(args) => moves::run(args, &context).await,
-        TopicCommand::Delete(args) => delete(&args, &context).await,
+        TopicCommand::Lead(args) => partitions::lead(&args, &context).await,
+        TopicCommand::DeleteRecords(args) => partitions::delete_records(&args, &context).await,
+        TopicCommand::Delete(args) => delete::run(&args, &context).await,
     }
 }
 
@@ -207,6 +218,11 @@ async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
 async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
     let set: BTreeMap<String, String> = args.config.into_iter().collect();
+    let grown = partitions::grow(&admin, &args.name, args.growth, context).await?;
+    let is_all = args.replicas.is_none() && set.is_empty() && args.reset.is_empty();
+    if let Some(topic) = grown.filter(|_| is_all) {
+        return if context.json { output::json(&TopicJson::new(topic)) } else { Ok(()) };
+    }
     if let Some(replicas) = args.replicas {
         let topic = admin.set_replication_factor(&args.name, replicas).await?;
         if set.is_empty() && args.reset.is_empty() {
@@ -228,14 +244,6 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let rows: Vec<Vec<String>> = rows.map(|entry| vec![entry.name, entry.value]).collect();
     output::line(&format!("altered {}; its settings are now:", topic.name))?;
     table::print(&["KEY", "VALUE"], rows)
-}
-
-async fn delete(args: &NameArgs, context: &Context) -> Result<(), CliError> {
-    args.client.connect(context).await?.admin().delete_topic(&args.name).await?;
-    if context.json {
-        return output::json(&serde_json::json!({ "deleted": args.name }));
-    }
-    output::line(&format!("deleted {}", args.name))
 }
 
 /// The problems that nodes have reported for their replicas: partition, node and reason.

@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use duramen_client::{ApiKey, Identity, Timestamp, User};
+use duramen_client::{ApiKey, ClientError, ErrorKind, Identity, Timestamp, User};
 use serde_json::{Value, json};
 
+use crate::confirm::ConfirmArgs;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -64,7 +65,12 @@ pub(crate) enum UserCommand {
     },
     /// Delete a user, its API keys and the ACLs that allow it something
     #[command(after_help = "Example:\n  duramen user delete billing")]
-    Delete(UserArgs),
+    Delete {
+        #[command(flatten)]
+        target: UserArgs,
+        #[command(flatten)]
+        ask: ConfirmArgs,
+    },
     /// Show which user the cluster identifies you as
     #[command(after_help = "Example:\n  duramen user whoami --token-file billing.key")]
     Whoami(ClientArgs),
@@ -91,6 +97,8 @@ pub(crate) enum KeyCommand {
     Delete {
         /// Id of the key; see duramen user list
         id: String,
+        #[command(flatten)]
+        ask: ConfirmArgs,
         #[command(flatten)]
         client: ClientArgs,
     },
@@ -127,6 +135,24 @@ impl PasswordArgs {
         }
         self.out.check(context)?;
         Ok(secret_file::generate_password(&*context.env.random))
+    }
+
+    /// Delivers a generated password that may be in effect although its call failed. The file of
+    /// the old password remains, because that one may still be valid.
+    fn keep_unconfirmed(&self, password: Option<&str>, error: ClientError) -> CliError {
+        let may_be_set = error.kind() == ErrorKind::UnknownOutcome;
+        if let Some(password) = password.filter(|_| may_be_set && self.new_password_file.is_none())
+        {
+            let extension = format!("unconfirmed-{}", std::process::id());
+            let out = self.out.out.as_ref().map(|path| path.with_added_extension(extension));
+            let delivered = OutArgs { out }.deliver("password", password);
+            match delivered.map(|end| format!("the change may be in effect{end}")) {
+                Ok(text) if self.out.out.is_some() => output::note(&text),
+                Ok(text) => drop(output::line(&text)),
+                Err(failure) => failure.report(),
+            }
+        }
+        error.into()
     }
 
     fn deliver(&self, password: Option<&str>) -> Result<String, CliError> {
@@ -167,17 +193,20 @@ pub(crate) async fn run(command: UserCommand, context: Context) -> Result<(), Cl
     let (value, text) = match command {
         UserCommand::Create { target: UserArgs { name, client }, admin, no_password, password } => {
             let new = (!no_password).then(|| password.choose(&context)).transpose()?;
-            connect(client).await?.create_user(&name, new.as_deref(), admin).await?;
+            let created = connect(client).await?.create_user(&name, new.as_deref(), admin).await;
+            created.map_err(|error| password.keep_unconfirmed(new.as_deref(), error))?;
             let text = format!("created user {name}{}", password.deliver(new.as_deref())?);
             (json!({ "user": name, "admin": admin, "password_file": password.out.file() }), text)
         }
         UserCommand::Rotate { target: UserArgs { name, client }, password } => {
             let new = password.choose(&context)?;
-            connect(client).await?.set_password(&name, &new).await?;
+            let changed = connect(client).await?.set_password(&name, &new).await;
+            changed.map_err(|error| password.keep_unconfirmed(Some(&new), error))?;
             let text = format!("changed the password of {name}{}", password.deliver(Some(&new))?);
             (json!({ "user": name, "password_file": password.out.file() }), text)
         }
-        UserCommand::Delete(UserArgs { name, client }) => {
+        UserCommand::Delete { target: UserArgs { name, client }, ask } => {
+            client.confirm(&format!("Delete user {name} with its keys and permissions"), ask)?;
             connect(client).await?.delete_user(&name).await?;
             (json!({ "deleted": name }), format!("deleted user {name}"))
         }
@@ -201,7 +230,8 @@ pub(crate) async fn run(command: UserCommand, context: Context) -> Result<(), Cl
             let text = format!("created key {} of {name}{}", new.id, out.deliver("key", &new.key)?);
             (json!({ "id": new.id, "user": name, "token_file": out.file() }), text)
         }
-        UserCommand::Key(KeyCommand::Delete { id, client }) => {
+        UserCommand::Key(KeyCommand::Delete { id, ask, client }) => {
+            client.confirm(&format!("Delete API key {id}"), ask)?;
             connect(client).await?.delete_key(&id).await?;
             (json!({ "deleted": id }), format!("deleted key {id}"))
         }
@@ -231,4 +261,27 @@ fn print(users: &[User], context: &Context) -> Result<(), CliError> {
         vec![name.clone(), yes(*admin), yes(*has_password), show(*created_at), table::or_dash(keys)]
     });
     table::print(&["USER", "ADMIN", "PASSWORD", "CREATED", "KEYS"], rows.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_outcome_keeps_the_old_and_the_new_password() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("admin.password");
+        std::fs::write(&path, "old").unwrap();
+        let args = PasswordArgs { new_password_file: None, out: OutArgs { out: Some(path) } };
+        args.keep_unconfirmed(
+            Some("new"),
+            ClientError::UnknownOutcome { what: "it", source: None },
+        );
+        args.keep_unconfirmed(Some("refused"), ClientError::BufferFull);
+        let files = dir.path().read_dir().unwrap();
+        let mut kept: Vec<_> =
+            files.map(|it| secret_file::read(&it.unwrap().path()).unwrap()).collect();
+        kept.sort();
+        assert_eq!(kept, ["new", "old"]);
+    }
 }

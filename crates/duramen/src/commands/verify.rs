@@ -13,6 +13,8 @@ use duramen_record::{BatchError, split_batches};
 use duramen_types::{LogIndex, Offset, Term};
 use serde::Serialize;
 
+use super::backup;
+use crate::archive::Archive;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::{limits, output, table};
@@ -22,6 +24,7 @@ Examples:
   duramen verify /var/lib/duramen
   duramen verify data/1 data/2 data/3       also compare the replicas
   duramen verify data/1/metadata --json
+  duramen verify s3://backups/duramen       list and check backups, also in a directory
 
 Verifies all checksums, the hash chain of the frames, the offsets and the contents of all record
 batches. Stop the node first, because the end of an active log looks torn. The exit code is 1 if
@@ -37,7 +40,7 @@ const PROBLEMS_SHOWN: usize = 20;
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct VerifyArgs {
-    /// Data directories, or directories of single replicas
+    /// Data directories, directories of single replicas, or the destination of backups
     #[arg(required = true, value_name = "DIR")]
     dirs: Vec<PathBuf>,
 }
@@ -78,7 +81,13 @@ struct Checked {
 type Chains = BTreeMap<LogIndex, (Term, u64)>;
 
 /// Runs the command.
-pub(crate) fn run(args: VerifyArgs, context: &Context) -> Result<(), CliError> {
+pub(crate) async fn run(args: VerifyArgs, context: &Context) -> Result<(), CliError> {
+    if let Some(location) = args.dirs.iter().find(|dir| Archive::is_at(dir)) {
+        if args.dirs.len() > 1 {
+            return Err(CliError::Usage("verify a backup without other directories".into()));
+        }
+        return backup::verify(&location.to_string_lossy(), context).await;
+    }
     let disk = &context.env.disk;
     let mut replicas = Vec::new();
     for dir in &args.dirs {
@@ -172,7 +181,8 @@ impl Walk {
     fn see(&mut self, frame: &FrameSight<'_>) {
         let header = frame.header;
         self.chains.insert(header.index, (header.term, header.chain));
-        if !header.is_data() {
+        // A data frame without a payload stands for offsets that a restore has skipped.
+        if !header.is_data() || frame.payload.is_empty() {
             return;
         }
         self.records += u64::from(header.records);

@@ -10,9 +10,12 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use duramen_auth::Mode;
+use duramen_broker::limits::{BALANCE_BYTES_PER_SECOND, DISK_RESERVE_BYTES};
 use duramen_group::{Assignor, UniformSticky};
 use serde::Deserialize;
 
+use super::address::{OFF, address, advertised, check_reach, ip, is_loopback, missing, port_after};
+use super::external::{ExternalConfig, ExternalLayer};
 use super::security_config::{SecurityConfig, SecurityLayer};
 use crate::connect::split_address;
 use crate::error::CliError;
@@ -26,13 +29,6 @@ pub(crate) const FILE_VARIABLE: &str = "DURAMEN_CONFIG";
 /// per second and partition. Our own crates log the relevant ones once.
 pub(crate) const LOG_DEFAULT: &str = "error,duramen=info,audit=info";
 
-/// Disables a listener.
-const OFF: &str = "off";
-
-/// The server rejects records when less disk space is free. This leaves enough space for retention
-/// and elections.
-const DISK_RESERVE_BYTES: u64 = 256 << 20;
-
 /// How long the first rebalance of an empty group of Kafka clients waits for more members. Kafka's
 /// default: consumers that start together then get their partitions at once.
 const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
@@ -41,7 +37,7 @@ const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
 const GROUP_RETENTION_DAYS: u64 = 100;
 
 /// The environment variables, in the order of the fields in [`Layer`].
-pub(crate) const ENVIRONMENT: [&str; 22] = [
+pub(crate) const ENVIRONMENT: [&str; 24] = [
     "DURAMEN_ID",
     "DURAMEN_DIR",
     "DURAMEN_LISTEN",
@@ -56,11 +52,13 @@ pub(crate) const ENVIRONMENT: [&str; 22] = [
     "DURAMEN_RACK",
     "DURAMEN_INSECURE",
     "DURAMEN_DISK_RESERVE_BYTES",
+    "DURAMEN_BALANCE_BYTES_PER_SECOND",
     "DURAMEN_GROUP_ASSIGNOR",
     "DURAMEN_GROUP_INITIAL_DELAY_MS",
     "DURAMEN_GROUP_RETENTION_DAYS",
     "DURAMEN_AUTO_CREATE_TOPICS",
     "DURAMEN_DEFAULT_PARTITIONS",
+    "DURAMEN_STOP_WAIT",
     "DURAMEN_LOG",
     "DURAMEN_LOG_FORMAT",
     FILE_VARIABLE,
@@ -85,15 +83,19 @@ pub(crate) struct Layer {
     pub(super) rack: Option<String>,
     pub(super) insecure: Option<bool>,
     pub(super) disk_reserve_bytes: Option<u64>,
+    pub(super) balance_bytes_per_second: Option<u64>,
     pub(super) group_assignor: Option<String>,
     pub(super) group_initial_delay_ms: Option<u64>,
     pub(super) group_retention_days: Option<u64>,
     pub(super) auto_create_topics: Option<bool>,
     pub(super) default_partitions: Option<u32>,
+    pub(super) stop_wait: Option<String>,
     pub(super) log: Option<String>,
     pub(super) log_format: Option<LogFormat>,
     #[serde(skip)]
     pub(super) security: SecurityLayer,
+    #[serde(skip)]
+    pub(super) external: ExternalLayer,
 }
 
 impl Layer {
@@ -136,16 +138,29 @@ impl Layer {
             rack: text("DURAMEN_RACK"),
             insecure: flag("DURAMEN_INSECURE")?,
             disk_reserve_bytes: number("DURAMEN_DISK_RESERVE_BYTES")?,
+            balance_bytes_per_second: number("DURAMEN_BALANCE_BYTES_PER_SECOND")?,
             group_assignor: text("DURAMEN_GROUP_ASSIGNOR"),
             group_initial_delay_ms: number("DURAMEN_GROUP_INITIAL_DELAY_MS")?,
             group_retention_days: number("DURAMEN_GROUP_RETENTION_DAYS")?,
             auto_create_topics: flag("DURAMEN_AUTO_CREATE_TOPICS")?,
             default_partitions: number("DURAMEN_DEFAULT_PARTITIONS")?
                 .map(|count| u32::try_from(count).unwrap_or(u32::MAX)),
+            stop_wait: text("DURAMEN_STOP_WAIT"),
             log: text("DURAMEN_LOG"),
             log_format,
+            external: ExternalLayer::from_environment(text),
             security: SecurityLayer::from_environment(text)?,
         })
+    }
+
+    /// Reads the environment variables and, below them, the configuration file.
+    pub(super) fn load(file: Option<PathBuf>) -> Result<Self, CliError> {
+        let environment = Self::from_environment(|name| std::env::var(name).ok())?;
+        let file = file.or_else(|| std::env::var_os(FILE_VARIABLE).map(PathBuf::from));
+        match file.filter(|path| !path.as_os_str().is_empty()) {
+            Some(path) => Ok(environment.or(Self::from_file(&path)?)),
+            None => Ok(environment),
+        }
     }
 
     /// Reads a file. Unknown keys are errors, so that typos are found.
@@ -158,7 +173,8 @@ impl Layer {
     fn from_toml(text: &str) -> Result<Self, toml::de::Error> {
         let mut file: toml::Table = text.parse()?;
         let security = SecurityLayer::take_from(&mut file)?;
-        Ok(Self { security, ..file.try_into::<Self>()? })
+        let external = ExternalLayer::take_from(&mut file)?;
+        Ok(Self { security, external, ..file.try_into::<Self>()? })
     }
 
     /// Combines this layer with one of lower priority.
@@ -178,13 +194,18 @@ impl Layer {
             rack: self.rack.or(below.rack),
             insecure: self.insecure.or(below.insecure),
             disk_reserve_bytes: self.disk_reserve_bytes.or(below.disk_reserve_bytes),
+            balance_bytes_per_second: self
+                .balance_bytes_per_second
+                .or(below.balance_bytes_per_second),
             group_assignor: self.group_assignor.or(below.group_assignor),
             group_initial_delay_ms: self.group_initial_delay_ms.or(below.group_initial_delay_ms),
             group_retention_days: self.group_retention_days.or(below.group_retention_days),
             auto_create_topics: self.auto_create_topics.or(below.auto_create_topics),
             default_partitions: self.default_partitions.or(below.default_partitions),
+            stop_wait: self.stop_wait.or(below.stop_wait),
             log: self.log.or(below.log),
             log_format: self.log_format.or(below.log_format),
+            external: self.external.or(below.external),
             security: self.security.or(below.security),
         }
     }
@@ -219,6 +240,8 @@ pub(crate) struct ServerConfig {
     pub(crate) rack: String,
     /// Reject records when fewer bytes are free on the disk.
     pub(crate) disk_reserve_bytes: u64,
+    /// Bytes per second that the balancer moves on average; with 0 it moves only leaders.
+    pub(crate) balance_bytes_per_second: u64,
     /// Computes the assignment of partitions in consumer groups.
     pub(crate) group_assignor: &'static dyn Assignor,
     /// How long the first rebalance of an empty group of Kafka clients waits for more members.
@@ -228,9 +251,12 @@ pub(crate) struct ServerConfig {
     /// Whether missing topics are created when Kafka clients request them.
     pub(crate) auto_create_topics: bool,
     pub(crate) default_partitions: u32,
+    /// How long SIGTERM waits while a partition needs this node for its majority.
+    pub(crate) stop_wait: Duration,
     /// The logging options.
     pub(crate) log: LogOptions,
     pub(super) security: SecurityConfig,
+    pub(super) external: ExternalConfig,
 }
 
 impl ServerConfig {
@@ -241,19 +267,10 @@ impl ServerConfig {
         let dir = layer.dir.ok_or_else(|| missing("dir", "the node's data directory"))?;
         let listen = layer.listen.unwrap_or_else(|| limits::DEFAULT_SERVER.to_owned());
         let (host, port) = address("listen", &listen)?;
-        let behind = |step: u16| match port.checked_add(step) {
-            Some(port) => Ok(format!("{host}:{port}")),
-            None => Err(CliError::Usage(format!(
-                "there is no port {step} after {listen}; set --peer-listen, --http-listen and \
-                 --kafka-listen"
-            ))),
-        };
+        let behind = |step| port_after(&listen, step);
         let peer_listen = layer.peer_listen.map_or_else(|| behind(limits::PEER_PORT_STEP), Ok)?;
-        let http_listen = match layer.http_listen {
-            Some(http) if http == OFF => None,
-            Some(http) => Some(http),
-            None => Some(behind(limits::HTTP_PORT_STEP)?),
-        };
+        let http_listen = layer.http_listen.map_or_else(|| behind(limits::HTTP_PORT_STEP), Ok)?;
+        let http_listen = Some(http_listen).filter(|http| http != OFF);
         let kafka_listen = match layer.kafka_listen {
             Some(kafka) if kafka == OFF => None,
             Some(kafka) => Some(kafka),
@@ -284,6 +301,7 @@ impl ServerConfig {
         };
         let group_initial_delay = layer.group_initial_delay_ms.map(Duration::from_millis);
         Ok(Self {
+            external: ExternalConfig::new(layer.external, kafka_listen.as_deref(), may_expose)?,
             id,
             dir,
             listen,
@@ -297,11 +315,15 @@ impl ServerConfig {
             seeds: seeds(layer.seed)?,
             rack: layer.rack.unwrap_or_default(),
             disk_reserve_bytes: layer.disk_reserve_bytes.unwrap_or(DISK_RESERVE_BYTES),
+            balance_bytes_per_second: layer
+                .balance_bytes_per_second
+                .unwrap_or(BALANCE_BYTES_PER_SECOND),
             group_assignor: group_assignor(layer.group_assignor)?,
             group_initial_delay: group_initial_delay.unwrap_or(GROUP_INITIAL_DELAY),
             group_retention: group_retention(layer.group_retention_days),
             auto_create_topics: layer.auto_create_topics.unwrap_or(false),
             default_partitions: layer.default_partitions.unwrap_or(1),
+            stop_wait: stop_wait(layer.stop_wait)?,
             log: LogOptions { filter: layer.log, format: layer.log_format },
             security: SecurityConfig::new(layer.security)?,
         })
@@ -323,6 +345,8 @@ impl ServerConfig {
             Some(&self.peer_listen),
             self.http_listen.as_ref(),
             self.kafka_listen.as_ref(),
+            self.external.listen.as_ref(),
+            self.external.kafka_listen.as_ref(),
         ];
         for listener in listeners.into_iter().flatten() {
             if !split_address(listener).is_some_and(|(host, _)| is_loopback(host)) {
@@ -334,55 +358,6 @@ impl ServerConfig {
         }
         Ok(())
     }
-}
-
-fn missing(name: &str, what: &str) -> CliError {
-    let flag = name.replace('_', "-");
-    let variable = name.to_uppercase();
-    CliError::Usage(format!(
-        "--{flag} is missing: {what} (or DURAMEN_{variable}, or {name} in the file of --config)"
-    ))
-}
-
-fn address<'a>(name: &str, text: &'a str) -> Result<(&'a str, u16), CliError> {
-    split_address(text).filter(|(_, port)| *port > 0).ok_or_else(|| {
-        let flag = name.replace('_', "-");
-        CliError::Usage(format!("--{flag} {text:?} is not an address; use HOST:PORT"))
-    })
-}
-
-/// Rejects addresses that other machines can reach, unless `may_expose` is set.
-fn check_reach(name: &str, text: &str, may_expose: bool) -> Result<(), CliError> {
-    let (host, _) = address(name, text)?;
-    if may_expose || is_loopback(host) {
-        return Ok(());
-    }
-    Err(CliError::Usage(format!(
-        "{text} can be reached from other machines, but security is not enforced: use --tls-dir \
-         with --security enforce, listen on 127.0.0.1, or use --insecure in a private network"
-    )))
-}
-
-fn is_loopback(host: &str) -> bool {
-    host == "localhost" || ip(host).is_some_and(|ip| ip.is_loopback())
-}
-
-fn ip(host: &str) -> Option<IpAddr> {
-    host.trim_start_matches('[').trim_end_matches(']').parse().ok()
-}
-
-/// Returns the address to advertise.
-fn advertised(name: &str, given: Option<String>, listen: &str) -> Result<String, CliError> {
-    if let Some(given) = given {
-        address(name, &given)?;
-        return Ok(given);
-    }
-    let (host, _) = address(name, listen)?;
-    if ip(host).is_some_and(|ip| ip.is_unspecified()) {
-        let what = format!("{listen} means all addresses of this machine; choose one of them");
-        return Err(missing(name, &what));
-    }
-    Ok(listen.to_owned())
 }
 
 /// Returns the address to advertise to Kafka clients. If the listener is bound to all addresses of
@@ -422,6 +397,12 @@ fn group_assignor(given: Option<String>) -> Result<&'static dyn Assignor, CliErr
         let known = duramen_group::ASSIGNORS.map(Assignor::name).join(" or ");
         CliError::Usage(format!("unknown --group-assignor {name:?}; use {known}"))
     })
+}
+
+fn stop_wait(given: Option<String>) -> Result<Duration, CliError> {
+    let Some(text) = given else { return Ok(limits::STOP_WAIT) };
+    humantime::parse_duration(&text)
+        .map_err(|_| CliError::Usage(format!("--stop-wait {text:?} is not a duration such as 30s")))
 }
 
 fn group_retention(days: Option<u64>) -> Duration {
@@ -633,5 +614,27 @@ mod tests {
         assert_eq!(ServerConfig::new(with("")).unwrap().security.mode, Mode::Enforce);
         assert!(wrong(with("security = 'permissive'")).contains("--insecure"));
         assert!(wrong(with("security = 'off'")).contains("--insecure"));
+    }
+
+    #[test]
+    fn external_listeners_follow_the_rules_of_the_others() {
+        let file = |text: &str| Layer::from_toml(text).unwrap().or(minimal());
+        for name in ["external", "kafka_external"] {
+            let open = format!("{name}_listen = '0.0.0.0:1'");
+            let error = wrong(file(&open));
+            assert!(error.contains("security is not enforced"), "{error}");
+            let open = Layer { insecure: Some(true), ..file(&open) };
+            assert!(wrong(open.clone()).contains("external-advertise is missing"));
+            let variable = format!("DURAMEN_{}_ADVERTISE", name.to_uppercase());
+            let read = |asked: &str| (asked == variable).then(|| "example.org:2".to_owned());
+            let variables = Layer::from_environment(read).unwrap();
+            assert!(wrong(variables.clone().or(minimal())).contains("external-listen is missing"));
+            let config = ServerConfig::new(variables.or(open)).unwrap();
+            config.check_unreachable().unwrap_err();
+            let addresses = config.external.advertised;
+            assert_eq!(addresses.client + &addresses.kafka, "example.org:2");
+        }
+        let alone = file("kafka_listen = 'off'\nkafka_external_listen = '127.0.0.1:1'");
+        assert!(wrong(alone).contains("needs --kafka-listen"));
     }
 }

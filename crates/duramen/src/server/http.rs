@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_broker::{Broker, BrokerError, Operation, Resource};
 use duramen_env::{Connection, Env, Listener, TaskHandle};
-use duramen_net::Remote;
+use duramen_net::{Acceptor, Remote, counted_address};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::Full;
@@ -60,6 +60,9 @@ pub(super) struct Pages {
     pub(super) ready: Box<Ready>,
 }
 
+/// The broker, once it has opened its data directory. Health checks are answered before that.
+pub(super) type OpenedBroker = Arc<OnceLock<Arc<Broker>>>;
+
 /// An open connection. Dropping it closes the connection.
 struct Place {
     address: IpAddr,
@@ -72,7 +75,8 @@ struct Place {
 pub(super) async fn serve(
     env: Env,
     listener: Arc<dyn Listener>,
-    broker: Arc<Broker>,
+    acceptor: Acceptor,
+    broker: OpenedBroker,
     pages: Arc<Pages>,
     shutdown: impl Future<Output = ()> + Send,
 ) {
@@ -88,7 +92,12 @@ pub(super) async fn serve(
                 make_room(&mut places);
                 let (broker, pages, is_trusted) =
                     (Arc::clone(&broker), Arc::clone(&pages), Arc::default());
-                let session = Session { broker, pages, is_trusted: Arc::clone(&is_trusted) };
+                let session = Session {
+                    acceptor: acceptor.clone(),
+                    broker,
+                    pages,
+                    is_trusted: Arc::clone(&is_trusted),
+                };
                 let task = env.tasks.request("http-connection", session.serve(connection, peer));
                 places.push(Place { address: peer.ip(), is_trusted, task });
             }
@@ -106,7 +115,8 @@ pub(super) async fn serve(
 fn make_room(places: &mut Vec<Place>) {
     places.retain(|place| !place.task.is_finished());
     let rank = |(_, place): &(usize, &Place)| {
-        let of_address = places.iter().filter(|other| other.address == place.address).count();
+        let own = counted_address(place.address);
+        let of_address = places.iter().filter(|it| counted_address(it.address) == own).count();
         (place.is_trusted.load(Ordering::Relaxed), Reverse(of_address))
     };
     if places.len() >= limits::HTTP_CONNECTIONS
@@ -118,14 +128,15 @@ fn make_room(places: &mut Vec<Place>) {
 
 /// Answers the requests of one connection.
 struct Session {
-    broker: Arc<Broker>,
+    acceptor: Acceptor,
+    broker: OpenedBroker,
     pages: Arc<Pages>,
     is_trusted: Arc<AtomicBool>,
 }
 
 impl Session {
     async fn serve(self, connection: Connection, peer: SocketAddr) {
-        let Ok((connection, remote)) = self.broker.acceptor().accept(connection, peer).await else {
+        let Ok((connection, remote)) = self.acceptor.accept(connection, peer).await else {
             return;
         };
         let (session, remote) = (&self, &*remote);
@@ -144,13 +155,19 @@ impl Session {
 
     async fn answer(&self, remote: &Remote, request: Request<Incoming>) -> Response<Full<Bytes>> {
         let path = request.uri().path();
+        let Some(broker) = self.broker.get() else {
+            if Page::at(path).is_some_and(Page::is_open) {
+                return respond(&self.pages, request.method(), path, false);
+            }
+            return text(StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n".into());
+        };
         let header = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        let caller = self.broker.login_with_header(remote, header).await;
+        let caller = broker.login_with_header(remote, header).await;
         let (operation, cluster) = (Operation::Describe, Resource::Cluster);
-        let is_trusted = caller.as_ref().is_ok_and(|it| self.broker.allows(it, operation, cluster));
+        let is_trusted = caller.as_ref().is_ok_and(|it| broker.allows(it, operation, cluster));
         self.is_trusted.store(is_trusted, Ordering::Relaxed);
         if !Page::at(path).is_some_and(Page::is_open)
-            && let Err(error) = caller.and_then(|it| self.broker.authorize(&it, operation, cluster))
+            && let Err(error) = caller.and_then(|it| broker.authorize(&it, operation, cluster))
         {
             return refusal(&error);
         }
@@ -271,5 +288,18 @@ mod tests {
         assert_eq!(places.len(), limits::HTTP_CONNECTIONS);
         assert_eq!(places[0].address, IpAddr::from([10, 0, 0, 1]));
         assert!(places[1].is_trusted.load(Ordering::Relaxed));
+    }
+
+    #[tokio::test]
+    async fn flood_from_one_ipv6_network_displaces_only_its_own() {
+        let (tasks, mut places) = (Env::real().tasks, Vec::new());
+        let probe = IpAddr::from([10, 0, 0, 1]);
+        let flood = (0..200_u16).map(|host| IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, host]));
+        for address in [probe].into_iter().chain(flood) {
+            make_room(&mut places);
+            let task = tasks.request("test", std::future::pending());
+            places.push(Place { address, is_trusted: Arc::default(), task });
+        }
+        assert_eq!(places[0].address, probe);
     }
 }

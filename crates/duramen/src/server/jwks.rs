@@ -81,7 +81,7 @@ impl Jwks {
         }
     }
 
-    /// Loads the keys periodically. After a failure, the previous keys stay in use.
+    /// Loads the keys periodically. After a failure, the previous keys are used until they expire.
     pub(super) async fn refresh(self, env: Env, apply: impl Fn(Verifier) + Send) {
         let mut reported = None;
         loop {

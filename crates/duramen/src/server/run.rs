@@ -5,21 +5,26 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, CallFaults, SecurityOptions, StartOptions};
+use duramen_broker::{Broker, SecurityOptions, StartOptions};
 use duramen_env::{Env, Listener, RealNet, TaskHandle};
+use duramen_grpc::GrpcOptions;
 use duramen_kafka::KafkaOptions;
+use duramen_net::Acceptor;
 use duramen_types::{FeatureLevel, NodeId};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use metrics_util::MetricKindMask;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::unix::pipe;
+use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::Stdin;
 use super::config::ServerConfig;
+use super::external::ExternalConfig;
 use super::faults::{Faults, Orders};
-use super::http::{self, Pages};
+use super::http::{self, OpenedBroker, Pages};
+use super::notify;
 use super::panics;
 use super::security::Security;
 use crate::context::Context;
@@ -51,6 +56,8 @@ fn announce(config: &ServerConfig) {
         peer_listen = config.peer_listen,
         http_listen = config.http_listen,
         kafka_listen = config.kafka_listen,
+        external_listen = config.external.listen,
+        kafka_external_listen = config.external.kafka_listen,
         security = ?config.security.mode,
         version = env!("CARGO_PKG_VERSION"),
         "the node is starting"
@@ -79,24 +86,26 @@ pub(super) async fn run(
     let peers = listen(&env, "peer-listen", &config.peer_listen).await?;
     let web = listen_if_set(&env, "http-listen", config.http_listen.as_deref()).await?;
     let kafka = listen_if_set(&env, "kafka-listen", config.kafka_listen.as_deref()).await?;
-    let broker = open(&env, &config, security.options(&config)).await?;
-    let securing = security.start(&config, &context.env, &broker);
+    let (external, kafka_external) = listen_external(&env, &config.external).await?;
     let (ending, ended) = watch::channel(false);
     let shutdown = || wait_for_shutdown(ended.clone());
-    let call_faults = faults.as_ref().map(Faults::of_calls);
-    let serving = serve_grpc(env.clone(), grpc, Arc::clone(&broker), call_faults, shutdown());
+    let (options, opened) = (security.options(&config), OpenedBroker::default());
+    let web = web.map(|web| serve_http(&env, web, &options.clients, &opened, &metrics, shutdown()));
+    let broker = tokio::select! {
+        broker = open(&env, &config, options) => broker?,
+        () = signals.next() => return Ok(()),
+    };
+    opened.get_or_init(|| Arc::clone(&broker));
+    let notifying = env.tasks.critical("notify-ready", notify::until_ready(Arc::clone(&broker)));
+    let securing = security.start(&config, &context.env, &broker);
+    let options = GrpcOptions { external, faults: faults.as_ref().map(Faults::of_calls) };
+    let serving = serve_grpc(env.clone(), grpc, Arc::clone(&broker), options, shutdown());
     let serving = env.tasks.critical("grpc-listener", serving);
-    let web = web.map(|listener| {
-        let node = Arc::clone(&broker);
-        let ready = Box::new(move || node.ready());
-        let pages = Arc::new(Pages { metrics: metrics.clone(), ready });
-        let serving = http::serve(env.clone(), listener, Arc::clone(&broker), pages, shutdown());
-        env.tasks.critical("http-listener", serving)
-    });
     let kafka = kafka.map(|listener| {
         let options = KafkaOptions {
             auto_create_topics: config.auto_create_topics,
             default_partitions: config.default_partitions,
+            external: kafka_external,
             faults: faults.as_ref().map(Faults::of_calls),
         };
         serve_kafka(&env, listener, Arc::clone(&broker), options, shutdown())
@@ -104,14 +113,7 @@ pub(super) async fn run(
     let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics));
     announce(&config);
     let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
-    let stop = {
-        let broker = Arc::clone(&broker);
-        async move {
-            let asked = stop_requested(&mut signals, stdin, orders).await;
-            broker.stop();
-            (signals, asked)
-        }
-    };
+    let stop = Box::pin(stop_on_request(&broker, signals, (stdin, orders), config.stop_wait));
     let outcome = end(Box::pin(broker.run(peers)), stop).await?;
     ending.send_replace(true);
     let deadline = Instant::now() + limits::STOP_TIMEOUT / 2;
@@ -123,7 +125,7 @@ pub(super) async fn run(
     if let Some(kafka) = kafka {
         drop(tokio::time::timeout_at(deadline, kafka.join()).await);
     }
-    drop((web, upkeep, reporting, securing));
+    drop((web, upkeep, reporting, securing, notifying));
     tracing::info!("the node has ended");
     outcome.map_err(|error| CliError::Failed(full_text(&error)))
 }
@@ -140,6 +142,22 @@ fn serve_kafka(
     env.tasks.critical("kafka-listener", serving)
 }
 
+fn serve_http(
+    env: &Env,
+    listener: Arc<dyn Listener>,
+    acceptor: &Acceptor,
+    broker: &OpenedBroker,
+    metrics: &PrometheusHandle,
+    over: impl Future<Output = ()> + Send + 'static,
+) -> TaskHandle<()> {
+    let node = Arc::clone(broker);
+    let ready = Box::new(move || node.get().ok_or("opening the data directory")?.ready());
+    let pages = Arc::new(Pages { metrics: metrics.clone(), ready });
+    let serving =
+        http::serve(env.clone(), listener, acceptor.clone(), Arc::clone(broker), pages, over);
+    env.tasks.critical("http-listener", serving)
+}
+
 /// What has requested the shutdown.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Asked {
@@ -147,21 +165,37 @@ enum Asked {
     ByStdin,
 }
 
-/// Waits until the shutdown is requested.
-async fn stop_requested(signals: &mut Signals, stdin: Stdin, orders: Option<Orders>) -> Asked {
+/// Waits until the shutdown is requested, and stops the broker. After a signal, the node first
+/// hands over to the others, until it receives another request. A closed stdin means that the
+/// whole local cluster ends, so there is nothing to hand over.
+async fn stop_on_request(
+    broker: &Broker,
+    mut signals: Signals,
+    (stdin, orders): (Stdin, Option<Orders>),
+    stop_wait: Duration,
+) -> (Signals, Asked) {
+    let mut closed = std::pin::pin!(stdin_closed(orders));
+    let signal = tokio::select! {
+        signal = signals.next_kind() => Some(signal),
+        () = &mut closed, if stdin != Stdin::Unused => None,
+    };
+    notify::stopping();
+    let Some(signal) = signal else {
+        tracing::info!("stdin was closed: stopping the node");
+        broker.stop();
+        return (signals, Asked::ByStdin);
+    };
+    tracing::info!("received a signal to stop the node");
     tokio::select! {
-        () = signals.next() => {
-            tracing::info!("received a signal to stop the node");
-            Asked::BySignal
-        }
-        () = stdin_closed(orders), if stdin != Stdin::Unused => {
-            tracing::info!("stdin was closed: stopping the node");
-            Asked::ByStdin
-        }
+        () = broker.prepare_stop((signal == SignalKind::terminate()).then_some(stop_wait)) => {}
+        () = signals.next() => tracing::info!("received another signal: stopping now"),
+        () = closed, if stdin != Stdin::Unused => {}
     }
+    broker.stop();
+    (signals, Asked::BySignal)
 }
 
-/// Waits for the shutdown. A second request stops the process immediately.
+/// Waits for the shutdown. A further signal stops the process immediately.
 async fn end<T>(
     node: impl Future<Output = T>,
     stop: impl Future<Output = (Signals, Asked)>,
@@ -207,6 +241,7 @@ async fn open(
         client_address: config.advertise.clone(),
         peer_address: config.advertise_peer.clone(),
         http_address: config.advertise_http.clone(),
+        external: config.external.advertised.clone(),
         kafka_address: config.advertise_kafka.clone(),
         group_initial_delay: config.group_initial_delay,
         group_retention: config.group_retention,
@@ -214,6 +249,7 @@ async fn open(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: FeatureLevel::NEWEST,
         disk_reserve_bytes: config.disk_reserve_bytes,
+        balance_bytes_per_second: config.balance_bytes_per_second,
         files_max,
         snapshot_entries: None,
         group_shards: None,
@@ -245,6 +281,15 @@ async fn listen_if_set(
 ) -> Result<Option<Arc<dyn Listener>>, CliError> {
     let Some(address) = address else { return Ok(None) };
     listen(env, flag, address).await.map(Some)
+}
+
+/// Opens the external listeners for gRPC and for Kafka.
+async fn listen_external(
+    env: &Env,
+    config: &ExternalConfig,
+) -> Result<(Option<Arc<dyn Listener>>, Option<Arc<dyn Listener>>), CliError> {
+    let grpc = listen_if_set(env, "external-listen", config.listen.as_deref()).await?;
+    Ok((grpc, listen_if_set(env, "kafka-external-listen", config.kafka_listen.as_deref()).await?))
 }
 
 /// Starts collecting metrics.
@@ -290,13 +335,8 @@ async fn serve_grpc(
     env: Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
-    faults: Option<Arc<dyn CallFaults>>,
+    options: GrpcOptions,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    match faults {
-        None => duramen_grpc::serve(&env, listener, broker, shutdown).await,
-        Some(faults) => {
-            duramen_grpc::serve_with_faults(&env, listener, broker, faults, shutdown).await
-        }
-    }
+    duramen_grpc::serve_with(&env, listener, broker, options, shutdown).await;
 }

@@ -72,6 +72,7 @@ impl Security {
             env.tasks.critical("setup-token", setup),
         ];
         if let Some(jwks) = config.security.jwks.clone() {
+            broker.expect_token_verifier();
             let broker = Arc::clone(broker);
             let refresh = jwks.refresh(env.clone(), move |keys| broker.set_token_verifier(keys));
             tasks.push(env.tasks.critical("jwks-refresh", refresh));

@@ -48,7 +48,7 @@ enum ModeName {
 pub(super) struct SecurityLayer {
     /// Directory with ca.pem, node.pem and node.key, and optionally client-ca.pem and crl.pem
     #[arg(long, value_name = "DIR")]
-    tls_dir: Option<PathBuf>,
+    pub(super) tls_dir: Option<PathBuf>,
     /// Whether TLS, identities and permissions are required [default: enforce with --tls-dir,
     /// otherwise off]
     #[arg(long, value_enum, value_name = "MODE")]

@@ -63,6 +63,7 @@ impl Running {
         };
         let local = NodeIdentity {
             cluster: ClusterId::from_bytes([7 + u8::try_from(node.get()).unwrap_or(0); 16]),
+            origin: ClusterId::from_bytes([7 + u8::try_from(node.get()).unwrap_or(0); 16]),
             node,
             incarnation: INCARNATION,
             boot_id: seed,

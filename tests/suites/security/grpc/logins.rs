@@ -143,3 +143,12 @@ async fn permissive_node_serves_anonymous_clients_but_protects_users_and_keys() 
         assert_eq!(wire.code("Log/Fetch", fetch()).await, Code::Unauthenticated);
     }
 }
+
+#[tokio::test]
+async fn token_is_retried_while_the_keys_are_loading() {
+    let node = Node::start(Mode::Enforce).await;
+    let wire = connect(&node).with_token(JWT);
+    assert_eq!(wire.code("Security/WhoAmI", ()).await, Code::Unauthenticated);
+    node.broker.expect_token_verifier();
+    assert_eq!(wire.code("Security/WhoAmI", ()).await, Code::Unavailable);
+}

@@ -1,5 +1,6 @@
 //! Quotas delay streams and reject calls.
 
+use duramen_client::{ProducerOptions, ProducerRecord};
 use futures::future::join_all;
 
 use super::*;
@@ -103,4 +104,45 @@ async fn produce_stream_rejects_its_backlog_before_the_requests_time_out() {
     assert!((10..20).contains(&errors.len()), "{errors:?}");
     let stored: FetchResponse = node.admin.call("Log/Fetch", fetch()).await.unwrap();
     assert_eq!(stored.high_watermark, 20 - errors.len() as u64);
+}
+
+#[tokio::test]
+async fn quota_delays_a_producer_beyond_its_delivery_timeout() {
+    let node = start(message!(Quota: produce_bytes = 1_000_u64)).await;
+    let delivery_timeout = Duration::from_secs(3);
+    let options = ProducerOptions {
+        delivery_timeout,
+        batch_bytes: 1,
+        requests_in_flight: 1,
+        ..Default::default()
+    };
+    let client = node.sdk().await;
+    let producer = client.producer("orders", options).await.unwrap();
+    let send = |bytes| producer.try_send(&ProducerRecord::new("x".repeat(bytes))).unwrap();
+    let started = Instant::now();
+    send(5_000).await.unwrap();
+    let (sent, rejected) = (client.metrics().bytes_sent, send(1));
+    // The last record must not join that request, so that it is sealed after the pause.
+    let mut ticks = interval(Duration::from_millis(10));
+    while client.metrics().bytes_sent == sent {
+        assert!(ticks.tick().await < started + WAIT);
+    }
+    let stored = join_all([rejected, send(1)]).await;
+    assert_eq!(stored.into_iter().map(|it| it.unwrap().offset.get()).collect::<Vec<_>>(), [1, 2]);
+    assert!(started.elapsed() > delivery_timeout);
+}
+
+#[tokio::test]
+async fn replies_count_as_fetched_bytes() {
+    let node = start(message!(Quota: fetch_bytes = 10_u64)).await;
+    let request = message!(RequestRequest: topic = "orders", record = record(1));
+    let work = async {
+        let mut received: ReceiveResponse =
+            node.admin.call("Queue/Receive", receive()).await.unwrap();
+        let (receipt, reply) = (received.messages.remove(0).receipt, Box::new(record(1_000)));
+        node.run("Queue/Settle", settle(message!(Settlement: receipt = receipt, reply = reply)))
+            .await;
+    };
+    assert_eq!(tokio::join!(node.ada.code("Queue/Request", request.clone()), work).0, Code::Ok);
+    assert_eq!(admitted(&node.ada, "Queue/Request", request).await, 0);
 }

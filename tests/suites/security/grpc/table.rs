@@ -85,10 +85,66 @@ fn topics() -> Vec<Row> {
         )
         .failing(Code::InvalidArgument),
         row("Admin/DescribeCluster", &[], ()),
+        row("Admin/DescribeBalance", &[(Describe, CLUSTER)], ()),
+        row("Admin/PauseBalance", &[(Alter, CLUSTER)], ()),
+        row("Admin/KeepNode", &[(Alter, CLUSTER)], message!(KeepNodeRequest: node_id = 1_u64)),
+        row("Admin/DescribeNode", &[(Describe, CLUSTER)], ()),
         row("Admin/FinalizeCluster", &[(Alter, CLUSTER)], ()),
         row("Admin/RemoveNode", &[(Alter, CLUSTER)], message!(RemoveNodeRequest: node_id = 1_u64))
             .failing(Code::InvalidArgument),
         row("Discovery/Identify", &[], ()),
+    ]
+}
+
+fn partitions() -> Vec<Row> {
+    vec![
+        row(
+            "Admin/AddPartitions",
+            &[(Alter, TOPIC)],
+            message!(AddPartitionsRequest: topic = "orders", partitions = 1_u32),
+        )
+        .failing(Code::InvalidArgument),
+        row(
+            "Admin/MoveLeader",
+            &[(Alter, CLUSTER)],
+            message!(MoveLeaderRequest: topic = "orders", to = 1_u64),
+        ),
+        row(
+            "Admin/DeleteRecords",
+            &[(Delete, TOPIC)],
+            message!(DeleteRecordsRequest: topic = "orders"),
+        ),
+    ]
+}
+
+fn backups() -> Vec<Row> {
+    let partition = message!(BackupPartition: topic = "orders");
+    let step = restore_partition_request::Step::SkipTo(5);
+    vec![
+        row(
+            "Backup/ListCatalog",
+            &[
+                (Describe, CLUSTER),
+                (Read, QUEUE),
+                (Read, TOPIC),
+                (DescribeConfigs, TOPIC),
+                (Read, SECRET),
+                (DescribeConfigs, SECRET),
+            ],
+            (),
+        ),
+        row(
+            "Backup/ExportLedger",
+            &[(Describe, CLUSTER), (Read, TOPIC), (Read, QUEUE)],
+            message!(ExportLedgerRequest: partition = partition.clone(), queue = "jobs"),
+        ),
+        row("Backup/RestoreTopic", &[(Alter, CLUSTER)], ()).failing(Code::InvalidArgument),
+        row(
+            "Backup/RestorePartition",
+            &[(Alter, CLUSTER)],
+            message!(RestorePartitionRequest: partition = partition, step = step),
+        )
+        .failing(Code::InvalidArgument),
     ]
 }
 
@@ -247,7 +303,9 @@ fn security() -> Vec<Row> {
 }
 
 fn rows() -> impl Iterator<Item = Row> {
-    [topics(), groups(), messages(), queues(), security()].into_iter().flatten()
+    [backups(), topics(), partitions(), groups(), messages(), queues(), security()]
+        .into_iter()
+        .flatten()
 }
 
 /// Returns all permissions on the same resource that do not include this one.

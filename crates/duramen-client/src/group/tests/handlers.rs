@@ -12,6 +12,8 @@ impl RebalanceListener for PanickingListener {
 
 #[tokio::test(start_paused = true)]
 async fn panic_in_a_listener_ends_only_the_listener() {
+    // Otherwise, only a release build would abort.
+    duramen_env::panics::end_process_on_panic();
     let fake = fake(1, &[0]).await;
     let mut consumer = consumer(&fake, GroupOptions::default()).await;
     consumer.listen(PanickingListener);

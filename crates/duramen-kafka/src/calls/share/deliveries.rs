@@ -269,11 +269,12 @@ impl<'a> SessionCall<'a> {
         // If this fails, the leases expire until the record is a dead letter.
         let batches = build_batches(deliveries)?;
         let receipts: Vec<_> = deliveries.iter().map(|it| received.receipt(it.id)).collect();
-        if !lock(&self.context.share.sessions).hold(&self.key, &receipts, received.taken.lease) {
+        if !throttle::admit_fetched(self.context, batches.len())
+            || !lock(&self.context.share.sessions).hold(&self.key, &receipts, received.taken.lease)
+        {
             return_messages(self.context, &self.key.0, &receipts, &Outcome::Release).await;
             return None;
         }
-        throttle::count_fetched(self.context, batches.len());
         let fetched = ShareFetchedPartition {
             acquired_records: acquired_ranges(deliveries),
             records: Records::charged(vec![batches], Some(received.charge.into())),

@@ -24,11 +24,11 @@ use crate::{limits, output};
 #[command(next_help_heading = "Group options")]
 pub(super) struct GroupArgs {
     /// Read as a member of this consumer group; its members share the partitions
-    #[arg(long, value_name = "GROUP", conflicts_with = "partition")]
+    #[arg(long, short, short_alias = 'G', value_name = "GROUP", conflicts_with = "partition")]
     pub(super) group: Option<String>,
     /// Read all current and future topics whose whole name matches, instead of a list of topics
     #[arg(long, value_name = "REGEX", requires = "group", conflicts_with = "topics")]
-    pattern: Option<String>,
+    pub(super) pattern: Option<String>,
     /// Instance id for a static member: after a restart, it gets its previous partitions back. On a
     /// signal, the partitions stay assigned for one session timeout
     #[arg(long, value_name = "ID", requires = "group")]

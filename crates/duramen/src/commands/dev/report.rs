@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::faults::FaultEvent;
 use crate::faults::Kind;
 use crate::nodes::{ClusterPlan, NodePlan, SecureFiles};
+use crate::profiles::Profiles;
 use crate::{limits, output};
 
 /// Prints the events.
@@ -107,7 +108,9 @@ impl Reporter {
         let replicas = plan.nodes.len().min(3);
         let servers = plan.servers();
         line("\nready; try in another terminal:");
-        if servers.first().is_none_or(|server| server != limits::DEFAULT_SERVER) {
+        // With a selected profile, the commands below would reach another cluster.
+        let has_profile = !Profiles::load().is_ok_and(|all| all.selected().is_none());
+        if has_profile || servers.first().is_none_or(|server| server != limits::DEFAULT_SERVER) {
             line(&format!("  export DURAMEN_SERVERS={}", servers.join(",")));
         }
         if let Some(files) = &plan.secure {

@@ -58,6 +58,9 @@ pub(super) async fn redrive(args: RedriveArgs, context: &Context) -> Result<(), 
 
 /// Runs `drop`.
 pub(super) async fn drop_dead_letters(args: JobArgs, context: &Context) -> Result<(), CliError> {
+    let is_all = args.message.is_none() && args.filter.is_none() && args.max.is_none();
+    let which = if is_all { "all" } else { "the selected" };
+    args.change.confirm(&format!("Drop {which} dead letters of"))?;
     run(args, JobOptions { action: JobAction::Drop, ..JobOptions::default() }, context).await
 }
 

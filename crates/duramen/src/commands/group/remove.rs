@@ -12,6 +12,7 @@ use crate::partitions::compact;
 pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), CliError> {
     let groups = args.client.connect(context).await?.groups();
     let Some(topic) = args.topic.as_ref().filter(|_| args.offsets) else {
+        args.client.confirm(&format!("Delete group {} and its offsets", args.group), args.ask)?;
         groups.delete_group(&args.group).await?;
         if context.json {
             return output::json(&serde_json::json!({ "deleted": args.group }));
@@ -19,6 +20,8 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), C
         return output::line(&format!("deleted {}", args.group));
     };
     let wanted = wanted(&groups.describe(&args.group).await?, topic, args.partition)?;
+    let action = format!("Delete the offsets of {} in group {}", compact(&wanted), args.group);
+    args.client.confirm(&action, args.ask)?;
     let refused = groups.delete_offsets(&args.group, &wanted).await?;
     let is_refused = |named: &NamedPartition| {
         refused.iter().any(|refused| {

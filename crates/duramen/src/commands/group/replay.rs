@@ -23,7 +23,7 @@ pub(crate) struct ReplayArgs {
     #[arg(long, default_value = "cli")]
     id: String,
     /// Read only this partition; can be repeated
-    #[arg(long)]
+    #[arg(long, short)]
     partition: Vec<u32>,
     /// Start at this offset in each partition
     #[arg(long, value_name = "N", conflicts_with = "since")]

@@ -42,6 +42,8 @@ pub(crate) enum LineError {
 #[derive(Debug)]
 pub(crate) struct LineParser {
     pub(super) format: LineFormat,
+    pub(super) key: Option<Bytes>,
+    pub(super) empty_as_null: bool,
     pub(super) key_field: Option<String>,
     pub(super) timestamp_field: Option<String>,
     pub(super) key_separator: Option<String>,
@@ -61,7 +63,7 @@ impl LineParser {
             LineFormat::Lines => {
                 let (key, value) = self.split(line)?;
                 record.key = key;
-                record.value = Some(value);
+                record.value = (!(self.empty_as_null && value.is_empty())).then_some(value);
             }
             _ if line.trim_ascii().is_empty() => return Ok(None),
             LineFormat::Records => {
@@ -80,6 +82,7 @@ impl LineParser {
                 record.value = Some(line);
             }
         }
+        record.key = self.key.clone().or(record.key);
         Ok(Some(record))
     }
 
@@ -123,6 +126,8 @@ fn timestamp(json: &Value, field: &str) -> Result<Option<Timestamp>, LineError> 
 pub(crate) fn fuzz(line: &Bytes) -> bool {
     let parser = |format, field: Option<&str>| LineParser {
         format,
+        key: None,
+        empty_as_null: false,
         key_field: field.map(str::to_owned),
         timestamp_field: field.map(|_| "time".to_owned()),
         key_separator: field.map(|_| ":".to_owned()),
@@ -150,6 +155,8 @@ mod tests {
     fn json(key: Option<&str>, timestamp: Option<&str>) -> LineParser {
         LineParser {
             format: LineFormat::Json,
+            key: None,
+            empty_as_null: false,
             key_field: key.map(str::to_owned),
             timestamp_field: timestamp.map(str::to_owned),
             key_separator: None,

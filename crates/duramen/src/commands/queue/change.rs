@@ -58,7 +58,7 @@ fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
 
 /// Runs `create`.
 pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
-    let ChangeArgs { queue, dry_run } = args.change;
+    let ChangeArgs { queue, dry_run, .. } = args.change;
     let client = queue.client.connect(context).await?;
     let (name, queue) = (&queue.name, client.queue(&queue.name));
     let has_own_topic = args.topic.is_empty();
@@ -87,7 +87,11 @@ pub(super) async fn create(args: CreateArgs, context: &Context) -> Result<(), Cl
 
 /// Runs `alter`.
 pub(super) async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
-    let ChangeArgs { queue, dry_run } = args.change;
+    if !args.remove_topic.is_empty() {
+        args.change
+            .confirm(&format!("Remove the messages of {} from", args.remove_topic.join(",")))?;
+    }
+    let ChangeArgs { queue, dry_run, .. } = args.change;
     let change = QueueChange {
         topics: args.topic,
         set: args.set.into_iter().collect(),

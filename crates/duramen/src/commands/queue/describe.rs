@@ -6,10 +6,10 @@ use duramen_client::{QueueDefinition, QueueDescription, QueuePartition, Timestam
 use serde_json::{Value, json};
 
 use super::QueueArgs;
-use super::message::printable;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::output::printable;
 use crate::{numbers, output, table, time};
 
 /// Runs `list`.

@@ -5,9 +5,10 @@ use duramen_client::{Explanation, MessageEvent, MessageId, Timestamp};
 use serde_json::{Value, json};
 
 use super::QueueArgs;
-use super::message::{parse_id, printable};
+use super::message::parse_id;
 use crate::context::Context;
 use crate::error::CliError;
+use crate::output::printable;
 use crate::{output, time};
 
 #[derive(Debug, Args)]

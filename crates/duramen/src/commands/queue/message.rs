@@ -3,6 +3,7 @@
 use duramen_client::{MessageId, MessageState, PeekedMessage, Timestamp};
 use serde::Serialize;
 
+use crate::output::printable;
 use crate::render::{RecordJson, Shown};
 
 /// Characters of a key, value or error in a table.
@@ -33,11 +34,6 @@ pub(super) const fn state_name(state: MessageState) -> &'static str {
         MessageState::Dead => "dead",
         MessageState::Parked => "parked",
     }
-}
-
-/// Replaces line feeds and other control characters, which would disturb a terminal.
-pub(crate) fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
 }
 
 /// Returns the beginning of some bytes for a table, or a dash if there are none.

@@ -24,7 +24,7 @@ pub(crate) struct ListArgs {
     #[arg(long = "where", value_name = "EXPR")]
     filter: Option<String>,
     /// Show at most this many messages; default: 100, or all with --json
-    #[arg(long, value_name = "N")]
+    #[arg(long, short = 'n', value_name = "N")]
     count: Option<usize>,
     #[command(flatten)]
     queue: QueueArgs,

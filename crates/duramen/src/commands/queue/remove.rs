@@ -41,6 +41,7 @@ pub(super) async fn delete(args: &ChangeArgs, context: &Context) -> Result<(), C
         let bound = if is_exact { "" } else { "at least " };
         format!("would delete queue {name} with {bound}{}", count(messages, "message"))
     } else {
+        args.confirm("Delete")?;
         queue.delete().await?;
         format!("deleted queue {name}; its topics remain")
     };
@@ -52,12 +53,15 @@ pub(super) async fn delete(args: &ChangeArgs, context: &Context) -> Result<(), C
 
 /// Runs `purge`.
 pub(super) async fn purge(args: &ChangeArgs, context: &Context) -> Result<(), CliError> {
+    args.confirm("Remove all messages and dead letters from")?;
     restart(args, QueueStart::Latest, context).await
 }
 
 /// Runs `reset`.
 pub(super) async fn reset(args: &ResetArgs, context: &Context) -> Result<(), CliError> {
-    restart(&args.change, parse_start(&args.to, context.now())?, context).await
+    let to = parse_start(&args.to, context.now())?;
+    args.change.confirm("Remove the messages before the new start and restart")?;
+    restart(&args.change, to, context).await
 }
 
 fn parse_start(text: &str, now: Timestamp) -> Result<QueueStart, CliError> {
@@ -94,6 +98,7 @@ async fn restart(args: &ChangeArgs, to: QueueStart, context: &Context) -> Result
 pub(super) async fn cancel(args: CancelArgs, context: &Context) -> Result<(), CliError> {
     let queue = args.change.queue.connect(context).await?;
     let (name, id, dry_run) = (queue.name(), id_text(&args.message), args.change.dry_run);
+    args.change.confirm(&format!("Remove {id} from"))?;
     let was_open = match dry_run {
         true => peek::find(&queue, Some(&args.message), None).await?.is_some(),
         false => queue.cancel(args.message).await?,

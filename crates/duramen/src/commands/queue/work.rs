@@ -52,6 +52,7 @@ pub(crate) struct WorkArgs {
     output: Option<String>,
     /// Addresses of some nodes; the others are discovered
     #[arg(long, env = "DURAMEN_SERVERS", value_delimiter = ',', value_name = "HOST:PORT")]
+    #[arg(short = 'b', alias = "brokers")]
     #[arg(default_value = limits::DEFAULT_SERVER)]
     servers: Vec<String>,
 }

@@ -32,9 +32,9 @@ async fn cluster_with_records() -> Outcome<Cluster> {
 }
 
 #[tokio::test]
-async fn backup_is_restored_with_all_fields() -> Outcome {
+async fn exported_records_are_produced_with_all_fields() -> Outcome {
     let cluster = cluster_with_records().await?;
-    let (tool, file) = (cluster.tool(), cluster.dir().join("backup.ndjson"));
+    let (tool, file) = (cluster.tool(), cluster.dir().join("records.ndjson"));
     let saved = tool.succeed(&["consume", "saved", "--json"]).await?.stdout;
     assert_eq!(saved.lines().count(), 4);
     std::fs::write(&file, &saved)?;

@@ -1,0 +1,131 @@
+//! The reads of a backup that ordinary clients do not need: stored settings and ledgers.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_metadata::Topic;
+use duramen_queue::{ExportedPage, Ledgers, PageError, ReadError};
+use duramen_types::{LedgerId, MetadataIndex, Offset, TopicId};
+
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::{BrokerError, with_causes};
+use crate::fetch::{PartitionName, Reader};
+use crate::limits;
+use crate::local_node::LocalNode;
+use crate::refresh::find_fresh;
+
+/// A part of the list of all topics.
+#[derive(Debug)]
+pub struct CatalogPage {
+    /// The topics, ordered by name. Empty after the last one.
+    pub topics: Vec<Arc<Topic>>,
+    /// The index of the metadata.
+    pub index: MetadataIndex,
+    /// All producer ids of the cluster are lower.
+    pub producer_id_end: u64,
+}
+
+impl Broker {
+    /// Returns topics whose names follow `after`. The first page includes all changes that were
+    /// committed before the call.
+    ///
+    /// # Errors
+    /// [`BrokerError`]; `Denied` unless the caller may read all of these topics and all queues.
+    pub async fn catalog(
+        &self,
+        caller: &Caller,
+        after: &str,
+        index: MetadataIndex,
+    ) -> Result<CatalogPage, BrokerError> {
+        let local = self.admit_at(caller, Operation::Describe, Resource::Cluster, index).await?;
+        if after.is_empty() {
+            find_fresh(local, |_| None::<()>).await?;
+            let queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
+            for queue in queues {
+                self.admit(caller, Operation::Read, Resource::Queue(&queue.name))?;
+            }
+        }
+        let page = {
+            let state = local.metadata().state();
+            let topics = state.topics().filter(|it| it.name.as_str() > after && !it.is_internal());
+            let topics = topics.take(limits::CATALOG_PAGE_TOPICS).cloned().collect();
+            CatalogPage { topics, index: state.applied(), producer_id_end: state.producer_id_end() }
+        };
+        for operation in [Operation::Read, Operation::DescribeConfigs] {
+            local.authorize_topics(caller, operation, page.topics.iter().map(|topic| topic.id))?;
+        }
+        Ok(page)
+    }
+
+    /// Returns a page of a queue's ledger, or of the unsent outputs if `queue` is empty. Also returns
+    /// the offset from which the messages need the partition's records. This node must be the leader.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn export_ledger(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+        queue: &str,
+        cursor: Bytes,
+    ) -> Result<(ExportedPage, Offset), BrokerError> {
+        let local = self.admit(caller, Operation::Describe, Resource::Cluster)?;
+        let reader = self.reader(caller, name).await?;
+        let mut ledger = None;
+        if !queue.is_empty() {
+            self.admit(caller, Operation::Read, Resource::Queue(queue))?;
+            ledger = Some(find_ledger(local, queue, reader.topic_id()).await?);
+        }
+        let (first_index, start) = (reader.group().log_start(), reader.progress().log_start_offset);
+        let ledgers = committed_ledgers(&reader).await?;
+        if ledger.is_none() {
+            local.authorize_topics(caller, Operation::Read, ledgers.destinations())?;
+        }
+        let (group, names) =
+            (Arc::clone(reader.group()), local.topic_names(ledgers.destinations()));
+        let exporting = move || {
+            let read = |entry| group.read_ledger_entry(entry).map_err(ReadError::new);
+            match ledger {
+                Some(id) => ledgers.export_ledger(id, &cursor, &read),
+                None => ledgers.export_outputs(&cursor, |id| names.get(&id).cloned(), &read),
+            }
+        };
+        let page = local.opening_reads.reserve().await.run("ledger-export", exporting).await?;
+        // The page lacks the contents of entries that were trimmed meanwhile.
+        (reader.group().log_start() == first_index)
+            .then_some((page, start))
+            .ok_or(BrokerError::Overloaded)
+    }
+}
+
+/// Returns the current ledgers when their last entry is committed.
+async fn committed_ledgers(reader: &Reader) -> Result<Ledgers, BrokerError> {
+    let ledgers = reader.group().with_ledgers(Clone::clone);
+    let (end, mut progress) = (reader.group().log_end(), reader.group().progress());
+    let applied = async { progress.wait_for(|now| now.applied_end >= end).await.is_ok() };
+    if tokio::time::timeout(limits::LEADER_WAIT, applied).await != Ok(true) {
+        return Err(BrokerError::NoLeader);
+    }
+    reader.lease().map(|_| ledgers)
+}
+
+pub(crate) async fn find_ledger(
+    local: &LocalNode,
+    queue: &str,
+    topic: TopicId,
+) -> Result<LedgerId, BrokerError> {
+    let found =
+        find_fresh(local, |state| Some(state.queues().get(queue)?.topics.get(&topic)?.ledger));
+    let name = queue.chars().take(limits::SHOWN_NAME_CHARS).collect();
+    found.await?.ok_or(BrokerError::UnknownQueue { name })
+}
+
+impl From<PageError> for BrokerError {
+    fn from(error: PageError) -> Self {
+        match error {
+            PageError::Read(_) => Self::Storage { reason: with_causes(&error) },
+            _ => Self::invalid("page", with_causes(&error)),
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Lowers committed offsets that are beyond the end of a recovered partition. New records get the
+//! offsets of the lost ones, so a group would otherwise skip them.
+
+use duramen_group::{Action, Change, Command, Committer, OffsetCommit, State};
+use duramen_types::{Offset, TopicPartition};
+
+/// Offsets per command, which then has about 30 kB.
+const OFFSETS_PER_COMMAND: usize = 1_000;
+
+/// Returns the commands for a shard. `end` returns the recovered end of a partition.
+pub(super) fn lower(shard: &State, end: impl Fn(TopicPartition) -> Option<Offset>) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for (name, group) in shard.groups() {
+        let lowered = group.offsets().filter_map(|(partition, committed)| {
+            let offset = end(partition).filter(|end| *end < committed.offset)?;
+            Some(OffsetCommit { partition, offset, leader_epoch: None, metadata: "".into() })
+        });
+        for offsets in lowered.collect::<Vec<_>>().chunks(OFFSETS_PER_COMMAND).map(<[_]>::to_vec) {
+            let action = match group.generation() {
+                // A classic group with members rejects resets.
+                Some(current) => {
+                    let committer = Committer::Classic { generation: Some(current.number) };
+                    Action::Commit { committer, offsets }
+                }
+                None => Action::Reset { fence: None, offsets },
+            };
+            let change = Change::Group { group: name.clone(), action };
+            commands.push(Command { at: shard.clock(), change });
+        }
+    }
+    commands
+}

@@ -1,0 +1,68 @@
+//! Tests the choice of replicas, and the plan file.
+
+use duramen_metadata::{Partition, Replica};
+use duramen_types::{LogIndex, NodeId, Offset, ReplicaId, Term, Timestamp};
+
+use super::format::{SurveyedReplica, Surveys};
+use super::plan::PartitionPlan;
+
+const fn replica(id: u64) -> Replica {
+    Replica { node: NodeId::new(id), id: ReplicaId::new(id), formed: false }
+}
+
+fn found(id: u64, (term, index): (u64, u64), voters: &[[u64; 3]]) -> SurveyedReplica {
+    SurveyedReplica {
+        node: NodeId::new(id),
+        end_offset: Offset::new(index),
+        append_time: Timestamp::MIN,
+        id: ReplicaId::new(id),
+        last: Some((Term::new(term), LogIndex::new(index))),
+        voters: voters.iter().map(|set| set.map(ReplicaId::new).into()).collect(),
+        has_learners: false,
+    }
+}
+
+/// Plans a partition on the nodes 1 to 3. Returns whether it is at risk, its replicas afterwards,
+/// and its first offset.
+fn plan(found: &[&SurveyedReplica]) -> (bool, Vec<u64>, u64) {
+    let (replicas, first_offset) = ([1, 2, 3].map(replica).into(), Offset::new(6));
+    let placed = Partition { replicas, first_offset, ..Partition::default() };
+    let plan = PartitionPlan::new(&placed, found);
+    let next = plan.place(&placed, found, replica(9));
+    let ids = next.next_replica_ids().into_iter().map(ReplicaId::get);
+    (plan.is_at_risk, ids.collect(), next.first_offset.get())
+}
+
+#[test]
+fn majority_keeps_all_of_its_replicas() {
+    let (one, two) = (found(1, (1, 8), &[[1, 2, 3]]), found(2, (1, 9), &[[1, 2, 3]]));
+    assert_eq!(plan(&[&one, &two]), (false, vec![1, 2], 6));
+    assert_eq!(plan(&[&one]), (true, vec![1], 6));
+}
+
+#[test]
+fn later_term_wins_over_a_longer_log_even_if_the_metadata_lacks_the_replica() {
+    let (long, late) = (found(1, (1, 9), &[[1, 2, 3]]), found(4, (2, 5), &[[2, 3, 4]]));
+    assert_eq!(plan(&[&long, &late]), (true, vec![4], 5));
+}
+
+#[test]
+fn change_of_voters_needs_both_majorities() {
+    let joint = [[1, 2, 3], [2, 3, 4]];
+    let [one, two, four] = [1, 2, 4].map(|id| found(id, (1, 10 - id), &joint));
+    assert_eq!(plan(&[&one, &two]), (true, vec![1], 6));
+    assert_eq!(plan(&[&one, &two, &four]), (false, vec![1], 6));
+}
+
+#[test]
+fn partition_without_a_survivor_restarts_empty() {
+    assert_eq!(plan(&[]), (true, vec![9], 0));
+}
+
+#[test]
+fn plan_file_has_fixed_bytes_and_a_checksum() {
+    let text = Surveys::default().encode();
+    assert_eq!(text, "duramen-recovery-1 vfHvyQAAAAAAAAAAAAAAAAAAAAAA\n");
+    assert_eq!(Surveys::decode(text.as_bytes()).unwrap(), Surveys::default());
+    assert!(Surveys::decode(text.replacen("AAAA", "AABA", 1).as_bytes()).is_err());
+}

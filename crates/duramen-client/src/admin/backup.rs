@@ -1,0 +1,170 @@
+//! The calls from which `duramen backup` and `duramen restore` are built.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_proto::v1;
+use duramen_proto::v1::restore_partition_request::Step;
+use duramen_types::Offset;
+use tonic::{Response, Status};
+
+use crate::cluster::{Cluster, Node, PinnedTopic, attempt_until};
+use crate::retry::Attempts;
+use crate::{ClientError, NamedPartition, Start};
+
+/// Sends the calls of `backup.proto` to the right nodes, and retries them. Applications run the
+/// commands instead. Each partition must have the id of its topic.
+#[derive(Clone, Debug)]
+pub struct BackupAdmin {
+    cluster: Arc<Cluster>,
+}
+
+impl BackupAdmin {
+    pub(crate) const fn new(cluster: Arc<Cluster>) -> Self {
+        Self { cluster }
+    }
+
+    /// Returns all topics.
+    ///
+    /// # Errors
+    /// [`ClientError::Denied`] unless the user may read all topics and queues.
+    pub async fn catalog(&self) -> Result<v1::ListCatalogResponse, ClientError> {
+        let (cluster, mut topics) = (&self.cluster, Vec::<v1::CatalogTopic>::new());
+        loop {
+            let after = topics.last().map_or("", |topic| topic.name.as_str());
+            let call = cluster.call_any("list the catalog", |node| async move {
+                let (after, metadata_index) = (after.to_owned(), cluster.metadata_index());
+                node.backup().list_catalog(v1::ListCatalogRequest { after, metadata_index }).await
+            });
+            let page = Box::pin(call).await?;
+            cluster.saw_metadata_index(page.metadata_index);
+            if page.topics.last().is_none_or(|last| last.name.as_str() <= after) {
+                return Ok(v1::ListCatalogResponse { topics, ..page });
+            }
+            topics.extend(page.topics);
+        }
+    }
+
+    /// Reads stored batches without waiting for new ones.
+    ///
+    /// # Errors
+    /// [`ClientError`], with the code `OFFSET_OUT_OF_RANGE` if the records were deleted.
+    pub async fn fetch(
+        &self,
+        partition: &NamedPartition,
+        start: Start,
+        max_bytes: u32,
+    ) -> Result<v1::FetchResponse, ClientError> {
+        let call = self.call_leader("fetch batches", partition, |node, place| async move {
+            let request = v1::FetchRequest {
+                topic: place.topic,
+                topic_id: place.topic_id,
+                partition: place.partition,
+                metadata_index: place.metadata_index,
+                position: Some(start.into()),
+                format: v1::FetchFormat::Batches.into(),
+                max_bytes,
+                ..v1::FetchRequest::default()
+            };
+            node.log().fetch(request).await
+        });
+        Box::pin(call).await
+    }
+
+    /// Reads a page of a queue's ledger, or of the unsent outputs if `queue` is empty.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn export_ledger(
+        &self,
+        partition: &NamedPartition,
+        queue: &str,
+        cursor: &Bytes,
+    ) -> Result<v1::ExportLedgerResponse, ClientError> {
+        let call = self.call_leader("export a ledger", partition, |node, place| async move {
+            let (partition, queue, cursor) = (Some(place), queue.to_owned(), cursor.clone());
+            node.backup().export_ledger(v1::ExportLedgerRequest { partition, queue, cursor }).await
+        });
+        Box::pin(call).await
+    }
+
+    /// Creates a topic for a restore, or opens it for clients.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn restore_topic(
+        &self,
+        request: &v1::RestoreTopicRequest,
+    ) -> Result<v1::CatalogTopic, ClientError> {
+        let metadata_index = self.cluster.metadata_index();
+        let call = self.cluster.call_any("restore a topic", |node| async move {
+            let request = v1::RestoreTopicRequest { metadata_index, ..request.clone() };
+            node.backup().restore_topic(request).await
+        });
+        let response = Box::pin(call).await?;
+        self.cluster.saw_metadata_index(response.metadata_index);
+        response.topic.ok_or(ClientError::Protocol { what: "no topic" })
+    }
+
+    /// Creates a queue, unless a call with the same request id has done so.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn restore_queue(&self, request: &v1::ChangeQueueRequest) -> Result<(), ClientError> {
+        let call = self.cluster.call_any("restore a queue", |node| async move {
+            node.queue().create_queue(request.clone()).await
+        });
+        Box::pin(call).await.map(drop)
+    }
+
+    /// Executes a step of a restore. Returns the partition's high watermark.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn restore_partition(
+        &self,
+        partition: &NamedPartition,
+        step: Step,
+    ) -> Result<Offset, ClientError> {
+        let call = self.call_leader("restore a partition", partition, |node, place| {
+            let request =
+                v1::RestorePartitionRequest { partition: Some(place), step: Some(step.clone()) };
+            async move { node.backup().restore_partition(request).await }
+        });
+        Ok(Offset::new(Box::pin(call).await?.end_offset))
+    }
+
+    async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        what: &'static str,
+        named: &NamedPartition,
+        call: impl Fn(Arc<Node>, v1::BackupPartition) -> F,
+    ) -> Result<T, ClientError> {
+        let (cluster, partition) = (&self.cluster, named.partition);
+        let (name, partitions) = (Arc::clone(&named.topic), partition.get().saturating_add(1));
+        let topic = PinnedTopic { name, id: named.topic_id, partitions };
+        let (mut attempts, mut failures) =
+            (Attempts::new(what, cluster.options.request_timeout), 0);
+        loop {
+            if failures > 0 || cluster.replica(&topic.name, partition, 0).is_none() {
+                Box::pin(cluster.refresh(&topic)).await?;
+            }
+            let node = cluster.node(&cluster.route(&topic, partition, failures));
+            let place = v1::BackupPartition {
+                topic: topic.name.to_string(),
+                topic_id: topic.id_bytes(),
+                partition: partition.get(),
+                metadata_index: cluster.metadata_index(),
+            };
+            let sent = Box::pin(call(Arc::clone(&node), place));
+            let failure = match attempt_until(attempts.attempt_deadline(), &node, sent).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => failure,
+            };
+            let knows_leader =
+                failure.is_about_load() || cluster.follow_redirect(&topic, partition, &failure);
+            failures = if knows_leader { 0 } else { failures + 1 };
+            attempts.again(failure, cluster.random()).await?;
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Converts the pages of a backup into ledger entries. A page comes from a client, so this checks
+//! everything that replicas and the dispatcher rely on. Importing a page again changes nothing.
+
+use duramen_record::PlainRecord;
+use duramen_types::{LedgerId, Offset, TopicPartition};
+
+use super::PageError;
+use super::format::{Item, decode_record, next_item};
+use crate::format::{
+    Attachment, Change, Encoder, LedgerChange, Origin, RouteChange, Run, State, StoredRecord,
+};
+use crate::ledgers::Ledgers;
+use crate::limits;
+use crate::partition::Destination;
+
+/// The ledger that receives a page.
+#[derive(Clone, Copy, Debug)]
+pub struct ImportTarget {
+    /// The ledger's id in the new cluster.
+    pub ledger: LedgerId,
+    /// The high watermark of the partition.
+    pub end_offset: Offset,
+}
+
+impl Ledgers {
+    /// Returns the entry that adds a page of [`Self::export_ledger`] to this state.
+    ///
+    /// # Errors
+    /// [`PageError`].
+    pub fn import_ledger(
+        &self,
+        target: ImportTarget,
+        mut page: &[u8],
+    ) -> Result<Vec<u8>, PageError> {
+        let mut entry = Encoder::default();
+        let mut write = |change| entry.push(Change::Ledger(target.ledger, change));
+        let ledger = self.ledgers.get(&target.ledger);
+        let mut examined = ledger.map(|it| it.origin.offset..it.frontier);
+        let (mut open, mut memory, mut last) = (self.open_messages(), 0, None);
+        let is_new = |offset| ledger.is_none_or(|it| it.messages.get(offset).is_none());
+        while let Some(item) = next_item(&mut page)? {
+            match (item, last) {
+                (Item::Begin { .. }, None) if ledger.is_some() => {}
+                (Item::Begin { origin, frontier, totals }, None) if examined.is_none() => {
+                    let is_inside = origin.offset <= frontier && frontier <= target.end_offset;
+                    require(is_inside, "the frontier is outside the log")?;
+                    let most = limits::RESTORED_COUNT_MAX;
+                    require(totals.iter().all(|(_, count)| count <= most), "a total is too high")?;
+                    write(LedgerChange::Begin(Origin { request: 0, removed: 0, ..origin }));
+                    write(LedgerChange::Frontier(frontier));
+                    totals.iter().for_each(|(end, count)| write(LedgerChange::Count(end, count)));
+                    examined = Some(origin.offset..frontier);
+                }
+                (Item::Message(offset, message), _) if last < Some(offset) => {
+                    let is_examined = examined.as_ref().is_some_and(|it| it.contains(&offset));
+                    require(is_examined, "a message is outside its ledger")?;
+                    require(!matches!(message.state, State::Leased { .. }), "a message is leased")?;
+                    last = Some(offset);
+                    if is_new(offset) {
+                        open += 1;
+                        require(
+                            open <= limits::RESTORED_MESSAGES_MAX,
+                            "too many messages are open",
+                        )?;
+                        write(LedgerChange::Set(Run::one(offset), message));
+                    }
+                }
+                (Item::Record(..) | Item::Error(_), Some(offset)) if !is_new(offset) => {}
+                (Item::Record(append_time, bytes), Some(offset)) => {
+                    let record = PlainRecord { offset, ..decode_record(bytes, &mut memory)? };
+                    let is_deliverable = record.memory_bytes() <= limits::MESSAGE_BYTES_MAX;
+                    require(is_deliverable, "a record is too large")?;
+                    let copy = Attachment::Record(StoredRecord { record, append_time });
+                    write(LedgerChange::Attach(offset, Box::new(copy)));
+                }
+                (Item::Error(text), Some(offset)) => {
+                    let text = &text[..text.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX)];
+                    write(LedgerChange::Attach(offset, Box::new(Attachment::Error(text.into()))));
+                }
+                _ => return Err(MISPLACED),
+            }
+        }
+        Ok(entry.finish())
+    }
+
+    /// Returns the entry that adds a page of [`Self::export_outputs`] to this state. Outputs for a
+    /// topic that does not exist are discarded, as they are for a deleted topic.
+    ///
+    /// # Errors
+    /// [`PageError`].
+    pub fn import_outputs(
+        &self,
+        mut page: &[u8],
+        find: impl Fn(&str) -> Option<Destination>,
+    ) -> Result<Vec<u8>, PageError> {
+        let Some(Item::Destination { topic, partition, number }) = next_item(&mut page)? else {
+            return Err(MISPLACED);
+        };
+        let Some(found) = find(topic).filter(|it| partition.get() < it.partitions) else {
+            return Ok(Vec::new());
+        };
+        let to = TopicPartition { topic: found.topic, partition };
+        // Each page becomes one entry of its route.
+        if self.outbox.routes.get(&to).is_some_and(|route| route.unsent.len() > number) {
+            return Ok(Vec::new());
+        }
+        // The last round before the outbox is full may exceed its limit.
+        require(self.outbox.bytes <= 2 * limits::OUTBOX_BYTES_MAX, "there are too many outputs")?;
+        let (mut entry, mut memory) = (Encoder::default(), 0);
+        while let Some(item) = next_item(&mut page)? {
+            let Item::Output(bytes) = item else { return Err(MISPLACED) };
+            let record = Box::new(decode_record(bytes, &mut memory)?);
+            entry.push(Change::Route(to, RouteChange::Output(record)));
+        }
+        Ok(entry.finish())
+    }
+
+    /// Returns the entry that creates those of the ledgers that no page has created. Their queues
+    /// read everything from `offset`.
+    pub fn begin_missing(&self, ids: impl Iterator<Item = LedgerId>, offset: Offset) -> Vec<u8> {
+        let mut entry = Encoder::default();
+        for id in ids.filter(|id| !self.ledgers.contains_key(id)) {
+            entry.push(Change::Ledger(
+                id,
+                LedgerChange::Begin(Origin { offset, ..Origin::default() }),
+            ));
+        }
+        entry.finish()
+    }
+}
+
+const MISPLACED: PageError = PageError::Impossible("the items are in the wrong order");
+
+fn require(holds: bool, problem: &'static str) -> Result<(), PageError> {
+    holds.then_some(()).ok_or(PageError::Impossible(problem))
+}

@@ -1,0 +1,100 @@
+//! The progress and the result of work on a backup.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use duramen_types::Timestamp;
+use futures::{StreamExt as _, TryStreamExt as _};
+use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
+use serde::Serialize;
+
+use crate::archive::format::Manifest;
+use crate::context::Context;
+use crate::error::CliError;
+use crate::numbers::count;
+use crate::{limits, output, time};
+
+/// The contents of a backup.
+#[derive(Debug, Serialize)]
+pub(super) struct Summary {
+    number: u32,
+    time: String,
+    topics: u64,
+    partitions: u64,
+    records: u64,
+    groups: u64,
+    queues: u64,
+    /// Bytes of batches and ledgers that this run has copied.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    copied_bytes: Option<u64>,
+    total_bytes: u64,
+}
+
+impl Summary {
+    pub(super) fn of(number: u32, manifest: &Manifest, copied_bytes: Option<u64>) -> Self {
+        let partitions = || manifest.partitions().map(|(.., partition)| partition);
+        Self {
+            number,
+            time: time::show(Timestamp::from_millis(manifest.time)),
+            topics: manifest.topics.len() as u64,
+            partitions: partitions().count() as u64,
+            records: partitions().map(|it| it.end - it.start).fold(0, u64::saturating_add),
+            groups: partitions().flat_map(|it| it.groups.keys()).collect::<BTreeSet<_>>().len()
+                as u64,
+            queues: manifest.queues.len() as u64,
+            copied_bytes,
+            total_bytes: manifest.files().values().map(|it| u64::from(it.bytes)).sum(),
+        }
+    }
+
+    pub(super) fn print(&self, verb: &str, context: &Context) -> Result<(), CliError> {
+        if context.json { output::json(self) } else { output::line(&format!("{verb} {self}")) }
+    }
+}
+
+impl fmt::Display for Summary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [
+            (self.topics, "topic"),
+            (self.records, "record"),
+            (self.groups, "group"),
+            (self.queues, "queue"),
+        ];
+        let counts = counts.map(|(number, what)| count(number, what)).join(", ");
+        write!(
+            f,
+            "backup {} of {}: {counts}, {}",
+            self.number,
+            self.time,
+            DecimalBytes(self.total_bytes)
+        )?;
+        self.copied_bytes.map_or(Ok(()), |bytes| write!(f, " ({} copied)", DecimalBytes(bytes)))
+    }
+}
+
+/// Returns a counter of bytes, which is shown if stderr is a terminal.
+pub(super) fn byte_counter() -> ProgressBar {
+    let style =
+        ProgressStyle::with_template("{spinner} {msg}: {decimal_bytes}, {decimal_bytes_per_sec}");
+    let bar =
+        ProgressBar::new_spinner().with_style(style.unwrap_or(ProgressStyle::default_spinner()));
+    bar.enable_steady_tick(limits::SPINNER_TICK);
+    bar
+}
+
+/// Runs a few jobs at a time and shows how many are done. Returns their results in any order.
+pub(super) async fn run_jobs<I, T, F: Future<Output = Result<T, CliError>>>(
+    bar: &ProgressBar,
+    what: &str,
+    items: impl IntoIterator<Item = I>,
+    job: impl Fn(I) -> F,
+) -> Result<Vec<T>, CliError> {
+    let items: Vec<I> = items.into_iter().collect();
+    let (total, mut results) = (items.len(), Vec::new());
+    let mut jobs = futures::stream::iter(items).map(job).buffer_unordered(limits::BACKUP_JOBS);
+    loop {
+        bar.set_message(format!("{} of {total} {what}", results.len()));
+        let Some(result) = jobs.try_next().await? else { return Ok(results) };
+        results.push(result);
+    }
+}

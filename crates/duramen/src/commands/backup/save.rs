@@ -1,0 +1,215 @@
+//! Makes a backup of a running cluster.
+//!
+//! The order makes it consistent: the offsets of groups and the ledgers of queues are read before
+//! the high watermarks, so they never refer to records that the backup lacks. Most batches are
+//! copied even earlier, so that little time passes between those two steps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroUsize;
+
+use duramen_client::{Client, ErrorCode, NamedPartition, PartitionId, TopicId};
+use duramen_proto::v1::CatalogTopic;
+
+use super::copy::Copier;
+use super::report::{Summary, run_jobs};
+use crate::archive::Archive;
+use crate::archive::format::{Content, Manifest, SavedPartition, SavedQueue, SavedTopic};
+use crate::context::Context;
+use crate::error::CliError;
+use crate::limits;
+
+/// How far the groups and queues have read a partition.
+#[derive(Clone, Default)]
+struct Readers {
+    groups: BTreeMap<String, (u64, String)>,
+    ledgers: BTreeMap<String, Vec<Content>>,
+    /// The offset from which the ledgers need the records.
+    needed: Option<u64>,
+}
+
+type AllReaders = BTreeMap<NamedPartition, Readers>;
+
+pub(super) async fn run(
+    client: &Client,
+    archive: &Archive,
+    keep: Option<NonZeroUsize>,
+    context: &Context,
+) -> Result<Summary, CliError> {
+    let previous = archive.numbers().await?.pop_last();
+    if let Some(number) = previous
+        && archive.read_manifest(number).await?.cluster != client.cluster_id().to_string()
+    {
+        return Err(CliError::Failed(
+            "the destination has backups of another cluster: use a new one".into(),
+        ));
+    }
+    let number = previous.unwrap_or(0).saturating_add(1);
+    let copier = Copier::new(client.backup(), archive).await?;
+    copy_batches(&copier, &catalog(client).await?.0, &AllReaders::new()).await?;
+    for _ in 0..limits::BACKUP_ATTEMPTS {
+        if let Some(manifest) = attempt(client, &copier, context).await? {
+            let files = archive.complete(number, &manifest).await?;
+            if let Some(keep) = keep {
+                archive.prune(keep, files).await?;
+            }
+            return Ok(Summary::of(number, &manifest, Some(copier.bar.position())));
+        }
+    }
+    let problem = "the records of a queue are deleted faster than they are copied";
+    Err(CliError::Failed(format!("{problem}: raise the retention of its topics")))
+}
+
+/// Returns `None` if records that a ledger needs were deleted before they were copied.
+async fn attempt(
+    client: &Client,
+    copier: &Copier<'_>,
+    context: &Context,
+) -> Result<Option<Manifest>, CliError> {
+    let time = context.now().as_millis();
+    let (topics, mut queues) = (catalog(client).await?.0, list_queues(client).await?);
+    let mut readers = read_groups(client, copier).await?;
+    let ledgers = run_jobs(&copier.bar, "ledgers", topics.iter().flat_map(partitions), |it| {
+        copy_ledgers(copier, it, &queues)
+    });
+    for (partition, found) in ledgers.await? {
+        let groups = readers.remove(&partition).unwrap_or_default().groups;
+        readers.insert(partition, Readers { groups, ..found });
+    }
+    // Consumers and workers may have written their results to new partitions.
+    let (topics, producer_id_end) = catalog(client).await?;
+    let mut saved = copy_batches(copier, &topics, &readers).await?;
+    for (name, Readers { mut groups, ledgers, needed }) in readers {
+        let Some(partition) = saved.get_mut(&name) else { continue };
+        if needed.is_some_and(|needed| needed < partition.start) {
+            return Ok(None);
+        }
+        // A client may commit any offset.
+        groups.values_mut().for_each(|(offset, _)| *offset = partition.end.min(*offset));
+        (partition.groups, partition.ledgers) = (groups, ledgers);
+    }
+    let topics = topics.into_iter().filter_map(|topic| {
+        Some(SavedTopic {
+            partitions: partitions(&topic).map(|it| saved.remove(&it)).collect::<Option<_>>()?,
+            id: TopicId::from_slice(&topic.id)?.to_string(),
+            name: topic.name,
+            replicas: topic.replication_factor,
+            settings: topic.settings.into_iter().collect(),
+        })
+    });
+    let topics: Vec<_> = topics.collect();
+    let names: BTreeSet<_> = topics.iter().map(|topic| &topic.name).collect();
+    queues.iter_mut().for_each(|queue| queue.topics.retain(|name, _| names.contains(name)));
+    let random = &context.env.random;
+    let id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
+    let cluster = client.cluster_id().to_string();
+    Ok(Some(Manifest { id, cluster, time, producer_id_end, topics, queues }))
+}
+
+/// Returns all topics, and the end of the producer ids.
+async fn catalog(client: &Client) -> Result<(Vec<CatalogTopic>, u64), CliError> {
+    let catalog = client.backup().catalog().await?;
+    if let Some(topic) = catalog.topics.iter().find(|topic| topic.restoring) {
+        return Err(CliError::Failed(format!(
+            "topic {:?} is being restored: finish the restore, or delete the topic",
+            topic.name
+        )));
+    }
+    Ok((catalog.topics, catalog.producer_id_end))
+}
+
+pub(super) fn partitions(topic: &CatalogTopic) -> impl Iterator<Item = NamedPartition> {
+    let topic_id = TopicId::from_slice(&topic.id).unwrap_or_default();
+    let ids = (0..topic.partitions).map(PartitionId::new);
+    ids.map(move |partition| NamedPartition {
+        topic: topic.name.as_str().into(),
+        topic_id,
+        partition,
+    })
+}
+
+async fn list_queues(client: &Client) -> Result<Vec<SavedQueue>, CliError> {
+    let queues = client.list_queues().await?.into_iter().map(|queue| {
+        let explicit = queue.settings.into_iter().filter(|setting| setting.explicit);
+        SavedQueue {
+            name: queue.name,
+            topics: queue.topics.into_iter().map(|it| (it.topic, it.weight)).collect(),
+            settings: explicit.map(|it| (it.name, it.value)).collect(),
+        }
+    });
+    Ok(queues.collect())
+}
+
+async fn read_groups(client: &Client, copier: &Copier<'_>) -> Result<AllReaders, CliError> {
+    let mut list = client.groups().list().await?;
+    // Each call waits for about one election.
+    for _ in 0..limits::BACKUP_ATTEMPTS {
+        if !list.shards_missing.is_empty() {
+            list = client.groups().list().await?;
+        }
+    }
+    if !list.shards_missing.is_empty() {
+        return Err(CliError::Failed(
+            "some consumer groups have no coordinator: see `duramen doctor`".into(),
+        ));
+    }
+    let groups = run_jobs(&copier.bar, "groups", list.groups, |it| async move {
+        unless_deleted(client.groups().describe(&it.group).await.map_err(CliError::from))
+    });
+    let mut readers = AllReaders::new();
+    for group in groups.await?.into_iter().flatten() {
+        for found in group.partitions {
+            let Some(committed) = found.committed else { continue };
+            let groups = &mut readers.entry(found.partition).or_default().groups;
+            groups.insert(group.group.clone(), (committed.offset.get(), committed.metadata));
+        }
+    }
+    Ok(readers)
+}
+
+async fn copy_ledgers(
+    copier: &Copier<'_>,
+    partition: NamedPartition,
+    queues: &[SavedQueue],
+) -> Result<(NamedPartition, Readers), CliError> {
+    let mut readers = Readers::default();
+    let queues = queues.iter().filter(|queue| queue.topics.contains_key(&*partition.topic));
+    // The outputs are last, so that they include those of all messages that the ledgers lack.
+    for queue in queues.map(|queue| queue.name.as_str()).chain([""]) {
+        if let Some((pages, start)) = unless_deleted(copier.ledger(&partition, queue).await)?
+            && !pages.is_empty()
+        {
+            readers.needed = readers.needed.into_iter().chain([start]).min();
+            readers.ledgers.insert(queue.to_owned(), pages);
+        }
+    }
+    Ok((partition, readers))
+}
+
+async fn copy_batches(
+    copier: &Copier<'_>,
+    topics: &[CatalogTopic],
+    readers: &AllReaders,
+) -> Result<BTreeMap<NamedPartition, SavedPartition>, CliError> {
+    let saved =
+        run_jobs(&copier.bar, "partitions", topics.iter().flat_map(partitions), |it| async move {
+            let saved = copier.batches(&it, readers.get(&it).and_then(|it| it.needed)).await;
+            Ok(unless_deleted(saved)?.map(|saved| (it, saved)))
+        });
+    Ok(saved.await?.into_iter().flatten().collect())
+}
+
+/// Returns `None` if the topic, group or queue was deleted during the backup.
+fn unless_deleted<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
+    use ErrorCode::{UnknownGroup, UnknownQueue, UnknownTopic, UnknownTopicId};
+    match result {
+        Err(CliError::Client(error))
+            if matches!(
+                error.code(),
+                Some(UnknownTopic | UnknownTopicId | UnknownGroup | UnknownQueue)
+            ) =>
+        {
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,186 @@
+//! The problems that `doctor` looks for.
+
+use serde::Serialize;
+
+/// How urgent a finding is, most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Severity {
+    /// Requests fail now.
+    Critical,
+    /// An operator should act.
+    Warning,
+    /// The state may be intended.
+    Note,
+}
+
+/// A kind of problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Check {
+    pub(super) severity: Severity,
+    /// The name for scripts.
+    pub(super) name: &'static str,
+    pub(super) problem: &'static str,
+    pub(super) advice: &'static str,
+}
+
+pub(super) const METADATA_STOPPED: Check = Check {
+    severity: Severity::Critical,
+    name: "metadata-stopped",
+    problem: "the metadata group has no leader",
+    advice: "start a majority of its voters; if they are lost: duramen cluster recover --help",
+};
+
+pub(super) const PARTITION_STOPPED: Check = Check {
+    severity: Severity::Critical,
+    name: "partition-stopped",
+    problem: "partitions have no leader with a majority",
+    advice: "start or reconnect the nodes of their replicas; see: duramen topic describe TOPIC",
+};
+
+pub(super) const DISK_FULL: Check = Check {
+    severity: Severity::Critical,
+    name: "disk-full",
+    problem: "disks are full and reject records",
+    advice: "free disk space, lower retention.ms or retention.bytes, or add a node",
+};
+
+pub(super) const NODE_DOWN: Check = Check {
+    severity: Severity::Warning,
+    name: "node-down",
+    problem: "nodes are down",
+    advice: "start them; if a machine is lost for good: duramen node remove NODE",
+};
+
+pub(super) const REPLICA_OUT: Check = Check {
+    severity: Severity::Warning,
+    name: "replica-out",
+    problem: "replicas are out of service",
+    advice: "check the nodes' disks and logs; see: duramen topic describe TOPIC",
+};
+
+pub(super) const AT_RISK: Check = Check {
+    severity: Severity::Warning,
+    name: "at-risk",
+    problem: "one more failure would stop partitions or the metadata",
+    advice: "restart no node until the other replicas are back in sync",
+};
+
+pub(super) const REPLICA_BEHIND: Check = Check {
+    severity: Severity::Warning,
+    name: "replica-behind",
+    problem: "partitions have replicas that are not in sync",
+    advice: "wait for them to catch up; if they do not, check their nodes' disks and network",
+};
+
+pub(super) const UNREACHABLE: Check = Check {
+    severity: Severity::Warning,
+    name: "unreachable",
+    problem: "advertised addresses cannot be reached",
+    advice: "check the advertised addresses, DNS, firewalls and certificates",
+};
+
+pub(super) const DISK_LOW: Check = Check {
+    severity: Severity::Warning,
+    name: "disk-low",
+    problem: "disks will be full soon",
+    advice: "lower retention.ms or retention.bytes, enlarge the disks, or add a node",
+};
+
+pub(super) const CERTIFICATE: Check = Check {
+    severity: Severity::Warning,
+    name: "certificate",
+    problem: "certificates expire soon",
+    advice: "replace node.pem and node.key, which needs no restart: duramen certs create --help",
+};
+
+pub(super) const FILE_SYSTEM: Check = Check {
+    severity: Severity::Warning,
+    name: "file-system",
+    problem: "data is on a network or memory file system",
+    advice: "move the data directory to a local disk or a block device",
+};
+
+pub(super) const CLOCK: Check = Check {
+    severity: Severity::Warning,
+    name: "clock",
+    problem: "clocks differ, which pauses retention by time",
+    advice: "synchronize the clocks with NTP",
+};
+
+pub(super) const FILE_LIMIT: Check = Check {
+    severity: Severity::Warning,
+    name: "file-limit",
+    problem: "nodes are short of open files",
+    advice: "raise the limit (LimitNOFILE or ulimit -n) and restart the node",
+};
+
+pub(super) const DISK_SLOW: Check = Check {
+    severity: Severity::Warning,
+    name: "disk-slow",
+    problem: "disks are slow, which delays acknowledgements",
+    advice: "stop other users of the disks, or use faster ones",
+};
+
+pub(super) const RACK_MAJORITY: Check = Check {
+    severity: Severity::Warning,
+    name: "rack-majority",
+    problem: "the loss of one rack would stop partitions or the metadata",
+    advice: "spread the replicas over the racks: duramen topic move --help",
+};
+
+pub(super) const GROUP_STUCK: Check = Check {
+    severity: Severity::Warning,
+    name: "group-stuck",
+    problem: "consumer groups make no progress",
+    advice: "duramen group explain GROUP",
+};
+
+pub(super) const MIXED_VERSIONS: Check = Check {
+    severity: Severity::Warning,
+    name: "mixed-versions",
+    problem: "nodes run different versions",
+    advice: "upgrade the remaining nodes, one at a time",
+};
+
+pub(super) const NOT_FINALIZED: Check = Check {
+    severity: Severity::Warning,
+    name: "not-finalized",
+    problem: "an upgrade is not finalized",
+    advice: "when you no longer need to go back: duramen cluster finalize",
+};
+
+pub(super) const BALANCE_PAUSED: Check = Check {
+    severity: Severity::Note,
+    name: "balance-paused",
+    problem: "balancing is paused",
+    advice: "duramen cluster balance --resume",
+};
+
+pub(super) const FEW_REPLICAS: Check = Check {
+    severity: Severity::Note,
+    name: "few-replicas",
+    problem: "topics have too few replicas to tolerate a failure",
+    advice: "with three nodes or more: duramen topic alter TOPIC --replicas 3",
+};
+
+pub(super) const TWO_RACKS: Check = Check {
+    severity: Severity::Note,
+    name: "two-racks",
+    problem: "one of two racks always holds a majority",
+    advice: "add a third rack to tolerate the loss of any rack",
+};
+
+pub(super) const GROUP_IDLE: Check = Check {
+    severity: Severity::Note,
+    name: "group-idle",
+    problem: "groups without members have unread records",
+    advice: "start their consumers, or: duramen group delete GROUP",
+};
+
+pub(super) const NOT_CHECKED: Check = Check {
+    severity: Severity::Note,
+    name: "not-checked",
+    problem: "the checks are incomplete",
+    advice: "run the command again as an administrator when all nodes are up and upgraded",
+};

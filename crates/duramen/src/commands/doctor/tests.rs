@@ -1,0 +1,175 @@
+//! Tests the findings for constructed answers.
+
+use std::time::Duration;
+
+use duramen_client::{GroupDescription, GroupPhase, GroupReason};
+use duramen_proto::v1;
+
+use super::*;
+
+type Report = v1::DescribeNodeResponse;
+
+/// Returns four healthy nodes. The first three have the replicas and the votes, and node 1 leads.
+fn healthy(partitions: u32) -> Vec<SurveyedNode> {
+    let listed = |id| v1::ClusterNode {
+        node: Some(v1::Node { id, ..Default::default() }),
+        alive: true,
+        metadata_voter: id <= 3,
+        replicas: 100,
+        level: Some(4),
+        clock_ahead_ms: Some(0),
+        ..Default::default()
+    };
+    let nodes = (1..=4).map(listed).collect();
+    let view = v1::DescribeClusterResponse { nodes, level: 4, controller: 1, ..Default::default() };
+    let node = |id| {
+        let in_sync = if id == 1 { vec![1, 2, 3] } else { Vec::new() };
+        let first = v1::PartitionReport { replicas: vec![1, 2, 3], in_sync, ..Default::default() };
+        let partitions = (0..partitions).map(|id| v1::PartitionReport { id, ..first.clone() });
+        let report = Some(Report {
+            topics: vec![v1::TopicReport { name: "t".into(), partitions: partitions.collect() }],
+            has_metadata_leader: true,
+            disk_free_bytes: Some(800),
+            disk_reserve_bytes: 100,
+            disk_growth_bytes_per_day: 100,
+            sync_p99_us: Some(100_000),
+            replicas_max: 125,
+            certificate_expires_in_ms: Some(14 * 86_400_000),
+            ..Default::default()
+        });
+        SurveyedNode {
+            id,
+            listed: listed(id),
+            view: Some(view.clone()),
+            report,
+            ..Default::default()
+        }
+    };
+    (1..=4).map(node).collect()
+}
+
+fn stop(node: &mut SurveyedNode) {
+    (node.view, node.report, node.error) = (None, None, Some("refused".into()));
+    (node.listed.alive, node.listed.level) = (false, None);
+}
+
+fn names(findings: &Findings) -> String {
+    crate::table::list(findings.0.keys().map(|check| check.name))
+}
+
+fn found(change: impl FnOnce(&mut [SurveyedNode])) -> String {
+    let mut nodes = healthy(1);
+    change(&mut nodes);
+    names(&diagnose(&nodes, &[], &SurveyedGroups::default()))
+}
+
+fn reported(change: impl FnOnce(&mut Report)) -> String {
+    found(|nodes| change(nodes[0].report.as_mut().unwrap()))
+}
+
+fn viewed(change: impl Fn(&mut v1::DescribeClusterResponse)) -> String {
+    found(|nodes| nodes.iter_mut().flat_map(|node| &mut node.view).for_each(change))
+}
+
+#[test]
+fn each_problem_of_a_node_has_one_finding() {
+    assert_eq!(reported(|_| ()), "");
+    assert_eq!(reported(|it| it.disk_free_bytes = Some(99)), "disk-full");
+    assert_eq!(reported(|it| it.disk_growth_bytes_per_day = 101), "disk-low");
+    let small = |it: &mut Report| (it.disk_reserve_bytes, it.disk_growth_bytes_per_day) = (201, 0);
+    assert_eq!(reported(small), "disk-low");
+    assert_eq!(reported(|it| it.sync_p99_us = Some(101_000)), "disk-slow");
+    assert_eq!(reported(|it| it.unsuitable_file_system = Some("NFS".into())), "file-system");
+    assert_eq!(reported(|it| it.replicas_max = 120), "file-limit");
+    assert_eq!(reported(|it| it.certificate_expires_in_ms = Some(1)), "certificate");
+    assert_eq!(reported(|it| it.certificate_expires_in_ms = Some(-1)), "certificate");
+    assert_eq!(reported(|it| it.unreachable_nodes = vec![2]), "unreachable");
+    assert_eq!(reported(|it| it.balance_paused = true), "balance-paused");
+    assert_eq!(reported(|it| it.has_hidden_topics = true), "not-checked");
+    assert_eq!(reported(|it| it.topics[0].partitions[0].problem = "bad".into()), "replica-out");
+}
+
+#[test]
+fn differences_between_nodes_are_found() {
+    assert_eq!(viewed(|it| it.nodes[1].alive = false), "unreachable");
+    assert_eq!(viewed(|it| it.nodes[1].clock_ahead_ms = Some(-6_000)), "clock");
+    assert_eq!(viewed(|it| it.nodes.iter_mut().for_each(|it| it.clock_ahead_ms = None)), "clock");
+    assert_eq!(viewed(|it| it.level = 3), "not-finalized");
+    assert_eq!(found(|nodes| nodes[1].listed.version = "2".into()), "mixed-versions");
+    assert_eq!(found(|nodes| nodes[1].listed.level = Some(5)), "mixed-versions");
+}
+
+#[test]
+fn urgency_depends_on_the_remaining_majority() {
+    let led = |in_sync, replicas| {
+        reported(|report| {
+            let partition = &mut report.topics[0].partitions[0];
+            partition.in_sync = (1..=in_sync).collect();
+            partition.replicas = (1..=replicas).collect();
+        })
+    };
+    assert_eq!([led(0, 3), led(1, 3), led(2, 4)], ["partition-stopped"; 3]);
+    assert_eq!([led(2, 3), led(4, 5), led(2, 2)], ["at-risk", "replica-behind", "few-replicas"]);
+    assert_eq!(found(|nodes| stop(&mut nodes[3])), "node-down");
+    let lost = found(|nodes| nodes[1..3].iter_mut().for_each(stop));
+    assert_eq!(lost, "metadata-stopped,partition-stopped,node-down");
+    let leaderless = found(|nodes| {
+        nodes
+            .iter_mut()
+            .flat_map(|it| &mut it.report)
+            .for_each(|it| it.has_metadata_leader = false);
+    });
+    assert_eq!(leaderless, "metadata-stopped");
+}
+
+#[test]
+fn old_leader_and_brief_lag_need_no_attention() {
+    let (mut nodes, groups) = (healthy(1), SurveyedGroups::default());
+    nodes[0].report.as_mut().unwrap().topics[0].partitions[0].in_sync.pop();
+    assert_eq!(names(&diagnose(&nodes, &healthy(1), &groups)), "");
+    nodes[0].report = None;
+    let findings = diagnose(&nodes, &[], &groups);
+    assert_eq!((names(&findings).as_str(), findings.needs_attention()), ("not-checked", false));
+}
+
+#[test]
+fn rack_with_a_majority_is_a_warning_only_if_it_is_avoidable() {
+    let placed = |racks: &str| {
+        found(|nodes| nodes.iter_mut().zip(racks.chars()).for_each(|(it, rack)| it.rack.push(rack)))
+    };
+    assert_eq!(
+        ["abca", "aaaa", "aabb", "aabc"].map(placed),
+        ["", "", "two-racks", "rack-majority"]
+    );
+}
+
+#[test]
+fn thousands_of_partitions_give_a_short_report() {
+    let mut nodes = healthy(5_000);
+    stop(&mut nodes[2]);
+    let text = diagnose(&nodes, &[], &SurveyedGroups::default()).text(limits::DOCTOR_EXAMPLES);
+    assert!(text.lines().count() < 20 && text.contains("and 4,996 more"), "{text}");
+}
+
+#[test]
+fn only_groups_with_members_can_be_stuck() {
+    let group = |phase, code: &str| {
+        let found = vec![GroupDescription {
+            group: "g".into(),
+            phase,
+            epoch: 1,
+            fence: 1,
+            coordinator: None,
+            shard: 0,
+            members: Vec::new(),
+            partitions: Vec::new(),
+            reasons: vec![GroupReason { code: code.into(), text: String::new() }],
+            lag_records: 1,
+            lag_max: Duration::ZERO,
+        }];
+        names(&diagnose(&healthy(1), &[], &SurveyedGroups { found, is_incomplete: false }))
+    };
+    assert_eq!(group(GroupPhase::Stable, "reading"), "");
+    assert_eq!(group(GroupPhase::Stable, "stalled"), "group-stuck");
+    assert_eq!(group(GroupPhase::Empty, "below-log-start"), "group-idle");
+}

@@ -1,0 +1,130 @@
+//! `duramen topic alter --partitions`, `topic lead` and `topic delete-records`.
+
+use clap::Args;
+use duramen_client::{Admin, NodeId, Offset, PartitionId, TopicDescription};
+use serde_json::json;
+
+use crate::confirm::{ConfirmArgs, confirm, would_ask};
+use crate::connect::ClientArgs;
+use crate::context::Context;
+use crate::error::CliError;
+use crate::output;
+
+const LEAD: &str = "\
+Example:
+  duramen topic lead quakes --partition 0 --to 2
+
+The node also becomes the preferred leader, so the leadership returns to it after a restart. The
+balancer may choose another one later; `duramen cluster balance --pause` prevents that.";
+
+const DELETE_RECORDS: &str = "\
+Example:
+  duramen topic delete-records quakes --partition 0 --before 1000
+
+The records cannot be read afterwards. Their disk space is freed later, in whole segments.";
+
+const KEYS_CHANGE: &str = "\
+Most keys will change their partition, and existing records stay where they are. Consumers, and
+queues with an order per key, can then process new records of a key before its old ones. To avoid
+that, stop the producers and wait until all records are processed. Partitions cannot be removed.";
+
+#[derive(Clone, Copy, Debug, Args)]
+pub(super) struct GrowthArgs {
+    /// New number of partitions, never fewer; most keys change their partition
+    #[arg(long, short)]
+    partitions: Option<u32>,
+    /// Add partitions without asking; required without a terminal
+    #[arg(long, short)]
+    yes: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = LEAD)]
+pub(crate) struct LeadArgs {
+    /// The topic
+    name: String,
+    /// The partition
+    #[arg(long, short)]
+    partition: u32,
+    /// New leader; it must have a replica of the partition
+    #[arg(long, value_name = "NODE")]
+    to: u64,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = DELETE_RECORDS)]
+pub(crate) struct DeleteRecordsArgs {
+    /// The topic
+    name: String,
+    /// The partition
+    #[arg(long, short)]
+    partition: u32,
+    /// First record to keep; at most the end of the partition
+    #[arg(long, value_name = "OFFSET")]
+    before: u64,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Adds the missing partitions and returns the topic, if `--partitions` is given.
+pub(super) async fn grow(
+    admin: &Admin,
+    name: &str,
+    GrowthArgs { partitions, yes }: GrowthArgs,
+    context: &Context,
+) -> Result<Option<TopicDescription>, CliError> {
+    let Some(total) = partitions else { return Ok(None) };
+    let mut topic = admin.describe_topic(name).await?;
+    let present = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    if total < present {
+        return Err(CliError::Failed(format!(
+            "{name} has {present} partitions, and none can be removed; create a new topic and \
+             copy the records with duramen replay"
+        )));
+    }
+    if total > present {
+        output::note(KEYS_CHANGE);
+        if !yes && !would_ask(yes) {
+            return Err(CliError::Usage("nothing was changed; add --yes to confirm".into()));
+        }
+        confirm(&format!("Grow {name} from {present} to {total} partitions?"), yes)?;
+        topic = admin.add_partitions(name, total).await?;
+    }
+    if !context.json {
+        output::line(&format!("{name} has {total} partitions"))?;
+    }
+    Ok(Some(topic))
+}
+
+pub(super) async fn lead(args: &LeadArgs, context: &Context) -> Result<(), CliError> {
+    let LeadArgs { name, partition, to, client } = args;
+    let admin = client.connect(context).await?.admin();
+    admin.move_leader(name, PartitionId::new(*partition), NodeId::new(*to)).await?;
+    if context.json {
+        return output::json(&json!({ "topic": name, "partition": partition, "leader": to }));
+    }
+    output::line(&format!("node {to} leads {name} partition {partition}"))
+}
+
+pub(super) async fn delete_records(
+    args: &DeleteRecordsArgs,
+    context: &Context,
+) -> Result<(), CliError> {
+    let DeleteRecordsArgs { name, partition, before, client, .. } = args;
+    let admin = client.connect(context).await?.admin();
+    let place = format!("{name} partition {partition}");
+    client
+        .confirm(&format!("Delete the records of {place} before offset {before}"), args.confirm)?;
+    let first =
+        admin.delete_records(name, PartitionId::new(*partition), Offset::new(*before)).await?;
+    if context.json {
+        let done =
+            json!({ "topic": name, "partition": partition, "log_start_offset": first.get() });
+        return output::json(&done);
+    }
+    output::line(&format!("{place} now starts at offset {first}"))
+}

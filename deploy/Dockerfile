@@ -1,0 +1,14 @@
+# cargo xtask dist && docker build -t duramen:0.1.0 target/dist
+FROM scratch
+LABEL org.opencontainers.image.source="https://github.com/duramen/duramen"
+COPY duramen LICENSES /
+# A new volume gets the owner of this directory.
+COPY --chown=65532:65532 empty /data
+USER 65532:65532
+ENV DURAMEN_DIR=/data PATH=/
+VOLUME /data
+# gRPC, HTTP, other nodes, Kafka.
+EXPOSE 7650 7651 7652 9092
+HEALTHCHECK --interval=5s --start-period=60s CMD ["/duramen", "health"]
+ENTRYPOINT ["/duramen"]
+CMD ["server"]

@@ -1,0 +1,51 @@
+# The number of nodes. Before you lower it, run `duramen node remove` for the highest ids.
+replicas: 3
+# The number of nodes that create the cluster. Use 1 with fewer than 3 replicas.
+seeds: 3
+
+image:
+  # Build the image (docs/deploy.md), and push it to your registry.
+  repository: localhost/duramen
+  # Default: the chart's appVersion.
+  tag: ""
+  pullSecrets: []
+
+# enforce:    TLS, users and permissions.
+# insecure:   every program that reaches a node can read and delete everything.
+# permissive: as open as insecure, but also accepts TLS; the step from insecure to enforce.
+security: enforce
+# The Secret with ca.pem, and with node-ID.pem and node-ID.key for each node. Default: RELEASE-tls.
+tlsSecret: ""
+
+# Further keys of docs/configuration.md, such as `auto_create_topics: true`.
+settings: {}
+# Keep it 30 s longer than settings.stop_wait.
+terminationGracePeriodSeconds: 60
+
+storage:
+  size: 20Gi
+  # Default: the default class of Kubernetes.
+  className: ""
+
+resources:
+  requests: {cpu: 500m, memory: 2Gi}
+  limits: {memory: 2Gi}
+
+# Gives each node a load balancer for clients outside Kubernetes.
+external:
+  # The name of a node's load balancer, such as "duramen-{id}.example.com".
+  host: ""
+  # Annotations of the load balancers. {id} is replaced here, too.
+  annotations: {}
+
+# Allows several nodes on one machine, whose loss can then lose records.
+shareMachines: false
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+# Further mounts, for example the CAs of an identity provider.
+volumes: []
+volumeMounts: []
+# Lets only the nodes reach the port for replication.
+networkPolicy: true
+clusterDomain: cluster.local

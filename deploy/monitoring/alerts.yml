@@ -1,0 +1,72 @@
+# Alerts for Prometheus. The name of the scrape job must contain "duramen".
+groups:
+  - name: duramen
+    rules:
+      - alert: DuramenNodeDown
+        expr: up{job=~".*duramen.*"} == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.instance }} does not answer. Run duramen doctor.
+      - alert: DuramenAcknowledgedEntriesLost
+        expr: duramen_acknowledged_lost_total > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A disk lost synced data. The log of {{ $labels.instance }} names the replica.
+      - alert: DuramenDiskAlmostFull
+        expr: duramen_disk_free_bytes < 536870912
+        labels: {severity: critical}
+        annotations:
+          summary: Node {{ $labels.instance }} will soon reject records. Enlarge its disk, or lower the retention.
+      - alert: DuramenDiskFillsWithinADay
+        expr: predict_linear(duramen_disk_free_bytes[6h], 86400) < 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of {{ $labels.instance }} will be full within a day.
+      - alert: DuramenReplicasOut
+        expr: duramen_replicas_out > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} has damaged replicas. Check its disk.
+      - alert: DuramenSlowDisk
+        expr: histogram_quantile(0.99, rate(duramen_log_sync_seconds_bucket[5m])) > 0.05
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The p99 of fsync on {{ $labels.instance }} is above 50 ms.
+      - alert: DuramenRepeatedElections
+        expr: increase(duramen_elections_total[10m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Node {{ $labels.instance }} keeps starting elections. Check its network and load.
+      - alert: DuramenWrongClock
+        expr: duramen_clock_right == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The clock of {{ $labels.instance }} disagrees with the majority, so retention by time is paused.
+      - alert: DuramenGroupFallsBehind
+        expr: max by (job, group) (duramen_group_lag_seconds) > 600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Group {{ $labels.group }} is more than ten minutes behind.
+      - alert: DuramenCertificateExpires
+        expr: (duramen_tls_certificate_expiry_timestamp_seconds - time()) / 86400 < 30
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate of {{ $labels.instance }} expires within 30 days.
+      - alert: DuramenInvalidCertificateFiles
+        expr: duramen_tls_reload_failing == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate files of {{ $labels.instance }} are invalid, so it could not start again.
+      - alert: DuramenPanic
+        expr: increase(duramen_panics_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: A request panicked on {{ $labels.instance }}. Please report its log.

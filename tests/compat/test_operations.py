@@ -1,0 +1,221 @@
+"""Operates a cluster while Kafka and native clients run, and prints what they saw.
+
+Each test runs only if the variable with its size is set: see docs/kafka-tests.md.
+"""
+
+import contextlib
+import errno
+import os
+import shutil
+import subprocess
+import time
+
+import pytest
+from applications import Kafka, Native
+from secured import ADMIN, HOST, PROGRAM, Servers, size, wait_for
+
+LONG = 300
+# The clients report closed connections and long retries. No call of the application fails.
+NOTICES = "_TRANSPORT", "_ALL_BROKERS_DOWN", "still trying", "no acknowledgement yet"
+
+
+@contextlib.contextmanager
+def load(servers, partitions):
+    """Runs both applications. Afterwards, each record must be stored once and in order."""
+    with contextlib.closing(Kafka(servers)) as kafka, contextlib.closing(Native(servers)) as native:
+        for it in kafka, native:
+            servers.create_user(it.name)
+            servers.run(f"topic create {it.name} --partitions {partitions} --replicas 3")
+            it.start(is_secured=True)
+        with step("clients started", [kafka, native]):
+            pass
+        yield kafka, native
+        for it in kafka, native:
+            it.stop()
+            lines = servers.run(f"consume {it.name} --print-partition").splitlines()
+            stored = [tuple(map(int, line.split())) for line in lines]
+            assert sorted(number for _, number in stored) == list(range(it.sent))
+            assert sorted(stored, key=lambda record: record[0]) == sorted(stored)
+        print(f"\n{kafka.sent + native.sent} records were read, and are stored once and in order")
+
+
+@contextlib.contextmanager
+def step(title, applications=()):
+    """After the step, the applications must read all that was sent, and must have had no errors."""
+    started = time.monotonic()
+    yield
+    print(f"\n{title}: {time.monotonic() - started:.1f} s", end="")
+    for it in applications:
+        sent = range(it.sent + 1)
+        wait_for(lambda: it.read.issuperset(sent), it)
+        print(f"\n  {it}, longest delay {it.longest_delay:.2f} s", end="", flush=True)
+        assert all(any(text in error for text in NOTICES) for error in it.errors), str(it)
+        it.errors.clear()
+        it.longest_delay = 0
+
+
+def shares(servers, field):
+    return [node[field] or 0 for node in servers.json("node list")["nodes"]]
+
+
+def wait_until_balanced(servers, nodes, fields=("leaders", "replicas", "bytes")):
+    seen = {}
+
+    def is_even(field):
+        values = seen[field] = shares(servers, field)
+        return len(values) == nodes and all(abs(it * nodes - sum(values)) <= sum(values) / 10 for it in values)
+
+    wait_for(lambda: all(map(is_even, fields)) and not servers.json("cluster moves")["moves"], seen, LONG)
+    print(f"\n{seen}", end="")
+
+
+def restart_each(servers, nodes, program=PROGRAM):
+    for node in nodes:
+        servers.stop([node])
+        servers.start([node], program=program)
+
+
+def test_cluster_grows_shrinks_and_restarts(tmp_path):
+    megabytes = size("MOVED_MEGABYTES")
+    with Servers(tmp_path, 3) as servers, load(servers.start_secured(), 12) as applications:
+        with step(f"{megabytes} MB stored", applications):
+            with open(tmp_path / "lines", "w") as lines:
+                lines.writelines(f"{key}:{'x' * 10_000}\n" for key in range(megabytes * 100))
+            servers.run("topic create stored --partitions 30 --replicas 3")
+            servers.run("produce stored --file lines --key-separator :")
+        with step("grown from 3 to 5 nodes", applications):
+            servers.run(f"certs create --dir certs --node 4={HOST} --node 5={HOST}", login="")
+            servers.start([4, 5])
+            wait_until_balanced(servers, 5)
+        for node in [2, 5]:
+            with step(f"node {node} removed", applications):
+                servers.run(f"node remove {node} --no-wait")
+                wait_for(lambda: node not in shares(servers, "node"), patience=LONG)
+                servers.processes[node].kill()
+        with step("node 3 killed, wiped and replaced", applications):
+            servers.processes[3].kill()
+            servers.processes[3].wait()
+            shutil.rmtree(tmp_path / "data-3")
+            servers.start([3])
+        with step("all nodes restarted", applications):
+            restart_each(servers, [1, 3, 4])
+        with step("leaders returned", applications):
+            wait_until_balanced(servers, 3)
+        assert sorted(map(int, servers.run("consume stored --template {key}\\n").split())) == [*range(megabytes * 100)]
+    shutil.rmtree(tmp_path)
+
+
+def test_versions_are_mixed_until_the_upgrade_is_finalized(tmp_path):
+    older = os.environ.get("DURAMEN_OLDER") or pytest.skip("DURAMEN_OLDER is not set")
+    with Servers(tmp_path, 3) as servers:
+        servers.create_certificates()
+        servers.start(servers.ids, program=older)
+        servers.create_administrator()
+        with load(servers, 6) as applications:
+            with step("two nodes upgraded", applications):
+                restart_each(servers, [1, 2])
+                assert "node 3" in servers.run("cluster finalize", code=1)
+            with step("third node upgraded", applications):
+                restart_each(servers, [3])
+            with step("all nodes downgraded", applications):
+                restart_each(servers, [2, 3, 1], older)
+            with step("all nodes upgraded, and the upgrade finalized", applications):
+                restart_each(servers, [3, 1, 2])
+                servers.run("cluster finalize")
+            with step("older program refused", applications):
+                restart_each(servers, [1])
+                with pytest.raises(AssertionError, match="feature level|newer version"):
+                    restart_each(servers, [1], older)
+                servers.start([1])
+
+
+def test_many_partitions(tmp_path):
+    count = size("PARTITIONS")
+
+    def wait_for_leaders():
+        wait_for(lambda: sum(it["leaders"] for it in describe() if it["alive"]) >= count, patience=LONG)
+
+    def describe():
+        return servers.json("cluster describe")["nodes"]
+
+    def cores_used():
+        before = servers.cpu_seconds(servers.ids)
+        time.sleep(10)
+        return (servers.cpu_seconds(servers.ids) - before) / 10 / len(servers.ids)
+
+    with Servers(tmp_path, 3) as servers:
+        servers.start_secured()
+        with step(f"{count} partitions created"):
+            for topic in range(count // 100):
+                servers.run(f"topic create t{topic} --partitions 100 --replicas 3")
+            wait_for_leaders()
+        with step("all nodes stopped"):
+            servers.stop(servers.ids)
+        with step("all nodes started"):
+            servers.start(servers.ids)
+            wait_for_leaders()
+        with step("leaders balanced"):
+            wait_until_balanced(servers, 3, ["leaders"])
+        print("\ncores per idle node, every 10 s:", *(f"{cores_used():.3f}" for _ in range(3)), end="")
+        print("\nRSS in MiB:", *(servers.memory_kib(node, "VmRSS") >> 10 for node in servers.ids), end="")
+        for line in ["topic list", "cluster balance --plan"]:
+            with step(line):
+                servers.run(line)
+        with step("doctor"):
+            assert servers.spawn(f"doctor {ADMIN}").wait(LONG) in [0, 1]
+        with step("node 3 killed, and all its partitions have new leaders"):
+            servers.processes[3].kill()
+            wait_for(lambda: not describe()[2]["alive"])
+            wait_for_leaders()
+        with step("node 3 started"):
+            servers.start([3])
+        with step("node 2 stopped with SIGTERM"):
+            servers.stop([2])
+    shutil.rmtree(tmp_path)
+
+
+@pytest.fixture
+def small_disks(tmp_path):
+    megabytes = size("DISK_MEGABYTES")
+    with contextlib.ExitStack() as mounts:
+        for node in [1, 2, 3]:
+            disk = tmp_path / f"disk-{node}"
+            disk.mkdir()
+            if subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", disk]).returncode:
+                pytest.skip("needs the permission to mount a tmpfs")
+            mounts.callback(subprocess.run, ["umount", disk], check=True)
+            (disk / "data").mkdir()
+            (tmp_path / f"data-{node}").symlink_to(disk / "data")
+        with Servers(tmp_path, 3, f"--disk-reserve-bytes {megabytes << 18}") as servers:
+            yield servers.start_secured()
+
+
+def test_disks_fill_on_one_two_and_all_nodes(small_disks):
+    servers, files = small_disks, {node: small_disks.home / f"disk-{node}/other" for node in small_disks.ids}
+
+    def fill(node):
+        with pytest.raises(OSError) as raised, open(files[node], "wb", buffering=0) as file:
+            while True:
+                file.write(bytes(1 << 20))
+        assert raised.value.errno == errno.ENOSPC
+        wait_for(lambda: shares(servers, "disk_full")[node - 1])
+
+    (servers.home / "line").write_text("one\n")
+    servers.run("topic create probe --config segment.bytes=8MiB --config retention.ms=20s")
+    with load(servers, 3) as applications:
+        with step("another program filled one disk", applications):
+            fill(1)
+            servers.run("produce probe --file line")
+        with step("two and then all disks were full, until the other program deleted its files", applications):
+            for node in [2, 3]:
+                fill(node)
+                assert "disk" in servers.run("produce probe --file line --delivery-timeout 3s", code=1)
+                assert servers.run("consume kafka --count 5").count("\n") == 4
+                servers.run("doctor", code=1)
+            for file in files.values():
+                file.unlink()
+        with step("a topic filled all disks, until retention freed them", applications):
+            (servers.home / "lines").write_text(f"{'x' * 10_000}\n" * 100 * size("DISK_MEGABYTES"))
+            with servers.spawn(f"produce probe --file lines {ADMIN}") as producer:
+                wait_for(lambda: any(shares(servers, "disk_full")))
+                assert producer.wait(LONG) == 0

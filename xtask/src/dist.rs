@@ -1,0 +1,43 @@
+//! `cargo xtask dist`: builds the static program and its packages.
+
+use std::env::var_os;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::steps::{cargo_command, given_program, succeeds};
+
+const TARGET: &str = "x86_64-unknown-linux-gnu";
+
+/// The time that C compilers write into the program: the start of the year 2000.
+const BUILD_TIME: &str = "946684800";
+
+/// Writes the packages to `target/dist`. Returns whether it succeeded.
+pub(crate) fn run(root: &Path) -> bool {
+    let Some(program) = given_program().or_else(|| build(root)) else { return false };
+    let mut package = Command::new(root.join("deploy/packages/build.py"));
+    package.arg(program).arg(root.join("target/dist"));
+    succeeds(&mut package)
+}
+
+/// Builds a program that needs no libraries and contains no paths of this machine.
+pub(crate) fn build(root: &Path) -> Option<PathBuf> {
+    let default_home = std::env::home_dir().unwrap_or_default().join(".cargo");
+    let cargo_home = var_os("CARGO_HOME").map_or(default_home, PathBuf::from);
+    let dependencies = format!("{}=/cargo", cargo_home.display());
+    // These flags replace those of .cargo/config.toml.
+    let flags = [
+        "--cfg=tokio_unstable",
+        "-Ctarget-feature=+crt-static",
+        &format!("--remap-path-prefix={}=/duramen", root.display()),
+        &format!("--remap-path-prefix={dependencies}"),
+    ];
+    let mut build = cargo_command(root);
+    build
+        .args(["build", "--locked", "--release", "--target", TARGET])
+        .args(["--package", "duramen", "--bin", "duramen"])
+        .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
+        .env("CFLAGS", format!("-ffile-prefix-map={dependencies}"))
+        .env("SOURCE_DATE_EPOCH", BUILD_TIME);
+    let output = root.join(var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()));
+    succeeds(&mut build).then(|| output.join(TARGET).join("release/duramen"))
+}
