@@ -44,7 +44,8 @@ pub(crate) struct FakeMember {
     pub(crate) epoch: u64,
     /// Granted partitions of topic `t`, with the epoch of the grant.
     pub(crate) granted: BTreeMap<u32, u64>,
-    pub(crate) revoked: BTreeMap<u32, u64>,
+    /// Revoked partitions, with the epochs of the grant and of the revocation.
+    pub(crate) revoked: BTreeMap<u32, (u64, u64)>,
     answers: Option<Answers>,
 }
 
@@ -235,7 +236,7 @@ impl State {
                 let next = group.fence + 1;
                 let member = group.members.get_mut(id).ok_or_else(unknown)?;
                 let before = member.revoked.len();
-                member.revoked.retain(|_, revoked| *revoked > epoch);
+                member.revoked.retain(|_, (_, revoked)| *revoked > epoch);
                 if member.revoked.len() < before {
                     member.epoch = next;
                     group.fence = next;
@@ -290,7 +291,7 @@ impl State {
             let member = group.members.get(id).ok_or_else(|| Some(error(ErrorCode::UnknownMember)));
             let member = member?;
             let since = member.granted.get(&at).copied();
-            let held = since.or(member.revoked.contains_key(&at).then_some(0));
+            let held = since.or(member.revoked.get(&at).map(|(since, _)| *since));
             let code = if held.is_none_or(|since| since > commit.epoch) {
                 Some(ErrorCode::PartitionNotHeld)
             } else if group.committed_offset(at).is_some_and(|before| before > offset.offset) {
@@ -395,8 +396,8 @@ impl Fake {
         let member = group.members.get_mut(id).unwrap();
         member.epoch = epoch;
         for partition in revoke {
-            member.granted.remove(partition);
-            member.revoked.insert(*partition, epoch);
+            let since = member.granted.remove(partition).unwrap_or(0);
+            member.revoked.insert(*partition, (since, epoch));
         }
         member.granted.extend(grant.iter().map(|partition| (*partition, epoch)));
         state.tell("g", id);

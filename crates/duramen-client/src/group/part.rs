@@ -18,6 +18,9 @@ pub(super) struct Part {
     pub(super) name: NamedPartition,
     /// The epoch of the grant.
     pub(super) since: u64,
+    /// The highest epoch that its commits may name. A revocation does not show whether the member
+    /// has missed a reset, so this becomes the epoch of the last assignment with the grant.
+    pub(super) epoch_max: u64,
     /// Changes whenever the position is reset. Records from an earlier life are ignored.
     pub(super) life: u64,
     pub(super) stage: Stage,
@@ -55,7 +58,8 @@ impl Part {
         let stage = if committed.is_some() { Stage::Ready } else { Stage::Locating };
         let progress = Progress::new(begin, Term::ZERO, committed);
         let (task, paused, revoked, void) = (None, false, false, false);
-        Self { name, since, life, stage, progress, slot, task, paused, revoked, void }
+        let epoch_max = u64::MAX;
+        Self { name, since, epoch_max, life, stage, progress, slot, task, paused, revoked, void }
     }
 
     /// Whether its records may be returned.

@@ -153,7 +153,7 @@ async fn revoked_partition_is_processed_and_committed_before_its_release() {
     fake.until(|group| group.members.values().all(|m| m.revoked.is_empty()).then_some(())).await;
     let told = told(&fake);
     let [.., commit, acknowledge] = &told[..] else { panic!("{told:?}") };
-    assert_eq!(*commit, Seen::Commit(epoch, vec![(0, 2)]));
+    assert_eq!(*commit, Seen::Commit(1, vec![(0, 2)]));
     assert_eq!(*acknowledge, Seen::Acknowledge(epoch));
     tokio::time::sleep(MOMENT).await;
     let events = events(&consumer);
@@ -177,9 +177,9 @@ async fn partition_is_not_released_before_its_commit_is_done() {
     fake.until(|group| group.seen.contains(&Seen::Acknowledge(epoch)).then_some(())).await;
     let told = told(&fake);
     let [.., lost, again, commit, acknowledge] = &told[..] else { panic!("{told:?}") };
-    assert_eq!(*lost, Seen::Commit(epoch, vec![(0, 1)]));
+    assert_eq!(*lost, Seen::Commit(1, vec![(0, 1)]));
     assert_eq!(*again, Seen::GoOn(epoch));
-    assert_eq!(*commit, Seen::Commit(epoch, vec![(0, 1)]));
+    assert_eq!(*commit, Seen::Commit(1, vec![(0, 1)]));
     assert_eq!(*acknowledge, Seen::Acknowledge(epoch));
 }
 

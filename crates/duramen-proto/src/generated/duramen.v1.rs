@@ -1811,7 +1811,8 @@ pub struct Commit {
     /// Chosen by the client and returned in the response.
     #[prost(uint64, tag = "1")]
     pub correlation_id: u64,
-    /// The epoch of an assignment in which the member owned all of these partitions.
+    /// The epoch of a received assignment that lists all of these partitions as granted. With the
+    /// epoch of a revocation, the commit could undo a reset that the member has missed.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
     #[prost(message, repeated, tag = "3")]

@@ -49,9 +49,9 @@ impl Core {
             self.lease.confirm(first_join, self.session, Duration::ZERO);
             self.events.push(GroupEvent::Joined { member_id: self.member_id.clone() });
         }
-        self.epoch = assignment.epoch;
+        let previous = std::mem::replace(&mut self.epoch, assignment.epoch);
         let mut changes = Changes::default();
-        self.take_revoked(&assignment, &mut changes);
+        self.take_revoked(&assignment, previous, &mut changes);
         self.take_granted(assignment.granted, &mut changes);
         let grown = self.credit.share(self.options.buffer_bytes, self.parts.len());
         if grown {
@@ -69,7 +69,12 @@ impl Core {
     }
 
     /// Stops revoked partitions. Drops partitions that are neither granted nor revoked.
-    fn take_revoked(&mut self, assignment: &v1::MemberAssignment, changes: &mut Changes) {
+    fn take_revoked(
+        &mut self,
+        assignment: &v1::MemberAssignment,
+        previous_epoch: u64,
+        changes: &mut Changes,
+    ) {
         let revoked: BTreeMap<TopicPartition, ()> =
             assignment.revoked.iter().filter_map(key).map(|key| (key, ())).collect();
         let granted: BTreeMap<TopicPartition, ()> = assignment
@@ -83,6 +88,7 @@ impl Core {
             self.revoked.entry(*key).or_insert(assignment.epoch);
             if let Some(part) = self.parts.get_mut(key).filter(|part| !part.revoked) {
                 part.revoked = true;
+                part.epoch_max = previous_epoch;
                 part.stop();
                 changes.revoked.push(part.name.clone());
             }

@@ -133,16 +133,16 @@ impl Core {
         let mut parts = self.parts.values();
         let returning = auto && parts.any(|part| part.revoked && part.progress.unprocessed() == 0);
         let all = asked || leaving || interval || returning;
-        let initial = |stage| stage == Stage::Initial;
+        let wanted = self.parts.iter().filter(|(_, part)| all || part.stage == Stage::Initial);
+        let due = wanted.filter_map(|(key, part)| Some((key, part, part.due()?)));
+        let epoch = due.clone().map(|(_, part, _)| part.epoch_max).fold(self.epoch, u64::min);
         let mut offsets = BTreeMap::new();
         let mut more = false;
-        for (key, part) in &self.parts {
-            let Some((offset, leader_epoch)) = part.due() else { continue };
-            if offsets.len() >= limits::COMMIT_PARTITIONS_MAX {
+        for (key, part, (offset, leader_epoch)) in due {
+            // A partition that was granted after this epoch needs another commit.
+            if part.since > epoch || offsets.len() >= limits::COMMIT_PARTITIONS_MAX {
                 more = true;
-                break;
-            }
-            if all || initial(part.stage) {
+            } else {
                 let offset =
                     GroupOffset { leader_epoch, ..GroupOffset::new(part.name.clone(), offset) };
                 offsets.insert(*key, (part.life, offset));
@@ -165,7 +165,7 @@ impl Core {
         let waiters = if all { std::mem::take(&mut self.commits.waiters) } else { Vec::new() };
         self.commits.in_flight =
             Some(InFlight { id, sent: now, whole: all, offsets, waiters, more });
-        Some(v1::Commit { correlation_id: id, epoch: self.epoch, offsets: wire })
+        Some(v1::Commit { correlation_id: id, epoch, offsets: wire })
     }
 
     /// Handles the response to a commit.

@@ -79,6 +79,28 @@ async fn records_read_before_a_reset_are_not_committed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn revocation_does_not_undo_a_reset_that_the_member_missed() {
+    let fake = fake(2, &[0]).await;
+    let mut consumer = consumer(&fake, GroupOptions::default().explicit().manual_commits()).await;
+    next(&mut consumer).await.done();
+    // An unprocessed record delays the release.
+    let _unprocessed = next(&mut consumer).await;
+    // A reset to offset 0, whose assignment does not arrive.
+    fake.with_group(|group| {
+        group.fence += 1;
+        group.members.values_mut().next().unwrap().granted.insert(0, group.fence);
+    });
+    fake.assign(&fake.member(), &[1], &[0]);
+    tokio::time::sleep(MOMENT).await;
+    next(&mut consumer).await.done();
+    let outcomes = consumer.commit().await.unwrap();
+    let accepted = outcomes.iter().map(|one| (one.partition.partition, one.result.is_ok()));
+    assert_eq!(accepted.collect::<Vec<_>>(), [(P0, false), (P1, true)]);
+    let committed = fake.with_group(|group| (group.committed_offset(0), group.committed_offset(1)));
+    assert_eq!(committed, (Some(0), Some(1)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn commit_that_crossed_with_a_reset_is_fenced() {
     let fake = fake(1, &[0]).await;
     let mut consumer = consumer(&fake, GroupOptions::default().manual_commits()).await;
