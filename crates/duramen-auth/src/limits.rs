@@ -32,8 +32,12 @@ pub const BURST: Duration = Duration::from_secs(1);
 /// The longest delay of one request. It is below the request timeouts of clients.
 pub const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// The number of clients whose usage a node tracks separately. Further ones share their quota.
+/// The number of clients whose usage a node tracks separately. Further client ids of a user share
+/// their quota.
 pub const THROTTLED_CLIENTS_MAX: usize = 20_000;
+
+/// The number of users that a node tracks in addition. Further ones share their quota.
+pub const THROTTLED_USERS_MAX: usize = 20_000;
 
 /// The fewest iterations of a SCRAM credential that RFC 7677 recommends.
 pub const ITERATIONS_MIN: u32 = 4096;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::AccessError;
 use crate::identity::check_name;
-use crate::limits::{BURST, DELAY_MAX, NAME_BYTES_MAX, THROTTLED_CLIENTS_MAX};
+use crate::limits::{BURST, DELAY_MAX, NAME_BYTES_MAX, THROTTLED_CLIENTS_MAX, THROTTLED_USERS_MAX};
 
 /// What a quota limits, per second and node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -128,9 +128,14 @@ impl Throttle {
             self.buckets.retain(|_, bucket| bucket.empty_at > now);
             self.pruned_at = now;
         }
-        let (user, client_id) = (entity.user.resolve(user), entity.client_id.resolve(client_id));
-        let mut key = (kind, QuotaEntity { user, client_id });
-        if self.buckets.len() >= THROTTLED_CLIENTS_MAX && !self.buckets.contains_key(&key) {
+        let client_id = entity.client_id.resolve(client_id);
+        let mut key = (kind, QuotaEntity { user: entity.user.resolve(user), client_id });
+        let fits = |key: &_, limit| self.buckets.len() < limit || self.buckets.contains_key(key);
+        // One user can invent any number of client ids, so they get only a part of the buckets.
+        if entity.client_id == Selector::Each && !fits(&key, THROTTLED_CLIENTS_MAX) {
+            key.1 = QuotaEntity { user: Selector::Each.resolve(user), client_id: Selector::Each };
+        }
+        if !fits(&key, THROTTLED_CLIENTS_MAX + THROTTLED_USERS_MAX) {
             key.1 = entity.clone();
         }
         let bucket = self.buckets.entry(key).or_default();
@@ -246,5 +251,29 @@ mod tests {
         let mut node = Node::default().with(All, Each, 1);
         assert_eq!(node.delay_ms("ada", &"é".repeat(NAME_BYTES_MAX), 1), 0);
         assert_eq!(node.delay_ms("ada", &"é".repeat(16_000), 1), 1000);
+    }
+
+    #[test]
+    fn client_ids_of_one_user_do_not_make_other_users_share_a_quota() {
+        for (user, client_id) in [(Each, All), (Each, Each), (All, Each)] {
+            let mut node =
+                Node::default().with(user, client_id, 1).with(Named("eve".into()), Each, 1);
+            for client in 0..THROTTLED_CLIENTS_MAX + THROTTLED_USERS_MAX {
+                node.delay_ms("eve", &client.to_string(), 1);
+            }
+            assert_eq!(
+                ["ada", "bob", "ada"].map(|name| node.delay_ms(name, name, 1)),
+                [0, 0, 1000]
+            );
+        }
+    }
+
+    #[test]
+    fn users_beyond_the_limit_share_a_quota() {
+        let mut node = Node::default().with(Each, All, 1);
+        for user in 0..=THROTTLED_CLIENTS_MAX + THROTTLED_USERS_MAX {
+            assert_eq!(node.delay_ms(&user.to_string(), "", 1), 0);
+        }
+        assert_eq!(node.delay_ms("late", "", 1), 1000);
     }
 }
