@@ -369,3 +369,17 @@ async fn node_without_a_replica_of_the_shard_names_the_real_coordinator() {
     .await;
     cluster.passed();
 }
+
+#[tokio::test]
+async fn failed_commit_is_reported_for_each_entry_of_a_repeated_topic() {
+    const INVALID_GROUP_ID: i16 = 24;
+    let (cluster, mut wire) = coordinator().await;
+    let topic = OffsetCommitRequestTopic::default()
+        .with_name(text(TOPIC))
+        .with_partitions(vec![OffsetCommitRequestPartition::default()]);
+    let request = OffsetCommitRequest::default().with_topics(vec![topic; 2]);
+    let topics = wire.call(request, 7).await.unwrap().topics;
+    let codes: Vec<_> = topics.iter().map(|topic| topic.partitions[0].error_code).collect();
+    assert_eq!(codes, [INVALID_GROUP_ID; 2]);
+    cluster.passed();
+}

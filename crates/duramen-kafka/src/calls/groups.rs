@@ -42,7 +42,7 @@ pub(super) async fn offset_commit(
 ) -> OffsetCommitResponse {
     let (mut offsets, mut cleared) = (Vec::new(), Vec::new());
     let mut codes: BTreeMap<(usize, i32), i16> = BTreeMap::new();
-    let mut places: BTreeMap<TopicPartition, (usize, i32)> = BTreeMap::new();
+    let mut places = Vec::new();
     let allowed = authorize(context, Operation::Read, Resource::Group(&request.group_id));
     for (index, topic) in request.topics.iter().enumerate() {
         let allowed = allowed
@@ -54,11 +54,11 @@ pub(super) async fn offset_commit(
                 (Err(code), _) => drop(codes.insert(place, code)),
                 // Kafka stores a negative offset, and consumers treat it like a missing one.
                 (Ok(partition), Err(_)) => {
-                    places.insert(partition, place);
+                    places.push((partition, place));
                     cleared.push(partition);
                 }
                 (Ok(partition), Ok(offset)) => {
-                    places.insert(partition, place);
+                    places.push((partition, place));
                     offsets.push(OffsetCommit {
                         partition,
                         offset: Offset::new(offset),
