@@ -40,6 +40,13 @@ pub const TICK: Duration = Duration::from_millis(25);
 /// elections compete for the same cores and disk, all of them time out and have to be repeated.
 pub const CAMPAIGNS_PER_TICK: u32 = 16;
 
+/// Elections that an overloaded node starts at the full rate: its share of a failover in a cluster
+/// with 3,000 partitions. After that, it starts one per tick.
+pub const CAMPAIGN_BURST: u32 = 512;
+
+/// A node counts as overloaded for this long after a late tick.
+pub const OVERLOADED_FOR: Duration = Duration::from_secs(1);
+
 /// How long a group must be idle before it hibernates. This is longer than the timeout for
 /// responses to beats, so that no response refers to an earlier hibernation of the group.
 pub const HIBERNATE_AFTER: Duration = Duration::from_secs(3);

@@ -19,6 +19,30 @@ fn tail_share(awake: usize) -> u64 {
     (limits::TAIL_BYTES_MAX / awake).max(limits::TAIL_BYTES_MIN)
 }
 
+/// Slows a long series of elections down while the node is overloaded. Otherwise, their heartbeats
+/// arrive late and cause further elections, and the groups never hibernate.
+struct CampaignCredit {
+    left: u32,
+    /// The last time at which a tick was more than one tick late.
+    overloaded_at: Option<Instant>,
+}
+
+impl CampaignCredit {
+    const FULL: Self = Self { left: limits::CAMPAIGN_BURST, overloaded_at: None };
+
+    /// Takes back what the previous tick did not use. Returns the elections that this one may start.
+    fn take(&mut self, unused: u32, due: Instant, now: Instant) -> u32 {
+        if now > due + limits::TICK {
+            self.overloaded_at = Some(now);
+        }
+        let is_overloaded = self.overloaded_at.is_some_and(|at| now < at + limits::OVERLOADED_FOR);
+        let earned = if is_overloaded { 1 } else { limits::CAMPAIGNS_PER_TICK };
+        let credit = (self.left + unused + earned).min(limits::CAMPAIGN_BURST);
+        self.left = credit.saturating_sub(limits::CAMPAIGNS_PER_TICK);
+        credit - self.left
+    }
+}
+
 /// Ticks all groups until it is dropped, and sends beats for hibernating groups.
 pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
     let mut interval = tokio::time::interval(limits::TICK);
@@ -28,10 +52,11 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
     // because their election timeouts are longer.
     let mut awake: Vec<Weak<RaftGroup>> = Vec::new();
     let mut beaten = Instant::now();
+    let (mut credit, mut campaigns) = (CampaignCredit::FULL, 0);
     loop {
-        interval.tick().await;
+        let due = interval.tick().await;
         let now = Instant::now();
-        let mut campaigns = limits::CAMPAIGNS_PER_TICK;
+        campaigns = credit.take(campaigns, due, now);
         if now.saturating_duration_since(beaten) < limits::HEARTBEAT_INTERVAL {
             for group in awake.iter().filter_map(Weak::upgrade) {
                 group.tick(now, &mut campaigns);
@@ -69,5 +94,17 @@ mod tests {
             assert!(all <= limits::TAIL_BYTES_MAX, "{awake} logs keep {all} bytes");
         }
         assert_eq!(tail_share(1_000_000), limits::TAIL_BYTES_MIN);
+    }
+
+    #[test]
+    fn overloaded_node_slows_elections_down_after_a_burst() {
+        let (mut credit, due) = (CampaignCredit::FULL, Instant::now());
+        let (late, full) = (due + 2 * limits::TICK, limits::CAMPAIGNS_PER_TICK);
+        assert!((0..100).all(|_| credit.take(0, due, due) == full), "ticks are on time");
+        assert!((0..100).all(|_| credit.take(full, due, late) == full), "nothing is used");
+        let allowed: Vec<_> = (0..100).map(|_| credit.take(0, due, late)).collect();
+        assert_eq!((allowed[30], allowed[99]), (full, 1));
+        let recovered = late + limits::OVERLOADED_FOR;
+        assert_eq!(credit.take(0, recovered, recovered), full);
     }
 }
