@@ -184,7 +184,10 @@ pub(crate) const SECRET_FILE_BYTES_MAX: usize = 4 << 20;
 /// A client in use reads such a file again after this time.
 pub(crate) const SECRET_FILE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Default of `stop_wait`. With [`STOP_TIMEOUT`], it fits into the minute that supervisors allow.
+/// Time for a server to close its logs. Each needs several fsyncs, and there may be thousands.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Default of `stop_wait`. With [`CLOSE_TIMEOUT`], it fits into the minute that supervisors allow.
 pub(crate) const STOP_WAIT: Duration = Duration::from_secs(30);
 
 /// How often `health --wait` and the reports to systemd check the node.

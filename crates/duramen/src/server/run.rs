@@ -216,9 +216,9 @@ async fn end<T>(
     tokio::select! {
         outcome = &mut node => Ok(outcome),
         () = impatient => Err(CliError::Interrupted),
-        () = tokio::time::sleep(limits::STOP_TIMEOUT) => Err(CliError::Failed(format!(
+        () = tokio::time::sleep(limits::CLOSE_TIMEOUT) => Err(CliError::Failed(format!(
             "the node did not end within {}s",
-            limits::STOP_TIMEOUT.as_secs()
+            limits::CLOSE_TIMEOUT.as_secs()
         ))),
     }
 }
