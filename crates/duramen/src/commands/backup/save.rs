@@ -25,6 +25,8 @@ struct Readers {
     ledgers: BTreeMap<String, Vec<Content>>,
     /// The offset from which the ledgers need the records.
     needed: Option<u64>,
+    /// The queues that were deleted, or stopped reading the topic, during the backup.
+    deleted: Vec<String>,
 }
 
 type AllReaders = BTreeMap<NamedPartition, Readers>;
@@ -75,10 +77,11 @@ async fn attempt(
         let groups = readers.remove(&partition).unwrap_or_default().groups;
         readers.insert(partition, Readers { groups, ..found });
     }
+    forget_deleted(&mut queues, &mut readers);
     // Consumers and workers may have written their results to new partitions.
     let (topics, producer_id_end) = catalog(client).await?;
     let mut saved = copy_batches(copier, &topics, &readers).await?;
-    for (name, Readers { mut groups, ledgers, needed }) in readers {
+    for (name, Readers { mut groups, ledgers, needed, .. }) in readers {
         let Some(partition) = saved.get_mut(&name) else { continue };
         if needed.is_some_and(|needed| needed < partition.start) {
             return Ok(None);
@@ -175,14 +178,37 @@ async fn copy_ledgers(
     let queues = queues.iter().filter(|queue| queue.topics.contains_key(&*partition.topic));
     // The outputs are last, so that they include those of all messages that the ledgers lack.
     for queue in queues.map(|queue| queue.name.as_str()).chain([""]) {
-        if let Some((pages, start)) = unless_deleted(copier.ledger(&partition, queue).await)?
-            && !pages.is_empty()
-        {
+        let Some((pages, start)) = unless_deleted(copier.ledger(&partition, queue).await)? else {
+            readers.deleted.push(queue.to_owned());
+            continue;
+        };
+        if !pages.is_empty() {
             readers.needed = readers.needed.into_iter().chain([start]).min();
             readers.ledgers.insert(queue.to_owned(), pages);
         }
     }
     Ok((partition, readers))
+}
+
+/// Removes a topic from a queue if one of its ledgers is missing, and the queue with its last topic.
+/// After a restore, the queue would deliver all records of that partition again.
+fn forget_deleted(queues: &mut Vec<SavedQueue>, readers: &mut AllReaders) {
+    let mut deleted = BTreeMap::<String, BTreeSet<String>>::new();
+    for (partition, found) in &mut *readers {
+        for queue in found.deleted.drain(..) {
+            deleted.entry(queue).or_default().insert(partition.topic.to_string());
+        }
+    }
+    for (partition, found) in readers {
+        found.ledgers.retain(|queue, _| {
+            deleted.get(queue).is_none_or(|topics| !topics.contains(&*partition.topic))
+        });
+    }
+    queues.retain_mut(|queue| {
+        let Some(topics) = deleted.get(&queue.name) else { return true };
+        queue.topics.retain(|topic, _| !topics.contains(topic));
+        !queue.topics.is_empty()
+    });
 }
 
 async fn copy_batches(
@@ -211,5 +237,37 @@ fn unless_deleted<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError>
             Ok(None)
         }
         result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queue_that_is_deleted_during_a_backup_is_left_out() {
+        let queue = |name: &str, topics: &[&str]| SavedQueue {
+            name: name.into(),
+            topics: topics.iter().map(|&topic| (topic.into(), 1)).collect(),
+            settings: BTreeMap::new(),
+        };
+        let read = |topic: &str, id, copied: &[&str], deleted: &[&str]| {
+            let (topic, partition) = (topic.into(), PartitionId::new(id));
+            let ledgers = copied.iter().map(|&name| (name.into(), Vec::new())).collect();
+            let deleted = deleted.iter().map(|&name| name.into()).collect();
+            let readers = Readers { ledgers, deleted, ..Readers::default() };
+            (NamedPartition { topic, topic_id: TopicId::NIL, partition }, readers)
+        };
+        let mut queues =
+            vec![queue("gone", &["a"]), queue("changed", &["a", "b"]), queue("kept", &["a"])];
+        let mut readers = AllReaders::from([
+            read("a", 0, &["gone", "changed", "kept"], &[]),
+            read("a", 1, &[], &["gone", "changed"]),
+            read("b", 0, &["changed"], &[]),
+        ]);
+        forget_deleted(&mut queues, &mut readers);
+        assert_eq!(queues, [queue("changed", &["b"]), queue("kept", &["a"])]);
+        let ledgers: Vec<_> = readers.values().flat_map(|it| it.ledgers.keys()).collect();
+        assert_eq!(ledgers, ["kept", "changed"]);
     }
 }
