@@ -2,7 +2,7 @@
 """usage: build.py PROGRAM DIR
 
 Writes the packages of PROGRAM to DIR; `cargo xtask dist` runs this. The same program gives the
-same bytes. Needs cargo, strip, GNU tar and dpkg-deb.
+same bytes. Needs cargo, readelf, strip, GNU tar and dpkg-deb.
 """
 
 import base64
@@ -124,6 +124,8 @@ def wheel(out, version, files):
 
 
 def main(unstripped, out, scratch):
+    if b"INTERP" in run("readelf", "--program-headers", unstripped):
+        sys.exit(f"{unstripped} is linked dynamically, but the image and the packages need a static program")
     os.umask(0o022)
     # The Dockerfile copies this directory, because it has no program that could create one.
     (out / "empty").mkdir(parents=True, exist_ok=True)

@@ -24,6 +24,12 @@ def test_packages_are_reproducible(dist, tmp_path):
     assert run(f"sha256sum -c {dist}/SHA256SUMS", cwd=tmp_path).count("OK") == 4
 
 
+def test_dynamic_program_is_refused(tmp_path):
+    result = attempt(f"{DEPLOY}/packages/build.py /bin/true {tmp_path}")
+    assert result.returncode == 1 and "linked dynamically" in result.stderr
+    assert not list(tmp_path.iterdir())
+
+
 def test_program_is_static_and_has_no_paths_of_the_build(dist):
     assert "INTERP" not in run(f"readelf --program-headers {dist}/duramen")
     for path in [DEPLOY.parent, "/.cargo"]:
