@@ -8,6 +8,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Node {{ $labels.instance }} does not answer. Run duramen doctor.
+      - alert: DuramenPartitionsWithoutLeader
+        expr: duramen_replicas_without_leader > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: Replicas on {{ $labels.instance }} have no leader with a majority. Run duramen doctor.
       - alert: DuramenAcknowledgedEntriesLost
         expr: duramen_acknowledged_lost_total > 0
         labels: {severity: critical}

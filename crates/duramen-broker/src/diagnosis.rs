@@ -86,14 +86,12 @@ impl Broker {
             .topics()
             .partition(|it| it.is_internal() || local.is_topic_visible(caller, &it.name));
         let metadata = local.host.group(GroupId::Metadata);
-        let led_ago = metadata.filter(|group| group.has_serving_leader()).and_then(|group| {
-            if group.status().is_leader { group.led_ago() } else { Some(group.leader_silent_for()) }
-        });
         let expiry = local.options.security.peers.certificate_expires_at_ms();
         let now_ms = local.env.clock.now().as_millis();
         Ok(NodeDiagnosis {
             uptime: local.env.clock.monotonic(),
-            has_metadata_leader: led_ago.is_some_and(|ago| ago < limits::LEADER_SILENCE),
+            has_metadata_leader: metadata
+                .is_some_and(|group| group.is_led_within(limits::LEADER_SILENCE)),
             balance_paused: state.is_balance_paused(),
             disk_free_bytes: local.free_space.bytes(),
             disk_reserve_bytes: local.options.disk_reserve_bytes,

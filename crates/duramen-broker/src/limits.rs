@@ -158,7 +158,7 @@ pub const METADATA_VOTERS_MAX: usize = 5;
 /// its id.
 pub const DEAD_NODE_AFTER: Duration = Duration::from_secs(30);
 
-/// Entries that a new replica may lack when it becomes a voter. About as many are in flight.
+/// Entries that a replica may lack to be in sync or to become a voter. About as many are in flight.
 pub const PROMOTE_LAG_MAX: u64 = 64;
 
 /// A new replica only becomes a voter if it has responded within this time, which is a few

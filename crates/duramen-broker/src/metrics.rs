@@ -33,6 +33,8 @@ pub const QUEUE_BYTES: &str = "duramen_produce_queue_bytes";
 pub const DISK_FREE_BYTES: &str = "duramen_disk_free_bytes";
 /// Number of replicas that are not participating because they are lost or damaged.
 pub const REPLICAS_OUT: &str = "duramen_replicas_out";
+/// Number of partition replicas that neither hear a leader nor lead with a majority.
+pub const REPLICAS_WITHOUT_LEADER: &str = "duramen_replicas_without_leader";
 
 /// Whether this node's clock agrees with those of a majority (1) or may be wrong (0). While it may
 /// be wrong, the node pauses retention by time.
@@ -77,6 +79,11 @@ pub(crate) fn fetched(bytes: usize) {
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn disk_free(bytes: u64) {
     metrics::gauge!(DISK_FREE_BYTES).set(bytes as f64);
+}
+
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
+pub(crate) fn replicas_without_leader(count: usize) {
+    metrics::gauge!(REPLICAS_WITHOUT_LEADER).set(count as f64);
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use duramen_metadata::{
     Command, ConfigKey, InertKey, Outcome, PartitionsRequest, Topic, TopicEdit, TopicRequest,
     plan_add_partitions, plan_alter_topic, plan_create_topic, plan_delete_topic,
 };
-use duramen_types::{FeatureLevel, ReplicaId, TopicPartition};
+use duramen_types::{FeatureLevel, TopicPartition};
 use duramen_types::{MetadataIndex, NodeId, Offset, PartitionId, ProducerId, Term, TopicId};
 
 use crate::authorize::{Caller, Operation, Resource, ResourceKind};
@@ -17,6 +16,7 @@ use crate::error::BrokerError;
 use crate::limits;
 use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::moves::ReplacementDescription;
+use crate::successors::is_caught_up;
 
 /// A description of a topic.
 #[derive(Clone, Debug)]
@@ -66,12 +66,6 @@ pub struct ConfigValue {
     /// A description of the key.
     pub documentation: &'static str,
 }
-
-/// Maximum number of missing entries for a follower to count as caught up.
-const IN_SYNC_LAG_MAX: u64 = 16;
-
-/// Maximum time without a response for a follower to count as caught up: a few heartbeats.
-const IN_SYNC_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 impl Broker {
     /// Creates a topic. Then waits for a limited time until its partitions are formed.
@@ -375,16 +369,9 @@ pub(crate) fn in_sync(local: &LocalNode, found: &ResolvedPartition) -> Vec<NodeI
     }
     let own = handle.group.replica();
     let replication = handle.group.replication().unwrap_or_default();
-    let caught_up: Vec<ReplicaId> = replication
-        .iter()
-        .filter(|(_, lag)| {
-            let answers = lag.silent_for.is_some_and(|silent| silent <= IN_SYNC_SILENCE_MAX);
-            answers && lag.entries <= IN_SYNC_LAG_MAX
-        })
-        .map(|(id, _)| *id)
-        .collect();
     let partition = found.topic.partition(found.id.partition);
     let replicas = partition.into_iter().flat_map(|partition| &partition.replicas);
-    let in_sync = replicas.filter(|held| held.id == own || caught_up.contains(&held.id));
+    let in_sync = replicas
+        .filter(|held| held.id == own || replication.get(&held.id).is_some_and(is_caught_up));
     in_sync.map(|held| held.node).collect()
 }

@@ -29,6 +29,7 @@ mod replace;
 mod replication;
 mod report;
 mod restore;
+mod stalls;
 mod state;
 mod topic;
 
@@ -61,5 +62,6 @@ pub use replace::{
 pub use replication::{Reachability, is_resizing, plan_replication};
 pub use report::{NodeReport, ReplicaLoad, Reports};
 pub use restore::{RESTORED_FROM, RESTORED_UNTIL, RESTORING};
+pub use stalls::Stalls;
 pub use state::State;
 pub use topic::{ExternalAddresses, Node, Partition, Replacement, Replica, Topic};

@@ -15,6 +15,7 @@ use crate::placement::{Candidate, place_more};
 use crate::plan::internal_replicas;
 use crate::replace::{cancel, draw};
 use crate::report::Reports;
+use crate::stalls::Stalls;
 use crate::state::State;
 use crate::topic::{Partition, Replacement, Replica, Topic};
 
@@ -29,9 +30,15 @@ pub struct Reachability {
     pub unfit: BTreeSet<NodeId>,
     /// The latest reports. A node without one is assumed to have room.
     pub reports: Reports,
+    /// New replicas that do not catch up. Their nodes get no further ones.
+    pub stalls: Stalls,
 }
 
 impl Reachability {
+    fn is_stuck(&self, new: &Replica) -> bool {
+        self.unfit.contains(&new.node) || self.stalls.replicas.contains(&new.id)
+    }
+
     /// Whether a majority of these replicas is on nodes that answer.
     fn has_majority<'a>(&self, replicas: impl Iterator<Item = &'a Replica>) -> bool {
         let (mut all, mut up) = (0, 0);
@@ -48,7 +55,7 @@ impl Reachability {
 /// 1. Internal topics get three replicas once there are three nodes.
 /// 2. A removed node without replicas and without a vote is unregistered.
 /// 3. A replacement that is no longer wanted is cancelled, and so is an automatic one to an unfit
-///    node.
+///    node or without progress.
 /// 4. A partition gets missing replicas, or loses surplus ones and those on removed nodes. Only
 ///    [`REPLACEMENTS_MAX`] partitions change at the same time. Changes that wait for a node that
 ///    is down do not count.
@@ -102,8 +109,7 @@ fn change_partition(
                 nodes.has_majority(placed.members().filter(|held| !now.old.contains(&held.id)));
             // If replicas are only removed, a new plan can keep those that are up.
             let keeps_wrong_replicas = now.new.is_empty() && !has_next_majority;
-            let is_stuck =
-                now.automatic && now.new.iter().any(|new| nodes.unfit.contains(&new.node));
+            let is_stuck = now.automatic && now.new.iter().any(|new| nodes.is_stuck(new));
             if !now.promoting
                 && (keeps_wrong_replicas || is_stuck || is_unwanted(state, topic, placed, now))
             {
@@ -117,7 +123,7 @@ fn change_partition(
     if under_way >= REPLACEMENTS_MAX {
         return None;
     }
-    let candidates = state.candidates(&(&nodes.down | &nodes.unfit));
+    let candidates = state.candidates(&(&(&nodes.down | &nodes.unfit) | &nodes.stalls.nodes));
     let room = nodes.reports.room(state);
     // Consumer groups come first: they are small, and all topics need them.
     let internal = state.topics().filter(|topic| topic.is_internal());
@@ -227,6 +233,7 @@ mod tests {
     use super::*;
     use crate::command::{AdvanceReplacement, FormedMark, NewTopic, ReplacementStep};
     use crate::outcome::Outcome;
+    use crate::report::ReplicaLoad;
     use crate::topic::Node;
 
     /// A cluster whose replacements are completed as soon as they are planned.
@@ -473,5 +480,31 @@ mod tests {
         cluster.nodes.down = BTreeSet::from([NodeId::new(1)]);
         cluster.settle();
         assert_eq!(cluster.places("a"), [[2]]);
+    }
+
+    #[test]
+    fn move_that_does_not_catch_up_is_cancelled_and_its_target_is_avoided() {
+        let mut cluster = Cluster::new(2);
+        cluster.state.level = FeatureLevel::FOUR;
+        cluster.create("a", 1, 1, &[1]);
+        cluster.remove(1);
+        cluster.start().unwrap();
+        let id = cluster.state.partitions().next().unwrap().0;
+        let check = |cluster: &mut Cluster, sizes: &[u64]| {
+            let mut reports = Reports::default();
+            for (node, &bytes) in (1..).zip(sizes) {
+                let load = ReplicaLoad { bytes, rate: None, leads: node == 1 };
+                reports.0.entry(NodeId::new(node)).or_default().replicas.insert(id, load);
+            }
+            cluster.nodes.stalls.check(&cluster.state, &reports);
+            cluster.start()
+        };
+        assert_eq!(check(&mut cluster, &[100, 10]), None);
+        assert_eq!(check(&mut cluster, &[100]), None, "a report is missing");
+        assert_eq!(check(&mut cluster, &[100, 20]), None);
+        assert_eq!(check(&mut cluster, &[200, 121]), None, "it has come closer");
+        assert!(matches!(check(&mut cluster, &[300, 221]), Some(Command::AdvanceReplacement(_))));
+        assert_eq!(cluster.plan(), None, "node 2 is avoided until the next check");
+        assert!(matches!(check(&mut cluster, &[300]), Some(Command::ReplaceAutomatically(_))));
     }
 }

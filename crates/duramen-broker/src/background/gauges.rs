@@ -13,7 +13,7 @@ pub(super) async fn run(local: &LocalNode) {
         interval.tick().await;
         metrics::replicas_out(local.replicas.problem_count());
         let state = local.metadata().state().clone();
-        let mut replacements = 0;
+        let (mut replacements, mut leaderless) = (0, 0);
         for (id, handle) in local.replicas.all() {
             if let Some(topic) = state.topic_by_id(id.topic) {
                 metrics::partition(&topic.name, id.partition, &handle.group, handle.queued_bytes());
@@ -21,7 +21,9 @@ pub(super) async fn run(local: &LocalNode) {
             let is_changing = state.partition(id).is_some_and(|found| found.replacement.is_some());
             let is_led = || handle.group.serving_term().is_some();
             replacements += usize::from(is_changing && is_led());
+            leaderless += usize::from(!handle.group.is_led_within(limits::LEADER_SILENCE));
         }
         metrics::replacements(replacements);
+        metrics::replicas_without_leader(leaderless);
     }
 }

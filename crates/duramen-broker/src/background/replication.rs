@@ -4,6 +4,7 @@
 
 use duramen_metadata::{Command, Outcome, Reachability, Reports, is_resizing, plan_replication};
 use duramen_raft::GroupId;
+use tokio::time::Instant;
 
 use crate::local_node::LocalNode;
 use crate::{limits, reports};
@@ -12,11 +13,21 @@ use crate::{limits, reports};
 pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::REPLICATION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut nodes, mut checked_at) = (Reachability::default(), Instant::now());
     loop {
         interval.tick().await;
-        let needs_room = is_controller(local) && is_resizing(&local.metadata().state());
-        let reports = if needs_room { reports::collect(local).await } else { Reports::default() };
-        let mut nodes = Reachability { reports, ..Reachability::default() };
+        if !is_controller(local) {
+            nodes = Reachability::default();
+            continue;
+        }
+        let is_check_due = checked_at.elapsed() >= limits::STALL_INTERVAL;
+        let needs_reports = is_check_due || is_resizing(&local.metadata().state());
+        nodes.reports =
+            if needs_reports { reports::collect(local).await } else { Reports::default() };
+        if is_check_due {
+            nodes.stalls.check(&local.metadata().state(), &nodes.reports);
+            checked_at = Instant::now();
+        }
         while let Some(command) = plan(local, &mut nodes) {
             if !propose(local, &command).await {
                 break;

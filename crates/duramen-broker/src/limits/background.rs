@@ -54,6 +54,10 @@ pub const STOPPED_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader of the metadata group looks for partitions that need other replicas.
 pub const REPLICATION_INTERVAL: Duration = Duration::from_millis(500);
 
+/// An automatic move is cancelled if it comes no closer to its end in this time. This is longer
+/// than a burst of writes.
+pub const STALL_INTERVAL: Duration = Duration::from_secs(10 * 60);
+
 /// How often the leader of a partition checks the progress of a replacement.
 pub const REPLACE_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -111,6 +111,14 @@ impl RaftGroup {
         LogIndex::new(self.leader_commit_end.load(Ordering::Relaxed))
     }
 
+    /// Whether this replica has led with a majority, or heard a serving leader, within this time.
+    #[must_use]
+    pub fn is_led_within(&self, time: Duration) -> bool {
+        let ago =
+            if self.status().is_leader { self.led_ago() } else { Some(self.leader_silent_for()) };
+        self.has_serving_leader() && ago.is_some_and(|ago| ago < time)
+    }
+
     /// Whether the group has a leader that serves: this replica, or one that has sent something to
     /// this replica since it was opened and whose first entry is applied here.
     #[must_use]
