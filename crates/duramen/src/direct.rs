@@ -1,6 +1,7 @@
 //! Sends calls to a specific node. The SDK may send them to any node, so it cannot tell what a
 //! certain node knows.
 
+use std::error::Error as _;
 use std::future::Future;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Response, Status};
 
 use crate::context::Context;
+use crate::error::full_text;
 
 /// The admin service of one node.
 #[derive(Clone, Debug)]
@@ -95,7 +97,8 @@ impl DirectAdmin {
     }
 }
 
-/// Returns the response, or the error message.
+/// Returns the response, or the error message with its causes.
 fn said<T>(answer: Result<Response<T>, Status>) -> Result<T, String> {
-    answer.map(Response::into_inner).map_err(|status| status.message().to_owned())
+    let text = |status: Status| status.source().map_or_else(|| status.message().into(), full_text);
+    answer.map(Response::into_inner).map_err(text)
 }

@@ -152,7 +152,7 @@ impl CliError {
             ClientError::OffsetOutOfRange { .. } => "--offset first".into(),
             ClientError::Timeout { .. } | ClientError::Connection { .. } => {
                 "check that a node is running there; use `duramen dev` to start a local cluster, \
-                 or --servers or DURAMEN_SERVERS for another one"
+                 or --servers or DURAMEN_SERVERS for another one; `duramen doctor` checks a running one"
                     .into()
             }
             ClientError::GroupChanged { group } => {
@@ -240,5 +240,12 @@ mod tests {
         let hint = CliError::from(ClientError::Denied { message }).needing(&needed).hint().unwrap();
         assert!(hint.contains("duramen acl add --for ada --allow read --topic a && "), "{hint}");
         assert!(hint.ends_with("duramen acl add --for ada --allow read --group 'b c'"), "{hint}");
+    }
+
+    #[test]
+    fn timeout_points_to_doctor() {
+        let after = std::time::Duration::ZERO;
+        let error = ClientError::Timeout { what: "deliver", after, maybe_done: false, last: None };
+        assert!(CliError::from(error).hint().unwrap().contains("duramen doctor"));
     }
 }

@@ -93,6 +93,20 @@ async fn secure_dev_cluster_is_administered_with_commands_and_restarts() -> Outc
     dev.end().await
 }
 
+#[tokio::test]
+async fn commands_explain_missing_tls_and_acls_without_effect() -> Outcome {
+    let home = tempfile::tempdir()?;
+    let (mut dev, mut shell) = Shell::start(home.path()).await?;
+    shell.expect("acl add --for u --deny all --topic t*", 2, "--prefixed").await?;
+    shell.json("acl add --for u --allow read --topic * --host 10.0.0.7").await?;
+    shell.expect("acl test --for u --operation read --topic t", 1, "add --host").await?;
+    shell.token.clear();
+    shell.ca.clear();
+    shell.expect("doctor", 1, "requires TLS").await?;
+    shell.expect(&format!("health --http-listen {}", shell.http), 1, "--tls-dir").await?;
+    dev.end().await
+}
+
 async fn users(shell: &Shell<'_>) -> Outcome {
     shell.expect("user create --help", 0, "DURAMEN_TOKEN").await?;
     shell.expect("server --tls", 2, "--tls-dir").await?;

@@ -121,6 +121,7 @@ async fn deletions_ask_only_on_a_terminal() -> Outcome {
         "user key delete k",
         "acl remove --for u --allow read --cluster",
         "quota remove --for u",
+        "node remove 1",
     ] {
         let text = converse(on_terminal(&cluster, line), "[y/N]", "\n", 1).await?;
         assert!(text.contains("not confirmed"), "{line}: {text}");
@@ -159,6 +160,40 @@ async fn doctor_reports_the_loss_of_one_node_and_of_the_majority() -> Outcome {
     wait_findings(&tool, &["at-risk", "node-down"]).await?;
     cluster.node(2).kill().await?;
     wait_findings(&tool, &["metadata-stopped", "partition-stopped", "node-down"]).await?;
+    cluster.passed();
+    Ok(())
+}
+
+#[tokio::test]
+async fn first_run_of_doctor_reports_frozen_nodes_as_down() -> Outcome {
+    let (mut cluster, _client) = cluster_with(NewTopic::new("t")).await?;
+    let tool = cluster.tool();
+    wait_findings(&tool, &[]).await?;
+    cluster.node(2).freeze()?;
+    cluster.node(3).freeze()?;
+    let report = tool.run(&["doctor", "--json"]).await?.stdout;
+    for check in ["metadata-stopped", "partition-stopped", "node-down"] {
+        assert!(report.contains(check), "{check}: {report}");
+    }
+    cluster.node(2).thaw()?;
+    cluster.node(3).thaw()?;
+    cluster.passed();
+    Ok(())
+}
+
+#[tokio::test]
+async fn metric_counts_leaders_and_followers_without_a_majority() -> Outcome {
+    let (mut cluster, _client) = cluster_with(NewTopic::new("t").partitions(3)).await?;
+    cluster.wait_in_sync("t", 3).await?;
+    for (killed, expected) in [(3, 0.0), (2, 3.0)] {
+        cluster.node(killed).kill().await?;
+        let node = cluster.node(1);
+        eventually("the metric has the value", async || {
+            let found = node.metric("duramen_replicas_without_leader").await?;
+            if found == Some(expected) { Ok(()) } else { Err(format!("{found:?}").into()) }
+        })
+        .await?;
+    }
     cluster.passed();
     Ok(())
 }

@@ -35,7 +35,7 @@ const TEST: &str = "\
 Example:
   duramen acl test --for shop --operation write --topic orders
 
-The exit code is 1 if the operation is denied.";
+The exit code is 1 if the operation is denied. Without --host, only the ACLs for all addresses count.";
 
 /// The commands for permissions.
 #[derive(Debug, Subcommand)]
@@ -121,6 +121,18 @@ struct ResourceArgs {
     cluster: bool,
 }
 
+impl ResourceArgs {
+    /// A name such as `shop*` matches no topic, so a denial with it would protect nothing.
+    fn reject_wildcard(&self) -> Result<(), CliError> {
+        match self.topic.as_deref() {
+            Some(name) if name != "*" && name.contains('*') => Err(CliError::Usage(format!(
+                "{name:?} matches no topic; use * alone, or the start of the names with --prefixed"
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl ScopeArgs {
     fn acl(&self, operation: AclOperation) -> Acl {
         let named = [
@@ -165,6 +177,7 @@ pub(crate) async fn run(command: AclCommand, context: Context) -> Result<(), Cli
         async |client: &ClientArgs| client.connect(&context).await.map(|it| it.security());
     match command {
         AclCommand::Add(args) => {
+            args.scope.resource.reject_wildcard()?;
             connect(&args.scope.client).await?.add_acls(args.acls()).await?;
             print(&args.acls(), &context)
         }
@@ -187,7 +200,16 @@ pub(crate) async fn run(command: AclCommand, context: Context) -> Result<(), Cli
         AclCommand::Test { operation, scope } => {
             let Acl { user, kind, name, operation, host, .. } = scope.acl(operation);
             let test = AclTest { user, kind, name, operation, host };
-            explain(connect(&scope.client).await?.test_acl(test).await?, &context)
+            let security = connect(&scope.client).await?;
+            if scope.host.is_none() {
+                let acls = security.list_acls(Some(&scope.principal)).await?;
+                if acls.iter().any(|acl| acl.kind == kind && acl.host.parse::<IpAddr>().is_ok()) {
+                    output::note(
+                        "ACLs for specific addresses were ignored; add --host IP to test them",
+                    );
+                }
+            }
+            explain(security.test_acl(test).await?, &context)
         }
     }
 }

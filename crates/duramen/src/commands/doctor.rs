@@ -9,6 +9,7 @@ mod tests;
 
 use clap::Args;
 use duramen_client::GroupPhase;
+use duramen_net::limits::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use duramen_proto::v1::DescribeNodeRequest;
 use serde_json::json;
 
@@ -50,6 +51,10 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
     if first.needs_attention() && nodes.iter().all(|node| node.error.is_none()) {
         tokio::time::sleep(limits::DOCTOR_RECHECK).await;
         earlier = std::mem::replace(&mut nodes, surveyor.nodes(request).await?);
+    } else if nodes.iter().any(|node| may_have_just_failed(node, &nodes)) {
+        output::note("waiting to see whether the nodes that do not answer are down");
+        tokio::time::sleep(KEEPALIVE_INTERVAL + KEEPALIVE_TIMEOUT).await;
+        nodes = surveyor.nodes(request).await?;
     }
     let groups = surveyor.groups(&nodes).await;
     let findings = diagnose(&nodes, &earlier, &groups);
@@ -70,6 +75,15 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
         ))
     };
     if healthy { printed } else { Err(CliError::Reported) }
+}
+
+/// Whether a node is listed as alive, but answers neither the command nor another node's probe. A
+/// frozen node looks like one with a wrong address until its connections time out.
+fn may_have_just_failed(node: &SurveyedNode, nodes: &[SurveyedNode]) -> bool {
+    let mut reports = nodes.iter().flat_map(|other| &other.report);
+    node.view.is_none()
+        && node.listed.alive
+        && reports.any(|it| it.unreachable_nodes.contains(&node.id))
 }
 
 /// Derives the findings from the answers. A replica that was in sync `earlier` counts as in sync.

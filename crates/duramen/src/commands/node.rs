@@ -4,6 +4,7 @@ use clap::{Args, Subcommand};
 use duramen_client::{Admin, NodeDescription, NodeId, NodeLoad};
 use serde_json::{Value, json};
 
+use crate::confirm::ConfirmArgs;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -45,6 +46,8 @@ pub(crate) struct RemoveArgs {
     /// Cancel the removal and keep the node
     #[arg(long, conflicts_with = "no_wait")]
     cancel: bool,
+    #[command(flatten)]
+    ask: ConfirmArgs,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -108,6 +111,9 @@ fn row((node, load): (&NodeDescription, Option<&NodeLoad>)) -> Vec<String> {
 }
 
 async fn remove(args: RemoveArgs, context: Context) -> Result<(), CliError> {
+    if !args.cancel {
+        args.client.confirm(&format!("Permanently remove node {}", args.node), args.ask)?;
+    }
     let admin = args.client.connect(&context).await?.admin();
     let node = NodeId::new(args.node);
     let state = if args.cancel {

@@ -137,7 +137,13 @@ async fn check(net: &dyn Net, name: &str, page: &str) -> io::Result<Option<Strin
     connection.flush().await?;
     connection.take(limits::HEALTH_RESPONSE_BYTES).read_to_string(&mut response).await?;
     let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::InvalidData)?;
-    Ok((head.split(' ').nth(1) != Some("200")).then(|| body.trim().to_owned()))
+    Ok(match head.split(' ').nth(1) {
+        Some("200") => None,
+        Some("400") if body.contains("TLS") => {
+            Some("the node requires TLS: pass its --config or --tls-dir".into())
+        }
+        _ => Some(body.trim().to_owned()),
+    })
 }
 
 /// A network that always connects to one address. TLS can then verify the node's advertised name,
