@@ -109,7 +109,7 @@ class Servers:
         with open(self.home / "ca.pem", "a") as trusted:
             print(self.read(f"{directory}/ca.pem"), file=trusted)
 
-    def start(self, nodes, mode="enforce", program=PROGRAM):
+    def start(self, nodes, mode="enforce", program=PROGRAM, patience=PATIENCE):
         for node in nodes:
             line = f"server --id {node} --dir data-{node} --listen {HOST}:{self.port(node, GRPC)}"
             line += f" --seed {self.addresses(GRPC)} --log-format json --group-initial-delay-ms 0"
@@ -118,7 +118,7 @@ class Servers:
             with open(self.home / f"{node}.out", "a") as out, open(self.home / f"{node}.log", "a") as log:
                 self.processes[node] = self.spawn(line, program, stdin=subprocess.PIPE, stdout=out, stderr=log)
         for node in nodes:
-            wait_for(lambda: self._is_ready(node, mode), self.home / f"{node}.log")
+            wait_for(lambda: self._is_ready(node, mode), self.home / f"{node}.log", patience)
 
     def _is_ready(self, node, mode):
         assert self.processes[node].poll() is None, self.read(f"{node}.log")

@@ -133,17 +133,14 @@ def test_many_partitions(tmp_path):
     count = size("PARTITIONS")
 
     def wait_for_leaders():
-        wait_for(lambda: sum(it["leaders"] for it in describe() if it["alive"]) >= count, patience=LONG)
-
-    def describe():
-        return servers.json("cluster describe")["nodes"]
+        wait_for(lambda: sum(shares(servers, "leaders")) == count, patience=LONG)
 
     def cores_used():
         before = servers.cpu_seconds(servers.ids)
         time.sleep(10)
         return (servers.cpu_seconds(servers.ids) - before) / 10 / len(servers.ids)
 
-    with Servers(tmp_path, 3) as servers:
+    with Servers(tmp_path, 4) as servers:
         servers.start_secured()
         with step(f"{count} partitions created"):
             for topic in range(count // 100):
@@ -152,10 +149,10 @@ def test_many_partitions(tmp_path):
         with step("all nodes stopped"):
             servers.stop(servers.ids)
         with step("all nodes started"):
-            servers.start(servers.ids)
+            servers.start(servers.ids, patience=LONG)
             wait_for_leaders()
         with step("leaders balanced"):
-            wait_until_balanced(servers, 3, ["leaders"])
+            wait_until_balanced(servers, 4, ["leaders"])
         print("\ncores per idle node, every 10 s:", *(f"{cores_used():.3f}" for _ in range(3)), end="")
         print("\nRSS in MiB:", *(servers.memory_kib(node, "VmRSS") >> 10 for node in servers.ids), end="")
         for line in ["topic list", "cluster balance --plan"]:
@@ -165,13 +162,12 @@ def test_many_partitions(tmp_path):
             assert servers.spawn(f"doctor {ADMIN}").wait(LONG) in [0, 1]
         with step("node 3 killed, and all its partitions have new leaders"):
             servers.processes[3].kill()
-            wait_for(lambda: not describe()[2]["alive"])
+            servers.processes[3].wait()
             wait_for_leaders()
         with step("node 3 started"):
-            servers.start([3])
+            servers.start([3], patience=LONG)
         with step("node 2 stopped with SIGTERM"):
             servers.stop([2])
-    shutil.rmtree(tmp_path)
 
 
 @pytest.fixture
