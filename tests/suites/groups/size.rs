@@ -79,10 +79,24 @@ async fn fill(cluster: &Cluster, group: &str) -> Outcome {
         let partitions = commit * OFFSETS..(commit + 1) * OFFSETS;
         let offsets = partitions.map(|partition| offset_of(group, partition)).collect();
         let request = v1::CommitOffsetsRequest { group: group.to_owned(), offsets, fence: None };
-        let answer = wire.groups.commit_offsets(request).await?.into_inner();
-        assert_eq!(answer.refused, []);
+        let answer = eventually("the coordinator responds", async || {
+            let answer = wire.groups.commit_offsets(request.clone()).await;
+            match answer.as_ref().map_err(refused) {
+                Err(Ok(error)) if is_temporary(&error) => {
+                    wire = coordinator(cluster, group).await?.1;
+                    Err(error.message.into())
+                }
+                _ => Ok(answer),
+            }
+        });
+        assert_eq!(answer.await??.into_inner().refused, []);
     }
     Ok(())
+}
+
+/// Whether a client would retry. A busy coordinator can lose its lease for a moment.
+fn is_temporary(error: &v1::Error) -> bool {
+    matches!(error.code(), v1::ErrorCode::NotLeader | v1::ErrorCode::Unavailable)
 }
 
 /// Checks every offset of every group.
@@ -123,6 +137,8 @@ async fn make_coordinator(cluster: &mut Cluster, group: &str, wanted: u64) -> Ou
 
 /// Restarts every node. Returns the sizes of the snapshots that are larger than a message.
 async fn restart_each(cluster: &mut Cluster) -> Outcome<Vec<u64>> {
+    // Otherwise, the preferred replica would take over from the one that the test wants to ask.
+    cluster.client().await?.admin().set_balance_paused(true).await?;
     let mut snapshots = Vec::new();
     for node in 1..=3 {
         let node = cluster.node(node);
@@ -240,11 +256,7 @@ async fn commit_all(
             Ok(answer) => return Ok(Ok(answer.into_inner())),
             Err(status) => refused(&status).unwrap_or_default(),
         };
-        if matches!(error.code(), v1::ErrorCode::NotLeader | v1::ErrorCode::Unavailable) {
-            Err(error.message.into())
-        } else {
-            Ok(Err(error))
-        }
+        if is_temporary(&error) { Err(error.message.into()) } else { Ok(Err(error)) }
     })
     .await
 }
