@@ -101,7 +101,8 @@ pub async fn serve_with(
         .add_service(Beside::new(Metered::new(backup_service), move |it| backups.direct(it)))
         .add_service(Metered::new(discovery_service))
         .add_service(Metered::new(security_service))
-        .add_service(Metered::new(health.max_decoding_message_size(name_bytes)));
+        // Health needs no identity, so it must not take memory from users. Its messages are small.
+        .add_service(health.max_decoding_message_size(name_bytes));
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
         .build_v1();

@@ -193,8 +193,7 @@ impl hyper::service::Service<Request<RequestBody>> for Calls {
 
     fn call(&self, mut request: Request<RequestBody>) -> Self::Future {
         if let Some(account) = &self.account {
-            let is_stranger = self.remote.is_encrypted && !self.remote.authenticated.is_set();
-            if !account.may_call(is_stranger) {
+            if !account.may_call(is_stranger(&self.remote, request.uri().path())) {
                 let status = Status::resource_exhausted("the node has too many open calls");
                 return Either::Left(std::future::ready(Ok(status.into_http())));
             }
@@ -203,6 +202,12 @@ impl hyper::service::Service<Request<RequestBody>> for Calls {
         request.extensions_mut().insert(Arc::clone(&self.remote));
         Either::Right(self.routes.clone().call(request))
     }
+}
+
+/// Whether a call to a secured node has no identity. Health checks never have one, so deleting a
+/// user would not end them.
+fn is_stranger(remote: &Remote, path: &str) -> bool {
+    remote.is_encrypted && (!remote.authenticated.is_set() || path.starts_with("/grpc.health."))
 }
 
 impl<F> hyper::rt::Executor<F> for Calls
@@ -236,5 +241,14 @@ mod tests {
         assert!(more <= 9_000 * limits::CLIENT_WINDOW_BYTES_MIN + limits::UNREAD_BYTES);
         // HTTP/2 has no smaller frames.
         assert!(Window::of_client(usize::MAX - 1).frame >= 16 << 10);
+    }
+
+    #[test]
+    fn health_checks_of_a_user_count_as_calls_of_a_stranger() {
+        let remote = Remote::encrypted([127, 0, 0, 1].into(), None);
+        let paths = ["/duramen.v1.LogService/Fetch", "/grpc.health.v1.Health/Watch"];
+        assert_eq!(paths.map(|path| is_stranger(&remote, path)), [true, true]);
+        remote.mark_authenticated();
+        assert_eq!(paths.map(|path| is_stranger(&remote, path)), [false, true]);
     }
 }
