@@ -103,7 +103,8 @@ impl<'a> Quota<'a> {
 ///
 /// Unread requests age behind a delayed one. After their timeout, the client would send them again
 /// and spend its quota on duplicates. Therefore, when the delays add up to half of a request's
-/// timeout, the stream rejects its backlog. Without timeouts, requests are only delayed.
+/// timeout, the stream rejects its backlog. It does so sooner if requests hold much of the node's
+/// memory. Without timeouts, requests are only delayed.
 #[derive(Default)]
 pub(crate) struct ProducePacer {
     /// The sum of the recent delays, and the end of the last one.
@@ -128,6 +129,7 @@ impl ProducePacer {
         self.delayed.take_if(|(_, end)| now > *end + BURST);
         let patience = match request.timeout_ms {
             0 => Duration::MAX,
+            _ if !broker.client_memory().has_room_to_wait(0) => CALL_DELAY_MAX,
             millis => Duration::from_millis(millis.into()) / 2,
         };
         for (kind, amount) in

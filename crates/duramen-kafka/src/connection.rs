@@ -27,7 +27,7 @@ use crate::calls::{self, Answer};
 use crate::context::Context;
 use crate::error::Rejected;
 use crate::format::{Reader, RequestHeader, Wire as _, response};
-use crate::frames::{Frame, FrameError, Frames};
+use crate::frames::{Frame, FrameError, Frames, Received};
 use crate::login::{self, Login};
 use crate::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use crate::{limits, throttle};
@@ -91,6 +91,8 @@ pub(crate) struct Server {
     login: Login,
     /// The end of the pause of a client that has exceeded a quota.
     muted_until: Option<Instant>,
+    /// Whether the quota was applied to the frame that is being read.
+    is_counted: bool,
 }
 
 impl Server {
@@ -109,6 +111,7 @@ impl Server {
             is_writing: false,
             login,
             muted_until: None,
+            is_counted: false,
         }
     }
 
@@ -162,8 +165,9 @@ impl Server {
                 biased;
                 Some(answer) = self.produces.next() => self.write_counted(answer?).await?,
                 frame = next, if may_read => match frame.map_err(|_| Ended::Idle)?? {
-                    Some(frame) => self.handle(frame).await?,
-                    None => return Ok(()),
+                    Received::Start(start, length) => self.admit_start(start, length).await?,
+                    Received::Frame(frame) => self.handle(frame).await?,
+                    Received::End => return Ok(()),
                 },
                 error = self.context.broker.withdrawn(self.login.caller()) => {
                     self.finish_produces().await?;
@@ -194,6 +198,37 @@ impl Server {
         Ok(())
     }
 
+    /// Applies the quota to a large produce request before its records are read, so that throttled
+    /// clients cannot fill the memory. While there is room, a request is read before it waits,
+    /// because only then does the node notice that its client has given up.
+    async fn admit_start(&mut self, start: Bytes, length: usize) -> Result<(), Ended> {
+        if !self.context.is_secured() || self.frames.is_login {
+            return Ok(());
+        }
+        let header = RequestHeader::read(start).ok().map(|(header, _)| header);
+        let Some(header) = header.filter(|it| it.api == Api::Produce.key()) else { return Ok(()) };
+        self.context.caller =
+            self.login.caller().for_call(header.client_id.as_deref().unwrap_or_default());
+        if throttle::debt(&self.context, Api::Produce).is_zero() {
+            throttle::count_request(&self.context, Api::Produce, length);
+        } else if self.context.broker.client_memory().has_room_to_wait(length)
+            && self.frames.reserve()
+        {
+            return Ok(());
+        } else {
+            self.finish_produces().await?;
+            tokio::select! {
+                biased;
+                () = throttle::wait_for_turn(&self.context, Api::Produce, length) => {}
+                error = self.context.broker.withdrawn(&self.context.caller) => {
+                    return Err(error.into());
+                }
+            }
+        }
+        self.is_counted = true;
+        Ok(())
+    }
+
     /// Checks the identity, sets the caller of a request, and waits for the caller's quota.
     async fn admit(
         &mut self,
@@ -208,7 +243,10 @@ impl Server {
         }
         self.context.caller =
             self.login.caller().for_call(header.client_id.as_deref().unwrap_or_default());
-        if throttle::backlog(&self.context, api).is_zero() {
+        if std::mem::take(&mut self.is_counted) {
+            return Ok(());
+        }
+        if throttle::debt(&self.context, api).is_zero() {
             throttle::count_request(&self.context, api, bytes);
             return Ok(());
         }

@@ -25,6 +25,8 @@ thread_local! {
 /// Size of the length and the API number. The API determines the maximum length of a frame.
 const HEAD_BYTES: usize = 6;
 const LENGTH_BYTES: usize = 4;
+/// The start of a large frame that is reported. It contains any usual header.
+const START_BYTES: usize = 512;
 
 /// Why no further frame can be read.
 #[derive(Debug, thiserror::Error)]
@@ -72,24 +74,34 @@ pub(crate) struct Frame {
     pub(crate) charge: Option<Charge>,
 }
 
+/// What a connection has received.
+#[derive(Debug)]
+pub(crate) enum Received {
+    /// The first bytes of a large frame of this length. The complete frame follows.
+    Start(Bytes, usize),
+    Frame(Frame),
+    /// The client has closed the connection.
+    End,
+}
+
 impl<R: AsyncRead + Unpin> Frames<R> {
     pub(crate) fn new(stream: R, account: Account) -> Self {
         Self { stream, account, ahead: BytesMut::new(), large: None, begun: None, is_login: false }
     }
 
-    /// Waits for the next frame; `None` if the client has closed the connection. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Result<Option<Frame>, FrameError> {
+    /// Waits for the next frame, or for its start if it is large. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Received, FrameError> {
         loop {
-            if let Some(frame) = self.take()? {
+            if let Some(received) = self.take()? {
                 self.begun = None;
-                return Ok(Some(frame));
+                return Ok(received);
             }
             if self.begun.is_none() && (self.large.is_some() || !self.ahead.is_empty()) {
                 self.begun = Some(Instant::now());
             }
             let Some(begun) = self.begun else {
                 if self.read_ahead().await? == 0 {
-                    return Ok(None);
+                    return Ok(Received::End);
                 }
                 continue;
             };
@@ -100,11 +112,16 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// Takes a complete frame.
-    fn take(&mut self) -> Result<Option<Frame>, FrameError> {
+    /// Charges the memory of the whole large frame now. Returns `false` if there is no room.
+    pub(crate) fn reserve(&mut self) -> bool {
+        self.large.as_mut().is_some_and(|large| large.charge.resize(large.length))
+    }
+
+    /// Takes a complete frame, or the start of a large one.
+    fn take(&mut self) -> Result<Option<Received>, FrameError> {
         if let Some(large) = self.large.take_if(|large| large.bytes.len() == large.length) {
             let (bytes, charge) = (large.bytes.freeze(), Some(large.charge));
-            return Ok(Some(Frame { bytes, charge }));
+            return Ok(Some(Received::Frame(Frame { bytes, charge })));
         }
         if self.large.is_some() || self.ahead.len() < HEAD_BYTES {
             return Ok(None);
@@ -113,12 +130,14 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         if self.ahead.len() >= LENGTH_BYTES + length {
             self.ahead.advance(LENGTH_BYTES);
             let bytes = self.ahead.split_to(length).freeze();
-            return Ok(Some(Frame { bytes, charge: None }));
+            return Ok(Some(Received::Frame(Frame { bytes, charge: None })));
         }
-        if length > limits::READ_AHEAD_BYTES / 2 {
+        if length > limits::READ_AHEAD_BYTES / 2 && self.ahead.len() >= LENGTH_BYTES + START_BYTES {
             let bytes = BytesMut::from(&self.ahead[LENGTH_BYTES..]);
+            let start = Bytes::copy_from_slice(&bytes[..START_BYTES]);
             self.ahead.clear();
             self.large = Some(Large { bytes, length, charge: self.account.empty() });
+            return Ok(Some(Received::Start(start, length)));
         }
         Ok(None)
     }
@@ -130,7 +149,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         if large.bytes.capacity() == large.bytes.len() {
             // The buffer grows in a few steps, so that a false length allocates little memory.
             let more = missing.min(large.bytes.len().max(limits::READ_AHEAD_BYTES) * 3);
-            while !large.charge.resize(large.bytes.len() + more) {
+            let needed = large.charge.bytes().max(large.bytes.len() + more);
+            while !large.charge.resize(needed) {
                 tokio::time::sleep(limits::MEMORY_RETRY).await;
             }
             large.bytes.reserve(more);
@@ -212,20 +232,29 @@ mod tests {
         let received = async {
             let mut frames = Frames::new(server, account());
             for length in lengths {
-                let read = frames.next().await.unwrap().unwrap();
+                let mut received = frames.next().await.unwrap();
+                if let Received::Start(start, claimed) = received {
+                    assert_eq!(
+                        (&start[..], claimed),
+                        (&frame(0, length)[4..][..START_BYTES], length)
+                    );
+                    received = frames.next().await.unwrap();
+                }
+                let Received::Frame(read) = received else { panic!("{received:?}") };
                 assert_eq!(read.bytes, frame(0, length)[4..], "{length} bytes");
             }
-            assert!(frames.next().await.unwrap().is_none());
+            assert!(matches!(frames.next().await, Ok(Received::End)));
         };
         tokio::join!(sent, received);
     }
 
     #[tokio::test]
     async fn claimed_length_allocates_no_memory() {
-        let (mut client, server) = tokio::io::duplex(100);
+        let (mut client, server) = tokio::io::duplex(1_000);
         let mut frames = Frames::new(server, account());
         let head = frame(0, limits::PRODUCE_FRAME_BYTES_MAX);
-        client.write_all(&head[..100]).await.unwrap();
+        client.write_all(&head[..1_000]).await.unwrap();
+        assert!(matches!(frames.next().await, Ok(Received::Start(..))));
         let waited = std::time::Duration::from_millis(50);
         assert!(tokio::time::timeout(waited, frames.next()).await.is_err());
         let large = frames.large.unwrap();

@@ -17,9 +17,9 @@ use crate::context::Context;
 pub(crate) fn delay(context: &Context, api: Api) -> Duration {
     match api {
         Api::Fetch | Api::ShareFetch => {
-            backlog(context, api).max(context.broker.quota_delay(&context.caller, FetchBytes))
+            debt(context, api).max(context.broker.quota_delay(&context.caller, FetchBytes))
         }
-        _ => backlog(context, api),
+        _ => debt(context, api),
     }
 }
 
@@ -29,18 +29,18 @@ pub(crate) fn delay_ms(context: &Context, api: Api) -> i32 {
 }
 
 /// Returns how long a request must wait before it is handled.
-pub(crate) fn backlog(context: &Context, api: Api) -> Duration {
+pub(crate) fn debt(context: &Context, api: Api) -> Duration {
     charge_request(context, api, 0, 0)
 }
 
 /// Counts a request and waits for its turn. It is counted first, so that the connections of a
 /// client are served in order.
 pub(crate) async fn wait_for_turn(context: &Context, api: Api, bytes: usize) {
-    let mut wait = backlog(context, api);
+    let mut wait = debt(context, api);
     // The broker reports only a part of a long delay.
     while wait >= DELAY_MAX {
         sleep(wait).await;
-        wait = backlog(context, api);
+        wait = debt(context, api);
     }
     count_request(context, api, bytes);
     sleep(wait).await;

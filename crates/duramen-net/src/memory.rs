@@ -116,6 +116,13 @@ impl ClientMemory {
         self.state.lock().unwrap_or_else(poisoned)
     }
 
+    /// Whether a request of this size may stay in memory while it waits for a quota. Such requests
+    /// must leave most of the memory to others.
+    #[must_use]
+    pub fn has_room_to_wait(&self, bytes: usize) -> bool {
+        self.state().requests.saturating_add(bytes) <= self.bytes_max / 4
+    }
+
     const fn purpose_max(&self) -> usize {
         self.bytes_max - self.bytes_max / 4
     }

@@ -21,6 +21,8 @@ macro_rules! request {
 
 #[path = "kafka/logins.rs"]
 mod logins;
+#[path = "kafka/quotas.rs"]
+mod quotas;
 #[path = "kafka/table.rs"]
 mod table;
 

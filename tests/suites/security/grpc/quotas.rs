@@ -146,3 +146,18 @@ async fn replies_count_as_fetched_bytes() {
     assert_eq!(tokio::join!(node.ada.code("Queue/Request", request.clone()), work).0, Code::Ok);
     assert_eq!(admitted(&node.ada, "Queue/Request", request).await, 0);
 }
+
+#[tokio::test]
+async fn produce_stream_does_not_wait_for_its_quota_while_requests_hold_much_memory() {
+    let node = start(message!(Quota: produce_bytes = 1_000_u64)).await;
+    let _held =
+        duramen_net::Account::open(node.node.broker.client_memory()).charge(40 << 20).unwrap();
+    let requests = vec![ProduceRequest { timeout_ms: 60_000, ..produce(record(20_000)) }; 2];
+    let mut responses = node.ada.open("Log/ProduceStream", requests).await.unwrap();
+    let mut errors = Vec::new();
+    for _ in 0..2 {
+        errors.extend(next::<ProduceResponse>(&mut responses).await.unwrap().error());
+    }
+    assert_eq!(errors.len(), 1);
+    assert_throttled(&errors[0]);
+}
