@@ -86,6 +86,18 @@ impl Guard {
         }
     }
 
+    /// Authorizes an administrative act that the operation does not identify. `act` describes it in
+    /// the audit log.
+    pub(crate) fn authorize_act(
+        &self,
+        caller: &Caller,
+        (operation, resource): (Operation, Resource<'_>),
+        act: &str,
+    ) -> Result<(), BrokerError> {
+        self.enforce(caller, || self.check(caller, operation, resource, Scope::Name))?;
+        if self.is_off() { Ok(()) } else { self.log.try_write(Event::Allowed, caller, &act) }
+    }
+
     /// Authorizes an operation on all resources whose names start with `prefix`.
     pub(crate) fn authorize_prefix(
         &self,

@@ -74,7 +74,8 @@ impl Broker {
         caller: &Caller,
         paused: bool,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        let act = if paused { "pause the balancer" } else { "resume the balancer" };
+        let local = self.admit_operator(caller, act)?;
         match local.writer.propose(&Command::PauseBalance(paused)).await? {
             (index, Outcome::BalanceSet) => Ok(index),
             (_, outcome) => Err(refused(outcome)),

@@ -148,6 +148,27 @@ impl Broker {
         Ok(local)
     }
 
+    /// Like [`Broker::admit`], and names the act in the audit log.
+    pub(crate) fn admit_act(
+        &self,
+        caller: &Caller,
+        permission: (Operation, Resource<'_>),
+        act: &str,
+    ) -> Result<&Arc<LocalNode>, BrokerError> {
+        let local = self.local()?;
+        self.guard.authorize_act(caller, permission, act)?;
+        Ok(local)
+    }
+
+    /// Like [`Broker::admit_act`], for acts that need Alter on the cluster.
+    pub(crate) fn admit_operator(
+        &self,
+        caller: &Caller,
+        act: &str,
+    ) -> Result<&Arc<LocalNode>, BrokerError> {
+        self.admit_act(caller, (Operation::Alter, Resource::Cluster), act)
+    }
+
     /// Like [`Broker::admit`], for calls that every authenticated caller may make.
     pub(crate) fn admit_user(&self, caller: &Caller) -> Result<&Arc<LocalNode>, BrokerError> {
         self.guard.authenticate(caller)?;

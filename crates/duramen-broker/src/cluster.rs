@@ -8,7 +8,7 @@ use duramen_metadata::{
 use duramen_raft::{ClockState, GroupId};
 use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, TopicPartition};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::local_node::ResolvedPartition;
@@ -136,7 +136,7 @@ impl Broker {
     /// # Errors
     /// [`BrokerError::Finalize`] if a node is too old or cannot be reached.
     pub async fn finalize_cluster(&self, caller: &Caller) -> Result<Finalized, BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        let local = self.admit_operator(caller, "finalize the feature level")?;
         let state = local.metadata().state().clone();
         let (previous, metadata_index) = (state.level(), state.applied());
         let nodes = state.nodes().map(|node| node.id);
@@ -163,7 +163,7 @@ impl Broker {
         caller: &Caller,
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        let local = self.admit_operator(caller, &format!("cancel the removal of node {node}"))?;
         match local.writer.propose(&Command::KeepNode(node)).await? {
             (index, Outcome::NodeRegistered { .. }) => Ok(index),
             (_, Outcome::Refused(Refusal::UnknownNode { node })) => {
@@ -183,7 +183,7 @@ impl Broker {
         caller: &Caller,
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        let local = self.admit_operator(caller, &format!("remove node {node}"))?;
         let reports = reports::collect(local).await;
         // Another node may just have started or cancelled a removal.
         local.writer.propose(&Command::MarkFormed(Vec::new())).await?;

@@ -257,6 +257,8 @@ impl Broker {
         offsets: Vec<OffsetCommit>,
         fence: Option<MemberEpoch>,
     ) -> Result<MemberEpoch, BrokerError> {
+        let act = format!("reset offsets of the group {:?}", group.as_str());
+        self.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
         let action = Action::Reset { fence, offsets };
         match self.act(caller, Operation::Read, group, action).await? {
             Outcome::Reset { fence } => Ok(fence),
@@ -303,6 +305,8 @@ impl Broker {
         group: &GroupName,
         member: MemberId,
     ) -> Result<(), BrokerError> {
+        let act = format!("remove {:?} from the group {:?}", member.as_str(), group.as_str());
+        self.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
         let led = self.group_led(caller, Operation::Read, group).await?;
         let epoch = {
             let state = led.shard.state();

@@ -3,7 +3,7 @@
 use duramen_raft::TransferError;
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::groups::bounds::find_leaders;
@@ -21,7 +21,11 @@ impl Broker {
         caller: &Caller,
         partition: Option<(&str, PartitionId)>,
     ) -> Result<Vec<(TopicPartition, bool)>, BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        let act = partition.map_or_else(
+            || "hand over all leaderships".to_owned(),
+            |(topic, id)| format!("hand over the leadership of {topic:?}/{id}"),
+        );
+        let local = self.admit_operator(caller, &act)?;
         let led = match partition {
             Some((topic, partition)) => {
                 let found = local.find(topic, TopicId::NIL, partition)?;
@@ -57,7 +61,8 @@ impl Broker {
         caller: &Caller,
         (topic, partition): (&str, PartitionId),
     ) -> Result<bool, BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        let local =
+            self.admit_operator(caller, &format!("elect the preferred leaders of {topic:?}"))?;
         let found = local.find(topic, TopicId::NIL, partition)?;
         let preferred = found.topic.partition(partition).and_then(|it| it.replicas.first());
         let preferred = preferred.ok_or(BrokerError::NoLeader)?.node;

@@ -3,7 +3,7 @@
 use duramen_metadata::{Command, Outcome, ReplaceError};
 use duramen_types::{MetadataIndex, NodeId};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::fetch::PartitionName;
@@ -21,8 +21,9 @@ impl Broker {
         name: &PartitionName,
         to: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local =
-            self.admit_at(caller, Operation::Alter, Resource::Cluster, name.metadata_index).await?;
+        let act = format!("move the leader of {:?}/{} to node {to}", name.topic, name.partition);
+        let local = self.admit_operator(caller, &act)?;
+        local.metadata().wait_for(name.metadata_index).await?;
         let found = local.find(&name.topic, name.topic_id, name.partition)?;
         if found.topic.partition(name.partition).and_then(|it| it.replica_on(to)).is_none() {
             return Err(ReplaceError::NoReplica { node: to }.into());

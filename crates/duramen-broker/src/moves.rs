@@ -6,7 +6,7 @@ use duramen_metadata::{
 };
 use duramen_types::{MetadataIndex, NodeId, PartitionId, TopicId};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::local_node::{LocalNode, ResolvedPartition};
@@ -86,8 +86,11 @@ impl Broker {
         request: &MoveRequest,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.topic.as_str();
-        let index = request.metadata_index;
-        let local = self.admit_at(caller, Operation::Alter, Resource::Cluster, index).await?;
+        let verb = if request.cancel { "cancel the move of" } else { "move" };
+        let MoveRequest { partition, from, to, .. } = request;
+        let act = format!("{verb} {name:?}/{partition} from node {from} to node {to}");
+        let local = self.admit_operator(caller, &act)?;
+        local.metadata().wait_for(request.metadata_index).await?;
         local.find(name, TopicId::NIL, request.partition)?;
         let (place, nodes) = ((name, request.partition), (request.from, request.to));
         let command = {
@@ -118,7 +121,7 @@ impl Broker {
         (topic, partition): (&str, PartitionId),
         nodes: Option<&[NodeId]>,
     ) -> Result<(), BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        let local = self.admit_operator(caller, &format!("reassign replicas of {topic:?}"))?;
         let command = {
             let state = local.metadata().state();
             let mut random = || local.env.random.next_u64();

@@ -60,7 +60,8 @@ impl Broker {
         backup: &str,
         producer_id_end: u64,
     ) -> Result<(Arc<Topic>, MetadataIndex), BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Cluster)?;
+        let local =
+            self.admit_operator(caller, &format!("restore the topic {:?}", request.name))?;
         local.metadata().state().require(FeatureLevel::FOUR)?;
         if backup.len() != 32 || !backup.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(BrokerError::invalid("backup", "must have 32 hexadecimal digits"));

@@ -138,7 +138,8 @@ impl Broker {
         let name = edit.name.as_str();
         let local = self.admit_user(caller)?;
         if edit.replication_factor > 0 {
-            self.admit(caller, Operation::Alter, Resource::Cluster)?;
+            let act = format!("give {name:?} {} replicas", edit.replication_factor);
+            self.admit_operator(caller, &act)?;
         }
         if edit.replication_factor == 0 || !edit.set.is_empty() || !edit.unset.is_empty() {
             self.admit(caller, Operation::AlterConfigs, Resource::Topic(name))?;
