@@ -123,8 +123,11 @@ struct ResourceArgs {
 
 impl ResourceArgs {
     /// A name such as `shop*` matches no topic, so a denial with it would protect nothing.
-    fn reject_wildcard(&self) -> Result<(), CliError> {
+    fn reject_wildcard(&self, prefixed: bool) -> Result<(), CliError> {
         match self.topic.as_deref() {
+            Some("*") if prefixed => {
+                Err(CliError::Usage("no topic starts with *; leave out --prefixed".into()))
+            }
             Some(name) if name != "*" && name.contains('*') => Err(CliError::Usage(format!(
                 "{name:?} matches no topic; use * alone, or the start of the names with --prefixed"
             ))),
@@ -177,7 +180,7 @@ pub(crate) async fn run(command: AclCommand, context: Context) -> Result<(), Cli
         async |client: &ClientArgs| client.connect(&context).await.map(|it| it.security());
     match command {
         AclCommand::Add(args) => {
-            args.scope.resource.reject_wildcard()?;
+            args.scope.resource.reject_wildcard(args.prefixed)?;
             connect(&args.scope.client).await?.add_acls(args.acls()).await?;
             print(&args.acls(), &context)
         }
@@ -285,5 +288,15 @@ mod tests {
         ] {
             assert!(rows(line).is_err(), "{line}");
         }
+    }
+
+    #[test]
+    fn wildcard_is_no_prefix() {
+        let (topic, cluster) = (Some("*".into()), false);
+        let all = ResourceArgs { topic, group: None, queue: None, transactional_id: None, cluster };
+        assert_eq!(
+            [false, true].map(|prefixed| all.reject_wildcard(prefixed).is_ok()),
+            [true, false]
+        );
     }
 }
