@@ -218,7 +218,7 @@ async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
 async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
     let set: BTreeMap<String, String> = args.config.into_iter().collect();
-    let grown = partitions::grow(&admin, &args.name, args.growth, context).await?;
+    let grown = partitions::grow((&admin, &args.client), &args.name, args.growth, context).await?;
     let is_all = args.replicas.is_none() && set.is_empty() && args.reset.is_empty();
     if let Some(topic) = grown.filter(|_| is_all) {
         return if context.json { output::json(&TopicJson::new(topic)) } else { Ok(()) };

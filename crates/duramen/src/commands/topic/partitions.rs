@@ -4,7 +4,7 @@ use clap::Args;
 use duramen_client::{Admin, NodeId, Offset, PartitionId, TopicDescription};
 use serde_json::json;
 
-use crate::confirm::{ConfirmArgs, confirm, would_ask};
+use crate::confirm::{ConfirmArgs, would_ask};
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -72,7 +72,7 @@ pub(crate) struct DeleteRecordsArgs {
 
 /// Adds the missing partitions and returns the topic, if `--partitions` is given.
 pub(super) async fn grow(
-    admin: &Admin,
+    (admin, client): (&Admin, &ClientArgs),
     name: &str,
     GrowthArgs { partitions, yes }: GrowthArgs,
     context: &Context,
@@ -91,7 +91,10 @@ pub(super) async fn grow(
         if !yes && !would_ask(yes) {
             return Err(CliError::Usage("nothing was changed; add --yes to confirm".into()));
         }
-        confirm(&format!("Grow {name} from {present} to {total} partitions?"), yes)?;
+        client.confirm(
+            &format!("Grow {name} from {present} to {total} partitions"),
+            ConfirmArgs { yes },
+        )?;
         topic = admin.add_partitions(name, total).await?;
     }
     if !context.json {
