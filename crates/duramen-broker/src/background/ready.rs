@@ -83,6 +83,11 @@ impl CatchUp {
             _ => Self::Round { end: committed, started: now },
         }
     }
+
+    /// Whether the node waits for the replica. A short outage of the leader must not hide a lag.
+    fn is_awaited(self, leader_silence: Duration) -> bool {
+        self != Self::Done && leader_silence < limits::READY_LEADERS_WAIT
+    }
 }
 
 struct Check<'a> {
@@ -167,7 +172,7 @@ impl Check<'_> {
         if is_served {
             self.replicas.insert(key, next);
         }
-        next != CatchUp::Done && group.leader_silent_for() < limits::LEADER_SILENCE
+        next.is_awaited(group.leader_silent_for())
     }
 
     /// Whether a group has no leader but could have one: a majority of its voters' nodes are
@@ -244,5 +249,12 @@ mod tests {
             let now = start + limits::READY_LEADERS_WAIT * waits;
             assert_eq!(unserved.reason_at(&mut open_since, now).is_none(), is_ready);
         }
+    }
+
+    #[test]
+    fn lagging_replica_is_awaited_through_a_short_outage_of_its_leader() {
+        let lagging = CatchUp::next(None, LogIndex::new(1), LogIndex::new(9), Instant::now());
+        assert!(lagging.is_awaited(limits::LEADER_SILENCE * 2));
+        assert!(!lagging.is_awaited(limits::READY_LEADERS_WAIT));
     }
 }
