@@ -4,6 +4,7 @@
 //! The leader of the metadata group calls [`plan_replication`] periodically. Each command is one
 //! small change, so a new leader continues where the last one stopped.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use duramen_types::{FeatureLevel, NodeId, ReplicaId, TopicPartition};
@@ -125,34 +126,37 @@ fn change_partition(
     }
     let candidates = state.candidates(&(&(&nodes.down | &nodes.unfit) | &nodes.stalls.nodes));
     let room = nodes.reports.room(state);
-    // Consumer groups come first: they are small, and all topics need them.
-    let internal = state.topics().filter(|topic| topic.is_internal());
-    for topic in internal.chain(state.topics().filter(|topic| !topic.is_internal())) {
+    let mut due = Vec::new();
+    for topic in state.topics() {
         for (partition, placed) in topic.partitions() {
-            if !placed.formed || placed.replacement.is_some() || !needs_resize(state, topic, placed)
-            {
-                continue;
+            if placed.formed && placed.replacement.is_none() && needs_resize(state, topic, placed) {
+                let id = TopicPartition { topic: topic.id, partition };
+                due.push((topic, partition, placed, nodes.reports.bytes(id, placed)));
             }
-            let replicas = wanted_replicas(state, topic);
-            let bytes = nodes.reports.bytes(TopicPartition { topic: topic.id, partition }, placed);
-            let mut candidates = candidates.clone();
-            for candidate in &mut candidates {
-                candidate.avoid |= room.get(&candidate.node).is_some_and(|room| *room <= bytes);
-            }
-            let change = resize(state, nodes, (placed, replicas), &mut candidates, random);
-            let Some((old, places)) = change else { continue };
-            let mut new: Vec<Replica> = Vec::with_capacity(places.len());
-            for node in places {
-                new.push(draw(state, (placed, &new), node, random));
-            }
-            let (topic, instead_of) = (topic.id, None);
-            let replace = ReplaceReplicas { topic, partition, old, new, instead_of };
-            return Some(if state.level() < FeatureLevel::FOUR {
-                Command::ReplaceReplicas(replace)
-            } else {
-                Command::ReplaceAutomatically(replace)
-            });
         }
+    }
+    // Consumer groups come first: they are small, and all topics need them. The largest partitions
+    // follow, before smaller ones take the only room into which they fit.
+    due.sort_by_key(|(topic, .., bytes)| (!topic.is_internal(), Reverse(*bytes)));
+    for (topic, partition, placed, bytes) in due {
+        let replicas = wanted_replicas(state, topic);
+        let mut candidates = candidates.clone();
+        for candidate in &mut candidates {
+            candidate.avoid |= room.get(&candidate.node).is_some_and(|room| *room <= bytes);
+        }
+        let change = resize(state, nodes, (placed, replicas), &mut candidates, random);
+        let Some((old, places)) = change else { continue };
+        let mut new: Vec<Replica> = Vec::with_capacity(places.len());
+        for node in places {
+            new.push(draw(state, (placed, &new), node, random));
+        }
+        let (topic, instead_of) = (topic.id, None);
+        let replace = ReplaceReplicas { topic, partition, old, new, instead_of };
+        return Some(if state.level() < FeatureLevel::FOUR {
+            Command::ReplaceReplicas(replace)
+        } else {
+            Command::ReplaceAutomatically(replace)
+        });
     }
     None
 }
@@ -506,5 +510,22 @@ mod tests {
         assert!(matches!(check(&mut cluster, &[300, 221]), Some(Command::AdvanceReplacement(_))));
         assert_eq!(cluster.plan(), None, "node 2 is avoided until the next check");
         assert!(matches!(check(&mut cluster, &[300]), Some(Command::ReplaceAutomatically(_))));
+    }
+
+    #[test]
+    fn largest_replica_of_a_removed_node_gets_the_only_room_into_which_it_fits() {
+        let mut cluster = Cluster::new(3);
+        cluster.create("a", 1, 2, &[3]);
+        let loads = cluster.state.partitions().zip([40, 90]);
+        let loads = loads.map(|((id, _), bytes)| (id, ReplicaLoad { bytes, ..Default::default() }));
+        let reports = &mut cluster.nodes.reports.0;
+        reports.entry(NodeId::new(3)).or_default().replicas = loads.collect();
+        for (node, room) in [(1, 100), (2, 50)] {
+            reports.entry(NodeId::new(node)).or_default().room_bytes = room;
+        }
+        cluster.create("b", 2, 5, &[2]);
+        crate::check_room(&cluster.state, NodeId::new(3), &cluster.nodes.reports).unwrap();
+        cluster.remove(3);
+        assert!(cluster.start().is_some() && cluster.start().is_some());
     }
 }
