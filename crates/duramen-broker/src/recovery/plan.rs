@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_metadata::{Node, Partition, Replacement, Replica, State};
 use duramen_types::{
-    ClusterId, LogIndex, MetadataIndex, NodeId, Offset, ReplicaId, Term, TopicPartition,
+    ClusterId, LogIndex, MetadataIndex, NodeId, Offset, PartitionId, ReplicaId, Term,
+    TopicPartition,
 };
 
 use super::error::RecoveryError;
@@ -109,6 +110,14 @@ impl SurveyedReplica {
 }
 
 impl Plan {
+    /// Returns the end of a partition after the recovery, or `None` for an unknown topic. If the
+    /// addition of a partition was lost, the partition may be added again, and then starts at 0.
+    pub(super) fn end_offset(&self, id: TopicPartition) -> Option<Offset> {
+        let first = TopicPartition { partition: PartitionId::new(0), ..id };
+        let added_again = self.partitions.contains_key(&first).then_some(Offset::ZERO);
+        self.partitions.get(&id).map(PartitionPlan::end_offset).or(added_again)
+    }
+
     /// Makes the plan. Each node of the cluster must be either surveyed or in `lost`.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::error::RecoveryError;
 use super::format::{Survey, SurveyedReplica, Surveys};
 use super::offsets;
-use super::plan::{PartitionPlan, Plan};
+use super::plan::Plan;
 use crate::groups::shard::ShardCopy;
 use crate::identity::{Founder, Identity, IdentityError};
 use crate::limits;
@@ -201,8 +201,7 @@ impl Survivor {
         let Some(best) = alone.and_then(|partition| partition.best.as_ref()) else { return Ok(()) };
         let shard = ShardCopy::new();
         let opened = self.open_partition(&plan.state, (id, replica), &shard).await?;
-        let end = |id| plan.partitions.get(&id).map(PartitionPlan::end_offset);
-        let commands = offsets::lower(&shard.state(), end);
+        let commands = offsets::lower(&shard.state(), |id| plan.end_offset(id));
         let commands = commands.iter().map(|command| command.encode().into()).collect();
         Ok(opened.continue_alone(best.next_term(), commands).await?)
     }

@@ -1,10 +1,13 @@
 //! Tests the choice of replicas, and the plan file.
 
 use duramen_metadata::{Partition, Replica};
-use duramen_types::{LogIndex, NodeId, Offset, ReplicaId, Term, Timestamp};
+use duramen_types::{
+    ClusterId, LogIndex, NodeId, Offset, PartitionId, ReplicaId, Term, Timestamp, TopicId,
+    TopicPartition,
+};
 
 use super::format::{SurveyedReplica, Surveys};
-use super::plan::PartitionPlan;
+use super::plan::{PartitionPlan, Plan};
 
 const fn replica(id: u64) -> Replica {
     Replica { node: NodeId::new(id), id: ReplicaId::new(id), formed: false }
@@ -65,4 +68,23 @@ fn plan_file_has_fixed_bytes_and_a_checksum() {
     assert_eq!(text, "duramen-recovery-1 vfHvyQAAAAAAAAAAAAAAAAAAAAAA\n");
     assert_eq!(Surveys::decode(text.as_bytes()).unwrap(), Surveys::default());
     assert!(Surveys::decode(text.replacen("AAAA", "AABA", 1).as_bytes()).is_err());
+}
+
+#[test]
+fn partition_whose_addition_was_lost_ends_at_zero() {
+    let id = |topic, partition| TopicPartition {
+        topic: TopicId::from_bytes([topic; 16]),
+        partition: PartitionId::new(partition),
+    };
+    let survivor = found(1, (1, 8), &[[1, 2, 3]]);
+    let plan = Plan {
+        cluster: ClusterId::NIL,
+        state: Default::default(),
+        lost: Vec::new(),
+        partitions: [(id(1, 0), PartitionPlan::new(&Partition::default(), &[&survivor]))].into(),
+        metadata: survivor,
+        is_metadata_at_risk: true,
+    };
+    let ends = [id(1, 0), id(1, 1), id(2, 0)].map(|id| plan.end_offset(id).map(Offset::get));
+    assert_eq!(ends, [Some(8), Some(0), None]);
 }
