@@ -24,7 +24,9 @@ impl ProducerIds {
     /// Returns an unused producer id.
     pub(crate) async fn next(&self) -> Result<ProducerId, BrokerError> {
         let mut block = self.block.lock().await;
-        if block.0 >= block.1 {
+        // A restore from a recovered cluster outdates the block.
+        let is_outdated = self.writer.copy.state().predates_recovery(ProducerId::new(block.0));
+        if block.0 >= block.1 || is_outdated {
             let command = Command::AllocateProducers { count: limits::PRODUCER_BLOCK };
             match self.writer.propose(&command).await?.1 {
                 Outcome::ProducersAllocated { first, count } => {

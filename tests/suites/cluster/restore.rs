@@ -394,3 +394,17 @@ async fn restored_queue_delivers_a_message_id_that_was_reused_after_the_window()
     cluster.passed();
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_from_a_recovered_cluster_discards_the_reserved_producer_ids() -> Outcome {
+    let cluster = Cluster::start(&program(), 1).await?;
+    let (client, producer_id_end) = (cluster.client().await?, (1 << 44) + 1);
+    client.new_producer_id().await?;
+    let topic = v1::CatalogTopic { name: "t".into(), backup: "a".repeat(32), ..Default::default() };
+    let request =
+        v1::RestoreTopicRequest { topic: Some(topic), producer_id_end, ..Default::default() };
+    client.backup().restore_topic(&request).await?;
+    assert!(client.new_producer_id().await?.get() >= producer_id_end);
+    cluster.passed();
+    Ok(())
+}
