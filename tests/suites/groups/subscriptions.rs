@@ -62,3 +62,26 @@ async fn topic_created_while_the_group_is_down_is_read_from_its_start() {
     }
     cluster.passed();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_commit_of_another_member_does_not_hide_a_new_topic() {
+    let (cluster, client) = cluster_with("orders-a", 1).await.unwrap();
+    client.admin().create_topic(NewTopic::new("orders-b").partitions(1)).await.unwrap();
+    // Each group is named after the topic that it commits again.
+    let old = ["orders-a", "orders-b"];
+    for (group, topic) in old.iter().flat_map(|group| old.map(|topic| (group, topic))) {
+        commit(&cluster, group, topic, 0).await.unwrap();
+    }
+    client.admin().create_topic(NewTopic::new("orders-new").partitions(1)).await.unwrap();
+    produce(&cluster, "orders-new", 0, 1).await.unwrap();
+    for group in old {
+        produce(&cluster, group, 0, 1).await.unwrap();
+        commit(&cluster, group, group, 1).await.unwrap();
+        let line = format!(
+            "consume --pattern orders-.* --group {group} --offset last --template {{topic}}"
+        );
+        let read = cluster.tool().succeed(&line.split(' ').collect::<Vec<_>>()).await.unwrap();
+        assert!(read.stdout.contains("orders-new"), "{group}: {}", read.stdout);
+    }
+    cluster.passed();
+}

@@ -281,9 +281,8 @@ async fn done(submitted: Submitted) -> Result<Done, BrokerError> {
     })
 }
 
-/// Returns a time at which the group was active. Crashed members are removed only when their
-/// sessions expire, but every commit precedes the crash, so any one commit is early enough.
+/// Returns the earliest known time at which the group was active. The commits of other members may
+/// be later than a topic that was assigned to a crashed member, but its own commits are not.
 fn active_at(group: &Group) -> Timestamp {
-    let idle_since = group.idle_since();
-    group.offsets().next().map_or(idle_since, |(_, committed)| committed.at.min(idle_since))
+    group.offsets().map(|(_, committed)| committed.at).fold(group.idle_since(), Timestamp::min)
 }
