@@ -160,6 +160,21 @@ pub enum Reason {
 }
 
 impl Reason {
+    /// Returns the partition that the reason is about, if it is about only one.
+    #[must_use]
+    pub const fn partition(&self) -> Option<TopicPartition> {
+        match self {
+            Self::WaitsForRevocation { partition, .. }
+            | Self::NeverCommitted { partition, .. }
+            | Self::Stalled { partition, .. }
+            | Self::BelowLogStart { partition, .. }
+            | Self::PastEnd { partition, .. }
+            | Self::AtEnd { partition, .. }
+            | Self::Reading { partition, .. } => Some(*partition),
+            _ => None,
+        }
+    }
+
     /// Describes the reason, with the names of known topics.
     pub fn named<'a>(&'a self, names: &'a BTreeMap<TopicId, String>) -> impl fmt::Display + 'a {
         Named { reason: self, names }

@@ -52,6 +52,9 @@ pub(crate) const GROUP_RESPONSE_BYTES: usize = 2 << 20;
 /// Size at which a list of topics is cut, well below the 4 MiB that gRPC clients accept.
 pub(crate) const TOPIC_PAGE_BYTES: usize = 2 << 20;
 
+/// Reasons about single partitions in the summary of a group. Each has less than 1 KiB.
+pub(crate) const PARTITION_REASONS: usize = 1_000;
+
 /// Names of subscribed topics in the description of a group. The members of a group can have
 /// hundreds of megabytes of them.
 pub(crate) const SUBSCRIPTIONS_BYTES: usize = 1 << 20;

@@ -106,13 +106,7 @@ impl GroupDescription {
         }
         self.reasons.retain(|reason| match reason {
             Reason::NotSubscribed { topic } => !hidden.contains(topic),
-            Reason::WaitsForRevocation { partition, .. }
-            | Reason::NeverCommitted { partition, .. }
-            | Reason::BelowLogStart { partition, .. }
-            | Reason::PastEnd { partition, .. }
-            | Reason::AtEnd { partition, .. }
-            | Reason::Reading { partition, .. } => is_shown(partition),
-            _ => true,
+            _ => reason.partition().as_ref().is_none_or(is_shown),
         });
     }
 
@@ -279,5 +273,25 @@ mod tests {
             let found = current_bounds(&answers, |_| Offset::new(after));
             assert_eq!(found[&partition].high_watermark.get(), end, "from {before} to {after}");
         }
+    }
+
+    #[test]
+    fn stalled_partition_of_a_hidden_topic_is_not_shown() {
+        let partition = TopicPartition { topic: TopicId::NIL, partition: PartitionId::new(0) };
+        let (holder, committed) = (MemberId::new("m").unwrap(), Offset::ZERO);
+        let stalled = Reason::Stalled { partition, holder, committed, lag: 1, for_ms: 1 };
+        let mut group = GroupDescription {
+            group: GroupName::new("g").unwrap(),
+            phase: Phase::Stable,
+            epoch: Default::default(),
+            fence: Default::default(),
+            shard: PartitionId::new(0),
+            members: Vec::new(),
+            partitions: Vec::new(),
+            reasons: vec![stalled, Reason::TargetDue],
+            names: [(TopicId::NIL, "secret".to_owned())].into(),
+        };
+        group.retain_topics(|_| false);
+        assert_eq!(group.reasons, [Reason::TargetDue]);
     }
 }

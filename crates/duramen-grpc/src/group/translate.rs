@@ -215,7 +215,9 @@ pub(super) fn description(
     let members: Vec<_> =
         members.map(|member| described_member(group, member, &mut room)).collect();
     let rest = group.partitions.iter().filter(|found| Some(found.partition) > after);
-    let bytes = members.iter().map(Message::encoded_len).sum();
+    let reasons = if after.is_none() { first_reasons(group) } else { Vec::new() };
+    let bytes = members.iter().map(Message::encoded_len);
+    let bytes = bytes.chain(reasons.iter().map(Message::encoded_len)).sum();
     let (partitions, more) = page(bytes, rest.map(|found| described_partition(group, found)));
     v1::DescribeGroupResponse {
         group: group.group.to_string(),
@@ -226,11 +228,22 @@ pub(super) fn description(
         shard: group.shard.get(),
         members,
         partitions,
-        reasons: group.reasons.iter().map(|found| reason(group, found)).collect(),
+        reasons,
         lag_records: lag.records,
         lag_ms_max: lag.millis,
         more,
     }
+}
+
+/// Returns the reasons about the whole group, and the first ones about single partitions. Each
+/// partition has its own reason, too.
+fn first_reasons(group: &GroupDescription) -> Vec<v1::Reason> {
+    let mut partitions = 0;
+    let first = group.reasons.iter().filter(|found| {
+        partitions += usize::from(found.partition().is_some());
+        found.partition().is_none() || partitions <= limits::PARTITION_REASONS
+    });
+    first.map(|found| reason(group, found)).collect()
 }
 
 /// Describes a member. Takes the bytes of its topics' names from `room`, and omits those that
@@ -317,5 +330,35 @@ const fn code(reason: &Reason) -> &'static str {
         Reason::PastEnd { .. } => "past-end",
         Reason::AtEnd { .. } => "at-end",
         Reason::Reading { .. } => "reading",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reasons_of_many_stalled_partitions_fit_the_default_limit_of_grpc_clients() {
+        let id =
+            |number| TopicPartition { topic: TopicId::NIL, partition: PartitionId::new(number) };
+        let stalled = (0..100_000).map(|number| {
+            let (holder, committed) = (MemberId::new("m").unwrap(), Offset::ZERO);
+            Reason::Stalled { partition: id(number), holder, committed, lag: 1, for_ms: 1 }
+        });
+        let group = GroupDescription {
+            group: GroupName::new("g").unwrap(),
+            phase: Phase::Stable,
+            epoch: Default::default(),
+            fence: Default::default(),
+            shard: PartitionId::new(0),
+            members: Vec::new(),
+            partitions: Vec::new(),
+            reasons: stalled.chain([Reason::TargetDue]).collect(),
+            names: [(TopicId::NIL, "t".repeat(249))].into(),
+        };
+        let first = description(&group, None, None);
+        assert!(first.encoded_len() < 4 << 20);
+        assert_eq!(first.reasons.last().unwrap().code, "target-due");
+        assert_eq!(description(&group, None, Some(id(0))).reasons, []);
     }
 }
