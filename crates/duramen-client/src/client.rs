@@ -187,7 +187,8 @@ impl Client {
     ///
     /// After an error, a cancellation or a crash, call this again with the same `id`: each record
     /// is stored exactly once. The range of the first call applies. The progress is kept in the
-    /// group `copy.ID`, until that group is deleted or expires.
+    /// group `copy.ID`, until that group is deleted or expires. Partitions that were added to both
+    /// topics since the first call are copied up to their current end.
     ///
     /// # Errors
     /// [`ClientError::GroupChanged`] if another call with this `id` has taken over;
@@ -205,7 +206,7 @@ impl Client {
     }
 
     /// Starts a replay of a range of a topic with the name `GROUP.replay.ID`, or resumes it if it
-    /// was started before.
+    /// was started before. Partitions that were added since are replayed up to their current end.
     ///
     /// # Errors
     /// [`ClientError::UnknownTopic`], [`ClientError::InvalidOption`], [`ClientError::Refused`], or

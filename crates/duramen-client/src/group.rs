@@ -249,7 +249,8 @@ impl GroupConsumer {
         if let Some(error) = core.take_abandoned() {
             return HandOut::Failed(error);
         }
-        if core.held >= core.options.unprocessed_max || !core.lease.is_sure(Instant::now()) {
+        let is_full = !core.limits_partitions && core.held >= core.options.unprocessed_max;
+        if is_full || !core.lease.is_sure(Instant::now()) {
             return HandOut::NotYet;
         }
         let Some(mut current) = self.current.take() else {

@@ -80,6 +80,7 @@ impl GroupConsumer {
     ///   limit. To skip the record, check [`KeyedRecord::attempt`] and return `Ok`.
     /// - Other keys continue meanwhile. The record's partition pauses when it has used half of the
     ///   room that the others leave in [`unprocessed_max`](crate::GroupOptions::unprocessed_max).
+    ///   Without any room, each other partition continues with one record at a time.
     /// - A partition also pauses while its unhandled records exceed its share of
     ///   [`buffer_bytes`](crate::GroupOptions::buffer_bytes).
     /// - While the session is unconfirmed, no handler starts. Running handlers continue, and may

@@ -57,12 +57,12 @@ impl Core {
 
     /// Whether a partition may return another record. A limited partition leaves as much room free
     /// as it uses, so that a stuck partition does not stop the others. Its records exceed its share
-    /// of the buffer size by at most one record.
+    /// of the buffer size by at most one record. It may always hold one record.
     pub(in crate::group) fn has_room(&self, part: &Part) -> bool {
         let free = self.options.unprocessed_max.saturating_sub(self.held);
         let share = self.options.buffer_bytes / self.parts.len().max(1);
         let fits = part.progress.unprocessed_bytes() <= share;
-        !self.limits_partitions || (fits && part.progress.held() < free)
+        !self.limits_partitions || (fits && part.progress.held() < free.max(1))
     }
 
     /// Whether a partition is revoked. Returns `None` if it was lost or its position was reset.

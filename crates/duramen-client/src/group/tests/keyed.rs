@@ -131,3 +131,11 @@ async fn waiting_records_are_limited_by_their_size() {
     assert_eq!(offsets(&handled, 0), [2]);
     assert_eq!(committed(&fake, 1), 6);
 }
+
+#[tokio::test(start_paused = true)]
+async fn partitions_with_hanging_keys_cannot_use_up_the_room_of_a_healthy_one() {
+    let fake = with_keys(&["HHHH", "HHHH", "HHHH", "HHHH", "abc"]).await;
+    let options = GroupOptions { unprocessed_max: 4, ..GroupOptions::default() };
+    let handled = run(consumer(&fake, options).await, sleep(seconds(400))).await;
+    assert_eq!(offsets(&handled, 4), [0, 1, 2]);
+}
