@@ -190,8 +190,8 @@ pub enum BrokerError {
         /// The id.
         id: ProducerId,
     },
-    /// Too many requests are waiting.
-    #[error("too many requests are waiting in the partition: slow down")]
+    /// Too much work is waiting, or other work has interfered. The call can be repeated.
+    #[error("the node is too busy for this request: retry, and slow down if this persists")]
     Overloaded,
     /// There is not enough disk space.
     #[error(

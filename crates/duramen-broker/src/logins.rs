@@ -94,7 +94,8 @@ impl Logins {
         password: &str,
     ) -> bool {
         let _turn = self.turn(from).lock().await;
-        // A known password waits too. Otherwise, a delay would reveal a wrong guess at no cost.
+        // Cached passwords also wait for the slot. Otherwise, an attacker could test guesses by
+        // timing, without waiting for the hash.
         let slot = self.hashing.reserve().await;
         let (fingerprint, hash) = (verifier.fingerprint(), self.hash(password.as_bytes()));
         if lock(&self.verified).get(&fingerprint) == Some(&hash) {

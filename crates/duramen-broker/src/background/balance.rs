@@ -58,27 +58,32 @@ async fn round(local: &LocalNode, phase: Phase, pace: &mut Pace) -> Phase {
 }
 
 /// Starts the moves of a plan as far as the rate allows. Stops at the first failure.
-async fn follow(local: &LocalNode, plan: &BalancePlan, pace: &mut Pace) -> Option<()> {
+async fn follow(local: &LocalNode, plan: &BalancePlan, pace: &mut Pace) {
     if let Some(command) = plan.prefer_leaders() {
-        propose(local, &command).await.then_some(())?;
+        if !propose(local, &command).await {
+            return;
+        }
         tracing::info!(partitions = plan.leaders.len(), "the balancer changed preferred leaders");
     }
     for step in &plan.steps {
-        (pace.allows(Instant::now()) && is_on(local)).then_some(())?;
+        if !pace.allows(Instant::now()) || !is_on(local) {
+            return;
+        }
         for planned in step {
-            let command = start_move(&local.metadata().state(), planned, &mut || {
-                local.env.random.next_u64()
-            })?;
-            propose(local, &command).await.then_some(())?;
+            let mut random = || local.env.random.next_u64();
+            let command = start_move(&local.metadata().state(), planned, &mut random);
+            let Some(command) = command else { return };
+            if !propose(local, &command).await {
+                return;
+            }
             let Move { partition, from, to, bytes } = *planned;
             pace.charge(Instant::now(), bytes);
             tracing::info!(%partition, %from, %to, bytes, "the balancer moves a replica");
         }
     }
-    Some(())
 }
 
-/// Limits the average of moved bytes: a move starts when time has paid for the earlier ones.
+/// Limits the average rate: each move delays the next one by its size divided by the rate.
 struct Pace {
     /// Bytes per second.
     rate: u64,

@@ -42,7 +42,7 @@ impl Broker {
         let is_quota = matches!(change, Change::SetQuotas(..));
         let access =
             self.access(caller, if is_quota { Operation::AlterConfigs } else { Operation::Alter })?;
-        // The commands accept these cases, because they may be repeated.
+        // These cases are checked here, because the state machine accepts repeated commands.
         match &change {
             Change::DeleteUser(name) if !access.users().contains_key(name) => {
                 Err(AccessError::UnknownUser.into())

@@ -49,7 +49,7 @@ struct Session {
 }
 
 impl Broker {
-    /// Makes missing keys for JWTs a temporary error. Clients give up after a failed login.
+    /// Declares that keys for JWTs will be loaded. Until then, such logins get a retryable error.
     pub fn expect_token_verifier(&self) {
         self.logins.expects_tokens.store(true, Ordering::Relaxed);
     }

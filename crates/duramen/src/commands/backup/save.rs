@@ -176,7 +176,7 @@ async fn copy_ledgers(
 ) -> Result<(NamedPartition, Readers), CliError> {
     let mut readers = Readers::default();
     let queues = queues.iter().filter(|queue| queue.topics.contains_key(&*partition.topic));
-    // The outputs are last, so that they include those of all messages that the ledgers lack.
+    // The outputs are last: a message that finishes meanwhile leaves its ledger and may add some.
     for queue in queues.map(|queue| queue.name.as_str()).chain([""]) {
         let Some((pages, start)) = unless_deleted(copier.ledger(&partition, queue).await)? else {
             readers.deleted.push(queue.to_owned());
