@@ -336,6 +336,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         let replica = &self.replica;
+        // Only the first entry names the voters, and openraft does not initialize a replica that
+        // has voted. If the founder lost that entry after the first election, no leader would follow.
+        let is_founding = vote.leader_id.voted_for == replica.id.get()
+            && replica.log.end_index() > LogIndex::ZERO
+            && replica.log.durable_index().is_none();
+        if is_founding {
+            replica.commit.synced().await?;
+        }
         let saved = replica.hard_state.save(replica.group, replica.id, *vote).await;
         saved.inspect_err(|error| {
             replica.fail_stop.fail(format!("a vote could not be saved: {error}"));

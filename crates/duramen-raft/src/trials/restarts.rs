@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use duramen_env::panics::lock;
 use duramen_env::{CrashMode, Disk as _, DiskCall, Fault};
@@ -354,4 +355,26 @@ fn killed_process_has_written_its_indexes() {
         // The last index may not have been written yet.
         assert!(written + 1 >= sealed, "{written} indexes of {sealed} segments");
     }
+}
+
+#[test]
+fn group_can_be_founded_after_its_founder_lost_the_first_entry() {
+    let mut cluster = Cluster::new(41, 3);
+    (1..=3).for_each(|node| cluster.place(PARTITION, node, 1));
+    let found = |cluster: &mut Cluster| {
+        cluster.spawn(1, |host| async move {
+            let voters = (1..=3).map(|node| replica(node, 1)).collect();
+            host.initialize(&host.group(PARTITION).unwrap(), &voters).await.is_ok()
+        })
+    };
+    let held: Vec<_> = (1..=3).map(|node| hold_syncs(&mut cluster, node)).collect();
+    let _interrupted = found(&mut cluster);
+    cluster.pass(Duration::from_millis(200));
+    (1..=3).for_each(|node| cluster.crash(node, Some(CrashMode::KeepNone)));
+    drop(held);
+    (1..=3).for_each(|node| cluster.start(node));
+    let founding = found(&mut cluster);
+    assert!(cluster.wait(founding));
+    cluster.write(5);
+    cluster.check(&[1, 2, 3]);
 }
