@@ -15,6 +15,7 @@ use std::fmt;
 /// | 2 | Queues, and calls that a node forwards to a leader. |
 /// | 3 | Users, API keys, ACLs and quotas. |
 /// | 4 | Balancing, preferred leaders, external addresses, restored partitions, recovery. |
+/// | 5 | Compacted topics and transactions. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.
@@ -32,8 +33,10 @@ impl FeatureLevel {
     pub const THREE: Self = Self(3);
     /// The level that adds balancing, restoring and recovery.
     pub const FOUR: Self = Self(4);
+    /// The level that adds compacted topics and transactions.
+    pub const FIVE: Self = Self(5);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::FOUR;
+    pub const NEWEST: Self = Self::FIVE;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]
