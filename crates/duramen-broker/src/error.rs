@@ -9,6 +9,7 @@ use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, RemoveError, Rep
 use duramen_queue::QueueError;
 use duramen_raft::ProposeError;
 use duramen_record::BatchError;
+use duramen_transaction::TransactionError;
 use duramen_types::{
     ErrorKind, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Term, TopicId,
 };
@@ -231,6 +232,9 @@ pub enum BrokerError {
     /// A request to a classic group was rejected.
     #[error(transparent)]
     Classic(ClassicError),
+    /// A call of a transaction was rejected.
+    #[error(transparent)]
+    Transaction(#[from] TransactionError),
     /// The queue does not exist.
     #[error("queue {name:?} does not exist")]
     UnknownQueue {
@@ -343,6 +347,7 @@ impl BrokerError {
             | Self::Denied { .. } => ErrorKind::Invalid,
             Self::Group(refusal) => refusal.kind(),
             Self::Queue(error) => error.kind(),
+            Self::Transaction(error) => error.kind(),
         }
     }
 

@@ -8,6 +8,7 @@ use duramen_log::LogError;
 use duramen_net::{Account, Charge};
 use duramen_raft::{FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
+use duramen_transaction::AbortedRanges;
 use duramen_types::{
     ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
 };
@@ -33,6 +34,31 @@ pub enum Position {
     First,
     /// This many records before the high watermark.
     Last(u64),
+}
+
+/// What a reader sees of transactions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Isolation {
+    /// The last stable offset takes the place of the high watermark. Markers and aborted batches are
+    /// replaced with empty batches.
+    #[default]
+    Filtered,
+    /// The last stable offset takes the place of the high watermark. The client skips markers and
+    /// aborted batches (Kafka's `read_committed`).
+    Committed,
+    /// All batches (Kafka's `read_uncommitted`).
+    Uncommitted,
+}
+
+/// The transactions of a partition at the time of a fetch.
+#[derive(Clone, Debug, Default)]
+pub struct Stability {
+    /// The high watermark, regardless of the reader's isolation.
+    pub high_watermark: Offset,
+    /// The first offset of the oldest open transaction, or else the high watermark.
+    pub last_stable_offset: Offset,
+    /// The aborted transactions among the batches; only for [`Isolation::Committed`].
+    pub aborted: AbortedRanges,
 }
 
 /// The partition to read.
@@ -79,7 +105,7 @@ pub struct Fetched {
     pub leader_epoch: Term,
     /// The first retained offset.
     pub log_start_offset: Offset,
-    /// The offset after the last committed record.
+    /// The offset after the last record that the reader may see.
     pub high_watermark: Offset,
     /// The offset of the first requested record. The first batch may contain earlier ones, which
     /// must be skipped.
@@ -91,9 +117,18 @@ pub struct Fetched {
     /// The memory of the batches, which is charged to the client's connection.
     #[serde(skip)]
     pub charge: Option<Arc<Charge>>,
+    /// The state of transactions.
+    #[serde(skip)]
+    pub stability: Stability,
 }
 
 impl Fetched {
+    /// Returns the number of offsets that open transactions hold back.
+    #[must_use]
+    pub const fn unstable_offsets(&self) -> u64 {
+        self.stability.high_watermark.distance_from(self.stability.last_stable_offset)
+    }
+
     /// Splits off the first part with about `bytes_max` bytes but at least one batch, if a single
     /// log entry is larger than that. Batches before the start offset are removed.
     ///
@@ -112,8 +147,8 @@ impl Fetched {
                 begin = after;
             } else if end > begin && (after - begin) as u64 > bytes_max {
                 let batches = vec![entry.slice(end..)];
-                let charge = self.charge.clone();
-                let rest = Self { start_offset: next_offset, batches, charge, ..self };
+                let (charge, stability) = (self.charge.clone(), self.stability.clone());
+                let rest = Self { start_offset: next_offset, batches, charge, stability, ..self };
                 (self.next_offset, self.batches) = (next_offset, vec![entry.slice(begin..end)]);
                 return Ok((self, Some(rest)));
             } else {
@@ -133,7 +168,7 @@ pub struct ListedOffset {
     pub offset: Offset,
     /// The first retained offset.
     pub log_start_offset: Offset,
-    /// The offset after the last committed record.
+    /// The offset after the last record that the reader may see.
     pub high_watermark: Offset,
     /// The leader's term.
     pub leader_epoch: Term,
@@ -149,6 +184,7 @@ pub struct Reader {
     handle: Arc<PartitionHandle>,
     topic_id: TopicId,
     term: Term,
+    isolation: Isolation,
 }
 
 impl Reader {
@@ -160,7 +196,65 @@ impl Reader {
         let handle = local.led(found)?;
         let (term, _) = handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
         let local = Arc::clone(local);
-        Ok(Self { local, id: found.id, handle, topic_id: found.id.topic, term })
+        Ok(Self {
+            local,
+            id: found.id,
+            handle,
+            topic_id: found.id.topic,
+            term,
+            isolation: Isolation::default(),
+        })
+    }
+
+    pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
+        Self { isolation, ..self }
+    }
+
+    /// Returns the offset after the last record that this reader may see.
+    pub(crate) fn end(&self, now: &Progress) -> Offset {
+        match self.isolation {
+            Isolation::Uncommitted => now.high_watermark,
+            Isolation::Filtered | Isolation::Committed => now.last_stable_offset,
+        }
+    }
+
+    /// Reads batches that this reader may see.
+    pub(crate) async fn read_visible(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+    ) -> Result<FetchedBatches, BrokerError> {
+        let group = self.group();
+        let read = match self.isolation {
+            Isolation::Filtered => group.read_filtered(offset, bytes_max).await,
+            Isolation::Committed => group.read_stable(offset, bytes_max).await,
+            Isolation::Uncommitted => group.read(offset, bytes_max).await,
+        };
+        read.map_err(|error| self.storage(&error))
+    }
+
+    /// Returns the result of a fetch. `now` must not be older than the batches.
+    pub(crate) fn fetched(
+        &self,
+        offset: Offset,
+        now: Progress,
+        read: Option<(FetchedBatches, Charge)>,
+    ) -> Fetched {
+        let (read, charge) = read.unzip();
+        let none = || FetchedBatches { next_offset: offset, ..FetchedBatches::default() };
+        let FetchedBatches { batches, next_offset, aborted } = read.unwrap_or_else(none);
+        let Progress { high_watermark, last_stable_offset, log_start_offset, .. } = now;
+        Fetched {
+            topic_id: self.topic_id,
+            leader_epoch: self.term,
+            log_start_offset,
+            high_watermark: self.end(&now),
+            start_offset: offset,
+            next_offset,
+            batches,
+            charge: charge.map(Arc::new),
+            stability: Stability { high_watermark, last_stable_offset, aborted },
+        }
     }
 
     /// Returns the term in which this node leads the partition.
@@ -187,13 +281,11 @@ impl Reader {
     pub async fn locate(&self, position: Position) -> Result<ListedOffset, BrokerError> {
         self.lease()?;
         let progress = self.progress();
-        let mut timestamp = None;
+        let (end, mut timestamp) = (self.end(&progress), None);
         let offset = match position {
             Position::Offset(offset) => offset,
             Position::First => progress.log_start_offset,
-            Position::Last(count) => {
-                progress.high_watermark.saturating_sub(count).max(progress.log_start_offset)
-            }
+            Position::Last(count) => end.saturating_sub(count).max(progress.log_start_offset),
             Position::Timestamp(_) | Position::LatestTimestamp => {
                 let time = match position {
                     Position::Timestamp(time) => Some(time),
@@ -203,14 +295,16 @@ impl Reader {
                     Some(time) => self.find(time, progress).await?,
                     None => None,
                 };
+                let found =
+                    found.filter(|(offset, _)| *offset < end || end == progress.high_watermark);
                 timestamp = found.map(|(_, time)| time);
-                found.map_or(progress.high_watermark, |(offset, _)| offset)
+                found.map_or(end, |(offset, _)| offset)
             }
         };
         Ok(ListedOffset {
             offset,
             log_start_offset: progress.log_start_offset,
-            high_watermark: progress.high_watermark,
+            high_watermark: end,
             leader_epoch: self.term,
             timestamp,
         })
@@ -260,33 +354,20 @@ impl Reader {
             self.lease()?;
             let mut now = self.visible(*progress.borrow_and_update());
             self.check_range(offset, now)?;
-            let mut fetched = Vec::new();
-            let (mut next_offset, mut charge, mut bytes) = (offset, None, 0);
-            if offset < now.high_watermark {
-                let read = self.read(offset, bytes_max, account).await?;
+            let (mut read, mut bytes) = (None, 0);
+            if offset < self.end(&now) {
+                bytes = read.insert(self.read(offset, bytes_max, account).await?).1.bytes();
                 // The wait for memory may have taken long.
                 self.lease()?;
                 now = self.visible(*progress.borrow_and_update());
-                (fetched, next_offset) = (read.0.batches, read.0.next_offset);
-                bytes = read.1.bytes();
                 metrics::read(bytes);
-                charge = Some(Arc::new(read.1));
             }
             let enough = bytes as u64 >= bytes_min;
             if enough || Instant::now() >= deadline {
                 self.count_fetched(bytes);
-                return Ok(Fetched {
-                    topic_id: self.topic_id,
-                    leader_epoch: self.term,
-                    log_start_offset: now.log_start_offset,
-                    high_watermark: now.high_watermark,
-                    start_offset: offset,
-                    next_offset,
-                    batches: fetched,
-                    charge,
-                });
+                return Ok(self.fetched(offset, now, read));
             }
-            drop((fetched, charge));
+            drop(read);
             // A change of leader changes the progress or ends the lease.
             let wait = deadline.min(Instant::now() + self.lease()?);
             if let Ok(Err(_)) = tokio::time::timeout_at(wait, progress.changed()).await {
@@ -312,8 +393,7 @@ impl Reader {
         let mut needed = wanted.min(limits::FETCH_BYTES_MIN);
         loop {
             let mut charge = account.take(needed, wanted.max(needed)).await;
-            let fetched = self.handle.group.read(offset, charge.bytes() as u64).await;
-            let fetched = fetched.map_err(|error| self.storage(&error))?;
+            let fetched = self.read_visible(offset, charge.bytes() as u64).await?;
             let bytes = fetched.batches.iter().map(Bytes::len).sum();
             if charge.resize(bytes) {
                 return Ok((fetched, charge));
@@ -362,7 +442,12 @@ impl Reader {
     /// Hides the records that a client has deleted and that are still in the log.
     fn visible(&self, progress: Progress) -> Progress {
         let first = self.local.first_offset(self.id);
-        Progress { log_start_offset: progress.log_start_offset.max(first), ..progress }
+        let stable = progress.last_stable_offset.max(first).min(progress.high_watermark);
+        Progress {
+            log_start_offset: progress.log_start_offset.max(first),
+            last_stable_offset: stable,
+            ..progress
+        }
     }
 }
 

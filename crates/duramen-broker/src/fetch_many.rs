@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::fetch::{FetchLimits, Fetched, PartitionName, Reader};
+use crate::fetch::{FetchLimits, Fetched, Isolation, PartitionName, Reader};
 use crate::{limits, metrics};
 
 /// A partition to read.
@@ -25,6 +25,8 @@ pub struct FetchTarget {
     pub offset: Offset,
     /// The approximate maximum size in bytes; at least one batch is read.
     pub bytes_max: u64,
+    /// What the client sees of transactions.
+    pub isolation: Isolation,
 }
 
 impl Broker {
@@ -91,7 +93,7 @@ impl Broker {
     ) -> Result<Reader, BrokerError> {
         let reader = self.reader(caller, &target.partition).await?;
         reader.check_epoch(target.leader_epoch)?;
-        Ok(reader)
+        Ok(reader.with_isolation(target.isolation))
     }
 }
 
@@ -159,18 +161,8 @@ impl Reader {
         self.lease()?;
         let now = self.progress();
         self.check_range(offset, now)?;
-        let mut fetched = Fetched {
-            topic_id: self.topic_id(),
-            leader_epoch: self.leader_epoch(),
-            log_start_offset: now.log_start_offset,
-            high_watermark: now.high_watermark,
-            start_offset: offset,
-            next_offset: offset,
-            batches: Vec::new(),
-            charge: None,
-        };
-        if offset >= now.high_watermark || bytes_max == 0 {
-            return Ok(fetched);
+        if offset >= self.end(&now) || bytes_max == 0 {
+            return Ok(self.fetched(offset, now, None));
         }
         let read = match may_wait {
             true => Some(self.read(offset, bytes_max, account).await?),
@@ -178,12 +170,10 @@ impl Reader {
         };
         // The lease may have expired during the wait for memory.
         self.lease()?;
-        let Some((read, charge)) = read else { return Ok(fetched) };
+        let Some((_, charge)) = &read else { return Ok(self.fetched(offset, now, None)) };
         metrics::read(charge.bytes());
         // The read includes records that were committed in the meantime.
-        fetched.high_watermark = self.progress().high_watermark;
-        (fetched.next_offset, fetched.batches) = (read.next_offset, read.batches);
-        fetched.charge = Some(charge.into());
+        let fetched = self.fetched(offset, self.progress(), read);
         fetched.cut(bytes_max).map(|(part, _)| part)
     }
 
@@ -197,19 +187,17 @@ impl Reader {
         let wanted = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let taken = account.take(wanted.min(limits::FETCH_BYTES_MIN), wanted).now_or_never();
         let Some(mut charge) = taken else { return Ok(None) };
-        let read = self.group().read(offset, charge.bytes() as u64).await;
-        let read = read.map_err(|error| self.storage(&error))?;
+        let read = self.read_visible(offset, charge.bytes() as u64).await?;
         let bytes = read.batches.iter().map(Bytes::len).sum();
         Ok(charge.resize(bytes).then_some((read, charge)))
     }
 
-    /// Waits until the record at an offset is committed, or this node is no longer the leader.
+    /// Waits until the record at an offset is visible, or this node is no longer the leader.
     async fn wait_past(&self, offset: Offset) {
         let mut progress = self.group().progress();
         while let Ok(left) = self.lease() {
-            let changed = progress.wait_for(|now| {
-                now.high_watermark > offset || now.leader_term != self.leader_epoch()
-            });
+            let changed = progress
+                .wait_for(|now| self.end(now) > offset || now.leader_term != self.leader_epoch());
             if tokio::time::timeout(left, changed).await.is_ok() {
                 return;
             }

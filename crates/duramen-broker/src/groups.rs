@@ -17,6 +17,7 @@ mod plan;
 mod resolve;
 mod session;
 pub(crate) mod shard;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -105,8 +106,17 @@ impl Broker {
         if !local.guard.allows(caller, Operation::Describe, Resource::Queue(group.as_str())) {
             self.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
         }
+        self.coordinator_of(local, group.as_str()).await
+    }
+
+    /// Returns the coordinator of a group's name or of a transactional id.
+    pub(crate) async fn coordinator_of(
+        &self,
+        local: &Arc<LocalNode>,
+        name: &str,
+    ) -> Result<Coordinator, BrokerError> {
         make_topic(local).await?;
-        let shard = shard_of(local, group)?;
+        let shard = shard_of(local, name)?.partition;
         let found = local.find(GROUPS_TOPIC, TopicId::NIL, shard)?;
         // Another call may have created the shards a moment ago.
         if found.topic.partition(shard).is_some_and(|partition| !partition.formed) {
@@ -136,7 +146,7 @@ impl Broker {
     ) -> Result<(), BrokerError> {
         let local = self.admit(caller, Operation::Describe, Resource::Queue(group.as_str()))?;
         make_topic(local).await?;
-        find(local, shard_of(local, group)?).map(drop)
+        find(local, shard_of(local, group.as_str())?.partition).map(drop)
     }
 
     /// Returns the queues for whose names this node is the coordinator.
@@ -150,7 +160,9 @@ impl Broker {
             state.queues().iter().filter_map(|it| GroupName::new(&it.name)).collect();
         // The look-ups lock the metadata again.
         drop(state);
-        names.retain(|name| shard_of(local, name).and_then(|shard| find(local, shard)).is_ok());
+        names.retain(|name| {
+            shard_of(local, name.as_str()).and_then(|it| find(local, it.partition)).is_ok()
+        });
         names.retain(|name| local.is_listed(caller, Resource::Queue(name.as_str())));
         Ok(names)
     }
@@ -185,11 +197,7 @@ impl Broker {
         for (_, handle) in local.replicas.all() {
             let Some(shard) = handle.shard() else { continue };
             let Some(term) = shard.term() else {
-                list.is_electing |= !matches!(
-                    find(local, shard.id),
-                    Err(BrokerError::NotLeader { leader: Some(node), .. })
-                        if local.host.is_node_up(node.id)
-                );
+                list.is_electing |= is_electing(local, shard.id);
                 continue;
             };
             list.shards.push(shard.id);
@@ -377,7 +385,7 @@ impl Broker {
     ) -> Result<Led, BrokerError> {
         let local = self.admit(caller, operation, Resource::Group(group.as_str()))?;
         make_topic(local).await?;
-        let shard = find(local, shard_of(local, group)?)?;
+        let shard = find(local, shard_of(local, group.as_str())?.partition)?;
         let term = shard.term().ok_or(BrokerError::NoLeader)?;
         Ok(Led { local: Arc::clone(local), shard, term })
     }
@@ -396,17 +404,18 @@ fn unexpected(outcome: &Outcome) -> BrokerError {
     BrokerError::Storage { reason: format!("unexpected outcome of a group command: {outcome:?}") }
 }
 
-/// Returns the shard of a group, which depends on its name.
-fn shard_of(local: &LocalNode, group: &GroupName) -> Result<PartitionId, BrokerError> {
+/// Returns the shard of a group's name or of a transactional id.
+pub(crate) fn shard_of(local: &LocalNode, name: &str) -> Result<TopicPartition, BrokerError> {
     let state = local.metadata().state();
     let topic = state.topic(GROUPS_TOPIC).ok_or(BrokerError::NoLeader)?;
     let shards = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-    let hash = crc32fast::hash(group.as_str().as_bytes());
-    Ok(PartitionId::new(hash.checked_rem(shards).unwrap_or(0)))
+    let hash = crc32fast::hash(name.as_bytes());
+    let partition = PartitionId::new(hash.checked_rem(shards).unwrap_or(0));
+    Ok(TopicPartition { topic: topic.id, partition })
 }
 
 /// Returns the shard if this node is its coordinator, otherwise an error with the leader if known.
-fn find(local: &LocalNode, shard: PartitionId) -> Result<Arc<Shard>, BrokerError> {
+pub(crate) fn find(local: &LocalNode, shard: PartitionId) -> Result<Arc<Shard>, BrokerError> {
     let found = local.find(GROUPS_TOPIC, TopicId::NIL, shard)?;
     let handle = local.led(&found)?;
     // An isolated coordinator would return outdated offsets.
@@ -415,8 +424,16 @@ fn find(local: &LocalNode, shard: PartitionId) -> Result<Arc<Shard>, BrokerError
     shard.map(Arc::clone).ok_or(BrokerError::NoLeader)
 }
 
+/// Whether a shard that this node does not coordinate has no other reachable coordinator either.
+pub(crate) fn is_electing(local: &LocalNode, shard: PartitionId) -> bool {
+    !matches!(
+        find(local, shard),
+        Err(BrokerError::NotLeader { leader: Some(node), .. }) if local.host.is_node_up(node.id)
+    )
+}
+
 /// Creates the topic of the shards if it does not exist.
-async fn make_topic(local: &LocalNode) -> Result<(), BrokerError> {
+pub(crate) async fn make_topic(local: &LocalNode) -> Result<(), BrokerError> {
     if local.metadata().state().topic(GROUPS_TOPIC).is_some() {
         return Ok(());
     }

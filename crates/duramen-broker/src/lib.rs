@@ -57,6 +57,7 @@ mod stopping;
 mod successors;
 mod topics;
 mod traffic;
+mod transactions;
 mod write_rate;
 
 pub use authorize::{Caller, Operation, Resource, ResourceKind};
@@ -66,10 +67,13 @@ pub use broker::Broker;
 pub use cluster::{ClusterDescription, Finalized, NodeDescription};
 pub use diagnosis::{NodeDiagnosis, PartitionReport};
 pub use duramen_metadata::ExternalAddresses;
+pub use duramen_raft::ProducerState;
 pub use duramen_record::PlainRecord;
 pub use error::BrokerError;
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
-pub use fetch::{FetchLimits, Fetched, ListedOffset, PartitionName, Position, Reader};
+pub use fetch::{
+    FetchLimits, Fetched, Isolation, ListedOffset, PartitionName, Position, Reader, Stability,
+};
 pub use fetch_many::FetchTarget;
 pub use groups::{
     Assignment, Beat, ClassicDescription, ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat,
@@ -94,3 +98,4 @@ pub use security::{Credential, ScramLogin};
 pub use sizes::ReplicaSize;
 pub use topics::{ConfigValue, PartitionDescription, TopicDescription};
 pub use traffic::Traffic;
+pub use transactions::{ListedTransaction, Membership, TransactionList};

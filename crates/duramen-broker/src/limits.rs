@@ -338,6 +338,19 @@ pub const REPLY_CALLS: usize = 256;
 /// Shortest time between two refreshes of the metadata because of unknown names.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How often coordinators look for transactions that have timed out or have not finished.
+pub const TRANSACTION_SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A participant asks the coordinator about a transaction that stays open for this long. The answer
+/// only matters after a recovery, or after a very late message.
+pub const TRANSACTION_INQUIRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Transactions that a node finishes or asks about in the background at the same time.
+pub const TRANSACTIONS_IN_PARALLEL: usize = 256;
+
+/// Unfinished transactions that a shard lists for `duramen txn list`, the oldest first.
+pub const LISTED_TRANSACTIONS_MAX: usize = 250;
+
 /// Size of one page of the list of queues.
 pub const QUEUE_PAGE_BYTES: usize = 1 << 20;
 

@@ -2,10 +2,10 @@
 
 use duramen_types::{Offset, Term, TopicId};
 
-use crate::authorize::{Caller, Operation};
+use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::fetch::{Fetched, ListedOffset, PartitionName, Position, Reader};
+use crate::fetch::{Fetched, Isolation, ListedOffset, PartitionName, Position, Reader};
 use crate::partition::Produced;
 use crate::produce::{ProduceRequest, Queued, queue};
 use crate::record::{PlainRecords, plain_records};
@@ -40,8 +40,13 @@ impl Broker {
         local.metadata().wait_for(request.metadata_index).await?;
         local.authorize_topic(caller, Operation::Write, &request.topic, request.topic_id)?;
         let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
+        let transactional_id = request.transactional_id.as_ref();
+        if let Some(id) = transactional_id {
+            self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        }
+        let (bytes_max, refused_for) = (found.batch_bytes_max(), request.refused_for);
         let queued =
-            queue(local, &found, batches, found.batch_bytes_max(), request.refused_for).await?;
+            queue(local, &found, (batches, transactional_id), bytes_max, refused_for).await?;
         Ok(queued.with_timeout(started, request.timeout))
     }
 
@@ -99,6 +104,12 @@ impl Broker {
 pub struct OffsetReader(Reader);
 
 impl OffsetReader {
+    /// Changes what the reader sees of transactions.
+    #[must_use]
+    pub fn with_isolation(self, isolation: Isolation) -> Self {
+        Self(self.0.with_isolation(isolation))
+    }
+
     /// Returns the topic's id.
     #[must_use]
     pub const fn topic_id(&self) -> TopicId {

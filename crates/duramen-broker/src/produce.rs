@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_record::PlainRecord;
 use duramen_record::{BatchBuilder, Compression, HeaderRef, ProducerStamp, RecordRef};
+use duramen_transaction::TransactionalId;
 use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId, TopicPartition};
 use tokio::sync::oneshot;
 
@@ -17,6 +18,7 @@ use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::metrics;
 use crate::partition::{ProduceItem, Produced};
 
+use crate::transactions::participant::check_batches;
 use checks::Checked;
 #[cfg(feature = "fuzz")]
 pub(crate) use checks::checked_records;
@@ -46,6 +48,9 @@ pub struct ProduceRequest {
     pub partition: PartitionId,
     /// The records to append.
     pub payload: ProducePayload,
+    /// The transactional id, if the batches belong to a transaction. The partition must have joined
+    /// it; see [`Broker::join_transaction`](crate::Broker::join_transaction).
+    pub transactional_id: Option<TransactionalId>,
     /// Timeout of the request; zero means 30 s.
     pub timeout: Duration,
     /// How long the partition has been rejecting this producer's requests as overloaded, or zero.
@@ -93,13 +98,16 @@ pub(crate) async fn append(
     id: TopicPartition,
     batches: Bytes,
 ) -> Result<Produced, BrokerError> {
-    queue(local, &local.find_by_id(id)?, batches, usize::MAX, Duration::ZERO).await?.answer().await
+    queue(local, &local.find_by_id(id)?, (batches, None), usize::MAX, Duration::ZERO)
+        .await?
+        .answer()
+        .await
 }
 
 pub(crate) async fn queue(
     local: &LocalNode,
     found: &ResolvedPartition,
-    batches: Bytes,
+    (batches, transactional_id): (Bytes, Option<&TransactionalId>),
     batch_bytes_max: usize,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
@@ -117,6 +125,7 @@ pub(crate) async fn queue(
     if let Some(run) = producer {
         local.metadata().check_issued(run.producer).await?;
     }
+    check_batches(&handle.group, transactional_id, &summaries)?;
     let (reply, answer) = oneshot::channel();
     let bytes = batches.len();
     let item = ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };

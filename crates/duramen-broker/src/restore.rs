@@ -231,6 +231,16 @@ impl<'a> Target<'a> {
                     ));
                 }
             }
+            let header = batch.header();
+            if header.record_count == 0 || header.attributes.is_transactional() {
+                self.local.metadata().state().require(FeatureLevel::FIVE)?;
+            }
+            // The backup has an empty batch for each marker and each aborted batch.
+            if batch.bytes()[..] == header.empty_batch() {
+                next = header.next_offset();
+                summaries.push(header.into());
+                continue;
+            }
             // The topic's limit may have been higher when the batch was produced.
             let checked = self.local.checks.check(batch.bytes(), usize::MAX).await?;
             next = next.saturating_add(checked.records.into());

@@ -7,6 +7,7 @@ mod moves;
 mod nodes;
 mod partitions;
 pub(crate) mod security;
+pub(crate) mod transactions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -66,6 +66,7 @@ pub use admin::groups::{
     NamedPartition, RefusedPartition, ResetPlan, ResetScope, ResetStep, ResetTo, SkipReason,
 };
 pub use admin::security::{NewKey, SecurityAdmin};
+pub use admin::transactions::TransactionDescription;
 pub use admin::{
     Admin, ClusterDescription, ConfigEntry, Finalized, NewTopic, NodeDescription,
     PartitionDescription, ReplacementDescription, ReplicaMove, TopicDescription,

@@ -12,6 +12,7 @@ use crate::classic::Generation;
 use crate::epoch::{GroupEpoch, MemberEpoch};
 use crate::name::{GroupName, InstanceId, MemberId};
 use crate::subscription::{Resolution, Subscription};
+use crate::transactions::TransactionChange;
 
 /// A change to the groups of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +42,7 @@ impl Command {
                 ..
             }
             | Change::CorrectClock => FeatureLevel::ONE,
+            Change::Transaction(_) => FeatureLevel::FIVE,
             Change::Group { .. } | Change::ForgetTopics { .. } => FeatureLevel::BASE,
         }
     }
@@ -67,6 +69,8 @@ pub enum Change {
     /// Sets the shard's clock back to the command's time, after a coordinator with a wrong clock
     /// has moved it into the future. Idle groups would otherwise not expire until then.
     CorrectClock,
+    /// Changes a transaction that the shard coordinates or takes part in.
+    Transaction(TransactionChange),
 }
 
 /// An action on a group.

@@ -31,6 +31,8 @@ const VERSION: u8 = 1;
 
 /// The version of commands and snapshots with classic groups. They need feature level 1.
 const VERSION_CLASSIC: u8 = 2;
+/// The version of snapshots with transactions. They need feature level 5.
+const VERSION_TRANSACTIONS: u8 = 3;
 
 fn begin() -> Writer {
     begin_version(VERSION)
@@ -42,10 +44,19 @@ fn begin_version(version: u8) -> Writer {
     to
 }
 
+/// Decodes a value in the format of `duramen-transaction`, which follows its length.
+macro_rules! read_foreign {
+    ($from:expr) => {
+        duramen_transaction::format::decode($from.blob()?)
+            .ok_or(DecodeError::Field { field: "transaction" })?
+    };
+}
+use read_foreign;
+
 fn open(bytes: &[u8]) -> Result<Reader<'_>, DecodeError> {
     let mut from = Reader::new(bytes);
     match from.byte()? {
-        VERSION | VERSION_CLASSIC => Ok(from),
+        VERSION | VERSION_CLASSIC | VERSION_TRANSACTIONS => Ok(from),
         found => Err(DecodeError::UnknownVersion { found }),
     }
 }

@@ -36,6 +36,7 @@ mod state;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 pub use assign::{
     ASSIGNORS, AssignInput, Assignment, Assignor, MemberInput, Racks, Range, UniformSticky,
@@ -60,3 +61,4 @@ pub use outcome::{Applied, Bound, Effect, Outcome, Refusal, Removal, Text};
 pub use sessions::{Proposal, Sessions};
 pub use state::State;
 pub use subscription::{Resolution, Selector, Subscription};
+pub use transactions::{Stage, TransactionChange};

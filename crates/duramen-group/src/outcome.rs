@@ -1,6 +1,7 @@
 //! The results of commands: an outcome or a refusal, which are the same on every node, and the
 //! effects for the coordinator.
 
+use duramen_transaction::{Reply, TransactionError};
 use duramen_types::{ErrorKind, MetadataIndex, Offset, TopicPartition};
 
 use crate::command::ExpiryCause;
@@ -73,6 +74,8 @@ pub enum Outcome {
     },
     /// The shard's clock was set back.
     ClockCorrected,
+    /// The result of a change of a transaction.
+    Transaction(Result<Reply, TransactionError>),
     /// The command was rejected and has changed nothing.
     Refused(Refusal),
 }

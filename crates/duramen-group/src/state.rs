@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use duramen_transaction::{Coordinator, StagedOffsets};
 use duramen_types::{Timestamp, TopicId};
 
 use crate::assign::{Assignor, Racks};
@@ -31,6 +32,9 @@ pub struct State {
     /// The highest counters of deleted groups.
     pub(crate) deleted_epochs: (GroupEpoch, MemberEpoch),
     pub(crate) size: Size,
+    /// The transactional ids that the shard coordinates.
+    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) staged: Arc<StagedOffsets>,
 }
 
 impl State {
@@ -43,6 +47,10 @@ impl State {
             Change::Group { group, action } => match self.execute(group, action) {
                 Ok((outcome, effects)) => Applied { outcome, effects },
                 Err(refusal) => Applied { outcome: Outcome::Refused(refusal), effects: Vec::new() },
+            },
+            Change::Transaction(change) => Applied {
+                outcome: self.change_transaction(change, command.at),
+                effects: Vec::new(),
             },
             Change::CorrectClock => {
                 self.clock = command.at;
@@ -189,6 +197,9 @@ impl State {
     /// group that is shared. The caller should then apply it to a clone, without a lock.
     #[must_use]
     pub fn is_slow(&self, change: &Change) -> bool {
+        if let Change::Transaction(change) = change {
+            return self.is_slow_transaction(change);
+        }
         let Change::Group { group, action } = change else {
             return self.size.partitions + self.size.offsets > SMALL_WORK_ITEMS;
         };
@@ -211,7 +222,8 @@ impl State {
     #[must_use]
     pub fn view(&self, name: &GroupName) -> Self {
         let group = self.groups.get(name).map(|group| (name.clone(), Arc::clone(group)));
-        Self { groups: group.into_iter().collect(), ..*self }
+        let (coordinator, staged) = Default::default();
+        Self { groups: group.into_iter().collect(), coordinator, staged, ..*self }
     }
 
     /// The latest time of any command.
@@ -273,7 +285,7 @@ fn check_names(
 }
 
 /// The limits of a shard.
-const LIMIT: Size = Size {
+pub(crate) const LIMIT: Size = Size {
     members: SHARD_MEMBERS_MAX,
     offsets: SHARD_OFFSETS_MAX,
     text_bytes: SHARD_TEXT_BYTES_MAX,

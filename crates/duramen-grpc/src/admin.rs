@@ -1,6 +1,7 @@
 //! The admin service: topics and the cluster.
 
 mod partitions;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -174,6 +175,22 @@ impl AdminService for AdminApi {
         let (caller, request) = split(request);
         let set = self.broker.pause_balance(&caller, request.paused).await;
         answered(set.map(|index| v1::PauseBalanceResponse { metadata_index: index.get() }))
+    }
+
+    async fn list_transactions(
+        &self,
+        request: Request<v1::ListTransactionsRequest>,
+    ) -> Result<Response<v1::ListTransactionsResponse>, Status> {
+        let (caller, _) = split(request);
+        answered(self.broker.list_transactions(&caller).await.map(transactions::response))
+    }
+
+    async fn abort_transaction(
+        &self,
+        request: Request<v1::AbortTransactionRequest>,
+    ) -> Result<Response<v1::AbortTransactionResponse>, Status> {
+        let (caller, request) = split(request);
+        answered(transactions::abort(&self.broker, &caller, &request).await)
     }
 
     async fn describe_balance(

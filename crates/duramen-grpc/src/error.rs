@@ -10,6 +10,7 @@ use duramen_proto::v1;
 use duramen_proto::v1::ErrorCode;
 use duramen_queue::QueueError;
 use duramen_record::BatchError;
+use duramen_transaction::TransactionError;
 use duramen_types::ErrorKind;
 use prost::Message as _;
 use tonic::metadata::MetadataValue;
@@ -122,6 +123,10 @@ fn code(error: &BrokerError) -> ErrorCode {
         BrokerError::Classic(_) => ErrorCode::UnknownMember,
         BrokerError::UnknownQueue { .. } => ErrorCode::UnknownQueue,
         BrokerError::Queue(error) => queue_code(error),
+        BrokerError::Transaction(TransactionError::Busy | TransactionError::Full) => {
+            ErrorCode::Overloaded
+        }
+        BrokerError::Transaction(_) => ErrorCode::InvalidRequest,
         BrokerError::NoReply(_) => ErrorCode::NoReply,
         BrokerError::Denied { .. } => ErrorCode::Denied,
         BrokerError::Unauthenticated { .. } => ErrorCode::Unauthenticated,

@@ -72,6 +72,7 @@ async fn answer(
     account: &Account,
 ) -> Result<Option<ChargedFetch>, BrokerError> {
     use v1::fetch_response::Data;
+    let unstable_offsets = fetched.unstable_offsets();
     let (mut next_offset, mut charge) = (fetched.next_offset, fetched.charge.clone());
     let data = match format {
         v1::FetchFormat::Default | v1::FetchFormat::Batches => {
@@ -103,6 +104,7 @@ async fn answer(
         start_offset: fetched.start_offset.get(),
         next_offset: next_offset.get(),
         data: Some(data),
+        unstable_offsets,
     };
     Ok(Some(Charged { message, charge }))
 }

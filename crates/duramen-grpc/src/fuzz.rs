@@ -48,6 +48,8 @@ const REQUESTS: &[Request] = &[
     },
     Request { run: plain::<v1::KeepNodeRequest>, seed: || vec![8, 1] },
     Request { run: plain::<v1::PauseBalanceRequest>, seed: || vec![8, 1] },
+    Request { run: plain::<v1::ListTransactionsRequest>, seed: Vec::new },
+    Request { run: plain::<v1::AbortTransactionRequest>, seed: || vec![10, 1, b't', 16, 1] },
     Request { run: plain::<v1::DescribeBalanceRequest>, seed: || vec![8, 1] },
     Request { run: plain::<v1::InitProducerRequest>, seed: Vec::new },
     Request { run: plain::<v1::IdentifyRequest>, seed: Vec::new },

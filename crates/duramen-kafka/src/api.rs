@@ -61,6 +61,10 @@ apis! {
     DeleteRecords = 21, 0..=2, flexible 2;
     InitProducerId = 22, 0..=5, flexible 2;
     OffsetForLeaderEpoch = 23, 2..=4, flexible 4;
+    AddPartitionsToTxn = 24, 0..=3, flexible 3;
+    AddOffsetsToTxn = 25, 0..=4, flexible 3;
+    EndTxn = 26, 0..=5, flexible 3;
+    TxnOffsetCommit = 28, 0..=5, flexible 3;
     DescribeAcls = 29, 1..=3, flexible 2;
     CreateAcls = 30, 1..=3, flexible 2;
     DeleteAcls = 31, 1..=3, flexible 2;
@@ -80,6 +84,9 @@ apis! {
     DescribeUserScramCredentials = 50, 0..=0, flexible 0;
     AlterUserScramCredentials = 51, 0..=0, flexible 0;
     DescribeCluster = 60, 0..=2, flexible 0;
+    DescribeProducers = 61, 0..=0, flexible 0;
+    DescribeTransactions = 65, 0..=0, flexible 0;
+    ListTransactions = 66, 0..=1, flexible 0;
     ConsumerGroupHeartbeat = 68, 0..=1, flexible 0;
     ConsumerGroupDescribe = 69, 0..=1, flexible 0;
     DescribeTopicPartitions = 75, 0..=0, flexible 0;

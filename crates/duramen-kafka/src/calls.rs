@@ -15,10 +15,12 @@ mod produce;
 mod quotas;
 mod share;
 mod topics;
+mod transactions;
 mod users;
 
 use std::collections::BTreeSet;
 
+use duramen_broker::Isolation;
 use duramen_env::Rope;
 use duramen_types::{NodeId, Term};
 use futures::FutureExt as _;
@@ -104,6 +106,13 @@ pub(crate) fn answer<'a>(
         Api::ShareFetch => call!(share::deliveries::fetch),
         Api::ShareAcknowledge => call!(share::deliveries::acknowledge),
         Api::DescribeShareGroupOffsets => call!(share::admin::describe_offsets),
+        Api::AddPartitionsToTxn => call!(transactions::add_partitions),
+        Api::AddOffsetsToTxn => call!(transactions::add_offsets),
+        Api::EndTxn => call!(transactions::end),
+        Api::TxnOffsetCommit => call!(transactions::commit_offsets),
+        Api::DescribeProducers => call!(transactions::admin::describe_producers),
+        Api::DescribeTransactions => call!(transactions::admin::describe),
+        Api::ListTransactions => call!(transactions::admin::list),
     }
 }
 
@@ -151,6 +160,11 @@ pub(crate) fn node_id(id: NodeId) -> i32 {
 /// Converts a term to a leader epoch; -1 if unknown.
 pub(crate) fn epoch(term: Option<Term>) -> i32 {
     term.and_then(|term| i32::try_from(term.get()).ok()).unwrap_or(-1)
+}
+
+/// Converts an isolation level.
+const fn isolation(level: i8) -> Isolation {
+    if level == 1 { Isolation::Committed } else { Isolation::Uncommitted }
 }
 
 /// Converts a leader epoch to a term; -1 means none.

@@ -8,6 +8,7 @@ use duramen_group::Refusal as GroupRefusal;
 use duramen_group::classic::ClassicError;
 use duramen_metadata::{PlanError, Refusal, ReplaceError};
 use duramen_record::BatchError;
+use duramen_transaction::TransactionError;
 use duramen_types::{ErrorKind, TopicId};
 
 use crate::format::DecodeError;
@@ -67,8 +68,13 @@ pub(crate) mod code {
     pub(crate) const UNSUPPORTED_FOR_MESSAGE_FORMAT: i16 = 43;
     pub(crate) const OUT_OF_ORDER_SEQUENCE_NUMBER: i16 = 45;
     pub(crate) const INVALID_PRODUCER_EPOCH: i16 = 47;
+    pub(crate) const INVALID_TXN_STATE: i16 = 48;
+    pub(crate) const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
+    pub(crate) const INVALID_TRANSACTION_TIMEOUT: i16 = 50;
+    pub(crate) const CONCURRENT_TRANSACTIONS: i16 = 51;
     pub(crate) const TRANSACTIONAL_ID_AUTHORIZATION_FAILED: i16 = 53;
     pub(crate) const SECURITY_DISABLED: i16 = 54;
+    pub(crate) const OPERATION_NOT_ATTEMPTED: i16 = 55;
     pub(crate) const KAFKA_STORAGE_ERROR: i16 = 56;
     pub(crate) const SASL_AUTHENTICATION_FAILED: i16 = 58;
     pub(crate) const UNKNOWN_PRODUCER_ID: i16 = 59;
@@ -88,10 +94,13 @@ pub(crate) mod code {
     pub(crate) const ELECTION_NOT_NEEDED: i16 = 84;
     pub(crate) const NO_REASSIGNMENT_IN_PROGRESS: i16 = 85;
     pub(crate) const INVALID_RECORD: i16 = 87;
+    pub(crate) const UNSTABLE_OFFSET_COMMIT: i16 = 88;
+    pub(crate) const PRODUCER_FENCED: i16 = 90;
     pub(crate) const RESOURCE_NOT_FOUND: i16 = 91;
     pub(crate) const DUPLICATE_RESOURCE: i16 = 92;
     pub(crate) const UNACCEPTABLE_CREDENTIAL: i16 = 93;
     pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
+    pub(crate) const TRANSACTIONAL_ID_NOT_FOUND: i16 = 105;
     pub(crate) const FENCED_MEMBER_EPOCH: i16 = 110;
     pub(crate) const UNRELEASED_INSTANCE_ID: i16 = 111;
     pub(crate) const UNSUPPORTED_ASSIGNOR: i16 = 112;
@@ -129,6 +138,7 @@ pub(crate) const fn partition_code(error: &BrokerError) -> i16 {
         }
         BrokerError::LeaderEpoch { .. } => code::UNKNOWN_LEADER_EPOCH,
         BrokerError::Batch(batch) => batch_code(batch),
+        BrokerError::Transaction(error) => transaction_code(*error, code::REQUEST_TIMED_OUT),
         BrokerError::TooLarge { .. }
         | BrokerError::EntryTooLarge { .. }
         | BrokerError::TooManyRecords { .. } => code::MESSAGE_TOO_LARGE,
@@ -180,6 +190,7 @@ const fn batch_code(error: &BatchError) -> i16 {
 pub(crate) const fn group_code(error: &BrokerError) -> i16 {
     match error {
         BrokerError::Classic(error) => classic_code(error),
+        BrokerError::Transaction(error) => transaction_code(*error, code::COORDINATOR_LOADING),
         BrokerError::Group(refusal) => refusal_code(*refusal),
         BrokerError::NotLeader { .. } => code::NOT_COORDINATOR,
         BrokerError::EntryTooLarge { .. } => code::MESSAGE_TOO_LARGE,
@@ -191,6 +202,28 @@ pub(crate) const fn group_code(error: &BrokerError) -> i16 {
             ErrorKind::Retry | ErrorKind::Corrupt => code::NOT_COORDINATOR,
             _ => code::INVALID_REQUEST,
         },
+    }
+}
+
+/// Returns the code of an error of a call to the coordinator of a transactional id. Older versions of
+/// the calls do not know the code for fenced producers.
+pub(crate) const fn coordinator_code(error: &BrokerError, knows_fenced: bool) -> i16 {
+    match error {
+        BrokerError::Transaction(TransactionError::Fenced) if knows_fenced => code::PRODUCER_FENCED,
+        BrokerError::Transaction(error) => transaction_code(*error, code::CONCURRENT_TRANSACTIONS),
+        _ => group_code(error),
+    }
+}
+
+/// `retry` is the code after which clients repeat the call.
+const fn transaction_code(error: TransactionError, retry: i16) -> i16 {
+    match error {
+        TransactionError::UnknownId => code::INVALID_PRODUCER_ID_MAPPING,
+        TransactionError::Fenced => code::INVALID_PRODUCER_EPOCH,
+        TransactionError::Busy | TransactionError::Full => retry,
+        TransactionError::NotOpen => code::INVALID_TXN_STATE,
+        TransactionError::BadTimeout => code::INVALID_TRANSACTION_TIMEOUT,
+        TransactionError::TooLarge => code::INVALID_REQUEST,
     }
 }
 

@@ -74,6 +74,13 @@ requests! {
     ShareFetch: ShareFetchRequest,
     ShareAcknowledge: ShareAcknowledgeRequest,
     DescribeShareGroupOffsets: DescribeShareGroupOffsetsRequest,
+    AddPartitionsToTxn: AddPartitionsToTxnRequest,
+    AddOffsetsToTxn: AddOffsetsToTxnRequest,
+    EndTxn: EndTxnRequest,
+    TxnOffsetCommit: TxnOffsetCommitRequest,
+    DescribeProducers: DescribeProducersRequest,
+    DescribeTransactions: DescribeTransactionsRequest,
+    ListTransactions: ListTransactionsRequest,
 }
 
 fn written(message: &impl Wire, api: Api, version: i16) -> Bytes {

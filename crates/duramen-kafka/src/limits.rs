@@ -118,3 +118,9 @@ pub(crate) const SOURCE_ATTEMPTS: u32 = 20;
 
 /// Delay between two attempts.
 pub(crate) const SOURCE_RETRY: Duration = Duration::from_millis(500);
+
+/// Partitions of one produce request that join their transaction at the same time.
+pub(crate) const JOINS_IN_PARALLEL: usize = 64;
+
+/// Producers in one response to `DescribeProducers`, about 4 MB. Further partitions get an error.
+pub(crate) const DESCRIBED_PRODUCERS_MAX: usize = 100_000;

@@ -9,6 +9,7 @@ mod records;
 mod security;
 mod share;
 mod topics;
+mod transactions;
 
 pub(crate) use cluster::*;
 pub(crate) use configs::*;
@@ -19,3 +20,4 @@ pub(crate) use records::*;
 pub(crate) use security::*;
 pub(crate) use share::*;
 pub(crate) use topics::*;
+pub(crate) use transactions::*;

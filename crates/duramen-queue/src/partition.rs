@@ -15,7 +15,7 @@ pub trait Partition {
     /// The topic's name and the partition's number.
     fn name(&self) -> (&str, PartitionId);
 
-    /// The offsets from the log start to the high watermark.
+    /// The offsets from the log start to the last stable offset.
     fn offsets(&self) -> Range<Offset>;
 
     /// Reads the entry that contains an offset, and perhaps some later ones.

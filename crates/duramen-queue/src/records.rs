@@ -32,6 +32,8 @@ pub(crate) enum Found {
     Record(StoredRecord),
     TooLarge,
     Trimmed,
+    /// The offset belongs to the marker or an aborted record of a transaction.
+    Skipped,
 }
 
 /// The attachments and outputs of a ledger entry.
@@ -129,6 +131,9 @@ impl Records {
         };
         if offset >= cached.value.batch.header().next_offset() {
             return Ok(None);
+        }
+        if cached.value.batch.header().record_count == 0 {
+            return Ok(Some(Found::Skipped));
         }
         let was_open = cached.value.payload.is_some();
         let number = usize::try_from(offset.distance_from(base_offset)).map_err(ReadError::new)?;

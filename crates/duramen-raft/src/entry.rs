@@ -11,6 +11,8 @@
 //! |                       | continue their producers' sequences       |         |
 //! | internal, `LEDGER`    | changes of the ledgers of queues          | 0       |
 //! | internal, `RESTORED`  | empty: all earlier producers are unknown  | 0       |
+//! | internal,             | a step of a transaction that needs no     | 0       |
+//! | `TRANSACTION`         | marker                                    |         |
 //! | data                  | empty: offsets that a restore skips       | ≥ 1     |
 
 use duramen_log::{Frame, FrameKind};
@@ -27,6 +29,7 @@ pub(crate) const LOG_START: u8 = 3;
 pub(crate) const REJECTED: u8 = 4;
 pub(crate) const LEDGER: u8 = 5;
 pub(crate) const RESTORED: u8 = 6;
+pub(crate) const TRANSACTION: u8 = 17;
 
 /// Encodes a frame kind for messages between nodes: 0 is data, other values are internal kinds plus
 /// one.
@@ -58,7 +61,7 @@ pub(crate) fn from_frame(frame: Frame) -> Result<Entry, WireError> {
             LogPayload::Membership(wire::decode_membership(&frame.payload)?)
         }
         FrameKind::Data
-        | FrameKind::Internal(COMMAND | LOG_START | REJECTED | LEDGER | RESTORED) => {
+        | FrameKind::Internal(COMMAND | LOG_START | REJECTED | LEDGER | RESTORED | TRANSACTION) => {
             LogPayload::Stored
         }
         FrameKind::Internal(kind) => return Err(NewerVersion::of_entry(kind).into()),

@@ -9,6 +9,8 @@ use crate::entry;
 use crate::group::{ProposeError, RaftGroup};
 use crate::partition::TrimTarget;
 use crate::proposal::Proposal;
+use crate::replica::Progress;
+use crate::transactions::{before, hide_aborted};
 
 /// Bytes of records that a queue reads at a time. A larger entry is read alone.
 const READ_BYTES: u64 = 64 << 10;
@@ -63,18 +65,26 @@ impl RaftGroup {
         Ok(LedgerEntry::new(applied.index.get()))
     }
 
-    /// Reads committed batches, starting with the entry that contains an offset. Blocks.
+    /// Reads stable batches, starting with the entry that contains an offset. Markers and aborted
+    /// batches are empty. Blocks.
     ///
     /// # Errors
     /// [`LogError`].
     pub fn read_for_queue(&self, offset: Offset) -> Result<Vec<StoredBatches>, LogError> {
-        let below = self.replica.progress.borrow().applied_end;
+        let Progress { applied_end: below, last_stable_offset, .. } =
+            *self.replica.progress.borrow();
         let now = self.replica.env.clock.monotonic();
         let frames =
             unless_trimmed(self.replica.log.read_at_offset(offset, below, READ_BYTES, now))?;
-        let stored = frames.into_iter().map(|frame| StoredBatches {
-            append_time: frame.header.append_time,
-            batches: frame.payload,
+        let start = frames.first().map_or(offset, |frame| frame.header.base_offset);
+        let end = frames.last().map_or(offset, |frame| frame.header.end_offset());
+        let aborted = self.read_aborted(start..end.min(last_stable_offset))?;
+        let stored = frames.into_iter().map(|frame| {
+            let mut batches = before(frame.payload, last_stable_offset);
+            if self.has_transactions() {
+                batches = hide_aborted(batches, &aborted);
+            }
+            StoredBatches { append_time: frame.header.append_time, batches }
         });
         Ok(stored.collect())
     }
@@ -141,8 +151,12 @@ impl RaftGroup {
     #[must_use]
     pub fn limit_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
         let log_start = self.replica.log.start().base_offset;
+        let stable = self.replica.progress.borrow().last_stable_offset;
         let (needed, open) = self.with_ledgers(|it| (it.needed(log_start), it.open_messages()));
-        let trim = limit_trim(&self.segments(), target, needed, hold)?;
+        let mut segments = self.segments();
+        // A queue can neither examine nor copy the records of an open transaction.
+        segments.retain(|segment| needed.record.is_none() || segment.end_offset <= stable);
+        let trim = limit_trim(&segments, target, needed, hold)?;
         // Each trim writes all ledgers twice, so it must free something in return.
         (trim.target.bytes >= 8 * open as u64).then_some(trim)
     }

@@ -44,6 +44,7 @@ mod store;
 mod ticker;
 mod time;
 mod tracker;
+mod transactions;
 #[cfg(test)]
 mod trials;
 mod types;
@@ -67,4 +68,5 @@ pub use replica::Progress;
 pub use runtime::seed_elections;
 pub use state_machine::{RestoreError, StateImage, StateMachine};
 pub use time::{ClockState, Clocks, ClusterTime};
+pub use transactions::ProducerState;
 pub use types::{Applied, GroupId};

@@ -73,7 +73,12 @@ impl Machine {
             FrameKind::Internal(entry::LOG_START) => self.move_log_start(frame),
             FrameKind::Data
             | FrameKind::Internal(
-                entry::BLANK | entry::COMMAND | entry::REJECTED | entry::LEDGER | entry::RESTORED,
+                entry::BLANK
+                | entry::COMMAND
+                | entry::REJECTED
+                | entry::LEDGER
+                | entry::RESTORED
+                | entry::TRANSACTION,
             ) => {}
             FrameKind::Internal(kind) => {
                 return Err(self.replica.bad_entry(NewerVersion::of_entry(kind).into()));
@@ -98,8 +103,10 @@ impl Machine {
         if let Some(machine) = &self.replica.machine {
             lock(machine).advanced(MetadataIndex::new(header.index.get()));
         }
+        let stable = self.replica.lock_tracker(|it| it.transactions.advance(header.end_offset()));
         self.replica.progress.send_modify(|progress| {
             progress.applied_end = header.index.next();
+            progress.last_stable_offset = progress.last_stable_offset.max(stable);
             progress.high_watermark = progress.high_watermark.max(header.end_offset());
             progress.leader_term = header.term;
         });
@@ -209,8 +216,10 @@ fn install(replica: &Replica, snapshot: &SnapshotFile) -> io::Result<()> {
         return store::reset(replica, snapshot);
     }
     // The log has entries beyond the snapshot and keeps them. openraft purges the others.
+    let stable = replica.lock_tracker(|it| it.transactions.advance(snapshot.next_offset));
     replica.progress.send_modify(|progress| {
         progress.high_watermark = progress.high_watermark.max(snapshot.next_offset);
+        progress.last_stable_offset = progress.last_stable_offset.max(stable);
     });
     Ok(())
 }

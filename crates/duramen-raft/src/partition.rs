@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, FrameHeader, LogError, LogOptions, SegmentInfo};
+use duramen_transaction::AbortedRanges;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
@@ -20,6 +21,8 @@ pub struct FetchedBatches {
     pub batches: Vec<Bytes>,
     /// One past the last record in the batches.
     pub next_offset: Offset,
+    /// The aborted transactions among the batches. Only [`RaftGroup::read_stable`] sets them.
+    pub aborted: AbortedRanges,
 }
 
 /// A possible new log start for retention.
@@ -63,7 +66,7 @@ impl RaftGroup {
             progress.applied_end = self.replica.log.end_index();
         }
         if offset >= progress.high_watermark {
-            return Ok(FetchedBatches { batches: Vec::new(), next_offset: offset });
+            return Ok(fetched(offset, Vec::new()));
         }
         let below = progress.applied_end;
         let replica = Arc::clone(&self.replica);
@@ -268,7 +271,7 @@ impl RaftGroup {
 fn fetched(offset: Offset, frames: Vec<Frame>) -> FetchedBatches {
     let next_offset = frames.last().map_or(offset, |frame| FrameHeader::end_offset(&frame.header));
     let batches = frames.into_iter().map(|frame| frame.payload).collect();
-    FetchedBatches { batches, next_offset }
+    FetchedBatches { batches, next_offset, aborted: AbortedRanges::default() }
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use duramen_proto::internal as pb;
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 use crate::limits;
+use crate::transactions::ProducerState;
 
 /// Identifies a batch or a run of batches: the producer, its epoch and the sequence numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,6 +235,17 @@ impl Producers {
             let Some((_, id)) = self.by_age.pop_first() else { return };
             self.by_id.remove(&id);
         }
+    }
+
+    /// Describes all producers, without their transactions.
+    pub(crate) fn states(&self) -> impl Iterator<Item = ProducerState> {
+        self.by_id.iter().map(|(id, producer)| ProducerState {
+            id: *id,
+            epoch: producer.epoch,
+            last_sequence: producer.next_sequence().advance(Sequence::MAX),
+            last_append: producer.last_append,
+            transaction_offset: None,
+        })
     }
 
     pub(crate) fn to_wire(&self) -> Vec<pb::Producer> {

@@ -7,6 +7,7 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 use duramen_record::{BatchError, BatchHeader, ProducerStamp, split_batches, stamp};
+use duramen_transaction::Step;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use crate::producers::BatchId;
@@ -25,6 +26,9 @@ pub enum Proposal {
     /// A part of a backup. It is rejected unless it gets this log index, so the log is exactly as
     /// the proposer has seen it. Needs feature level 4.
     Restore(LogIndex, Box<Restored>),
+    /// A step of a transaction. It becomes a marker if it ends a transaction with records. Needs
+    /// feature level 5.
+    Transaction(Box<Step>),
 }
 
 /// An entry that fills a new partition from a backup.
@@ -47,6 +51,7 @@ impl Proposal {
             | Self::Command(payload)
             | Self::Ledger(payload) => payload.len(),
             Self::LogStart(_) => size_of::<u64>(),
+            Self::Transaction(_) => 2 * duramen_transaction::limits::ID_BYTES_MAX,
             Self::Restore(_, restored) => match &**restored {
                 Restored::Batches(Batches { payload, .. }) | Restored::Ledger(payload) => {
                     payload.len()
@@ -64,6 +69,7 @@ impl fmt::Display for Proposal {
             Self::Command(command) => write!(f, "command of {} bytes", command.len()),
             Self::Ledger(changes) => write!(f, "ledger entry of {} bytes", changes.len()),
             Self::Restore(index, _) => write!(f, "restored entry {index}"),
+            Self::Transaction(step) => write!(f, "{step:?}"),
             Self::LogStart(index) => write!(f, "log start {index}"),
         }
     }
@@ -88,15 +94,28 @@ pub struct BatchSummary {
     bytes: usize,
     records: u32,
     producer: Option<ProducerStamp>,
+    is_transactional: bool,
 }
 
 impl From<&BatchHeader> for BatchSummary {
     fn from(header: &BatchHeader) -> Self {
-        Self { bytes: header.size_bytes, records: header.record_count, producer: header.producer }
+        Self {
+            bytes: header.size_bytes,
+            // An empty batch has offsets too.
+            records: header.last_offset_delta.saturating_add(1),
+            producer: header.producer,
+            is_transactional: header.attributes.is_transactional(),
+        }
     }
 }
 
 impl BatchSummary {
+    /// Whether the batch belongs to a transaction.
+    #[must_use]
+    pub const fn is_transactional(&self) -> bool {
+        self.is_transactional
+    }
+
     /// Returns the producer and the sequence numbers of an idempotent batch.
     #[must_use]
     pub fn id(&self) -> Option<BatchId> {
@@ -115,6 +134,7 @@ pub(crate) struct ProducerRun {
     pub(crate) id: BatchId,
     /// Number of records in the entry before this run.
     pub(crate) offset_delta: u64,
+    pub(crate) is_transactional: bool,
 }
 
 impl Batches {
@@ -127,8 +147,9 @@ impl Batches {
         for batch in split_batches(payload.clone()) {
             let batch = batch?;
             let header = batch.header();
-            summaries.push(header.into());
-            records = records.saturating_add(header.record_count);
+            let summary = BatchSummary::from(header);
+            summaries.push(summary);
+            records = records.saturating_add(summary.records);
             max_timestamp = max_timestamp.max(header.max_timestamp);
         }
         Ok(Self { payload, summaries, records, max_timestamp })
@@ -139,12 +160,13 @@ impl Batches {
         let mut offset_delta = 0;
         for batch in &self.summaries {
             if let Some(id) = batch.id() {
+                let is_transactional = batch.is_transactional;
                 let is_merged = runs.last_mut().is_some_and(|run| {
                     let is_adjacent = run.offset_delta + u64::from(run.id.records) == offset_delta;
-                    is_adjacent && run.id.extend(&id)
+                    is_adjacent && run.is_transactional == is_transactional && run.id.extend(&id)
                 });
                 if !is_merged {
-                    runs.push(ProducerRun { id, offset_delta });
+                    runs.push(ProducerRun { id, offset_delta, is_transactional });
                 }
             }
             offset_delta += u64::from(batch.records);

@@ -51,6 +51,9 @@ pub struct Progress {
     pub applied_end: LogIndex,
     /// End offset of the last applied entry.
     pub high_watermark: Offset,
+    /// The first offset of the oldest transaction without a committed marker, or else the high
+    /// watermark. It is never below the log start.
+    pub last_stable_offset: Offset,
     /// Term of the last applied entry. A leader may serve once this is its own term: then it has
     /// applied everything that earlier leaders committed.
     pub leader_term: Term,
@@ -175,13 +178,15 @@ impl Replica {
         } else {
             replica.open_partition()?
         };
-        let tracker = replica.tracker_before(replica.log.end_index())?;
+        let mut tracker = replica.tracker_before(replica.log.end_index())?;
+        let stable = tracker.transactions.advance(applied.next_offset);
         replica.lock().tracker = tracker;
         replica.tell_opened();
         let log_start_offset = replica.log.start().base_offset;
         replica.progress.send_replace(Progress {
             applied_end: applied.end_index(),
             high_watermark: applied.next_offset.max(log_start_offset),
+            last_stable_offset: stable.max(log_start_offset),
             leader_term: applied.leader_term(),
             log_start_offset,
         });
@@ -412,6 +417,7 @@ impl Replica {
         let log_start_offset = self.log.start().base_offset;
         self.progress.send_modify(|progress| {
             progress.log_start_offset = log_start_offset;
+            progress.last_stable_offset = progress.last_stable_offset.max(log_start_offset);
             progress.high_watermark = progress.high_watermark.max(log_start_offset);
         });
     }

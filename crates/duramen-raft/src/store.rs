@@ -13,6 +13,8 @@ use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_env::witness::{ReplicaEvent, has_witness};
 use duramen_log::{Frame, FrameHeader, FrameKind, NewFrame};
+use duramen_record::{Marker, stamp};
+use duramen_transaction::{Step, Verdict, format};
 use duramen_types::{LogIndex, ReplicaId, Term, Timestamp};
 use futures::{Stream, StreamExt as _};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
@@ -101,6 +103,9 @@ impl LogStore {
             LogPayload::Proposed(Proposal::LogStart(index)) => {
                 (entry::LOG_START, entry::encode_log_start(index))
             }
+            LogPayload::Proposed(Proposal::Transaction(step)) => {
+                return self.append_step(entry.log_id, &step);
+            }
             LogPayload::Proposed(Proposal::Batches(batches)) => {
                 return self.append_batches(entry.log_id, batches);
             }
@@ -129,14 +134,33 @@ impl LogStore {
     }
 
     /// Appends batches, or an empty entry if they would leave a gap in a producer's sequence. A gap
-    /// is possible because openraft rejects proposals while the leader's lease has expired.
+    /// is possible because openraft rejects proposals while the leader's lease has expired. The same
+    /// applies to the batches of a transaction that has ended meanwhile.
     fn append_batches(&self, id: LogId, batches: Batches) -> io::Result<()> {
         let runs = batches.producer_runs();
-        let run_ids: Vec<_> = runs.iter().map(|run| run.id).collect();
-        if !self.replica.lock_tracker(|tracker| tracker.producers.accepts(&run_ids)) {
+
+        if !self.replica.lock_tracker(|tracker| tracker.accepts(&runs)) {
             return self.append_internal(id, entry::REJECTED, Bytes::new());
         }
         self.append_data(id, batches, &runs)
+    }
+
+    /// Appends a step of a transaction. This decides on the marker, because only here no other entry
+    /// can come between the check and the append.
+    fn append_step(&self, id: LogId, step: &Step) -> io::Result<()> {
+        let needs_marker = self.replica.lock_tracker(|it| it.transactions.needs_marker(step));
+        let (Step::End(transaction, verdict), true) = (step, needs_marker) else {
+            return self.append_internal(id, entry::TRANSACTION, format::encode(step).into());
+        };
+        let (producer, epoch) = (transaction.producer.id, transaction.producer.epoch);
+        let marker = Marker { producer, epoch, is_commit: *verdict == Verdict::Commit };
+        let mut batch =
+            marker.build(self.replica.append_time()).map_err(io::Error::other)?.to_vec();
+        stamp(&mut batch, self.replica.log.end_offset(), term_of(&id)).map_err(io::Error::other)?;
+        let payload = Bytes::from(batch);
+        let frame = self.new_frame(id, FrameKind::Data, payload.clone());
+        let header = self.append_frame(NewFrame { records: 1, ..frame })?;
+        self.track(&Frame { header, payload })
     }
 
     fn append_data(&self, id: LogId, batches: Batches, runs: &[ProducerRun]) -> io::Result<()> {

@@ -1,5 +1,5 @@
 //! The state that is derived from the appended log: the voters, the sequence numbers of producers
-//! and the ledgers of queues.
+//! and their transactions, and the ledgers of queues.
 //!
 //! It is updated by appends and rebuilt by truncations. Checkpoints are saved at segment boundaries
 //! and at shutdown, so that a restart reads at most about one segment.
@@ -8,7 +8,8 @@ use bytes::Bytes;
 use duramen_log::{Frame, FrameHeader, FrameKind};
 use duramen_proto::internal as pb;
 use duramen_queue::{DecodeError, Ledgers};
-use duramen_record::BatchError;
+use duramen_record::{BatchError, Marker};
+use duramen_transaction::{PartitionTransactions, Verdict, format};
 use duramen_types::{LedgerEntry, LogIndex, Offset};
 use prost::Message as _;
 
@@ -24,6 +25,7 @@ pub(crate) struct Tracker {
     pub(crate) membership: StoredMembership,
     pub(crate) producers: Producers,
     pub(crate) ledgers: Ledgers,
+    pub(crate) transactions: PartitionTransactions,
 }
 
 /// Why an entry could not be processed. The log has verified its checksum, so the entry was written
@@ -48,6 +50,8 @@ pub(crate) enum TrackError {
         #[source]
         source: DecodeError,
     },
+    #[error("could not read the transaction of log index {index}")]
+    Transaction { index: LogIndex },
     #[error("could not read the saved state of a replica")]
     State,
 }
@@ -59,6 +63,11 @@ impl Tracker {
         let index = header.index;
         match header.kind {
             FrameKind::Data => {
+                if let Some(Marker { producer, is_commit, .. }) = Marker::read(&frame.payload) {
+                    let verdict = if is_commit { Verdict::Commit } else { Verdict::Abort };
+                    self.transactions.add_marker(producer, verdict, header.base_offset);
+                    return Ok(());
+                }
                 let batches = Batches::parse(frame.payload.clone())
                     .map_err(|source| TrackError::Batch { index, source })?;
                 self.appended_runs(header, &batches.producer_runs());
@@ -75,6 +84,12 @@ impl Tracker {
                 let applied = self.ledgers.apply(LedgerEntry::new(index.get()), &frame.payload);
                 applied.map_err(|source| TrackError::Ledger { index, source })
             }
+            FrameKind::Internal(entry::TRANSACTION) => {
+                let step =
+                    format::decode(&frame.payload).ok_or(TrackError::Transaction { index })?;
+                self.transactions.apply(&step);
+                Ok(())
+            }
             FrameKind::Internal(entry::RESTORED) => {
                 self.producers = Producers::default();
                 Ok(())
@@ -88,7 +103,20 @@ impl Tracker {
         for run in runs {
             let base_offset = header.base_offset.saturating_add(run.offset_delta);
             self.producers.appended(&run.id, base_offset, header.append_time);
+            if run.is_transactional {
+                self.transactions.add_batch(run.id.producer, base_offset);
+            }
         }
+    }
+
+    /// Whether runs continue the sequences of their producers, and their transactions are open.
+    pub(crate) fn accepts(&self, runs: &[ProducerRun]) -> bool {
+        let is_open = |run: &ProducerRun| {
+            let open = self.transactions.open_of(run.id.producer);
+            open.is_some_and(|open| open.producer.epoch == run.id.epoch)
+        };
+        let ids: Vec<_> = runs.iter().map(|run| run.id).collect();
+        runs.iter().filter(|run| run.is_transactional).all(is_open) && self.producers.accepts(&ids)
     }
 
     /// Encodes the state.
@@ -97,6 +125,10 @@ impl Tracker {
             membership: Some(wire::membership_to_wire(&self.membership)),
             producers: self.producers.to_wire(),
             ledgers: self.ledgers.encode().into(),
+            transactions: match self.transactions.is_unused() {
+                true => Bytes::new(),
+                false => format::encode(&self.transactions).into(),
+            },
         };
         state.encode_to_vec().into()
     }
@@ -115,7 +147,11 @@ impl Tracker {
         let membership = wire::membership_from_wire(membership).map_err(|_| TrackError::State)?;
         let producers = Producers::from_wire(state.producers).ok_or(TrackError::State)?;
         let ledgers = Ledgers::decode(&state.ledgers).map_err(|_| TrackError::State)?;
-        Ok(Self { membership, producers, ledgers })
+        let transactions = match &state.transactions[..] {
+            [] => PartitionTransactions::default(),
+            bytes => format::decode(bytes).ok_or(TrackError::State)?,
+        };
+        Ok(Self { membership, producers, ledgers, transactions })
     }
 }
 

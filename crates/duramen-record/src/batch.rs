@@ -94,10 +94,7 @@ impl<'a> BatchView<'a> {
         if header.attributes.has_unknown_bits() {
             return bad("attributes", i64::from(header.attributes.bits()));
         }
-        if header.record_count == 0 {
-            return bad("record count", 0);
-        }
-        if header.last_offset_delta < header.record_count - 1 {
+        if header.last_offset_delta < header.record_count.saturating_sub(1) {
             return bad("last offset delta", i64::from(header.last_offset_delta));
         }
         Ok(compression)
@@ -112,8 +109,8 @@ impl<'a> BatchView<'a> {
     /// The header may omit the largest timestamp; see [`BatchHeader::stated_max_timestamp`].
     ///
     /// # Errors
-    /// The first error found. [`BatchError::Forbidden`] for transactional batches, control
-    /// batches and batches with a server's time.
+    /// The first error found. [`BatchError::Forbidden`] for control batches, transactional
+    /// batches without a producer, and batches with a server's time.
     #[cfg(feature = "server")]
     pub fn validate_produced(
         &self,
@@ -124,10 +121,13 @@ impl<'a> BatchView<'a> {
         let bad = |field, value| Err(BatchError::BadField { field, value });
         let forbidden = |what| Err(BatchError::Forbidden { what });
         let compression = self.check_header()?;
+        if header.record_count == 0 {
+            return bad("record count", 0);
+        }
         if attributes.is_control() {
             return forbidden("control");
         }
-        if attributes.is_transactional() {
+        if attributes.is_transactional() && header.producer.is_none() {
             return forbidden("transactional");
         }
         if attributes.is_log_append_time() {

@@ -153,6 +153,22 @@ impl BatchBuilder {
     /// [`BuildError::Empty`] without records, or [`BuildError::ProducerRange`] if the producer's
     /// numbers exceed the signed header fields.
     pub fn finish(self, producer: Option<ProducerStamp>) -> Result<Bytes, BuildError> {
+        self.finish_as(producer, |attributes| attributes)
+    }
+
+    /// Like [`Self::finish`], for a batch of a transaction.
+    ///
+    /// # Errors
+    /// The errors of [`Self::finish`].
+    pub fn finish_transactional(self, producer: ProducerStamp) -> Result<Bytes, BuildError> {
+        self.finish_as(Some(producer), Attributes::transactional)
+    }
+
+    pub(crate) fn finish_as(
+        self,
+        producer: Option<ProducerStamp>,
+        add_flags: fn(Attributes) -> Attributes,
+    ) -> Result<Bytes, BuildError> {
         let Some(last_offset_delta) = self.count.checked_sub(1) else {
             return Err(BuildError::Empty);
         };
@@ -162,7 +178,7 @@ impl BatchBuilder {
             size_bytes: batch.len(),
             leader_epoch: None,
             crc: 0,
-            attributes: Attributes::new(compression),
+            attributes: add_flags(Attributes::new(compression)),
             last_offset_delta,
             base_timestamp: self.base_timestamp,
             max_timestamp: self.max_timestamp,

@@ -51,6 +51,14 @@ impl Attributes {
         Self(compression.code() as u16)
     }
 
+    pub(crate) const fn transactional(self) -> Self {
+        Self(self.0 | TRANSACTIONAL)
+    }
+
+    pub(crate) const fn control(self) -> Self {
+        Self(self.0 | TRANSACTIONAL | CONTROL)
+    }
+
     /// Returns the stored bits.
     #[must_use]
     pub const fn bits(self) -> u16 {
@@ -164,16 +172,17 @@ impl BatchHeader {
         if magic != MAGIC {
             return Err(BatchError::UnsupportedMagic { magic });
         }
+        let (crc, attributes) = (fields.u32()?, Attributes(fields.u16()?));
         Ok(Self {
             base_offset: Offset::new(base_offset),
             size_bytes,
             leader_epoch: u64::try_from(leader_epoch).ok().map(Term::new),
-            crc: fields.u32()?,
-            attributes: Attributes(fields.u16()?),
+            crc,
+            attributes,
             last_offset_delta: fields.count("last offset delta")?,
             base_timestamp: Timestamp::from_millis(fields.i64()?),
             max_timestamp: Timestamp::from_millis(fields.i64()?),
-            producer: fields.producer()?,
+            producer: fields.producer(attributes)?,
             record_count: fields.count("record count")?,
         })
     }
@@ -342,10 +351,14 @@ impl Fields<'_> {
     }
 
     /// Reads the producer fields. A negative id means that there is no producer.
-    fn producer(&mut self) -> Result<Option<ProducerStamp>, BatchError> {
+    fn producer(&mut self, attributes: Attributes) -> Result<Option<ProducerStamp>, BatchError> {
         let id = self.i64()?;
         let epoch = i16::from_be_bytes(self.take()?);
-        let sequence = self.i32()?;
+        // Kafka writes markers without a sequence number.
+        let sequence = match self.i32()? {
+            -1 if attributes.is_control() => 0,
+            sequence => sequence,
+        };
         let Ok(id) = u64::try_from(id) else { return Ok(None) };
         let epoch = u16::try_from(epoch)
             .map_err(|_| BatchError::BadField { field: "producer epoch", value: epoch.into() })?;

@@ -18,6 +18,7 @@ mod builder;
 mod compression;
 #[cfg(feature = "server")]
 mod contents;
+mod control;
 mod error;
 mod format;
 #[cfg(feature = "fuzz")]
@@ -35,6 +36,7 @@ pub use compression::Decoders;
 pub use compression::{Compression, UnknownCompression};
 #[cfg(feature = "server")]
 pub use contents::Opened;
+pub use control::Marker;
 pub use error::{BatchError, BuildError};
 pub use format::{Attributes, BatchHeader, ProducerStamp, restamp_producer, stamp};
 pub use limits::{BATCH_BYTES_MAX, HEADER_BYTES, RECORDS_MAX};

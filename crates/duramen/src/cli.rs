@@ -4,7 +4,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::{
     acl, backup, bench, certs, cluster, consume, dev, dlq, doctor, dump, group, import, manual,
-    node, produce, profile, queue, quota, replay, top, topic, user, verify,
+    node, produce, profile, queue, quota, replay, top, topic, txn, user, verify,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -80,6 +80,9 @@ pub(crate) enum Command {
     /// Inspect and delete consumer groups, and reset their offsets
     #[command(subcommand)]
     Group(group::GroupCommand),
+    /// List and abort the transactions of Kafka clients
+    #[command(subcommand)]
+    Txn(txn::TxnCommand),
     /// Create, inspect and process queues
     #[command(subcommand)]
     Queue(queue::QueueCommand),
@@ -157,6 +160,7 @@ impl Command {
             Self::User(command) => Box::pin(user::run(command, context)).await,
             Self::Acl(command) => Box::pin(acl::run(command, context)).await,
             Self::Quota(command) => Box::pin(quota::run(command, context)).await,
+            Self::Txn(command) => Box::pin(txn::run(command, context)).await,
             Self::Doctor(args) => Box::pin(doctor::run(args, context)).await,
             Self::Top(args) => Box::pin(top::run(args, context)).await,
             Self::Profile(command) => profile::run(command, &context),

@@ -22,5 +22,6 @@ pub(crate) mod recover;
 pub(crate) mod replay;
 pub(crate) mod top;
 pub(crate) mod topic;
+pub(crate) mod txn;
 pub(crate) mod user;
 pub(crate) mod verify;

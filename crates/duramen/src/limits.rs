@@ -220,6 +220,12 @@ pub(crate) const BACKUP_CALL_BYTES: u32 = 1 << 20;
 /// How often a backup reads the ledgers or lists the groups before it fails.
 pub(crate) const BACKUP_ATTEMPTS: u32 = 5;
 
+/// How often a backup checks whether the open transactions of a partition have ended.
+pub(crate) const BACKUP_STABLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The checks take a little longer than the longest timeout of a transaction, which is one hour.
+pub(crate) const BACKUP_STABLE_ATTEMPTS: u32 = 40_000;
+
 /// A file of batches ends after this size. Each job holds one file in memory.
 pub(crate) const CHUNK_BYTES: usize = 8 << 20;
 

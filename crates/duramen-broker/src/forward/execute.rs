@@ -16,7 +16,7 @@ use crate::error::BrokerError;
 use crate::fetch::{FetchLimits, Reader};
 use crate::local_node::LocalNode;
 use crate::queues::actor;
-use crate::{limits, produce};
+use crate::{limits, produce, transactions};
 
 /// Executes a call at the partition's leader, which may be this node. Repeats the call for up to
 /// `leader_wait` while there is no leader.
@@ -74,6 +74,7 @@ async fn execute(
             local.metadata().wait_for(index).await?;
             actor::call(local, caller, id, ledger, call).await.map(Answer::Queue)
         }
+        LeaderCall::Transaction(call) => Box::pin(transactions::execute(local, id, *call)).await,
         LeaderCall::History(ledger, offset) => history(local, id, ledger, offset).await,
         LeaderCall::Produce(batches) => {
             produce::append(local, id, batches).await.map(Answer::Produced)
@@ -83,7 +84,7 @@ async fn execute(
             let offset = reader.locate(position).await?.offset;
             reader.check_range(offset, reader.progress())?;
             let mut progress = reader.group().progress();
-            let arrival = progress.wait_for(|progress| progress.high_watermark > offset);
+            let arrival = progress.wait_for(|progress| progress.last_stable_offset > offset);
             let has_records = tokio::time::timeout(wait, arrival).await.is_ok();
             Ok(Answer::Located { offset, has_records })
         }
@@ -92,7 +93,11 @@ async fn execute(
             // The calling node has charged the memory to its client.
             let account = Account::open(&ClientMemory::new(usize::MAX));
             let fetched = reader(local, id)?.fetch(offset, wanted, &account).await?;
-            Ok(Answer::Fetched(fetched.cut(wanted.most_bytes())?.0))
+            let (fetched, _) = fetched.cut(wanted.most_bytes())?;
+            Ok(match fetched.unstable_offsets() {
+                0 => Answer::Fetched(fetched),
+                count => Answer::Unstable(fetched, count),
+            })
         }
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_queue::{Call, Event, Explanation, QueueError, Reply, WorkerReply};
+use duramen_transaction::TransactionError;
 use duramen_types::{
     ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, Sequence, TopicId,
     TopicPartition,
@@ -18,6 +19,7 @@ use crate::authorize::{Operation, Origin, ResourceKind};
 use crate::error::{BrokerError, with_causes};
 use crate::fetch::{Fetched, Position};
 use crate::partition::Produced;
+use crate::transactions::{ListedTransaction, TransactionCall};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum PeerCall {
@@ -45,6 +47,8 @@ pub(crate) enum LeaderCall {
     Locate(Position, Duration),
     /// Reads about this many bytes without waiting.
     Fetch(Offset, u64),
+    /// Needs feature level 5.
+    Transaction(Box<TransactionCall>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,9 +56,16 @@ pub(crate) enum Answer {
     Queue(Reply),
     History(Box<Explanation>, Vec<Event>),
     Produced(Produced),
-    Located { offset: Offset, has_records: bool },
+    Located {
+        offset: Offset,
+        has_records: bool,
+    },
     Fetched(Fetched),
     Received,
+    Transaction(duramen_transaction::Reply),
+    Transactions(Vec<ListedTransaction>),
+    /// Records, and the number of offsets after the last stable one. Needs feature level 5.
+    Unstable(Fetched, u64),
 }
 
 /// The errors that the calling node tells apart.
@@ -85,6 +96,7 @@ pub(crate) enum Failure {
     },
     /// Only for [`PeerCall::LeaderFor`].
     Unauthenticated,
+    Transaction(TransactionError),
 }
 
 impl LeaderCall {
@@ -93,7 +105,9 @@ impl LeaderCall {
         match self {
             Self::Queue(_, _, call) => call.wait(),
             Self::Locate(_, wait) => *wait,
-            Self::History(..) | Self::Produce(_) | Self::Fetch(..) => Duration::ZERO,
+            Self::History(..) | Self::Produce(_) | Self::Fetch(..) | Self::Transaction(_) => {
+                Duration::ZERO
+            }
         }
     }
 }
@@ -119,6 +133,7 @@ impl From<BrokerError> for Failure {
                 Self::OffsetOutOfRange([offset, log_start_offset, high_watermark])
             }
             BrokerError::Queue(error) => Self::Queue(error),
+            BrokerError::Transaction(error) => Self::Transaction(error),
             BrokerError::Storage { reason } => Self::Storage(reason),
             BrokerError::Denied { who, operation, kind, name } => {
                 Self::Denied { who, operation, kind, name }
@@ -150,6 +165,7 @@ impl From<Failure> for BrokerError {
                 Self::OffsetOutOfRange { offset, log_start_offset, high_watermark }
             }
             Failure::Queue(error) => Self::Queue(error),
+            Failure::Transaction(error) => Self::Transaction(error),
             Failure::Invalid(rule) => Self::invalid("request", rule),
             Failure::Storage(reason) => Self::Storage { reason },
             Failure::Denied { who, operation, kind, name } => {

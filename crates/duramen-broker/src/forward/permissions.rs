@@ -19,6 +19,10 @@ pub(super) async fn authorize(
         LeaderCall::Locate(..) | LeaderCall::Fetch(..) => {
             local.authorize_topic(caller, Operation::Read, "", id.topic)
         }
+        // Nodes send these calls in their own name.
+        LeaderCall::Transaction(_) => {
+            local.guard.authorize(caller, Operation::Alter, Resource::Cluster)
+        }
         LeaderCall::History(ledger, _) => {
             let queue = queue_name(local, id, *ledger).await?;
             local.guard.authorize(caller, Operation::Read, Resource::Queue(&queue))

@@ -86,10 +86,14 @@ impl Broker {
         let mut needed = usize::try_from(wanted.most_bytes()).unwrap_or(usize::MAX);
         loop {
             let mut charge = account.take(needed, needed).await;
-            let Answer::Fetched(fetched) = ask(LeaderCall::Fetch(offset, wanted.bytes_max)).await?
-            else {
-                return Err(BrokerError::UnexpectedAnswer);
-            };
+            let (mut fetched, unstable) =
+                match ask(LeaderCall::Fetch(offset, wanted.bytes_max)).await? {
+                    Answer::Fetched(fetched) => (fetched, 0),
+                    Answer::Unstable(fetched, count) => (fetched, count),
+                    _ => return Err(BrokerError::UnexpectedAnswer),
+                };
+            fetched.stability.last_stable_offset = fetched.high_watermark;
+            fetched.stability.high_watermark = fetched.high_watermark.saturating_add(unstable);
             needed = fetched.batches.iter().map(Bytes::len).sum();
             if charge.resize(needed) {
                 return Ok(Fetched { charge: Some(Arc::new(charge)), ..fetched });

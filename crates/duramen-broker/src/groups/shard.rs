@@ -233,12 +233,12 @@ impl Shard {
     }
 
     /// Returns the state. The guard must not be held across an `await`.
-    pub(super) fn state(&self) -> RwLockReadGuard<'_, State> {
+    pub(crate) fn state(&self) -> RwLockReadGuard<'_, State> {
         self.copy.state()
     }
 
     /// Returns the term in which this node coordinates the shard, if it does.
-    pub(super) fn term(&self) -> Option<Term> {
+    pub(crate) fn term(&self) -> Option<Term> {
         let term = self.group.serving_term()?;
         lock(&self.lead).as_ref().is_some_and(|lead| lead.term == term).then_some(term)
     }

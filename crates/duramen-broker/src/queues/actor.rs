@@ -200,7 +200,7 @@ impl Actor {
         }
         let (awaited, mut progress) = (dispatcher.awaited_offset(), self.view.group.progress());
         let records =
-            async { progress.wait_for(|now| Some(now.high_watermark) > awaited).await.is_ok() };
+            async { progress.wait_for(|now| Some(now.last_stable_offset) > awaited).await.is_ok() };
         let has_room = self.pending.len() < limits::DISPATCHER_CALLS_MAX;
         tokio::select! {
             biased;

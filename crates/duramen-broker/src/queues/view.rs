@@ -104,7 +104,8 @@ impl Partition for View {
     fn offsets(&self) -> Range<Offset> {
         let next_start = self.next_start.get();
         let progress = *self.group.progress().borrow();
-        progress.log_start_offset.max(next_start)..progress.high_watermark
+        let start = progress.log_start_offset.max(next_start);
+        start..progress.last_stable_offset.max(start.min(progress.high_watermark))
     }
 
     fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError> {

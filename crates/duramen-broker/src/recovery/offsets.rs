@@ -1,7 +1,9 @@
 //! Lowers committed offsets that are beyond the end of a recovered partition. New records get the
 //! offsets of the lost ones, so a group would otherwise skip them.
 
-use duramen_group::{Action, Change, Command, Committer, OffsetCommit, State};
+use duramen_group::{
+    Action, Change, Command, Committer, GroupName, OffsetCommit, Stage, State, TransactionChange,
+};
 use duramen_types::{Offset, TopicPartition};
 
 /// Offsets per command, which then has about 30 kB.
@@ -29,4 +31,25 @@ pub(super) fn lower(shard: &State, end: impl Fn(TopicPartition) -> Option<Offset
         }
     }
     commands
+}
+
+/// Returns the commands that abort a shard's open transactions, whose writes may be lost. Also
+/// lowers the offsets that transactions with a verdict may still commit.
+pub(super) fn end_transactions(
+    shard: &State,
+    end: impl Fn(TopicPartition) -> Option<Offset>,
+) -> Vec<Command> {
+    let lowered = shard.staged().all().filter_map(|(transaction, group, offsets)| {
+        let offsets = offsets.iter().filter_map(|(&partition, staged)| {
+            let offset = end(partition).filter(|end| *end < staged.offset)?;
+            Some(OffsetCommit { partition, offset, leader_epoch: None, metadata: "".into() })
+        });
+        let (transaction, offsets) = (transaction.clone(), offsets.collect());
+        let stage = Stage { transaction, group: GroupName::new(group)?, committer: None, offsets };
+        (!stage.offsets.is_empty()).then(|| TransactionChange::Stage(Box::new(stage)))
+    });
+    // A cluster below feature level 5 has no transactional ids.
+    let fence = shard.coordinator().sessions().next().map(|_| TransactionChange::FenceAll);
+    let command = |change| Command { at: shard.clock(), change: Change::Transaction(change) };
+    lowered.chain(fence).map(command).collect()
 }

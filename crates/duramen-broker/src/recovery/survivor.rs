@@ -201,7 +201,9 @@ impl Survivor {
         let Some(best) = alone.and_then(|partition| partition.best.as_ref()) else { return Ok(()) };
         let shard = ShardCopy::new();
         let opened = self.open_partition(&plan.state, (id, replica), &shard).await?;
-        let commands = offsets::lower(&shard.state(), |id| plan.end_offset(id));
+        let end = |id| plan.end_offset(id);
+        let mut commands = offsets::lower(&shard.state(), end);
+        commands.extend(offsets::end_transactions(&shard.state(), end));
         let commands = commands.iter().map(|command| command.encode().into()).collect();
         Ok(opened.continue_alone(best.next_term(), commands).await?)
     }

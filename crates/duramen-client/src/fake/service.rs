@@ -155,6 +155,7 @@ impl FakeNode {
             end = after;
         }
         Ok(v1::FetchResponse {
+            unstable_offsets: 0,
             topic_id: start.topic_id.clone(),
             partition: start.partition,
             leader_epoch: partition.epoch,

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use duramen_transaction::format::encode;
 use duramen_types::{FeatureLevel, MetadataIndex, Offset, Term};
 
 use super::generation::{read_generation, write_generation};
 use super::wire::{Reader, Writer};
 use super::{
-    VERSION, VERSION_CLASSIC, begin_version, open, read_partitions, read_resolution,
+    VERSION, VERSION_CLASSIC, begin_version, open, read_foreign, read_partitions, read_resolution,
     read_subscription, write_partitions, write_resolution, write_subscription,
 };
 use crate::command::{Action, Change, Command, Committer, ExpiryCause, Join, OffsetCommit};
 use crate::epoch::{GroupEpoch, MemberEpoch};
 use crate::error::DecodeError;
 use crate::name::{GroupName, MemberId};
+use crate::transactions::{Stage, TransactionChange};
 
 const FORGET_TOPICS: u8 = 0;
 const JOIN: u8 = 1;
@@ -33,6 +35,10 @@ const MOVE_MEMBERS: u8 = 15;
 const SET_ASSIGNOR: u8 = 16;
 const CLEAR_OFFSETS: u8 = 17;
 const CORRECT_CLOCK: u8 = 14;
+const COORDINATE: u8 = 28;
+const STAGE: u8 = 29;
+const END_TRANSACTION: u8 = 30;
+const FENCE_ALL: u8 = 31;
 
 impl Command {
     /// Encodes the command for the log.
@@ -49,6 +55,7 @@ impl Command {
                 topics.iter().for_each(|topic| to.topic(*topic));
             }
             Change::CorrectClock => to.byte(CORRECT_CLOCK),
+            Change::Transaction(change) => write_transaction(&mut to, change),
             Change::Group { group, action } => write_action(&mut to, group, action),
         }
         to.finish()
@@ -69,6 +76,9 @@ impl Command {
                 Change::ForgetTopics { index, topics }
             }
             CORRECT_CLOCK => Change::CorrectClock,
+            kind @ COORDINATE..=FENCE_ALL => {
+                Change::Transaction(read_transaction(&mut from, kind)?)
+            }
             kind => {
                 let group = from.group()?;
                 Change::Group { group, action: read_action(&mut from, kind)? }
@@ -77,6 +87,47 @@ impl Command {
         from.finish()?;
         Ok(Self { at, change })
     }
+}
+
+fn write_transaction(to: &mut Writer, change: &TransactionChange) {
+    match change {
+        TransactionChange::Coordinate(id, action) => {
+            to.byte(COORDINATE);
+            to.blob(&encode(&(id, action)));
+        }
+        TransactionChange::Stage(stage) => {
+            to.byte(STAGE);
+            to.blob(&encode(&stage.transaction));
+            to.text(stage.group.as_str());
+            to.option(stage.committer.as_ref(), write_committer);
+            write_offsets(to, &stage.offsets);
+        }
+        TransactionChange::End(transaction, verdict) => {
+            to.byte(END_TRANSACTION);
+            to.blob(&encode(&(transaction, verdict)));
+        }
+        TransactionChange::FenceAll => to.byte(FENCE_ALL),
+    }
+}
+
+fn read_transaction(from: &mut Reader<'_>, kind: u8) -> Result<TransactionChange, DecodeError> {
+    Ok(match kind {
+        COORDINATE => {
+            let (id, action) = read_foreign!(from);
+            TransactionChange::Coordinate(id, action)
+        }
+        STAGE => TransactionChange::Stage(Box::new(Stage {
+            transaction: read_foreign!(from),
+            group: from.group()?,
+            committer: from.option(read_committer)?,
+            offsets: read_offsets(from)?,
+        })),
+        END_TRANSACTION => {
+            let (transaction, verdict) = read_foreign!(from);
+            TransactionChange::End(transaction, verdict)
+        }
+        _ => TransactionChange::FenceAll,
+    })
 }
 
 const fn kind_of(action: &Action) -> u8 {

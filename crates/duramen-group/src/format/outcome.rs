@@ -4,7 +4,7 @@
 use duramen_types::{MetadataIndex, Offset, TopicPartition};
 
 use super::wire::{Reader, Writer};
-use super::{begin, open, read_partitions, write_partitions};
+use super::{begin, open, read_foreign, read_partitions, write_partitions};
 use crate::epoch::{GroupEpoch, MemberEpoch};
 use crate::error::DecodeError;
 use crate::outcome::{Bound, Outcome, Refusal, Text};
@@ -38,6 +38,10 @@ impl Outcome {
             Self::Deleted => to.byte(11),
             Self::TopicsForgotten { offsets } => write_number(&mut to, 12, *offsets),
             Self::ClockCorrected => to.byte(13),
+            Self::Transaction(result) => {
+                to.byte(24);
+                to.blob(&duramen_transaction::format::encode(result));
+            }
         }
         to.finish()
     }
@@ -63,6 +67,7 @@ impl Outcome {
             11 => Self::Deleted,
             12 => Self::TopicsForgotten { offsets: from.number()? },
             13 => Self::ClockCorrected,
+            24 => Self::Transaction(read_foreign!(from)),
             found => return Err(DecodeError::Unknown { what: "outcome", found }),
         };
         from.finish()?;

@@ -3,7 +3,8 @@
 //! A group consists of its name, group epoch, target epoch, fence, idle time, members, resolution,
 //! target assignment, holdings and offsets. The target assignment and the holdings refer to a
 //! member by its position in the list of members. In version 2, each group ends with 0, with 1 and
-//! its generation, or with 2 and the name of its assignor.
+//! its generation, or with 2 and the name of its assignor. Version 3 is version 2, followed by the
+//! transactional ids and the offsets of open transactions.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,8 +15,9 @@ use duramen_types::{Offset, Term, TopicPartition};
 use super::generation::{read_generation, write_generation};
 use super::wire::{Reader, Writer};
 use super::{
-    VERSION, VERSION_CLASSIC, begin_version, open, read_partitions, read_resolution,
-    read_subscription, write_partitions, write_resolution, write_subscription,
+    VERSION, VERSION_CLASSIC, VERSION_TRANSACTIONS, begin_version, open, read_foreign,
+    read_partitions, read_resolution, read_subscription, write_partitions, write_resolution,
+    write_subscription,
 };
 use crate::epoch::{GroupEpoch, MemberEpoch};
 use crate::error::DecodeError;
@@ -39,7 +41,11 @@ impl State {
     pub fn encode_to(&self, out: &mut dyn io::Write) -> io::Result<()> {
         let is_classic =
             self.groups.values().any(|it| it.classic.is_some() || it.assignor.is_some());
-        let version = if is_classic { VERSION_CLASSIC } else { VERSION };
+        let version = match (self.has_transactions(), is_classic) {
+            (true, _) => VERSION_TRANSACTIONS,
+            (false, true) => VERSION_CLASSIC,
+            (false, false) => VERSION,
+        };
         let mut to = begin_version(version);
         to.time(self.clock);
         to.number(self.deleted_epochs.0.get());
@@ -48,9 +54,12 @@ impl State {
         for (name, group) in &self.groups {
             to.text(name.as_str());
             write_group(&mut to, group, out)?;
-            if version == VERSION_CLASSIC {
+            if version >= VERSION_CLASSIC {
                 write_protocol(&mut to, group);
             }
+        }
+        if version == VERSION_TRANSACTIONS {
+            to.blob(&duramen_transaction::format::encode(&(&*self.coordinator, &*self.staged)));
         }
         out.write_all(&to.finish())
     }
@@ -70,7 +79,7 @@ impl State {
     /// is inconsistent.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut from = open(bytes)?;
-        let is_classic = bytes.first() == Some(&VERSION_CLASSIC);
+        let is_classic = bytes.first() >= Some(&VERSION_CLASSIC);
         let mut state = Self { clock: from.time()?, ..Self::default() };
         state.deleted_epochs = (GroupEpoch::new(from.number()?), from.epoch()?);
         if state.deleted_epochs.0.get().max(state.deleted_epochs.1.get()) > COUNTER_MAX {
@@ -86,6 +95,10 @@ impl State {
             if state.groups.insert(name, Arc::new(group)).is_some() {
                 return Err(DecodeError::Field { field: "group" });
             }
+        }
+        if bytes.first() == Some(&VERSION_TRANSACTIONS) {
+            let (coordinator, staged) = read_foreign!(from);
+            (state.coordinator, state.staged) = (Arc::new(coordinator), Arc::new(staged));
         }
         from.finish()?;
         Ok(state)

@@ -2,7 +2,7 @@
 
 use duramen_types::TopicPartition;
 
-use crate::command::{Committer, OffsetCommit};
+use crate::command::{Action, Committer, OffsetCommit};
 use crate::epoch::MemberEpoch;
 use crate::group::{Context, Group};
 use crate::limits::{GROUP_OFFSETS_MAX, OFFSET_METADATA_BYTES_MAX};
@@ -47,6 +47,30 @@ impl Group {
             }
         }
         Ok(Outcome::Committed { refused })
+    }
+
+    /// Checks the offsets of a transaction, which take effect later and then cannot be rejected.
+    pub(crate) fn check_staged(
+        &self,
+        committer: Option<&Committer>,
+        offsets: &[OffsetCommit],
+        context: &Context<'_>,
+    ) -> Result<(), Refusal> {
+        match committer {
+            None => {}
+            Some(committer @ Committer::Consumer { member, epoch }) => {
+                self.check_protocol(&Action::Commit {
+                    committer: committer.clone(),
+                    offsets: Vec::new(),
+                })?;
+                self.check_member(member, *epoch)?;
+            }
+            Some(Committer::Classic { generation }) => self.check_generation(*generation)?,
+            Some(Committer::Member { .. } | Committer::Standalone { .. }) => {
+                return Err(Refusal::NotHeld);
+            }
+        }
+        offsets.iter().try_for_each(|commit| self.check_room(commit, context))
     }
 
     /// Removes offsets, even of partitions that are in use.

@@ -6,7 +6,9 @@ use crate::api::Api;
 use crate::context::Context;
 use crate::error::code;
 use crate::format::{RequestHeader, response};
-use crate::messages::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
+use crate::messages::{
+    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
+};
 
 fn supported(error_code: i16) -> ApiVersionsResponse {
     let version = |api: &Api| ApiVersion {
@@ -19,11 +21,27 @@ fn supported(error_code: i16) -> ApiVersionsResponse {
 }
 
 pub(super) async fn api_versions(
-    _: &Context,
+    context: &Context,
     _: &RequestHeader,
     _: ApiVersionsRequest,
 ) -> ApiVersionsResponse {
-    supported(code::NONE)
+    let mut answer = supported(code::NONE);
+    // With this feature, producers get a new epoch for each transaction (KIP-890).
+    let name = || "transaction.version".to_owned();
+    answer.supported_features.push(SupportedFeatureKey {
+        name: name(),
+        min_version: 1,
+        max_version: 2,
+    });
+    if context.broker.has_transactions() {
+        answer.finalized_features_epoch = 0;
+        answer.finalized_features.push(FinalizedFeatureKey {
+            name: name(),
+            max_version_level: 2,
+            min_version_level: 2,
+        });
+    }
+    answer
 }
 
 /// Returns the response to an unsupported version of `ApiVersions`. It has the oldest version, so

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use duramen_broker::{BrokerError, FetchLimits, FetchTarget, Fetched, PartitionName};
+use duramen_broker::{BrokerError, FetchLimits, FetchTarget, Fetched, Isolation, PartitionName};
 use duramen_metadata::is_topic_name;
 use duramen_types::{MetadataIndex, Offset, PartitionId, TopicId};
 
 use super::produce::{current_leader, endpoints};
-use super::term;
+use super::{isolation, term};
 use crate::context::Context;
 use crate::error::{code, topic_code};
 use crate::faults::{self, ResponseFault};
@@ -30,10 +30,11 @@ pub(super) async fn fetch(
         return Default::default();
     }
     remove_repetitions(&mut request.topics);
+    let isolation = isolation(request.isolation_level);
     let targets: Vec<FetchTarget> = request
         .topics
         .iter()
-        .flat_map(|topic| topic.partitions.iter().map(move |it| target(topic, it)))
+        .flat_map(|topic| topic.partitions.iter().map(move |it| target(topic, it, isolation)))
         .collect();
     let positive = |number: i32| u64::try_from(number).unwrap_or(0);
     let wanted = FetchLimits {
@@ -48,7 +49,7 @@ pub(super) async fn fetch(
     }
     let node_endpoints =
         endpoints(context.side, fetched.iter().filter_map(|part| part.as_ref().err()));
-    let reads_committed = request.isolation_level == 1;
+    let reads_committed = isolation == Isolation::Committed;
     let mut fetched = fetched.into_iter();
     let topics = request.topics.into_iter().map(|FetchTopic { topic, topic_id, partitions }| {
         let answers = partitions.iter().zip(&mut fetched);
@@ -80,7 +81,7 @@ fn remove_repetitions(topics: &mut [FetchTopic]) {
     }
 }
 
-fn target(topic: &FetchTopic, asked: &FetchPartition) -> FetchTarget {
+fn target(topic: &FetchTopic, asked: &FetchPartition, isolation: Isolation) -> FetchTarget {
     // A negative number maps to a partition that does not exist.
     let partition = PartitionId::new(u32::try_from(asked.partition).unwrap_or(u32::MAX));
     FetchTarget {
@@ -91,6 +92,7 @@ fn target(topic: &FetchTopic, asked: &FetchPartition) -> FetchTarget {
             partition,
             metadata_index: MetadataIndex::ZERO,
         },
+        isolation,
         leader_epoch: term(asked.current_leader_epoch),
         // A negative offset maps to `u64::MAX`, which is also out of range.
         offset: Offset::new(u64::try_from(asked.fetch_offset).unwrap_or(u64::MAX)),
@@ -104,16 +106,20 @@ fn partition(
     fetched: Result<Fetched, BrokerError>,
     reads_committed: bool,
 ) -> PartitionData {
-    let aborted_transactions = reads_committed.then(Vec::new);
     match fetched {
         Ok(fetched) => {
-            let high_watermark = signed(fetched.high_watermark.get());
+            let aborted = fetched.stability.aborted.iter().map(|range| AbortedTransaction {
+                producer_id: signed(range.producer.get()),
+                first_offset: signed(range.first_offset.get()),
+            });
+            let mut aborted: Vec<_> = aborted.collect();
+            aborted.sort_unstable_by_key(|it| it.first_offset);
             PartitionData {
                 partition_index,
-                high_watermark,
-                last_stable_offset: high_watermark,
+                high_watermark: signed(fetched.stability.high_watermark.get()),
+                last_stable_offset: signed(fetched.stability.last_stable_offset.get()),
                 log_start_offset: signed(fetched.log_start_offset.get()),
-                aborted_transactions,
+                aborted_transactions: reads_committed.then_some(aborted),
                 records: Records::charged(fetched.batches, fetched.charge),
                 ..Default::default()
             }
@@ -122,7 +128,7 @@ fn partition(
             partition_index,
             error_code: topic_code(&error, topic_id),
             high_watermark: -1,
-            aborted_transactions,
+            aborted_transactions: reads_committed.then(Vec::new),
             current_leader: current_leader(&error),
             ..Default::default()
         },

@@ -20,12 +20,16 @@ use crate::format::RequestHeader;
 use crate::format::signed;
 use crate::messages::*;
 
-fn authorize(context: &Context, operation: Operation, resource: Resource<'_>) -> Result<(), i16> {
+pub(super) fn authorize(
+    context: &Context,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> Result<(), i16> {
     context.authorize(operation, resource).map_err(|error| group_code(&error))
 }
 
 /// Finds a partition of a topic that the caller is authorized for.
-fn find(context: &Context, topic: &str, partition: i32) -> Result<TopicPartition, i16> {
+pub(super) fn find(context: &Context, topic: &str, partition: i32) -> Result<TopicPartition, i16> {
     // A negative number maps to a partition that does not exist.
     let partition = PartitionId::new(partition.cast_unsigned());
     let found = context.broker.group_partition(&context.caller, topic, TopicId::NIL, partition);
@@ -119,14 +123,14 @@ pub(super) async fn offset_fetch(
 ) -> OffsetFetchResponse {
     if header.version < 8 {
         let OffsetFetchResponseGroup { topics, error_code, .. } =
-            fetch_offsets(context, request.group_id, request.topics).await;
+            fetch_offsets(context, request.group_id, request.topics, request.require_stable).await;
         // Version 1 has no top-level error code, so each partition repeats it.
         return OffsetFetchResponse { topics, error_code, ..Default::default() };
     }
     let asked = distinct(request.groups, |it| it.group_id.clone());
     let mut groups = Vec::with_capacity(asked.len());
     for OffsetFetchRequestGroup { group_id, topics, .. } in asked {
-        groups.push(fetch_offsets(context, group_id, topics).await);
+        groups.push(fetch_offsets(context, group_id, topics, request.require_stable).await);
     }
     OffsetFetchResponse { groups, ..Default::default() }
 }
@@ -135,6 +139,7 @@ async fn fetch_offsets(
     context: &Context,
     group_id: String,
     asked: Option<Vec<OffsetFetchRequestTopic>>,
+    require_stable: bool,
 ) -> OffsetFetchResponseGroup {
     let ids = asked.as_ref().map(|topics| {
         let ids = topics.iter().flat_map(|topic| {
@@ -142,16 +147,11 @@ async fn fetch_offsets(
         });
         ids.collect()
     });
-    let found = match GroupName::new(&group_id) {
-        Some(group) => {
-            context.broker.committed_offsets(&context.caller(), &group, ids.as_ref()).await
-        }
-        None => Ok(Vec::new()),
-    };
-    let (found, error_code) = match found {
-        Ok(found) => (found.into_iter().collect(), code::NONE),
-        Err(error) => (BTreeMap::new(), group_code(&error)),
-    };
+    let (found, error_code) =
+        match read_offsets(context, &group_id, ids.as_ref(), require_stable).await {
+            Ok(found) => (found, code::NONE),
+            Err(error) => (BTreeMap::new(), group_code(&error)),
+        };
     let topics = match asked {
         Some(asked) => distinct(asked, |it| it.name.clone())
             .into_iter()
@@ -162,7 +162,7 @@ async fn fetch_offsets(
                 };
                 let partition =
                     |index: i32| match allowed.and_then(|()| find(context, &name, index)) {
-                        Ok(id) => committed_partition(index, found.get(&id), code::NONE),
+                        Ok(id) => found_partition(index, found.get(&id)),
                         Err(code::UNKNOWN_TOPIC_OR_PARTITION) => {
                             committed_partition(index, None, code::NONE)
                         }
@@ -176,6 +176,37 @@ async fn fetch_offsets(
         None => all_offsets(context, &found),
     };
     OffsetFetchResponseGroup { group_id, topics, error_code }
+}
+
+/// The committed offsets of a group. `None` stands for one that an open transaction may change.
+type Offsets = BTreeMap<TopicPartition, Option<CommittedOffset>>;
+
+async fn read_offsets(
+    context: &Context,
+    group: &str,
+    partitions: Option<&BTreeSet<TopicPartition>>,
+    require_stable: bool,
+) -> Result<Offsets, BrokerError> {
+    let Some(group) = GroupName::new(group) else { return Ok(Offsets::new()) };
+    let (broker, caller) = (&context.broker, context.caller());
+    // In this order, the offsets include each transaction that has ended before the first call.
+    let unstable = match require_stable {
+        true => broker.unstable_offsets(&caller, &group).await?,
+        false => BTreeSet::new(),
+    };
+    let committed = broker.committed_offsets(&caller, &group, partitions).await?;
+    let committed = committed.into_iter().map(|(id, offset)| (id, Some(offset)));
+    Ok(committed.chain(unstable.into_iter().map(|id| (id, None))).collect())
+}
+
+fn found_partition(
+    index: i32,
+    found: Option<&Option<CommittedOffset>>,
+) -> OffsetFetchResponsePartition {
+    match found {
+        Some(None) => committed_partition(index, None, code::UNSTABLE_OFFSET_COMMIT),
+        found => committed_partition(index, found.and_then(Option::as_ref), code::NONE),
+    }
 }
 
 fn committed_partition(
@@ -193,15 +224,12 @@ fn committed_partition(
 }
 
 /// Returns all offsets of a group whose topics exist.
-fn all_offsets(
-    context: &Context,
-    found: &BTreeMap<TopicPartition, CommittedOffset>,
-) -> Vec<OffsetFetchResponseTopic> {
+fn all_offsets(context: &Context, found: &Offsets) -> Vec<OffsetFetchResponseTopic> {
     let names = context.broker.topic_names(found.keys().map(|id| id.topic));
     let mut topics: BTreeMap<&String, Vec<OffsetFetchResponsePartition>> = BTreeMap::new();
     for (id, committed) in found {
         if let (Some(name), Ok(index)) = (names.get(&id.topic), i32::try_from(id.partition.get())) {
-            let partition = committed_partition(index, Some(committed), code::NONE);
+            let partition = found_partition(index, Some(committed));
             topics.entry(name).or_default().push(partition);
         }
     }

@@ -12,6 +12,8 @@ use duramen_group::classic::{
 use duramen_group::{
     GroupName, InstanceId, MemberId, REVOCATION_MS_MAX, SESSION_MS_MAX, SESSION_MS_MIN,
 };
+use duramen_metadata::PlanError;
+use duramen_transaction::TransactionalId;
 
 use super::node_id;
 use crate::address::{address_of, split_address};
@@ -58,18 +60,23 @@ async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
         error_code,
         error_message: Some(reason),
     };
-    if kind == OF_TRANSACTION {
-        // librdkafka retries after other codes until its call times out.
-        let reason = "Duramen does not support transactions: remove transactional.id";
-        return refused(key, code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, reason.into());
-    }
-    if kind != OF_GROUP {
-        return refused(key, code::INVALID_REQUEST, "only groups have coordinators".into());
-    }
-    let Some(group) = GroupName::new(&key) else {
-        return refused(key, code::INVALID_GROUP_ID, "the group's name is invalid".into());
+    let (broker, caller) = (&context.broker, context.caller());
+    let found = match (kind, GroupName::new(&key), TransactionalId::new(&key)) {
+        (OF_GROUP, Some(group), _) => broker.find_coordinator(&caller, &group).await,
+        (OF_GROUP, None, _) => {
+            return refused(key, code::INVALID_GROUP_ID, "the group's name is invalid".into());
+        }
+        (OF_TRANSACTION, _, Some(id)) => broker.find_transaction_coordinator(&caller, &id).await,
+        (OF_TRANSACTION, _, None) => {
+            return refused(key, code::INVALID_REQUEST, "the transactional id is invalid".into());
+        }
+        _ => return refused(key, code::INVALID_REQUEST, "this kind has no coordinator".into()),
     };
-    match context.broker.find_coordinator(&context.caller(), &group).await {
+    match found {
+        // librdkafka retries after other codes until its call times out.
+        Err(error @ BrokerError::Plan(PlanError::LevelTooLow { .. })) => {
+            refused(key, code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, describe(&error))
+        }
         Ok(found) => match split_address(address_of(&found.node, context.side)) {
             Some((host, port)) => Coordinator {
                 key,

@@ -3,7 +3,7 @@
 use duramen_broker::{BrokerError, Call, ListedOffset, OffsetReader, PartitionName, Position};
 use duramen_types::{MetadataIndex, Offset, PartitionId, Timestamp, TopicId};
 
-use super::{epoch, term};
+use super::{epoch, isolation, term};
 use crate::context::Context;
 use crate::error::{code, partition_code};
 use crate::faults;
@@ -29,7 +29,7 @@ pub(super) async fn list_offsets(
     for ListOffsetsTopic { name, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
         for asked in asked {
-            partitions.push(list_offset(context, &name, &asked).await);
+            partitions.push(list_offset(context, &name, &asked, request.isolation_level).await);
         }
         topics.push(ListOffsetsTopicResponse { name, partitions });
     }
@@ -40,6 +40,7 @@ async fn list_offset(
     context: &Context,
     topic: &str,
     asked: &ListOffsetsPartition,
+    isolation_level: i8,
 ) -> ListOffsetsPartitionResponse {
     let partition_index = asked.partition_index;
     let answer = ListOffsetsPartitionResponse { partition_index, ..Default::default() };
@@ -57,7 +58,7 @@ async fn list_offset(
     let listed = async {
         faults::refuse(context, Call::ListOffsets)?;
         let reader = open(context, topic, partition_index, asked.current_leader_epoch).await?;
-        reader.locate(position).await
+        reader.with_isolation(isolation(isolation_level)).locate(position).await
     };
     match listed.await {
         // There is no record with this timestamp or a later one.
@@ -72,7 +73,7 @@ async fn list_offset(
     }
 }
 
-fn partition_name(topic: &str, partition: i32) -> PartitionName {
+pub(super) fn partition_name(topic: &str, partition: i32) -> PartitionName {
     PartitionName {
         topic: topic.to_owned(),
         topic_id: TopicId::NIL,

@@ -14,12 +14,13 @@ use duramen_broker::{
 };
 use duramen_metadata::Node;
 use duramen_net::Side;
+use duramen_transaction::TransactionalId;
 use duramen_types::{MetadataIndex, PartitionId, Term, TopicId};
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
-use super::{Answer, epoch, node_id};
+use super::{Answer, epoch, node_id, transactions};
 use crate::address::{address_of, split_address};
 use crate::api::Api;
 use crate::context::Context;
@@ -49,13 +50,21 @@ pub(crate) async fn start(
     // A large batch is stored without a copy if nothing else refers to its buffer.
     drop(message);
     let acks = request.acks;
+    let id = request.transactional_id.as_deref().and_then(TransactionalId::new);
     let refused = if !(-1..=1).contains(&acks) {
         Some((code::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1"))
-    } else if request.transactional_id.is_some() {
-        Some((code::INVALID_REQUEST, "transactions are not supported"))
+    } else if request.transactional_id.is_some() && id.is_none() {
+        Some((code::INVALID_REQUEST, "the transactional id is invalid"))
     } else {
         None
     };
+    let mut joined = match id.as_ref().filter(|_| refused.is_none()) {
+        Some(id) => {
+            Box::pin(transactions::join(context, header.version, id, &request.topic_data)).await
+        }
+        None => Vec::new(),
+    }
+    .into_iter();
     let timeout = Duration::from_millis(request.timeout_ms.unsigned_abs().into());
     let room_until = Instant::now() + timeout.min(limits::ROOM_WAIT);
     let mut fault = ResponseFault::default();
@@ -63,11 +72,12 @@ pub(crate) async fn start(
     for TopicProduceData { name, topic_id, partition_data } in request.topic_data {
         let mut queued = Vec::with_capacity(partition_data.len());
         for PartitionProduceData { index, records } in partition_data {
-            let outcome = match refused {
-                Some((code, reason)) => Err(Failure::Other(code, reason)),
-                None => {
+            let outcome = match (refused, joined.next()) {
+                (Some((code, reason)), _) => Err(Failure::Other(code, reason)),
+                (None, Some(Err(error))) => Err(Failure::Broker(error)),
+                (None, _) => {
                     let place = (&*name, topic_id, index);
-                    queue(context, place, records, (timeout, room_until)).await
+                    queue(context, place, (records, id.clone()), (timeout, room_until)).await
                 }
             };
             if outcome.is_ok() {
@@ -100,7 +110,7 @@ pub(crate) fn is_acknowledged(mut message: Reader) -> bool {
 async fn queue(
     context: &Context,
     (topic, topic_id, partition): (&str, TopicId, i32),
-    records: Option<Bytes>,
+    (records, transactional_id): (Option<Bytes>, Option<TransactionalId>),
     (timeout, room_until): (Duration, Instant),
 ) -> Result<Queued, Failure> {
     let records = records.filter(|records| !records.is_empty());
@@ -119,6 +129,7 @@ async fn queue(
         topic_id,
         partition,
         payload: ProducePayload::Batches(batches),
+        transactional_id,
         timeout,
         refused_for,
         metadata_index: MetadataIndex::ZERO,
@@ -217,7 +228,7 @@ fn endpoint(node: &Node, side: Side) -> Option<NodeEndpoint> {
 
 pub(super) async fn init_producer_id(
     context: &Context,
-    _: &RequestHeader,
+    header: &RequestHeader,
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
     let refused = |error_code| InitProducerIdResponse {
@@ -226,7 +237,7 @@ pub(super) async fn init_producer_id(
         ..Default::default()
     };
     if request.transactional_id.is_some() {
-        return refused(code::INVALID_REQUEST);
+        return transactions::init(context, header, request).await;
     }
     let issued = async {
         faults::refuse(context, Call::InitProducer)?;

@@ -734,6 +734,45 @@ pub struct PartitionReport {
     #[prost(uint64, tag = "8")]
     pub read_bytes: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTransactionsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTransactionsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub transactions: ::prost::alloc::vec::Vec<Transaction>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Transaction {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// Distinguishes the transactions of a transactional id.
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(uint64, tag = "3")]
+    pub producer_id: u64,
+    #[prost(uint32, tag = "4")]
+    pub producer_epoch: u32,
+    /// `open`, `committing` or `aborting`.
+    #[prost(string, tag = "5")]
+    pub state: ::prost::alloc::string::String,
+    /// In milliseconds since the epoch.
+    #[prost(int64, tag = "6")]
+    pub start_time: i64,
+    #[prost(uint32, tag = "7")]
+    pub timeout_ms: u32,
+    /// The number of partitions, including those that store the offsets of groups.
+    #[prost(uint32, tag = "8")]
+    pub partitions: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortTransactionRequest {
+    #[prost(string, tag = "1")]
+    pub transactional_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortTransactionResponse {}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReplacementState {
@@ -1232,6 +1271,57 @@ pub mod admin_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "PauseBalance"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the transactions that have not finished, the oldest first: at most 250 of each of the
+        /// 16 shards.
+        pub async fn list_transactions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListTransactionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListTransactionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/ListTransactions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "ListTransactions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Aborts an open transaction and fences its producer. Returns when the verdict is stored.
+        pub async fn abort_transaction(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AbortTransactionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AbortTransactionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.AdminService/AbortTransaction",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.AdminService", "AbortTransaction"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -2685,6 +2775,9 @@ pub struct FetchResponse {
     /// The offset for the next request.
     #[prost(uint64, tag = "7")]
     pub next_offset: u64,
+    /// The number of offsets after `high_watermark` that open transactions hold back.
+    #[prost(uint64, tag = "21")]
+    pub unstable_offsets: u64,
     #[prost(oneof = "fetch_response::Data", tags = "8, 9, 10")]
     pub data: ::core::option::Option<fetch_response::Data>,
 }
@@ -2768,7 +2861,7 @@ pub enum FetchFormat {
     /// Plain records, starting exactly at the requested offset.
     Records = 1,
     /// Record batches as stored. The first batch may contain records before the requested offset: skip
-    /// the records below `start_offset`.
+    /// the records below `start_offset`. A batch may have no records.
     Batches = 2,
 }
 impl FetchFormat {
@@ -2804,6 +2897,8 @@ pub mod log_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
+    /// In this service, the high watermark stops at the oldest open transaction of a Kafka client. Aborted
+    /// records and the markers of transactions have offsets, but are not returned.
     #[derive(Debug, Clone)]
     pub struct LogServiceClient<T> {
         inner: tonic::client::Grpc<T>,

@@ -32,7 +32,7 @@ impl Queue {
                     Found::Record(_) if is_planted(Planted::TrimWithoutCarry) => {}
                     Found::Record(it) => round.attach(self.id, offset, Attachment::Record(it)),
                     // A record that can never be delivered must not stop retention.
-                    Found::TooLarge | Found::Trimmed => {}
+                    Found::TooLarge | Found::Trimmed | Found::Skipped => {}
                 }
             }
             if entry(AttachmentKind::Error).is_some_and(|entry| entry < carry.start_entry) {

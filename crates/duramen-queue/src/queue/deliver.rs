@@ -187,7 +187,7 @@ impl Queue {
         message: Message,
     ) -> Result<Option<StoredRecord>, ReadError> {
         match self.record(round, offset)? {
-            Found::Trimmed => self.end(round, offset, End::Trimmed),
+            Found::Trimmed | Found::Skipped => self.end(round, offset, End::Trimmed),
             _ if offset < self.first_offset => self.end(round, offset, End::Trimmed),
             Found::TooLarge => self.dead_letter(round, offset, message, DeadCause::TooLarge),
             // `max.deliveries` was lowered.

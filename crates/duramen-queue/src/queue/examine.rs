@@ -51,6 +51,7 @@ impl Queue {
     fn examine_one(&mut self, round: &mut Round<'_>, offset: Offset) -> Result<(), ReadError> {
         match round.records.record(round.partition, offset)? {
             Found::Trimmed => self.end(round, offset, End::Trimmed),
+            Found::Skipped => self.end(round, offset, End::Filtered),
             Found::TooLarge => {
                 self.dead_letter(round, offset, Message::default(), DeadCause::TooLarge)
             }

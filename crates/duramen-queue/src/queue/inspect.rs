@@ -74,7 +74,7 @@ impl Queue {
         }
         match self.record(round, offset)? {
             Found::Record(stored) => Ok(Some(stored.append_time)),
-            Found::TooLarge | Found::Trimmed => Ok(None),
+            Found::TooLarge | Found::Trimmed | Found::Skipped => Ok(None),
         }
     }
 
@@ -122,6 +122,7 @@ impl Queue {
         }
         Ok(match self.record(round, offset)? {
             Found::Trimmed => Err(End::Trimmed),
+            Found::Skipped => Err(End::Filtered),
             Found::TooLarge => Ok(Message::default()),
             Found::Record(it) if !self.policy.filter.matches(&it.record) => Err(End::Filtered),
             Found::Record(it) if self.policy.is_expired(&it, round.now.reached) => {
@@ -161,7 +162,9 @@ impl Queue {
         };
         let record = match self.record(round, offset)? {
             Found::Record(stored) => stored.record,
-            Found::TooLarge | Found::Trimmed => PlainRecord { offset, ..PlainRecord::default() },
+            Found::TooLarge | Found::Trimmed | Found::Skipped => {
+                PlainRecord { offset, ..PlainRecord::default() }
+            }
         };
         Ok(Peeked {
             record,

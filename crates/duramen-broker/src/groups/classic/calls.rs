@@ -250,7 +250,7 @@ impl Broker {
 
 impl Shard {
     /// Identifies the Kafka client that commits offsets.
-    fn committer(
+    pub(in crate::groups) fn committer(
         &self,
         term: Term,
         group: &GroupName,

@@ -116,6 +116,20 @@ impl AdminService for FakeNode {
         Err(Status::unimplemented("the fake has no balancer"))
     }
 
+    async fn list_transactions(
+        &self,
+        _: Request<v1::ListTransactionsRequest>,
+    ) -> Reply<v1::ListTransactionsResponse> {
+        Err(Status::unimplemented("the fake has no transactions"))
+    }
+
+    async fn abort_transaction(
+        &self,
+        _: Request<v1::AbortTransactionRequest>,
+    ) -> Reply<v1::AbortTransactionResponse> {
+        Err(Status::unimplemented("the fake has no transactions"))
+    }
+
     async fn describe_balance(
         &self,
         _: Request<v1::DescribeBalanceRequest>,

@@ -109,9 +109,27 @@ impl<'a> Copier<'a> {
         Ok(saved)
     }
 
+    /// Returns the offsets of a partition, after the transactions that are open now have ended.
     async fn bounds(&self, partition: &NamedPartition) -> Result<Range<u64>, CliError> {
-        let response = self.admin.fetch(partition, Start::Last(0), 1).await?;
-        Ok(response.log_start_offset..response.high_watermark)
+        let fetch = || self.admin.fetch(partition, Start::Last(0), 1);
+        let mut response = fetch().await?;
+        // Groups may have committed offsets for results behind an open transaction.
+        let end = response.high_watermark.saturating_add(response.unstable_offsets);
+        for attempt in 0..limits::BACKUP_STABLE_ATTEMPTS {
+            if response.high_watermark >= end {
+                return Ok(response.log_start_offset..response.high_watermark);
+            }
+            if attempt == 50 {
+                let text =
+                    format!("{partition}: waiting for an open transaction; see `duramen txn list`");
+                self.bar.suspend(|| output::note(&text));
+            }
+            tokio::time::sleep(limits::BACKUP_STABLE_INTERVAL).await;
+            response = fetch().await?;
+        }
+        Err(CliError::Failed(format!(
+            "a transaction in {partition} does not end: see `duramen txn list`"
+        )))
     }
 
     /// Checks that the log continues the archive. After `cluster recover`, it may have other records

@@ -1,0 +1,171 @@
+//! Describes and aborts transactions for operators.
+
+use std::sync::Arc;
+
+use duramen_raft::ProducerState;
+use duramen_transaction::{
+    Coordinator, Session, Transaction, TransactionError, TransactionalId, Verdict,
+};
+use duramen_types::{FeatureLevel, Timestamp};
+use serde::{Deserialize, Serialize};
+
+use super::sweep::shards;
+use super::{TransactionCall, ask, send};
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::fetch::PartitionName;
+use crate::forward::format::Answer;
+use crate::groups::shard::Shard;
+use crate::parallel::in_parallel;
+use crate::{groups, limits};
+
+/// A transaction that has not finished.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ListedTransaction {
+    /// The transaction.
+    pub transaction: Transaction,
+    /// The verdict; `None` while the transaction is open.
+    pub verdict: Option<Verdict>,
+    /// When its first participant was added.
+    pub started_at: Timestamp,
+    /// Its timeout in milliseconds.
+    pub timeout_ms: u32,
+    /// The number of its partitions, including shards of groups.
+    pub participants: u32,
+}
+
+/// The transactional ids that a node coordinates.
+#[derive(Clone, Debug, Default)]
+pub struct TransactionList {
+    coordinators: Vec<Arc<Coordinator>>,
+    /// Whether a shard with a replica on this node has no coordinator, so that no node lists its ids.
+    pub is_electing: bool,
+}
+
+impl TransactionList {
+    /// Returns all ids. The listener must hide those that the caller may not describe.
+    pub fn sessions(&self) -> impl Iterator<Item = (&TransactionalId, &Session)> {
+        self.coordinators.iter().flat_map(|it| it.sessions())
+    }
+}
+
+impl Broker {
+    /// Returns the transactional ids that this node coordinates.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the call is denied.
+    pub fn coordinated_transactions(
+        &self,
+        caller: &Caller,
+    ) -> Result<TransactionList, BrokerError> {
+        let local = self.admit_user(caller)?;
+        let mut list = TransactionList::default();
+        for id in shards(local).into_iter().filter(|id| local.replicas.get(*id).is_some()) {
+            match groups::find(local, id.partition) {
+                Ok(shard) => list.coordinators.push(Arc::clone(shard.state().coordinator())),
+                Err(_) => list.is_electing |= groups::is_electing(local, id.partition),
+            }
+        }
+        Ok(list)
+    }
+
+    /// Returns the state of a transactional id. Its participants are only the visible partitions.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if this node is not the coordinator.
+    pub async fn describe_transaction(
+        &self,
+        caller: &Caller,
+        id: &TransactionalId,
+    ) -> Result<Session, BrokerError> {
+        let (local, shard) = self.coordinated(caller, Operation::Describe, id).await?;
+        let session = shard.state().coordinator().session(id).cloned();
+        let mut session = session.ok_or(TransactionError::UnknownId)?;
+        if let Some(ongoing) = &mut session.ongoing {
+            let hidden =
+                local.hidden_topics(caller, ongoing.participants.iter().map(|it| it.topic));
+            ongoing
+                .participants
+                .retain(|it| !hidden.contains(&it.topic) && local.find_by_id(*it).is_ok());
+        }
+        Ok(session)
+    }
+
+    /// Returns the producers of a partition that this node leads.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn describe_producers(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+    ) -> Result<Vec<ProducerState>, BrokerError> {
+        Ok(self.reader(caller, name).await?.group().producers())
+    }
+
+    /// Returns the unfinished transactions of the cluster that the caller may describe, the oldest
+    /// first.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if a shard has no coordinator.
+    pub async fn list_transactions(
+        &self,
+        caller: &Caller,
+    ) -> Result<Vec<ListedTransaction>, BrokerError> {
+        let local = self.admit_user(caller)?;
+        let mut all = Vec::new();
+        if local.metadata().level() < FeatureLevel::FIVE {
+            return Ok(all);
+        }
+        let lists =
+            shards(local).into_iter().map(|shard| send(local, shard, TransactionCall::List));
+        for list in in_parallel(lists).await {
+            let Answer::Transactions(list) = list? else {
+                return Err(BrokerError::UnexpectedAnswer);
+            };
+            all.extend(list);
+        }
+        all.retain(|it| {
+            local.is_listed(caller, Resource::TransactionalId(it.transaction.id.as_str()))
+        });
+        all.sort_by_key(|it| it.started_at);
+        Ok(all)
+    }
+
+    /// Aborts the open transaction with this number, and fences its producer.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if the transaction is no longer open.
+    pub async fn abort_transaction(
+        &self,
+        caller: &Caller,
+        id: &TransactionalId,
+        number: u64,
+    ) -> Result<(), BrokerError> {
+        let local = self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        local.metadata().state().require(FeatureLevel::FIVE)?;
+        if shards(local).is_empty() {
+            return Err(TransactionError::UnknownId.into());
+        }
+        ask(local, id, TransactionCall::Abort(id.clone(), number)).await?;
+        tracing::info!(transactional_id = %id, user = caller.name(), "aborted a transaction on request");
+        Ok(())
+    }
+}
+
+/// Returns the oldest unfinished transactions of a shard.
+pub(super) fn list(shard: &Shard) -> Vec<ListedTransaction> {
+    let state = shard.state();
+    let mut ongoing: Vec<_> = state.coordinator().ongoing().collect();
+    ongoing.sort_unstable_by_key(|(_, it)| it.transaction.number);
+    let oldest = ongoing.into_iter().take(limits::LISTED_TRANSACTIONS_MAX);
+    let listed = oldest.map(|(session, it)| ListedTransaction {
+        transaction: it.transaction.clone(),
+        verdict: it.verdict,
+        started_at: it.started_at,
+        timeout_ms: session.timeout_ms,
+        participants: u32::try_from(it.participants.len()).unwrap_or(u32::MAX),
+    });
+    listed.collect()
+}

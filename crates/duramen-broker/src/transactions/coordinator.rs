@@ -1,0 +1,189 @@
+//! The calls of a transactional producer at its coordinator.
+
+use std::sync::Arc;
+
+use duramen_group::GroupName;
+use duramen_transaction::{
+    Action, Ongoing, Producer, Reply, Session, Transaction, TransactionError, TransactionalId,
+    Verdict,
+};
+use duramen_types::{FeatureLevel, TopicPartition};
+use tokio::time::timeout;
+
+use super::{Membership, TransactionCall, send};
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::groups::shard::Shard;
+use crate::groups::{self, Coordinator};
+use crate::limits;
+use crate::local_node::LocalNode;
+use crate::parallel::in_parallel;
+use crate::refresh::find_fresh;
+
+impl Broker {
+    /// Whether the cluster's feature level allows transactions.
+    #[must_use]
+    pub fn has_transactions(&self) -> bool {
+        self.local().is_ok_and(|local| local.metadata().level() >= FeatureLevel::FIVE)
+    }
+
+    /// Returns the coordinator of a transactional id.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the call is denied or the shard has no leader.
+    pub async fn find_transaction_coordinator(
+        &self,
+        caller: &Caller,
+        id: &TransactionalId,
+    ) -> Result<Coordinator, BrokerError> {
+        let local =
+            self.admit(caller, Operation::Describe, Resource::TransactionalId(id.as_str()))?;
+        local.metadata().state().require(FeatureLevel::FIVE)?;
+        self.coordinator_of(local, id.as_str()).await
+    }
+
+    /// Fences the previous producer of a transactional id, and returns the next one. The previous
+    /// producer's transaction has finished then. A producer that only wants a new epoch is `expected`.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if this node is not the coordinator.
+    pub async fn init_transactions(
+        &self,
+        caller: &Caller,
+        id: &TransactionalId,
+        timeout_ms: u32,
+        expected: Option<Producer>,
+    ) -> Result<Producer, BrokerError> {
+        let (local, shard) = self.coordinated(caller, Operation::Write, id).await?;
+        let spare = local.producer_ids.next().await?;
+        let reply = shard.coordinate(id, Action::Init { timeout_ms, expected, spare }).await?;
+        if !try_finish(local, &shard, id).await {
+            return Err(TransactionError::Busy.into());
+        }
+        producer_in(&reply)
+    }
+
+    /// Adds partitions to the producer's transaction, and opens it if necessary.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if this node is not the coordinator.
+    pub async fn add_transaction_partitions(
+        &self,
+        caller: &Caller,
+        (id, producer): (TransactionalId, Producer),
+        partitions: Vec<TopicPartition>,
+    ) -> Result<(), BrokerError> {
+        let (local, shard) = self.coordinated(caller, Operation::Write, &id).await?;
+        local.authorize_topics(caller, Operation::Write, partitions.iter().map(|it| it.topic))?;
+        include(&shard, &Membership { id, producer, may_add: true }, partitions).await.map(drop)
+    }
+
+    /// Adds the offsets of a group to the producer's transaction, and opens it if necessary.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if this node is not the coordinator.
+    pub async fn add_transaction_group(
+        &self,
+        caller: &Caller,
+        (id, producer): (TransactionalId, Producer),
+        group: &GroupName,
+    ) -> Result<(), BrokerError> {
+        let (local, shard) = self.coordinated(caller, Operation::Write, &id).await?;
+        self.admit(caller, Operation::Read, Resource::Group(group.as_str()))?;
+        let participant = groups::shard_of(local, group.as_str())?;
+        include(&shard, &Membership { id, producer, may_add: true }, vec![participant])
+            .await
+            .map(drop)
+    }
+
+    /// Commits or aborts the producer's transaction. Returns the producer of the next one, which has
+    /// a new epoch with `renews`. Unless a participant is unavailable, all have the verdict by then.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if this node is not the coordinator.
+    pub async fn end_transaction(
+        &self,
+        caller: &Caller,
+        (id, producer): (TransactionalId, Producer),
+        verdict: Verdict,
+        renews: bool,
+    ) -> Result<Producer, BrokerError> {
+        let (local, shard) = self.coordinated(caller, Operation::Write, &id).await?;
+        let is_last = shard.state().coordinator().session(&id).is_some_and(Session::is_last_epoch);
+        let spare = if is_last { Some(local.producer_ids.next().await?) } else { None };
+        let reply = shard.coordinate(&id, Action::End { producer, verdict, renews, spare }).await?;
+        try_finish(local, &shard, &id).await;
+        producer_in(&reply)
+    }
+
+    /// Returns the shard of a transactional id if this node is its coordinator.
+    pub(super) async fn coordinated(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        id: &TransactionalId,
+    ) -> Result<(&Arc<LocalNode>, Arc<Shard>), BrokerError> {
+        let local = self.admit(caller, operation, Resource::TransactionalId(id.as_str()))?;
+        local.metadata().state().require(FeatureLevel::FIVE)?;
+        groups::make_topic(local).await?;
+        Ok((local, groups::find(local, groups::shard_of(local, id.as_str())?.partition)?))
+    }
+}
+
+const fn producer_in(reply: &Reply) -> Result<Producer, BrokerError> {
+    match reply {
+        Reply::Producer(producer) => Ok(*producer),
+        _ => Err(BrokerError::UnexpectedAnswer),
+    }
+}
+
+/// Returns the open transaction after it includes the participants. An outdated answer is harmless:
+/// the transaction has included them, so they receive its verdict before or after they begin it.
+pub(super) async fn include(
+    shard: &Shard,
+    Membership { id, producer, may_add }: &Membership,
+    participants: Vec<TopicPartition>,
+) -> Result<Transaction, BrokerError> {
+    if participants.len() > duramen_transaction::limits::PARTICIPANTS_MAX {
+        return Err(TransactionError::TooLarge.into());
+    }
+    let verified = shard.state().coordinator().verify(id, *producer, &participants).cloned();
+    if !(*may_add && verified == Err(TransactionError::NotOpen)) {
+        return Ok(verified?);
+    }
+    match shard.coordinate(id, Action::Add { producer: *producer, participants }).await? {
+        Reply::Open(transaction) => Ok(transaction),
+        _ => Err(BrokerError::UnexpectedAnswer),
+    }
+}
+
+/// Finishes a transaction within the time that a client waits. The sweep continues otherwise.
+async fn try_finish(local: &Arc<LocalNode>, shard: &Shard, id: &TransactionalId) -> bool {
+    matches!(timeout(limits::LEADER_WAIT, finish(local, shard, id)).await, Ok(Ok(())))
+}
+
+/// Sends the verdict of a transactional id to all participants, if there is one to send.
+pub(super) async fn finish(
+    local: &Arc<LocalNode>,
+    shard: &Shard,
+    id: &TransactionalId,
+) -> Result<(), BrokerError> {
+    let ongoing = shard.state().coordinator().session(id).and_then(|it| it.ongoing.clone());
+    let Some(Ongoing { transaction, participants, verdict: Some(verdict), .. }) = ongoing else {
+        return Ok(());
+    };
+    let number = transaction.number;
+    let sent = participants.into_iter().map(|participant| {
+        let call = TransactionCall::End(transaction.clone(), verdict);
+        async move {
+            // The topic may have been deleted.
+            match find_fresh(local, |state| state.partition(participant).map(drop)).await? {
+                Some(()) => send(local, participant, call).await.map(drop),
+                None => Ok(()),
+            }
+        }
+    });
+    in_parallel(sent).await.into_iter().collect::<Result<(), _>>()?;
+    shard.coordinate(id, Action::Finish(number)).await.map(drop)
+}

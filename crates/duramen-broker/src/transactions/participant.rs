@@ -1,0 +1,113 @@
+//! Begins and ends transactions in the partitions that this node leads.
+
+use std::sync::Arc;
+
+use duramen_group::TransactionChange;
+use duramen_raft::{BatchSummary, Proposal, RaftGroup};
+use duramen_transaction::{Reply, Step, Transaction, TransactionError, TransactionalId, Verdict};
+use duramen_types::{FeatureLevel, TopicPartition};
+
+use super::{Membership, TransactionCall, ask};
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::fetch::PartitionName;
+use crate::limits;
+use crate::local_node::LocalNode;
+
+impl Broker {
+    /// Prepares a partition that this node leads for the batches of a producer's transaction.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if the coordinator does not confirm the membership.
+    pub async fn join_transaction(
+        &self,
+        caller: &Caller,
+        membership: &Membership,
+        name: &PartitionName,
+    ) -> Result<(), BrokerError> {
+        let Membership { id, producer, .. } = membership;
+        let local = self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        local.authorize_topic(caller, Operation::Write, &name.topic, name.topic_id)?;
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
+        found.check_complete()?;
+        let group = Arc::clone(&local.led(&found)?.group);
+        let is_own = |open: &Transaction| open.id == *id && open.producer == *producer;
+        if group.with_transactions(|it| it.open_of(producer.id).is_some_and(is_own)) {
+            return Ok(());
+        }
+        local.metadata().state().require(FeatureLevel::FIVE)?;
+        if !local.host.may_lead_records(&group) {
+            return Err(BrokerError::DiskFull);
+        }
+        let transaction = join(local, membership, found.id).await?;
+        commit(&group, Step::Begin(transaction.clone())).await?;
+        Ok(group.with_transactions(|it| it.check_open(&transaction))?)
+    }
+}
+
+/// Asks the coordinator for the open transaction that includes a participant.
+pub(crate) async fn join(
+    local: &Arc<LocalNode>,
+    membership: &Membership,
+    participant: TopicPartition,
+) -> Result<Transaction, BrokerError> {
+    match ask(local, &membership.id, TransactionCall::Join(membership.clone(), participant)).await?
+    {
+        Reply::Open(transaction) => Ok(transaction),
+        _ => Err(BrokerError::UnexpectedAnswer),
+    }
+}
+
+/// Stores a verdict in a partition or shard that this node leads. A full disk does not prevent this,
+/// because readers wait for it.
+pub(super) async fn end(
+    local: &LocalNode,
+    id: TopicPartition,
+    transaction: Transaction,
+    verdict: Verdict,
+) -> Result<(), BrokerError> {
+    let handle = local.led(&local.find("", id.topic, id.partition)?)?;
+    match handle.shard() {
+        Some(shard) => {
+            shard.change_transaction(TransactionChange::End(transaction, verdict)).await.map(drop)
+        }
+        None => commit(&handle.group, Step::End(transaction, verdict)).await,
+    }
+}
+
+async fn commit(group: &RaftGroup, step: Step) -> Result<(), BrokerError> {
+    let term = group.serving_term().ok_or(BrokerError::NoLeader)?;
+    if group.is_disk_behind() {
+        return Err(BrokerError::Overloaded);
+    }
+    let committing = async {
+        group.wait_for_write_lease().await;
+        group.propose(Proposal::Transaction(Box::new(step)), term).await?.outcome().await
+    };
+    let committed = tokio::time::timeout(limits::LEADER_WAIT, committing).await;
+    committed.map_err(|_| BrokerError::UnknownOutcome)??;
+    Ok(())
+}
+
+/// Checks that the transactional batches of a request belong to the open transaction of this id.
+/// The append checks again that it is open.
+pub(crate) fn check_batches(
+    group: &RaftGroup,
+    id: Option<&TransactionalId>,
+    batches: &[BatchSummary],
+) -> Result<(), BrokerError> {
+    let Some(batch) = batches.iter().find(|it| it.is_transactional()).and_then(BatchSummary::id)
+    else {
+        return Ok(());
+    };
+    let Some(id) = id.filter(|_| batches.iter().all(BatchSummary::is_transactional)) else {
+        let rule =
+            "must not be transactional, unless all are and the request has a transactional id";
+        return Err(BrokerError::invalid("batches", rule));
+    };
+    let is_own = |open: &Transaction| open.id == *id && open.producer.epoch == batch.epoch;
+    // The retry learns from the coordinator why the transaction has ended.
+    let is_open = group.with_transactions(|it| it.open_of(batch.producer).is_some_and(is_own));
+    if is_open { Ok(()) } else { Err(TransactionError::Busy.into()) }
+}

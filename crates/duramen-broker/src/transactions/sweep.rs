@@ -1,0 +1,124 @@
+//! The background work that ends every transaction: coordinators abort after the timeout and send
+//! verdicts again, and participants ask about transactions that stay open.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use duramen_metadata::GROUPS_TOPIC;
+use duramen_transaction::{Action, Reply, Transaction};
+use duramen_types::{FeatureLevel, PartitionId, TopicPartition};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::time::{MissedTickBehavior, interval};
+
+use super::{TransactionCall, ask, coordinator, participant};
+use crate::error::BrokerError;
+use crate::local_node::LocalNode;
+use crate::{groups, limits};
+
+/// A transaction in a shard or partition that this node leads.
+type Found = (TopicPartition, Transaction);
+
+/// Never returns.
+pub(crate) async fn run(local: &Arc<LocalNode>) {
+    let finishing = repeat(local, limits::TRANSACTION_SWEEP_INTERVAL, overdue, finish);
+    let inquiring = repeat(local, limits::TRANSACTION_INQUIRY_INTERVAL, open, inquire);
+    tokio::join!(finishing, inquiring);
+}
+
+/// Starts `work` for the transactions that `find` returns twice in a row. Most end in between.
+async fn repeat<'a, F: Future<Output = Result<(), BrokerError>>>(
+    local: &'a Arc<LocalNode>,
+    period: std::time::Duration,
+    find: fn(&LocalNode) -> Vec<Found>,
+    work: fn(&'a Arc<LocalNode>, Found) -> F,
+) {
+    let key = |(at, it): &Found| (*at, it.producer.id, it.number);
+    let (mut seen, mut started) = (BTreeSet::new(), BTreeSet::new());
+    let (mut waiting, mut running) = (Vec::new(), FuturesUnordered::new());
+    let mut ticks = interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        while running.len() < limits::TRANSACTIONS_IN_PARALLEL
+            && let Some(found) = waiting.pop()
+        {
+            let key = key(&found);
+            started.insert(key);
+            running.push(async move { (key, work(local, found).await) });
+        }
+        tokio::select! {
+            biased;
+            Some((key, result)) = running.next() => {
+                started.remove(&key);
+                if let Err(error) = result {
+                    tracing::debug!(partition = %key.0, %error, "could not end a transaction yet");
+                }
+            }
+            // All found transactions get their turn before any gets a second one.
+            _ = ticks.tick(), if waiting.is_empty() => {
+                if local.metadata().level() >= FeatureLevel::FIVE {
+                    waiting = find(local);
+                    let before = std::mem::replace(&mut seen, waiting.iter().map(key).collect());
+                    waiting.retain(|it| before.contains(&key(it)) && !started.contains(&key(it)));
+                }
+            }
+        }
+    }
+}
+
+/// Returns the transactions of this node's coordinators that have a verdict or have timed out.
+fn overdue(local: &LocalNode) -> Vec<Found> {
+    let (now, mut found) = (local.host.time().now(), Vec::new());
+    for id in shards(local) {
+        let Some(handle) = local.replicas.get(id) else { continue };
+        let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else { continue };
+        let state = shard.state();
+        let due = state
+            .coordinator()
+            .ongoing()
+            .filter(|(session, it)| it.verdict.is_some() || session.is_expired(now));
+        found.extend(due.map(|(_, it)| (id, it.transaction.clone())));
+    }
+    found
+}
+
+/// Returns all shards.
+pub(super) fn shards(local: &LocalNode) -> Vec<TopicPartition> {
+    let state = local.metadata().state();
+    let Some(topic) = state.topic(GROUPS_TOPIC) else { return Vec::new() };
+    let ids = (0..).map(PartitionId::new).take(topic.partitions.len());
+    ids.map(|partition| TopicPartition { topic: topic.id, partition }).collect()
+}
+
+async fn finish(local: &Arc<LocalNode>, (at, transaction): Found) -> Result<(), BrokerError> {
+    let (shard, id) = (groups::find(local, at.partition)?, &transaction.id);
+    if shard.state().coordinator().verify(id, transaction.producer, &[]) == Ok(&transaction) {
+        tracing::info!(transactional_id = %id, "aborting a transaction after its timeout");
+        shard.coordinate(id, Action::Abort(transaction.number)).await?;
+    }
+    coordinator::finish(local, &shard, id).await
+}
+
+/// Returns the open transactions of the participants that this node leads.
+fn open(local: &LocalNode) -> Vec<Found> {
+    let mut found = Vec::new();
+    for (id, handle) in local.replicas.all() {
+        match handle.shard() {
+            _ if handle.group.serving_term().is_none() => {}
+            Some(shard) => found.extend(shard.state().staged().open().map(|it| (id, it.clone()))),
+            None => handle
+                .group
+                .with_transactions(|all| found.extend(all.open().map(|(it, _)| (id, it.clone())))),
+        }
+    }
+    found
+}
+
+async fn inquire(local: &Arc<LocalNode>, (at, transaction): Found) -> Result<(), BrokerError> {
+    // A recovery may have lost the shards.
+    groups::make_topic(local).await?;
+    match ask(local, &transaction.id, TransactionCall::Inquire(transaction.clone())).await? {
+        Reply::Decided(verdict) => participant::end(local, at, transaction, verdict).await,
+        _ => Ok(()),
+    }
+}

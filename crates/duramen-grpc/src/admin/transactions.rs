@@ -1,0 +1,40 @@
+//! Translates the calls that list and abort transactions.
+
+use duramen_broker::{Broker, BrokerError, Caller, ListedTransaction};
+use duramen_proto::v1;
+use duramen_transaction::{TransactionalId, Verdict};
+
+use crate::translate;
+
+pub(super) fn response(listed: Vec<ListedTransaction>) -> v1::ListTransactionsResponse {
+    let transactions = listed.into_iter().map(|it| v1::Transaction {
+        transactional_id: it.transaction.id.to_string(),
+        number: it.transaction.number,
+        producer_id: it.transaction.producer.id.get(),
+        producer_epoch: it.transaction.producer.epoch.get().into(),
+        state: state(it.verdict).to_owned(),
+        start_time: it.started_at.as_millis(),
+        timeout_ms: it.timeout_ms,
+        partitions: it.participants,
+    });
+    v1::ListTransactionsResponse { transactions: transactions.collect() }
+}
+
+const fn state(verdict: Option<Verdict>) -> &'static str {
+    match verdict {
+        None => "open",
+        Some(Verdict::Commit) => "committing",
+        Some(Verdict::Abort) => "aborting",
+    }
+}
+
+pub(super) async fn abort(
+    broker: &Broker,
+    caller: &Caller,
+    request: &v1::AbortTransactionRequest,
+) -> Result<v1::AbortTransactionResponse, BrokerError> {
+    let id = TransactionalId::new(&request.transactional_id);
+    let id = id.ok_or_else(|| translate::invalid("transactional_id", "is empty or invalid"))?;
+    broker.abort_transaction(caller, &id, request.number).await?;
+    Ok(v1::AbortTransactionResponse {})
+}

@@ -1,0 +1,202 @@
+//! A partition's log as transactions and their readers see it.
+//!
+//! The last stable offset is in [`Progress`](crate::Progress). The state of transactions is derived
+//! from their steps and markers, so a log must keep both as long as it keeps their entries.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use duramen_log::LogError;
+use duramen_record::{BatchHeader, Marker, split_batches};
+use duramen_transaction::{AbortedRange, AbortedRanges, PartitionTransactions};
+use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+
+use crate::group::RaftGroup;
+use crate::partition::FetchedBatches;
+use crate::replica::Replica;
+
+/// Bytes that the search for markers reads at a time.
+const SEARCH_BYTES: u64 = 1 << 20;
+
+/// What a partition knows about a producer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerState {
+    /// The producer.
+    pub id: ProducerId,
+    /// The epoch of its last batch.
+    pub epoch: ProducerEpoch,
+    /// The sequence number of its last record.
+    pub last_sequence: Sequence,
+    /// When its last batch was appended.
+    pub last_append: Timestamp,
+    /// The first offset of its open transaction.
+    pub transaction_offset: Option<Offset>,
+}
+
+impl RaftGroup {
+    /// Reads the state of transactions after the last appended entry. Appends wait meanwhile.
+    pub fn with_transactions<R>(&self, read: impl FnOnce(&PartitionTransactions) -> R) -> R {
+        self.replica.lock_tracker(|tracker| read(&tracker.transactions))
+    }
+
+    /// Whether a transaction has ever included the partition.
+    #[must_use]
+    pub fn has_transactions(&self) -> bool {
+        !self.with_transactions(PartitionTransactions::is_unused)
+    }
+
+    /// Returns the offset below which all transactions have a committed marker.
+    #[must_use]
+    pub fn last_stable_offset(&self) -> Offset {
+        self.replica.progress.borrow().last_stable_offset
+    }
+
+    /// Returns the aborted transactions with batches at these offsets, which must be stable. The
+    /// result is complete for the offsets that are still in the log afterwards. Blocks.
+    ///
+    /// # Errors
+    /// [`LogError`].
+    pub fn read_aborted(&self, offsets: Range<Offset>) -> Result<AbortedRanges, LogError> {
+        let (mut aborted, unindexed) = self.indexed(&offsets);
+        search(&self.replica, unindexed, offsets.end, &mut aborted)?;
+        Ok(aborted)
+    }
+
+    /// Returns the aborted transactions in the index, and the offsets to search for further ones.
+    fn indexed(&self, offsets: &Range<Offset>) -> (AbortedRanges, Range<Offset>) {
+        let (aborted, all) = self.with_transactions(|it| (it.aborted(offsets), it.unindexed()));
+        (aborted, all.start.max(offsets.start)..all.end)
+    }
+
+    /// Like [`Self::read`], but stops at the last stable offset and lists the aborted transactions.
+    ///
+    /// # Errors
+    /// [`LogError`].
+    pub async fn read_stable(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+    ) -> Result<FetchedBatches, LogError> {
+        let mut read = self.read(offset, bytes_max).await?;
+        if !self.has_transactions() {
+            return Ok(read);
+        }
+        let end = self.last_stable_offset();
+        if read.next_offset > end {
+            read.batches = read.batches.into_iter().map(|entry| before(entry, end)).collect();
+            read.batches.retain(|entry| !entry.is_empty() && offset < end);
+            read.next_offset = end.max(offset);
+        }
+        let first = read.batches.first().and_then(|entry| BatchHeader::parse(entry).ok());
+        let Some(first) = first else { return Ok(read) };
+        let end = read.next_offset;
+        let (mut aborted, unindexed) = self.indexed(&(first.base_offset..end));
+        if !unindexed.is_empty() {
+            let replica = Arc::clone(&self.replica);
+            let searching =
+                move || search(&replica, unindexed, end, &mut aborted).map(|()| aborted);
+            aborted = self.replica.env.tasks.blocking("find-markers", searching).await?;
+        }
+        Ok(FetchedBatches { aborted, ..read })
+    }
+
+    /// Like [`Self::read_stable`], but markers and aborted batches are replaced with empty batches,
+    /// so that the reader needs to know nothing about transactions.
+    ///
+    /// # Errors
+    /// [`LogError`].
+    pub async fn read_filtered(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+    ) -> Result<FetchedBatches, LogError> {
+        let mut read = self.read_stable(offset, bytes_max).await?;
+        if self.has_transactions() {
+            let aborted = std::mem::take(&mut read.aborted);
+            read.batches = read.batches.into_iter().map(|it| hide_aborted(it, &aborted)).collect();
+        }
+        Ok(read)
+    }
+
+    /// Describes the producers that the partition remembers.
+    #[must_use]
+    pub fn producers(&self) -> Vec<ProducerState> {
+        self.replica.lock_tracker(|tracker| {
+            let open = tracker.transactions.open().map(|(it, first)| (it.producer.id, first));
+            let open: BTreeMap<_, _> = open.collect();
+            let states = tracker.producers.states().map(|state| ProducerState {
+                transaction_offset: open.get(&state.id).copied().flatten(),
+                ..state
+            });
+            states.collect()
+        })
+    }
+}
+
+/// Finds the aborted transactions with a batch before `end` and a marker in `offsets`. The next
+/// marker of a batch's producer holds the verdict, so the search ends with the longest transaction.
+fn search(
+    replica: &Replica,
+    offsets: Range<Offset>,
+    end: Offset,
+    aborted: &mut AbortedRanges,
+) -> Result<(), LogError> {
+    let (mut next, mut open) = (offsets.start, BTreeMap::new());
+    while next < offsets.end && (next < end || !open.is_empty()) {
+        let (below, now) = (replica.progress.borrow().applied_end, replica.env.clock.monotonic());
+        let frames = replica.log.read_at_offset(next, below, SEARCH_BYTES, now)?;
+        let Some(last) = frames.last() else { break };
+        next = last.header.end_offset();
+        for batch in frames.into_iter().flat_map(|frame| split_batches(frame.payload)).flatten() {
+            let header = batch.header();
+            if let Some(Marker { producer, is_commit, .. }) = Marker::read(batch.bytes()) {
+                let marker_offset = header.base_offset;
+                if let Some(first_offset) = open.remove(&producer)
+                    && !is_commit
+                    && marker_offset < offsets.end
+                {
+                    aborted.insert(AbortedRange { producer, first_offset, marker_offset });
+                }
+            } else if let Some(producer) = transactional_producer(header)
+                && header.base_offset < end
+            {
+                open.entry(producer).or_insert(header.base_offset);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn transactional_producer(header: &BatchHeader) -> Option<ProducerId> {
+    header.producer.filter(|_| header.attributes.is_transactional()).map(|stamp| stamp.id)
+}
+
+/// Returns the batches of an entry that start before an offset.
+pub(crate) fn before(entry: Bytes, end: Offset) -> Bytes {
+    let batches = split_batches(entry.clone()).flatten();
+    let kept = batches.take_while(|batch| batch.header().base_offset < end);
+    entry.slice(..kept.map(|batch| batch.bytes().len()).sum::<usize>())
+}
+
+/// Replaces the markers and aborted batches of an entry. An entry without any is not copied.
+pub(crate) fn hide_aborted(entry: Bytes, aborted: &AbortedRanges) -> Bytes {
+    let is_hidden = |header: &BatchHeader| {
+        header.attributes.is_control()
+            || transactional_producer(header)
+                .is_some_and(|it| aborted.contains(it, header.base_offset))
+    };
+    let batches = split_batches(entry.clone()).flatten();
+    if !batches.clone().any(|batch| is_hidden(batch.header())) {
+        return entry;
+    }
+    let mut visible = BytesMut::new();
+    for batch in batches {
+        match is_hidden(batch.header()) {
+            true => visible.extend_from_slice(&batch.header().empty_batch()),
+            false => visible.extend_from_slice(batch.bytes()),
+        }
+    }
+    visible.freeze()
+}

@@ -1,0 +1,81 @@
+//! Batches without a client's records: the markers that end transactions, and empty batches.
+//!
+//! A marker is a control batch of one record (KIP-98). All numbers are big-endian.
+//!
+//! ```text
+//! key    version i16 = 0 · type i16: 0 abort, 1 commit
+//! value  version i16 = 0 · coordinator epoch i32 = 0
+//! ```
+
+use bytes::Bytes;
+use duramen_types::{ProducerEpoch, ProducerId, Sequence, Timestamp};
+
+use crate::limits::HEADER_BYTES;
+use crate::{
+    Attributes, BatchBuilder, BatchHeader, BatchView, BuildError, Compression, ProducerStamp,
+    RecordRef, stamp,
+};
+
+/// The end of a transaction in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marker {
+    /// The producer of the transaction.
+    pub producer: ProducerId,
+    /// The producer's epoch.
+    pub epoch: ProducerEpoch,
+    /// Whether the transaction is committed. Otherwise it is aborted.
+    pub is_commit: bool,
+}
+
+impl Marker {
+    /// Builds the control batch.
+    ///
+    /// # Errors
+    /// [`BuildError::ProducerRange`] if the producer's numbers exceed the signed header fields.
+    pub fn build(self, timestamp: Timestamp) -> Result<Bytes, BuildError> {
+        let key = [0, 0, 0, u8::from(self.is_commit)];
+        let mut builder = BatchBuilder::new(Compression::None);
+        let record = RecordRef { key: Some(&key), value: Some(&[0; 6]), timestamp };
+        builder.append(record, [].into_iter())?;
+        let Self { producer: id, epoch, .. } = self;
+        let producer = ProducerStamp { id, epoch, base_sequence: Sequence::ZERO };
+        builder.finish_as(Some(producer), Attributes::control)
+    }
+
+    /// Reads the first batch in `bytes`. Returns `None` if it is not a marker.
+    #[must_use]
+    pub fn read(bytes: &[u8]) -> Option<Self> {
+        let (batch, _) = BatchView::parse_front(bytes).ok()?;
+        let stamp = batch.header().producer.filter(|_| batch.header().attributes.is_control())?;
+        let payload = batch.bytes().get(HEADER_BYTES..)?;
+        let is_commit = match batch.records(payload).next()?.ok()?.key? {
+            [0, 0, 0, 0] => false,
+            [0, 0, 0, 1] => true,
+            _ => return None,
+        };
+        Some(Self { producer: stamp.id, epoch: stamp.epoch, is_commit })
+    }
+}
+
+impl BatchHeader {
+    /// Builds a batch that has the offsets of this one, but no records and no producer. Readers skip
+    /// these offsets.
+    #[must_use]
+    pub fn empty_batch(&self) -> [u8; HEADER_BYTES] {
+        let none = Timestamp::from_millis(-1);
+        let header = Self {
+            attributes: Attributes::default(),
+            base_timestamp: none,
+            max_timestamp: none,
+            producer: None,
+            record_count: 0,
+            ..self.clone()
+        };
+        let mut batch = [0; HEADER_BYTES];
+        header.write(&mut batch).expect("a header without a producer fits into its own size");
+        if let Some(epoch) = self.leader_epoch {
+            stamp(&mut batch, self.base_offset, epoch).expect("both were read from their fields");
+        }
+        batch
+    }
+}
