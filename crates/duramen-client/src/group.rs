@@ -302,7 +302,12 @@ impl GroupConsumer {
                     self.events.0.push(GroupEvent::Jumped { partition, from, to });
                 }
                 match ready {
-                    Ready::Batch(batch) if !batch.has_records() => {}
+                    Ready::Batch(batch) if !batch.has_records() => {
+                        let mut core = self.shared.lock();
+                        if let Some(part) = core.parts.get_mut(&key).filter(|it| it.life == life) {
+                            part.progress.skip(batch.first_offset(), batch.next_offset());
+                        }
+                    }
                     Ready::Batch(batch) => {
                         self.turn = Some(key);
                         let leader_epoch = batch.batch().header().leader_epoch.unwrap_or_default();

@@ -32,6 +32,8 @@ pub(super) struct Progress {
 
 #[derive(Clone, Copy, Debug)]
 struct Out {
+    /// The offset after the record, and after the offsets without records that follow it.
+    end: Offset,
     leader_epoch: Term,
     returned_at: Instant,
     bytes: usize,
@@ -52,9 +54,24 @@ impl Progress {
         now: Instant,
     ) {
         if let Entry::Vacant(free) = self.out.entry(offset) {
-            free.insert(Out { leader_epoch, returned_at: now, bytes, done: false });
+            free.insert(Out {
+                end: offset.next(),
+                leader_epoch,
+                returned_at: now,
+                bytes,
+                done: false,
+            });
             self.unprocessed += 1;
             self.unprocessed_bytes += bytes;
+        }
+    }
+
+    /// Passes offsets without records, such as the marker of a transaction. They count as processed
+    /// together with the record directly before them.
+    pub(super) fn skip(&mut self, from: Offset, to: Offset) {
+        let end = self.out.values_mut().next_back().map_or(&mut self.next, |last| &mut last.end);
+        if *end == from {
+            *end = to.max(from);
         }
     }
 
@@ -71,7 +88,7 @@ impl Progress {
             if !first.get().done {
                 break;
             }
-            self.next = first.key().next();
+            self.next = first.get().end;
             self.leader_epoch = first.get().leader_epoch;
             first.remove();
         }
@@ -175,6 +192,20 @@ mod tests {
         progress.committed(at(10));
         assert_eq!((due(&progress), progress.held()), (None, 1));
         assert_eq!(progress.first_unprocessed().map(|(offset, _)| offset), Some(at(10)));
+    }
+
+    #[test]
+    fn offsets_without_records_are_committed_with_the_record_before_them() {
+        let mut progress = started(&[5]);
+        progress.skip(at(6), at(8));
+        assert_eq!(due(&progress), None);
+        assert!(progress.done(at(5)));
+        progress.skip(at(8), at(9));
+        assert_eq!(due(&progress), Some(9));
+        progress.hand_out(at(9), Term::ZERO, 1, Instant::now());
+        progress.discard_unprocessed();
+        progress.skip(at(10), at(11));
+        assert_eq!(due(&progress), Some(9));
     }
 
     #[test]
