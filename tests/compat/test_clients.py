@@ -438,9 +438,3 @@ def test_offsets_are_found_by_time(cluster, name):
     assert [at(0), at(1_000_301), at(1_000_400), at(2_000_000)] == [0, 4, 4, ck.OFFSET_END]
     assert consumer.get_watermark_offsets(ck.TopicPartition(name, 0), 10) == (0, 10)
     consumer.close()
-
-
-def test_transactions_are_rejected_at_once(cluster, name):
-    producer = ck.Producer({"bootstrap.servers": cluster.kafka, "transactional.id": name})
-    with pytest.raises(ck.KafkaException, match="does not support transactions"):
-        producer.init_transactions(20)

@@ -19,6 +19,7 @@ mod planted;
 mod queue;
 mod records;
 mod table;
+mod transaction;
 mod worker;
 
 pub use corpus::corpus_dir;

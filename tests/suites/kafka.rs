@@ -11,6 +11,8 @@ mod groups;
 mod records;
 #[path = "kafka/share.rs"]
 mod share;
+#[path = "kafka/transactions.rs"]
+mod transactions;
 
 use std::path::PathBuf;
 use std::time::Duration;

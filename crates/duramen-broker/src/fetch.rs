@@ -500,6 +500,7 @@ mod tests {
             next_offset: Offset::new(22),
             batches: vec![entry.clone().into()],
             charge: None,
+            stability: Stability::default(),
         };
         // The offsets and batches of each part.
         type Parts = &'static [(u64, u64, std::ops::Range<usize>)];

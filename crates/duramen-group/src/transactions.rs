@@ -137,3 +137,81 @@ impl State {
         *self.coordinator != Coordinator::default() || *self.staged != StagedOffsets::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use duramen_transaction::{Producer, TransactionError};
+    use duramen_types::{Offset, ProducerEpoch, ProducerId};
+
+    use super::*;
+    use crate::command::{self, Change, Command};
+    use crate::epoch::MemberEpoch;
+    use crate::state::tests::{at, id, join, name};
+
+    const DONE: Outcome = Outcome::Transaction(Ok(Reply::Done));
+
+    /// Applies a change, and checks that all its formats are read as they were written.
+    fn run(state: &mut State, change: Change) -> Outcome {
+        let command = Command { at: Timestamp::from_millis(5), change };
+        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+        let outcome = state.apply(&command).outcome;
+        assert_eq!(Outcome::decode(&outcome.encode()).as_ref(), Ok(&outcome));
+        assert_eq!(State::decode(&state.encode()).as_ref(), Ok(&*state));
+        outcome
+    }
+
+    fn transaction(number: u64) -> Transaction {
+        let producer = Producer { id: ProducerId::new(1), epoch: ProducerEpoch::ZERO };
+        Transaction { id: TransactionalId::new("t").unwrap(), producer, number }
+    }
+
+    /// Stages the transaction's number as an offset.
+    fn stage(number: u64, committer: Option<Committer>) -> Change {
+        let (partition, offset) = (at(1, 0), Offset::new(number));
+        let offsets =
+            vec![OffsetCommit { partition, offset, leader_epoch: None, metadata: "m".into() }];
+        let stage = Stage { transaction: transaction(number), group: name(), committer, offsets };
+        Change::Transaction(TransactionChange::Stage(Box::new(stage)))
+    }
+
+    fn end(number: u64, verdict: Verdict) -> Change {
+        Change::Transaction(TransactionChange::End(transaction(number), verdict))
+    }
+
+    fn committed(state: &State) -> Option<u64> {
+        Some(state.group(&name())?.committed(at(1, 0))?.offset.get())
+    }
+
+    #[test]
+    fn offsets_take_effect_only_with_the_commit_of_their_transaction() {
+        let mut state = State::default();
+        assert_eq!(run(&mut state, stage(1, None)), DONE);
+        assert_eq!((committed(&state), state.staged().pending("g").count()), (None, 1));
+        run(&mut state, end(1, Verdict::Commit));
+        assert_eq!(run(&mut state, stage(2, None)), DONE);
+        run(&mut state, end(1, Verdict::Commit));
+        run(&mut state, end(2, Verdict::Abort));
+        assert_eq!(
+            run(&mut state, stage(2, None)),
+            Outcome::Transaction(Err(TransactionError::NotOpen))
+        );
+        assert_eq!((committed(&state), state.staged().pending("g").count()), (Some(1), 0));
+    }
+
+    #[test]
+    fn only_current_members_stage_offsets() {
+        let mut state = State::default();
+        let joined = run(
+            &mut state,
+            Change::Group { group: name(), action: command::Action::Join(join("a")) },
+        );
+        let Outcome::Joined { epoch } = joined else { panic!("{joined:?}") };
+        let member = |member, epoch| Some(Committer::Consumer { member: id(member), epoch });
+        let classic = Some(Committer::Classic { generation: Some(1) });
+        for zombie in [member("b", epoch), member("a", MemberEpoch::new(0)), classic] {
+            assert!(matches!(run(&mut state, stage(1, zombie)), Outcome::Refused(_)));
+        }
+        assert_eq!(state.staged().open().count(), 0);
+        assert_eq!(run(&mut state, stage(1, member("a", epoch))), DONE);
+    }
+}

@@ -268,7 +268,7 @@ impl RaftGroup {
     }
 }
 
-fn fetched(offset: Offset, frames: Vec<Frame>) -> FetchedBatches {
+pub(crate) fn fetched(offset: Offset, frames: Vec<Frame>) -> FetchedBatches {
     let next_offset = frames.last().map_or(offset, |frame| FrameHeader::end_offset(&frame.header));
     let batches = frames.into_iter().map(|frame| frame.payload).collect();
     FetchedBatches { batches, next_offset, aborted: AbortedRanges::default() }

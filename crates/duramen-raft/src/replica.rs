@@ -9,6 +9,7 @@
 //! After a restart, applied entries start at the checkpoint. So the high watermark may be lower
 //! than before until the leader reports what is committed. It never exceeds the durable log end.
 
+mod progress;
 mod snapshots;
 
 use std::io;
@@ -21,11 +22,10 @@ use duramen_env::Env;
 use duramen_env::panics::{lock, poisoned};
 use duramen_env::witness::{self, ReplicaEvent};
 use duramen_log::{Log, LogError, LogStart};
-use duramen_types::{
-    ErrorKind, FeatureLevel, LogIndex, NodeId, Offset, ReplicaId, Term, Timestamp,
-};
+use duramen_types::{ErrorKind, FeatureLevel, LogIndex, NodeId, ReplicaId, Term, Timestamp};
 use tokio::sync::{Notify, watch};
 
+pub use self::progress::Progress;
 use self::snapshots::MappedSnapshot;
 use crate::checkpoints;
 use crate::disk_room::is_full;
@@ -43,23 +43,6 @@ use crate::wire::WireError;
 
 /// Bytes read at a time when the log is scanned to rebuild the tracker.
 const SCAN_BYTES: u64 = 4 << 20;
-
-/// The progress of a replica.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// One past the last index applied.
-    pub applied_end: LogIndex,
-    /// End offset of the last applied entry.
-    pub high_watermark: Offset,
-    /// The first offset of the oldest transaction without a committed marker, or else the high
-    /// watermark. It is never below the log start.
-    pub last_stable_offset: Offset,
-    /// Term of the last applied entry. A leader may serve once this is its own term: then it has
-    /// applied everything that earlier leaders committed.
-    pub leader_term: Term,
-    /// Offset of the first record kept.
-    pub log_start_offset: Offset,
-}
 
 /// Everything that the log store, the state machine and the group of one replica share.
 pub(crate) struct Replica {

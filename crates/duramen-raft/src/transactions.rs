@@ -14,7 +14,7 @@ use duramen_transaction::{AbortedRange, AbortedRanges, PartitionTransactions};
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 use crate::group::RaftGroup;
-use crate::partition::FetchedBatches;
+use crate::partition::{FetchedBatches, fetched};
 use crate::replica::Replica;
 
 /// Bytes that the search for markers reads at a time.
@@ -143,13 +143,27 @@ fn search(
     end: Offset,
     aborted: &mut AbortedRanges,
 ) -> Result<(), LogError> {
+    let read = |offset| {
+        let (below, now) = (replica.progress.borrow().applied_end, replica.env.clock.monotonic());
+        let frames = replica.log.read_at_offset(offset, below, SEARCH_BYTES, now)?;
+        Ok(fetched(offset, frames))
+    };
+    search_with(read, offsets, end, aborted)
+}
+
+fn search_with(
+    read: impl Fn(Offset) -> Result<FetchedBatches, LogError>,
+    offsets: Range<Offset>,
+    end: Offset,
+    aborted: &mut AbortedRanges,
+) -> Result<(), LogError> {
     let (mut next, mut open) = (offsets.start, BTreeMap::new());
     while next < offsets.end && (next < end || !open.is_empty()) {
-        let (below, now) = (replica.progress.borrow().applied_end, replica.env.clock.monotonic());
-        let frames = replica.log.read_at_offset(next, below, SEARCH_BYTES, now)?;
-        let Some(last) = frames.last() else { break };
-        next = last.header.end_offset();
-        for batch in frames.into_iter().flat_map(|frame| split_batches(frame.payload)).flatten() {
+        let FetchedBatches { batches, next_offset, .. } = read(next)?;
+        if next_offset <= std::mem::replace(&mut next, next_offset) {
+            break;
+        }
+        for batch in batches.into_iter().flat_map(split_batches).flatten() {
             let header = batch.header();
             if let Some(Marker { producer, is_commit, .. }) = Marker::read(batch.bytes()) {
                 let marker_offset = header.base_offset;
@@ -199,4 +213,61 @@ pub(crate) fn hide_aborted(entry: Bytes, aborted: &AbortedRanges) -> Bytes {
         }
     }
     visible.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef, stamp};
+    use duramen_types::Term;
+
+    use super::*;
+
+    /// Builds a batch for each word: a producer, then `.` for a record, `c` or `a` for a marker.
+    fn log(script: &str) -> Vec<Bytes> {
+        let batch = |(offset, word): (u64, &str)| {
+            let (producer, epoch) =
+                (ProducerId::new(word[..1].parse().unwrap()), ProducerEpoch::ZERO);
+            let mut builder = BatchBuilder::new(Compression::None);
+            builder.append(RecordRef::default(), [].into_iter()).unwrap();
+            let batch = match &word[1..] {
+                "." => builder.finish_transactional(ProducerStamp {
+                    id: producer,
+                    epoch,
+                    base_sequence: Sequence::ZERO,
+                }),
+                end => Marker { producer, epoch, is_commit: end == "c" }.build(Timestamp::EPOCH),
+            };
+            let mut batch = batch.unwrap().to_vec();
+            stamp(&mut batch, Offset::new(offset), Term::ZERO).unwrap();
+            Bytes::from(batch)
+        };
+        (0..).zip(script.split(' ')).map(batch).collect()
+    }
+
+    #[test]
+    fn search_finds_the_aborted_batches_of_every_part_of_a_log() {
+        let log = log("1. 2. 1. 3. 1c 1. 2. 3a 2a 1. 2. 1a 2c");
+        let (all, visible) = (log.len() as u64, [0, 2, 10].map(Offset::new));
+        let read = |offset: Offset| {
+            let batches =
+                log.iter().skip(offset.get().try_into().unwrap()).take(1).cloned().collect();
+            Ok(FetchedBatches { batches, next_offset: offset.next(), ..FetchedBatches::default() })
+        };
+        for (start, end) in (0..all).flat_map(|start| (start..=all).map(move |end| (start, end))) {
+            let (offsets, mut aborted) =
+                (Offset::new(start)..Offset::new(end), AbortedRanges::default());
+            search_with(read, offsets.start..Offset::new(all), offsets.end, &mut aborted).unwrap();
+            let entry = hide_aborted(before(log.concat().into(), offsets.end), &aborted);
+            let headers: Vec<_> =
+                split_batches(entry).map(|it| it.unwrap().header().clone()).collect();
+            assert_eq!(headers.len() as u64, end);
+            for header in headers.iter().filter(|it| offsets.contains(&it.base_offset)) {
+                assert_eq!(
+                    header.record_count > 0,
+                    visible.contains(&header.base_offset),
+                    "{offsets:?}"
+                );
+            }
+        }
+    }
 }

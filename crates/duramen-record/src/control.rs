@@ -79,3 +79,41 @@ impl BatchHeader {
         batch
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::{Offset, Term};
+
+    use super::*;
+
+    const MARKER: Marker =
+        Marker { producer: ProducerId::new(9), epoch: ProducerEpoch::new(2), is_commit: true };
+
+    #[test]
+    fn marker_has_the_bytes_of_kafka() {
+        let mut bytes = MARKER.build(Timestamp::from_millis(5)).unwrap().to_vec();
+        assert_eq!(bytes[21..23], [0, 0x30]);
+        assert_eq!(bytes[HEADER_BYTES..], [32, 0, 0, 0, 8, 0, 0, 0, 1, 12, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(Marker::read(&bytes), Some(MARKER));
+        bytes[53..57].fill(0xff);
+        assert_eq!(Marker::read(&bytes), Some(MARKER), "Kafka's sequence number is -1");
+        bytes[22] = 0x10;
+        assert_eq!(Marker::read(&bytes), None);
+    }
+
+    #[test]
+    fn empty_batch_keeps_offsets_and_leader_epoch() {
+        let header = BatchHeader::parse(&MARKER.build(Timestamp::EPOCH).unwrap()).unwrap();
+        let (base_offset, leader_epoch) = (Offset::new(7), Some(Term::new(3)));
+        let empty =
+            BatchHeader { base_offset, leader_epoch, last_offset_delta: 4, ..header }.empty_batch();
+        let batch = BatchView::parse(&empty).unwrap();
+        batch.validate().unwrap();
+        let header = batch.header();
+        assert_eq!((header.base_offset, header.next_offset()), (base_offset, Offset::new(12)));
+        assert_eq!(
+            (header.leader_epoch, header.producer, header.record_count),
+            (leader_epoch, None, 0)
+        );
+    }
+}

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
 use duramen_group::{
     Action, Bound, Change, Command, Committer, ExpiryCause, GroupEpoch, GroupName, InstanceId,
-    Join, MemberEpoch, MemberId, OffsetCommit, Outcome, Refusal, Resolution, State, Subscription,
-    Text,
+    Join, MemberEpoch, MemberId, OffsetCommit, Outcome, Refusal, Resolution, Stage, State,
+    Subscription, Text, TransactionChange,
 };
+use duramen_transaction as txn;
 use duramen_types::{MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition};
 
 /// The decoders of a group shard's log, its snapshots and the coordinator's responses.
@@ -29,7 +30,7 @@ pub(super) const DECODERS: &[Decoder] = &[
     Decoder {
         name: "group-snapshot",
         run: snapshot,
-        seeds: || (0..=STAYS).map(|count| state(count).encode()).collect(),
+        seeds: || (0..=STAYS).chain([usize::MAX]).map(|count| state(count).encode()).collect(),
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },
@@ -139,7 +140,26 @@ fn commands() -> Vec<Command> {
     let mut all: Vec<Command> = actions.into_iter().map(about).collect();
     let change = Change::ForgetTopics { index: MetadataIndex::new(400), topics: vec![topic] };
     all.push(Command { at: Timestamp::from_millis(-5), change });
+    all.extend(transactions(group, offsets()));
     all
+}
+
+/// Returns commands after which a transaction is open and has offsets.
+fn transactions(group: GroupName, offsets: Vec<OffsetCommit>) -> impl Iterator<Item = Command> {
+    let transaction = super::transaction::transaction(1);
+    let (id, producer) = (transaction.id.clone(), transaction.producer);
+    let participants = offsets.iter().map(|it| it.partition).collect();
+    let init = txn::Action::Init { timeout_ms: 9, expected: None, spare: producer.id };
+    let changes = [
+        TransactionChange::FenceAll,
+        TransactionChange::End(super::transaction::transaction(0), txn::Verdict::Commit),
+        TransactionChange::Coordinate(id.clone(), init),
+        TransactionChange::Coordinate(id, txn::Action::Add { producer, participants }),
+        TransactionChange::Stage(Box::new(Stage { transaction, group, committer: None, offsets })),
+    ];
+    changes
+        .into_iter()
+        .map(|it| Command { at: Timestamp::from_millis(5), change: Change::Transaction(it) })
 }
 
 fn outcomes() -> Vec<Outcome> {

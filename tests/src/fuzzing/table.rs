@@ -2,7 +2,7 @@
 
 use duramen_env::fuzz::Decoder;
 
-use super::{auth, group, metadata, network, planted, queue, records};
+use super::{auth, group, metadata, network, planted, queue, records, transaction};
 
 /// Returns all decoders of the product, in the order of their layers.
 #[must_use]
@@ -14,6 +14,7 @@ pub fn all() -> Vec<Decoder> {
         metadata::DECODERS,
         group::DECODERS,
         queue::DECODERS,
+        transaction::DECODERS,
         duramen_raft::fuzz::DECODERS,
         duramen_broker::fuzz::DECODERS,
         duramen_grpc::fuzz::DECODERS,

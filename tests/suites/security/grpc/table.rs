@@ -87,6 +87,13 @@ fn topics() -> Vec<Row> {
         row("Admin/DescribeCluster", &[], ()),
         row("Admin/DescribeBalance", &[(Describe, CLUSTER)], ()),
         row("Admin/PauseBalance", &[(Alter, CLUSTER)], ()),
+        row("Admin/ListTransactions", &[], ()),
+        row(
+            "Admin/AbortTransaction",
+            &[(Write, (ResourceKind::TransactionalId, "billing"))],
+            message!(AbortTransactionRequest: transactional_id = "billing"),
+        )
+        .failing(Code::InvalidArgument),
         row("Admin/KeepNode", &[(Alter, CLUSTER)], message!(KeepNodeRequest: node_id = 1_u64)),
         row("Admin/DescribeNode", &[(Describe, CLUSTER)], ()),
         row("Admin/FinalizeCluster", &[(Alter, CLUSTER)], ()),

@@ -213,12 +213,52 @@ fn share_groups() -> Vec<Case> {
     ]
 }
 
+/// The producer id is wrong, so the coordinator rejects the calls that are authorized.
+fn transactions() -> Vec<Case> {
+    let (id, resource) =
+        (|| text::<TransactionalId>("billing"), Resource::TransactionalId("billing"));
+    let (writes, other) = ((Write, resource), ProducerId(i64::MAX));
+    let find = request!(FindCoordinatorRequest: key = text("billing"), key_type = 1);
+    let init = request!(InitProducerIdRequest: transactional_id = Some(id()), transaction_timeout_ms = 9_000);
+    let partitions = request!(AddPartitionsToTxnRequest: v3_and_below_transactional_id = id(),
+        v3_and_below_producer_id = other, v3_and_below_topics[name = text("orders"), partitions = vec![0]]);
+    let offsets = request!(AddOffsetsToTxnRequest: transactional_id = id(), producer_id = other,
+        group_id = text("readers"));
+    let commit = request!(TxnOffsetCommitRequest: transactional_id = id(), producer_id = other,
+        group_id = text("readers"), topics[name = text("orders"), partitions[committed_offset = 0]]);
+    let end = request!(EndTxnRequest: transactional_id = id(), producer_id = other);
+    let describe = request!(DescribeTransactionsRequest: transactional_ids = vec![id()]);
+    let producers = request!(DescribeProducersRequest: topics[name = text("orders"), partition_indexes = vec![0]]);
+    vec![
+        case(3, &[(Describe, resource)], find),
+        case(4, &[writes], init),
+        case(9, &[writes, (Write, TOPIC)], produce(-1, 10).with_transactional_id(Some(id()))),
+        case(3, &[writes, (Write, TOPIC)], partitions).answers(49),
+        case(3, &[writes, (Read, GROUP)], offsets).answers(49),
+        case(3, &[writes, (Read, GROUP), (Read, TOPIC)], commit).answers(49),
+        case(5, &[writes], end).answers(49),
+        case(0, &[(Describe, resource)], describe),
+        case(1, &[(Describe, resource)], ListTransactionsRequest::default())
+            .or_else(Denial::Hides("billing")),
+        case(0, &[(Read, TOPIC)], producers),
+    ]
+}
+
 /// Later cases use the topics, groups and queues of earlier ones.
 fn cases() -> Vec<Case> {
-    [records(), topics(), cluster(), groups(), members(), share_groups(), settings()]
-        .into_iter()
-        .flatten()
-        .collect()
+    [
+        records(),
+        topics(),
+        cluster(),
+        groups(),
+        members(),
+        share_groups(),
+        settings(),
+        transactions(),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 #[test]
@@ -272,6 +312,7 @@ async fn every_api_needs_exactly_the_documented_permissions() {
                 (Some(Denial::Code(code)), _) => error_code(&answer) == *code,
                 (None, Resource::Topic(_)) => error_code(&answer) == 29,
                 (None, Cluster) => error_code(&answer) == 31,
+                (None, Resource::TransactionalId(_)) => error_code(&answer) == 53,
                 (None, _) => error_code(&answer) == 30,
             };
             wrong.extend((!is_denied).then(|| format!("without {missing:?}: {answer}")));
