@@ -41,6 +41,7 @@ fn kafka_consumers_read_and_commit_during_power_failures_of_leaders() {
         let trace = simulate_with(seed, &arguments, &[("DURAMEN_SIM_KAFKA", "1")]);
         let mut later = trace.lines().skip_while(|line| !line.contains("power-leader of"));
         later.any(|line| line.contains("Kafka member") && line.ends_with("Accepted"))
+            && later.any(|line| line.contains("transactions: ") && !line.contains(" 0 committed"))
     };
     // With some seeds, a node runs an earlier version, and Kafka clients cannot find the nodes.
     assert!((7..12).any(has_committed));

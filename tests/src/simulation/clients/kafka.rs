@@ -1,8 +1,10 @@
-//! Clients with Kafka's protocol: an idempotent producer, a consumer and a classic group. Like
-//! Kafka clients, the producer retries a batch with the same sequence until the outcome is known.
+//! Clients with Kafka's protocol: an idempotent producer, a consumer, a classic group and
+//! transactions. Like Kafka clients, the producer retries a batch with the same sequence until the
+//! outcome is known.
 
 mod consumer;
 mod member;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,7 +43,7 @@ pub(super) async fn run(world: Rc<World>) {
     world.reached(Phase::Faults).await;
     let members = futures::future::join_all((0..3).map(|number| member::run(&world, number)));
     let (producer, consumer) = (Box::pin(run_producer(&world)), Box::pin(consumer::run(&world)));
-    futures::future::join3(producer, consumer, members).await;
+    futures::future::join4(producer, consumer, members, Box::pin(transactions::run(&world))).await;
     world.producing.set(world.producing.get() - 1);
 }
 
