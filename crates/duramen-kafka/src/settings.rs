@@ -132,7 +132,7 @@ const SHARE_KEYS: [(&str, &str, Kind); 4] = [
     ("share.record.lock.duration.ms", "lease", Kind::Int),
 ];
 
-/// Both isolation levels have the same effect, because there are no transactions.
+/// Both isolation levels have the same effect, because queues read only committed records.
 const ISOLATION_LEVEL: &str = "share.isolation.level";
 
 /// Returns the explicit settings of a new share group. Kafka retries without a delay.
