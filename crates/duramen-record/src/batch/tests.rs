@@ -249,7 +249,11 @@ fn batch_cut_at_any_position_is_truncated() {
 #[test]
 fn invalid_produced_batches_cause_typed_errors() {
     let forbidden = |what| BatchError::Forbidden { what };
-    assert_eq!(refusal(&changed(22, &[0x10])), forbidden("transactional"));
+    let mut transactional = changed(22, &[0x10]);
+    assert!(produced(&BatchView::parse(&transactional).unwrap()).is_ok());
+    transactional[43..51].fill(0xff);
+    reseal(&mut transactional);
+    assert_eq!(refusal(&transactional), forbidden("transactional"));
     assert_eq!(refusal(&changed(22, &[0x30])), forbidden("control"));
     assert_eq!(refusal(&changed(22, &[0x08])), forbidden("log append time"));
     assert_eq!(refusal(&changed(22, &[0x40])), forbidden("delete horizon"));
