@@ -20,12 +20,13 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   go          franz-go, sarama and kafka-go
   node        kafkajs
   tools       Kafka's command-line tools and old Java clients; needs Maven
+  frameworks  Kafka Streams and Kafka Connect; needs Maven
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
   librdkafka  the tests of librdkafka; needs a C++ compiler
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,java,go,node,tools,rdkafka,librdkafka";
+const ALL: &str = "python,java,go,node,tools,frameworks,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
@@ -77,7 +78,8 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         (install, command("", &python, arguments))
     };
     Some(match name {
-        "python" => python("-m pytest -q --ignore=tools --ignore=deploy"),
+        "python" => python("-m pytest -q --ignore=tools --ignore=deploy --ignore=frameworks"),
+        "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
         "deploy" => (Vec::new(), tool("bash", "run")),
