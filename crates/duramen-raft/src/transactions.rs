@@ -120,6 +120,13 @@ impl RaftGroup {
         Ok(read)
     }
 
+    /// Whether a committed marker has this offset. May read the disk.
+    pub async fn is_marker(&self, offset: Offset) -> bool {
+        let is_marker =
+            |read: FetchedBatches| read.batches.first().and_then(|it| Marker::read(it)).is_some();
+        self.has_transactions() && self.read(offset, 0).await.is_ok_and(is_marker)
+    }
+
     /// Describes the producers that the partition remembers.
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerState> {

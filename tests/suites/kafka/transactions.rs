@@ -263,6 +263,19 @@ async fn offsets_are_unstable_until_their_transaction_ends() {
 }
 
 #[tokio::test]
+async fn last_marker_does_not_count_as_lag() {
+    let (cluster, at) = start(1).await;
+    let (groups, mut writer) =
+        (cluster.client().await.unwrap().groups(), Writer::new(&at, "one", true).await);
+    for (offset, lag) in [(0, 2), (3, 0)] {
+        writer.write("a").await;
+        assert_eq!((writer.stage(offset).await, writer.end(true).await), (0, 0));
+        assert_eq!(groups.describe("readers").await.unwrap().partitions[0].lag_records, Some(lag));
+    }
+    cluster.passed();
+}
+
+#[tokio::test]
 async fn native_readers_queues_and_backups_see_only_committed_records() {
     let (cluster, at) = start(1).await;
     let (tool, mut one) = (cluster.tool(), Writer::new(&at, "one", true).await);

@@ -105,8 +105,11 @@ async fn here(local: &LocalNode, id: TopicPartition, offset: Offset) -> Option<B
     handle.group.read_lease()?;
     let progress = *handle.group.progress().borrow();
     let log_start = progress.log_start_offset.max(local.first_offset(id));
-    let high_watermark = progress.high_watermark;
-    let next = offset.max(log_start);
+    let (mut high_watermark, next) = (progress.high_watermark, offset.max(log_start));
+    // Many clients commit the offset after their last record. The marker there is no lag.
+    if high_watermark.prev() == Some(next) && handle.group.is_marker(next).await {
+        high_watermark = next;
+    }
     let appended_at = if next < high_watermark {
         handle.group.appended_at(next).await.map(|(_, time)| time)
     } else {
