@@ -74,7 +74,7 @@ impl<'a> BatchView<'a> {
 
     /// Checks a batch of any origin: checksum, attributes, counts and, if it is not compressed,
     /// the structure of every record. Compressed payloads are not decompressed;
-    /// [`records`](Self::records) detects their errors.
+    /// [`records`](Self::records) detects their errors. A compacted batch may have no records.
     ///
     /// # Errors
     /// The first error found.
@@ -94,7 +94,7 @@ impl<'a> BatchView<'a> {
         if header.attributes.has_unknown_bits() {
             return bad("attributes", i64::from(header.attributes.bits()));
         }
-        if header.last_offset_delta < header.record_count.saturating_sub(1) {
+        if header.offset_count() < header.record_count {
             return bad("last offset delta", i64::from(header.last_offset_delta));
         }
         Ok(compression)
@@ -136,16 +136,18 @@ impl<'a> BatchView<'a> {
         if attributes.has_delete_horizon() {
             return forbidden("delete horizon");
         }
-        if header.last_offset_delta != header.record_count - 1 {
+        if header.offset_count() != header.record_count {
             return bad("last offset delta", i64::from(header.last_offset_delta));
         }
         let opened = if compression == Compression::None {
             // Increasing offset deltas up to this last one have no gaps.
-            let mut max_timestamp = Timestamp::MIN;
+            let (mut max_timestamp, mut has_null_key) = (Timestamp::MIN, false);
             for record in self.records(self.raw_payload()) {
-                max_timestamp = max_timestamp.max(record?.timestamp);
+                let record = record?;
+                max_timestamp = max_timestamp.max(record.timestamp);
+                has_null_key |= record.key.is_none();
             }
-            Opened { bytes: 0, max_timestamp }
+            Opened { bytes: 0, max_timestamp, has_null_key }
         } else {
             contents::check(header, self.raw_payload(), decoders, limit)?
         };

@@ -19,6 +19,8 @@ pub struct Opened {
     pub bytes: usize,
     /// Largest timestamp of the records.
     pub max_timestamp: Timestamp,
+    /// Whether a record has no key.
+    pub has_null_key: bool,
 }
 
 /// Checks that a compressed payload holds the records that the header announces: the same number,
@@ -65,6 +67,7 @@ fn walk(
         limit,
         base_timestamp: header.base_timestamp.as_millis(),
         max_timestamp: i64::MIN,
+        has_null_key: false,
         index: 0,
         taken: 0,
         end: 0,
@@ -80,7 +83,7 @@ fn walk(
         return Err(BatchError::RecordCount { expected });
     }
     let max_timestamp = Timestamp::from_millis(contents.max_timestamp);
-    Ok(Opened { bytes: contents.taken, max_timestamp })
+    Ok(Opened { bytes: contents.taken, max_timestamp, has_null_key: contents.has_null_key })
 }
 
 /// A decompressed payload that is read from its start.
@@ -91,6 +94,7 @@ struct Contents<'a, R> {
     base_timestamp: i64,
     /// Largest timestamp of the records read so far.
     max_timestamp: i64,
+    has_null_key: bool,
     /// Index of the current record in the batch.
     index: u32,
     /// Number of bytes that have been read.
@@ -135,7 +139,10 @@ impl<R: BufRead> Contents<'_, R> {
         if self.varint("offset delta")? != i64::from(self.index) {
             return Err(self.bad("offset delta"));
         }
-        self.nullable("key")?;
+        match self.length("key")? {
+            Some(length) => self.skip(length, "key")?,
+            None => self.has_null_key = true,
+        }
         self.nullable("value")?;
         let headers = self.length("headers")?.ok_or(self.bad("headers"))?;
         for _ in 0..headers {

@@ -59,6 +59,12 @@ impl Attributes {
         Self(self.0 | TRANSACTIONAL | CONTROL)
     }
 
+    /// Returns the same flags without a codec.
+    #[cfg(feature = "server")]
+    pub(crate) const fn uncompressed(self) -> Self {
+        Self(self.0 & !CODEC_MASK)
+    }
+
     /// Returns the stored bits.
     #[must_use]
     pub const fn bits(self) -> u16 {
@@ -153,6 +159,13 @@ impl BatchHeader {
     #[must_use]
     pub const fn next_offset(&self) -> Offset {
         self.last_offset().saturating_add(1)
+    }
+
+    /// Returns the number of offsets that the batch covers. It was produced with this many records,
+    /// and has fewer after a compaction.
+    #[must_use]
+    pub const fn offset_count(&self) -> u32 {
+        self.last_offset_delta.saturating_add(1)
     }
 
     /// Parses a header and checks that `bytes` contains the whole batch. Does not verify the

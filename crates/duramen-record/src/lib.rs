@@ -27,6 +27,8 @@ mod limits;
 mod partitioner;
 mod plain;
 mod records;
+#[cfg(feature = "server")]
+mod retain;
 mod varint;
 
 pub use batch::{Batch, BatchView, SplitBatches, split_batches};
@@ -43,3 +45,5 @@ pub use limits::{BATCH_BYTES_MAX, HEADER_BYTES, RECORDS_MAX};
 pub use partitioner::{murmur2, partition_for_key};
 pub use plain::{PlainRecord, overhead_bytes};
 pub use records::{HeaderRef, Headers, RecordView, Records, RecordsCursor};
+#[cfg(feature = "server")]
+pub use retain::{RetainError, remove_records, retain_records};

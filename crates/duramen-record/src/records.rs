@@ -123,6 +123,12 @@ impl<'a> Records<'a> {
         }
     }
 
+    /// The number of bytes of the payload that are not read yet.
+    #[cfg(feature = "server")]
+    pub(crate) const fn bytes_left(&self) -> usize {
+        self.rest.len()
+    }
+
     /// Continues at a position in the same payload. Ends the iteration if the position does not
     /// exist in the payload.
     #[must_use]
