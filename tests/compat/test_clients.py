@@ -398,10 +398,10 @@ def test_administration(cluster, name):
     admin.create_partitions([more])[name].result(timeout=20)
     assert len(admin.list_topics(name, timeout=10).topics[name].partitions) == 4
 
-    with pytest.raises(ck.KafkaException) as compacted:
-        new = ck_admin.NewTopic(f"{name}-c", 1, config={"cleanup.policy": "compact"})
+    with pytest.raises(ck.KafkaException) as unsupported:
+        new = ck_admin.NewTopic(f"{name}-c", 1, config={"remote.storage.enable": "true"})
         admin.create_topics([new])[f"{name}-c"].result(timeout=10)
-    assert compacted.value.args[0].code() == ck.KafkaError.INVALID_CONFIG
+    assert unsupported.value.args[0].code() == ck.KafkaError.INVALID_CONFIG
 
     admin.delete_topics([name])[name].result(timeout=10)
     assert name not in admin.list_topics(timeout=10).topics

@@ -195,6 +195,7 @@ fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
         level: FeatureLevel::NEWEST,
         disk_reserve_bytes,
         balance_bytes_per_second: duramen_broker::limits::BALANCE_BYTES_PER_SECOND,
+        compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
         files_max: usize::MAX,
         security: duramen_broker::SecurityOptions::default(),
         snapshot_entries: None,

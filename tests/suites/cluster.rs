@@ -2,8 +2,8 @@
 //! records must survive, and impossible requests must be rejected with a helpful message.
 //!
 //! The tests are small by default; `DURAMEN_ROUNDS`, `DURAMEN_FREEZES`, `DURAMEN_POWER_ROUNDS`,
-//! `DURAMEN_REPLAY_POINTS` and `DURAMEN_LIFE_ROUNDS` make them larger. `DURAMEN_PROGRAM` selects
-//! another program to test, such as a release build.
+//! `DURAMEN_REPLAY_POINTS`, `DURAMEN_COMPACTION_MB` and `DURAMEN_LIFE_ROUNDS` make them larger.
+//! `DURAMEN_PROGRAM` selects another program to test, such as a release build.
 
 #[path = "cluster/addresses.rs"]
 mod addresses;
@@ -13,6 +13,10 @@ mod balance;
 mod bench;
 #[path = "cluster/command_line.rs"]
 mod command_line;
+#[path = "cluster/compaction.rs"]
+mod compaction;
+#[path = "cluster/compaction_load.rs"]
+mod compaction_load;
 #[path = "cluster/damage.rs"]
 mod damage;
 #[path = "cluster/deployment.rs"]

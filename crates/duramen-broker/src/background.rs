@@ -2,6 +2,7 @@
 
 mod balance;
 mod clock;
+mod compaction;
 mod disk;
 mod gauges;
 mod initialize;
@@ -37,26 +38,27 @@ pub(crate) async fn run(
     status: &watch::Sender<String>,
 ) -> Result<(), NodeError> {
     tokio::select! {
-            biased;
-            failed = join::run(local, identity, status) => failed,
-            failed = metadata_stopped(local) => failed,
-            failed = locate::run(local) => Err(failed),
-            () = reconcile::run(local) => Ok(()),
-            () = replace::run(local) => Ok(()),
-            () = replication::run(local) => Ok(()),
-            () = Box::pin(balance::run(local)) => Ok(()),
-            () = retention::run(local) => Ok(()),
-            () = queues::run(local) => Ok(()),
-    () = Box::pin(crate::transactions::sweep::run(local)) => Ok(()),
-            () = Box::pin(ready::run(local)) => Ok(()),
-            () = Box::pin(preferred::run(local)) => Ok(()),
-            () = scrub::run(local) => Ok(()),
-            () = disk::run(local) => Ok(()),
-            () = clock::run(local) => Ok(()),
-            () = gauges::run(local) => Ok(()),
-            () = voters::run(local) => Ok(()),
-            () = group_metrics::run(local) => Ok(()),
-        }
+        biased;
+        failed = join::run(local, identity, status) => failed,
+        failed = metadata_stopped(local) => failed,
+        failed = locate::run(local) => Err(failed),
+        () = reconcile::run(local) => Ok(()),
+        () = replace::run(local) => Ok(()),
+        () = replication::run(local) => Ok(()),
+        () = Box::pin(balance::run(local)) => Ok(()),
+        () = retention::run(local) => Ok(()),
+        () = Box::pin(compaction::run(local)) => Ok(()),
+        () = queues::run(local) => Ok(()),
+        () = Box::pin(crate::transactions::sweep::run(local)) => Ok(()),
+        () = Box::pin(ready::run(local)) => Ok(()),
+        () = Box::pin(preferred::run(local)) => Ok(()),
+        () = scrub::run(local) => Ok(()),
+        () = disk::run(local) => Ok(()),
+        () = clock::run(local) => Ok(()),
+        () = gauges::run(local) => Ok(()),
+        () = voters::run(local) => Ok(()),
+        () = group_metrics::run(local) => Ok(()),
+    }
 }
 
 /// Waits until the metadata replica stops by itself, after which the node cannot continue. If

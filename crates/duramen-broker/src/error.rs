@@ -114,6 +114,9 @@ pub enum BrokerError {
     /// A batch is invalid.
     #[error("invalid batch")]
     Batch(#[from] BatchError),
+    /// A record without a key was produced to a compacted topic.
+    #[error("the topic is compacted, so every record needs a key")]
+    KeyMissing,
     /// A batch is too large.
     #[error("a batch of {bytes} bytes exceeds max.message.bytes = {bytes_max}")]
     TooLarge {
@@ -332,6 +335,7 @@ impl BrokerError {
             | Self::UnknownPartition { .. }
             | Self::OffsetOutOfRange { .. }
             | Self::Batch(_)
+            | Self::KeyMissing
             | Self::TooLarge { .. }
             | Self::EntryTooLarge { .. }
             | Self::TooManyRecords { .. }

@@ -10,7 +10,8 @@ use duramen_raft::{FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
 use duramen_transaction::AbortedRanges;
 use duramen_types::{
-    ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
+    ErrorKind, LogIndex, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId,
+    TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -172,6 +173,8 @@ pub struct ListedOffset {
     pub high_watermark: Offset,
     /// The leader's term.
     pub leader_epoch: Term,
+    /// Compaction may have removed records before this offset.
+    pub compacted_offset: Offset,
     /// The timestamp of the record, if it was found by its timestamp.
     pub timestamp: Option<Timestamp>,
 }
@@ -306,6 +309,7 @@ impl Reader {
             log_start_offset: progress.log_start_offset,
             high_watermark: end,
             leader_epoch: self.term,
+            compacted_offset: self.group().compacted_offset(),
             timestamp,
         })
     }
@@ -323,16 +327,9 @@ impl Reader {
         progress: Progress,
     ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
         let (group, begin) = (Arc::clone(self.group()), progress.log_start_offset);
-        let search = move || {
-            let entry = group.find_timestamp(time)?;
-            Ok(entry.map(|(base_offset, batches)| {
-                let found = first_record_since(batches, time, begin)?;
-                Ok(found.unwrap_or((base_offset.max(begin), time)))
-            }))
-        };
+        let search = move || search(&group, time, begin);
         let slot = self.local.timestamp_searches.reserve().await;
-        let found: Result<_, LogError> = slot.run("find-timestamp", search).await;
-        found.map_err(|error| self.storage(&error))?.transpose()
+        slot.run("find-timestamp", search).await.map_err(|error| self.storage(&error))?
     }
 
     /// Reads batches from an offset. Waits for records if there are none yet, and for memory if the
@@ -451,12 +448,30 @@ impl Reader {
     }
 }
 
+/// The offset and the timestamp of a record, if there is one.
+type Found = Result<Option<(Offset, Timestamp)>, BrokerError>;
+
+/// Searches the log for a timestamp. Compaction may have removed the record that the log's index
+/// points to. The search then continues for a limited distance, and may end at a removed record.
+fn search(group: &RaftGroup, time: Timestamp, begin: Offset) -> Result<Found, LogError> {
+    let mut from = LogIndex::ZERO;
+    let mut entries_left = limits::TIMESTAMP_SEARCH_ENTRIES_MAX;
+    while let Some(frame) = group.find_timestamp(time, from)? {
+        let base_offset = frame.header.base_offset;
+        entries_left -= 1;
+        match first_record_since(frame.payload, time, begin) {
+            Ok(None) if base_offset >= begin && entries_left > 0 => {
+                from = frame.header.index.next()
+            }
+            Ok(None) => return Ok(Ok(Some((base_offset.max(begin), time)))),
+            found => return Ok(found),
+        }
+    }
+    Ok(Ok(None))
+}
+
 /// Returns the offset and the timestamp of the first record with this timestamp or a later one.
-fn first_record_since(
-    batches: Bytes,
-    time: Timestamp,
-    log_start_offset: Offset,
-) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
+fn first_record_since(batches: Bytes, time: Timestamp, log_start_offset: Offset) -> Found {
     for batch in split_batches(batches) {
         let batch = batch?;
         if batch.header().stated_max_timestamp().is_some_and(|latest| latest < time) {

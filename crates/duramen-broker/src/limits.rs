@@ -6,6 +6,9 @@ use std::time::Duration;
 
 pub use self::background::*;
 
+/// Entries that a search by timestamp opens if compaction has removed the records that it looks for.
+pub const TIMESTAMP_SEARCH_ENTRIES_MAX: u32 = 1_000;
+
 /// Bytes of batches in one produce request.
 pub const PRODUCE_BYTES_MAX: usize = 16 << 20;
 

@@ -7,7 +7,7 @@ use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::fetch::{Fetched, Isolation, ListedOffset, PartitionName, Position, Reader};
 use crate::partition::Produced;
-use crate::produce::{ProduceRequest, Queued, queue};
+use crate::produce::{ProduceRequest, Queued, Source, queue};
 use crate::record::{PlainRecords, plain_records};
 
 impl Broker {
@@ -44,9 +44,9 @@ impl Broker {
         if let Some(id) = transactional_id {
             self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         }
-        let (bytes_max, refused_for) = (found.batch_bytes_max(), request.refused_for);
         let queued =
-            queue(local, &found, (batches, transactional_id), bytes_max, refused_for).await?;
+            queue(local, &found, (batches, transactional_id), Source::Client, request.refused_for)
+                .await?;
         Ok(queued.with_timeout(started, request.timeout))
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use duramen_group::GroupName;
 use duramen_queue::Summary;
-use duramen_raft::{ClockState, RaftGroup};
+use duramen_raft::{ClockState, RaftGroup, StepDone};
 use duramen_types::{PartitionId, Timestamp};
 
 /// Duration of produce requests in seconds, from arrival to acknowledgement.
@@ -46,6 +46,24 @@ pub const CLOCK_AHEAD_SECONDS: &str = "duramen_clock_ahead_seconds";
 pub const REPLACEMENTS: &str = "duramen_replacements";
 /// Number of replicas that were replaced while this node was the leader.
 pub const REPLACED: &str = "duramen_replicas_replaced_total";
+
+/// Bytes that compaction has read or decompressed.
+pub const COMPACTION_READ_BYTES: &str = "duramen_compaction_read_bytes_total";
+/// Bytes by which compaction has shrunk the logs.
+pub const COMPACTION_FREED_BYTES: &str = "duramen_compaction_freed_bytes_total";
+/// Number of rounds of compaction that have failed.
+pub const COMPACTION_FAILURES: &str = "duramen_compaction_failures_total";
+/// The offset up to which a replica has compacted its log, by topic and partition.
+pub const COMPACTED_OFFSET: &str = "duramen_compacted_offset";
+
+pub(crate) fn compacted(step: &StepDone) {
+    metrics::counter!(COMPACTION_READ_BYTES).increment(step.read_bytes);
+    metrics::counter!(COMPACTION_FREED_BYTES).increment(step.freed_bytes);
+}
+
+pub(crate) fn compaction_failed() {
+    metrics::counter!(COMPACTION_FAILURES).increment(1);
+}
 
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn clock(state: ClockState, ahead_ms: i64) {
@@ -104,6 +122,9 @@ pub(crate) fn partition(
     metrics::gauge!(LOG_START_OFFSET, &labels).set(progress.log_start_offset.get() as f64);
     metrics::gauge!(LOG_BYTES, &labels).set(group.log_bytes() as f64);
     metrics::gauge!(QUEUE_BYTES, &labels).set(queued_bytes as f64);
+    if let offset @ 1.. = group.clean_offset().get() {
+        metrics::gauge!(COMPACTED_OFFSET, &labels).set(offset as f64);
+    }
 }
 
 /// Number of uncommitted records, by group, topic and partition.

@@ -43,6 +43,8 @@ pub struct StartOptions {
     pub disk_reserve_bytes: u64,
     /// Bytes per second that the balancer moves on average; with 0 it moves only leaders.
     pub balance_bytes_per_second: u64,
+    /// Bytes per second that compaction reads; 0 pauses it on this node.
+    pub compaction_bytes_per_second: u64,
     /// Number of files that the process may open.
     pub files_max: usize,
     /// Entries after which the state of the metadata, or of a group shard, is written as a

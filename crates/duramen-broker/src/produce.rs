@@ -92,13 +92,22 @@ impl Queued {
     }
 }
 
+/// Where batches come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A client. The topic's settings may reject the batches.
+    Client,
+    /// A node, which has already accepted the records. Outputs of queues must not get stuck.
+    Node,
+}
+
 /// Appends batches whose size was checked before, in a partition that this node leads.
 pub(crate) async fn append(
     local: &LocalNode,
     id: TopicPartition,
     batches: Bytes,
 ) -> Result<Produced, BrokerError> {
-    queue(local, &local.find_by_id(id)?, (batches, None), usize::MAX, Duration::ZERO)
+    queue(local, &local.find_by_id(id)?, (batches, None), Source::Node, Duration::ZERO)
         .await?
         .answer()
         .await
@@ -108,7 +117,7 @@ pub(crate) async fn queue(
     local: &LocalNode,
     found: &ResolvedPartition,
     (batches, transactional_id): (Bytes, Option<&TransactionalId>),
-    batch_bytes_max: usize,
+    source: Source,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
     found.check_complete()?;
@@ -120,8 +129,12 @@ pub(crate) async fn queue(
     if !handle.has_room(batches.len(), refused_for) {
         return Err(BrokerError::Overloaded);
     }
-    let Checked { summaries, records, max_timestamp, producer } =
-        local.checks.check(&batches, batch_bytes_max).await?;
+    let bytes_max = if source == Source::Client { found.batch_bytes_max() } else { usize::MAX };
+    let checked = local.checks.check(&batches, bytes_max).await?;
+    if source == Source::Client {
+        checked.check_keys(&found.topic)?;
+    }
+    let Checked { summaries, records, max_timestamp, producer, .. } = checked;
     if let Some(run) = producer {
         local.metadata().check_issued(run.producer).await?;
     }

@@ -14,7 +14,7 @@ use duramen_metadata::{
 use duramen_queue::limits::RESTORED_COUNT_MAX;
 use duramen_queue::{Destination, ImportTarget, Ledgers};
 use duramen_raft::{Batches, Proposal, RaftGroup, Restored};
-use duramen_record::split_batches;
+use duramen_record::{Batch, Compression, split_batches};
 use duramen_types::{
     FeatureLevel, LogIndex, MetadataIndex, Offset, Term, Timestamp, TopicId, TopicPartition,
 };
@@ -231,21 +231,9 @@ impl<'a> Target<'a> {
                     ));
                 }
             }
-            let header = batch.header();
-            if header.record_count == 0 || header.attributes.is_transactional() {
-                self.local.metadata().state().require(FeatureLevel::FIVE)?;
-            }
-            // The backup has an empty batch for each marker and each aborted batch.
-            if batch.bytes()[..] == header.empty_batch() {
-                next = header.next_offset();
-                summaries.push(header.into());
-                continue;
-            }
-            // The topic's limit may have been higher when the batch was produced.
-            let checked = self.local.checks.check(batch.bytes(), usize::MAX).await?;
-            next = next.saturating_add(checked.records.into());
-            max_timestamp = max_timestamp.max(checked.max_timestamp);
-            summaries.extend(checked.summaries);
+            max_timestamp = max_timestamp.max(self.check(&batch).await?);
+            next = next.saturating_add(batch.header().offset_count().into());
+            summaries.push(batch.header().into());
             tokio::task::coop::consume_budget().await;
         }
         let records = u32::try_from(next.distance_from(self.end_offset)).unwrap_or(0);
@@ -256,6 +244,30 @@ impl<'a> Target<'a> {
             .await?;
         self.end_offset = next;
         Ok(())
+    }
+
+    /// Checks a saved batch. Returns the largest timestamp of its records.
+    async fn check(&self, batch: &Batch) -> Result<Timestamp, BrokerError> {
+        let (local, header) = (self.local, batch.header());
+        let is_whole = header.record_count == header.offset_count();
+        if !is_whole || header.attributes.is_transactional() {
+            local.metadata().state().require(FeatureLevel::FIVE)?;
+        }
+        if is_whole {
+            // The topic's limit may have been higher when the batch was produced.
+            return Ok(local.checks.check(batch.bytes(), usize::MAX).await?.max_timestamp);
+        }
+        // The backup also has an empty batch for each marker and each aborted batch.
+        if header.record_count == 0 && header.attributes.compression()? == Compression::None {
+            return check_compacted(batch);
+        }
+        let batch = batch.clone();
+        local
+            .opening_reads
+            .reserve()
+            .await
+            .run("batch-check", move || check_compacted(&batch))
+            .await
     }
 
     async fn import(&mut self, queue: &str, page: Bytes) -> Result<(), BrokerError> {
@@ -297,6 +309,21 @@ impl<'a> Target<'a> {
         }
         Ok(())
     }
+}
+
+/// Checks a batch from which compaction has removed records. Returns their largest timestamp.
+fn check_compacted(batch: &Batch) -> Result<Timestamp, BrokerError> {
+    let (records, attributes) = (batch.header().offset_count(), batch.header().attributes);
+    if records > limits::BATCH_RECORDS_MAX {
+        return Err(BrokerError::TooManyRecords { records });
+    }
+    if attributes.is_control() || attributes.is_log_append_time() || attributes.has_delete_horizon()
+    {
+        return Err(BrokerError::invalid("batches", "must have the flags of produced batches"));
+    }
+    batch.view().validate()?;
+    let payload = batch.payload(limits::DECOMPRESSED_BYTES_MAX)?;
+    batch.records(&payload).try_fold(Timestamp::MIN, |max, record| Ok(max.max(record?.timestamp)))
 }
 
 fn check_count(field: &'static str, count: u64) -> Result<(), BrokerError> {

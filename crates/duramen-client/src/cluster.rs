@@ -436,6 +436,7 @@ impl Cluster {
                     offset: Offset::new(offsets.offset),
                     log_start_offset: Offset::new(offsets.log_start_offset),
                     high_watermark: Offset::new(offsets.high_watermark),
+                    compacted_offset: Offset::new(offsets.compacted_offset),
                     leader_epoch: Term::new(offsets.leader_epoch),
                 };
                 found.insert(partition, offsets);

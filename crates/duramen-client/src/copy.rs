@@ -176,7 +176,7 @@ impl CopyJob {
             while let Some(batch) = consumer.next_batch().await.transpose()? {
                 let header = batch.batch().header();
                 if let Some(own) = header.producer.filter(|stamp| stamp.id == checkpoint.producer) {
-                    last = Some((own.epoch, own.base_sequence.advance(header.record_count)));
+                    last = Some((own.epoch, own.base_sequence.advance(header.offset_count())));
                 }
             }
         }
@@ -199,6 +199,14 @@ impl CopyJob {
         saved: &mut Checkpoint,
     ) -> Result<(), ClientError> {
         let Checkpoint { partition, next, end, times, .. } = *saved;
+        if saved.skip > 0 {
+            // The stored records are skipped by their number, which compaction may have changed.
+            let asked = [(partition, Start::First)].into();
+            let found = self.cluster.list_offsets(&self.source, &asked).await?;
+            if offsets_of(&found, partition)?.compacted_offset > next {
+                return Err(self.progress_lost(partition));
+            }
+        }
         let options = ConsumerOptions { times, ..ConsumerOptions::default() };
         let options = options.partitions([partition]).start(Start::Offset(next));
         let mut consumer = self.consumer(&self.source, options.until(partition, end)).await?;

@@ -97,6 +97,8 @@ pub struct PartitionOffsets {
     pub log_start_offset: Offset,
     /// The offset after the last readable record.
     pub high_watermark: Offset,
+    /// Compaction may have removed records before this offset; 0 if it has never run.
+    pub compacted_offset: Offset,
     /// The epoch of the leader that responded.
     pub leader_epoch: Term,
 }

@@ -83,9 +83,9 @@ fn code(error: &BrokerError) -> ErrorCode {
         | BrokerError::UnissuedProducer { .. }
         | BrokerError::MetadataUnavailable { .. } => ErrorCode::Unavailable,
         BrokerError::ShuttingDown => ErrorCode::ShuttingDown,
-        BrokerError::InvalidRequest { .. } | BrokerError::EntryTooLarge { .. } => {
-            ErrorCode::InvalidRequest
-        }
+        BrokerError::InvalidRequest { .. }
+        | BrokerError::EntryTooLarge { .. }
+        | BrokerError::KeyMissing => ErrorCode::InvalidRequest,
         BrokerError::UnknownTopic { .. } => ErrorCode::UnknownTopic,
         BrokerError::TopicReplaced { .. } => ErrorCode::UnknownTopicId,
         BrokerError::UnknownPartition { .. } => ErrorCode::UnknownPartition,

@@ -147,6 +147,7 @@ pub(crate) fn listed(
             log_start_offset: listed.log_start_offset.get(),
             high_watermark: listed.high_watermark.get(),
             leader_epoch: listed.leader_epoch.get(),
+            compacted_offset: listed.compacted_offset.get(),
             error: None,
         },
         Err(error) => v1::PartitionOffsets {

@@ -100,6 +100,7 @@ impl Context {
             level: FeatureLevel::NEWEST,
             disk_reserve_bytes: 0,
             balance_bytes_per_second: 0,
+            compaction_bytes_per_second: 0,
             files_max: usize::MAX,
             security: duramen_broker::SecurityOptions { mode, ..Default::default() },
             snapshot_entries: None,

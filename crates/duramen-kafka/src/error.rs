@@ -139,6 +139,7 @@ pub(crate) const fn partition_code(error: &BrokerError) -> i16 {
         BrokerError::LeaderEpoch { .. } => code::UNKNOWN_LEADER_EPOCH,
         BrokerError::Batch(batch) => batch_code(batch),
         BrokerError::Transaction(error) => transaction_code(*error, code::REQUEST_TIMED_OUT),
+        BrokerError::KeyMissing => code::INVALID_RECORD,
         BrokerError::TooLarge { .. }
         | BrokerError::EntryTooLarge { .. }
         | BrokerError::TooManyRecords { .. } => code::MESSAGE_TOO_LARGE,

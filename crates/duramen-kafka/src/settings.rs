@@ -43,6 +43,8 @@ pub(crate) fn of_topic(topic: &TopicDescription) -> Vec<Setting> {
             is_explicit: config.explicit,
             is_fixed: false,
             kind: match key {
+                Some(ConfigKey::CleanupPolicy) => Kind::List,
+                Some(ConfigKey::MinCleanableDirtyRatio) => Kind::Double,
                 Some(ConfigKey::CompressionType) => Kind::String,
                 Some(ConfigKey::MaxMessageBytes | ConfigKey::SegmentBytes) => Kind::Int,
                 _ => Kind::Long,
@@ -59,9 +61,7 @@ pub(crate) fn of_topic(topic: &TopicDescription) -> Vec<Setting> {
             is_explicit: explicit.is_some(),
             is_fixed: false,
             kind: match key.values {
-                _ if key.name == "cleanup.policy" => Kind::List,
                 InertValues::Number => Kind::Long,
-                InertValues::Ratio => Kind::Double,
                 InertValues::Flag => Kind::Boolean,
                 InertValues::Text => Kind::List,
                 InertValues::Only(["false"]) => Kind::Boolean,

@@ -60,6 +60,7 @@ impl Boundary {
             payload_len: payload_len(&new.payload),
             payload_crc,
             chain: 0,
+            compacted: None,
         };
         header.chain = chain_after(self.chain, &header);
         header

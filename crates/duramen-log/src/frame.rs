@@ -39,7 +39,8 @@ pub struct NewFrame {
     pub payload: Bytes,
 }
 
-/// The canonical header: the same bytes on every replica.
+/// The canonical header, which is the same on every replica and never changes, and the description
+/// of a compacted payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FrameHeader {
     /// The kind of data.
@@ -58,17 +59,34 @@ pub struct FrameHeader {
     pub append_time: Timestamp,
     /// The largest record timestamp; [`Timestamp::MIN`] if there is none.
     pub max_timestamp: Timestamp,
-    /// Length of the payload in bytes.
+    /// Length of the original payload in bytes.
     pub payload_len: u32,
-    /// CRC-32 (IEEE) of the payload.
+    /// CRC-32 (IEEE) of the original payload.
     pub payload_crc: u32,
     /// The xxh3-64 hash of the previous chain hash and of this header up to this field. Two
     /// replicas with the same index and chain hash have the same history.
     pub chain: u64,
+    /// Set if compaction has replaced the payload. The chain hash does not cover this.
+    pub compacted: Option<PayloadSum>,
+}
+
+/// The length and the checksum of a payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PayloadSum {
+    /// The length in bytes.
+    pub len: u32,
+    /// CRC-32 (IEEE).
+    pub crc: u32,
 }
 
 impl FrameHeader {
-    /// Encodes the header, little-endian.
+    /// Describes the payload that the frame has now.
+    #[must_use]
+    pub fn stored(&self) -> PayloadSum {
+        self.compacted.unwrap_or(PayloadSum { len: self.payload_len, crc: self.payload_crc })
+    }
+
+    /// Encodes the canonical header, little-endian.
     #[must_use]
     pub fn encode(&self) -> [u8; CANONICAL_HEADER_BYTES] {
         format::frame::encode_canonical(self)
@@ -98,7 +116,7 @@ impl FrameHeader {
     /// The size of the frame in a segment, including padding, in bytes.
     #[must_use]
     pub fn frame_bytes(&self) -> u64 {
-        format::frame::frame_bytes(self.payload_len)
+        format::frame::frame_bytes(self.stored().len)
     }
 }
 

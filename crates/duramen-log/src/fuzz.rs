@@ -45,7 +45,9 @@ pub const DECODERS: &[Decoder] = &[
     Decoder {
         name: "log-segment-head",
         run: |bytes| round_trip(bytes, |bytes| segment::decode(bytes).ok(), segment::encode),
-        seeds: || vec![segment::encode(&SegmentHead { id: ID, base: base() }).to_vec()],
+        seeds: || {
+            vec![segment::encode(&SegmentHead { id: ID, base: base(), compacted: false }).to_vec()]
+        },
         seal: Some(seal::segment_head),
         memory: MemoryLimit::FIELDS,
     },
@@ -125,7 +127,7 @@ fn frame_head(bytes: &[u8]) -> Verdict {
     if let Some((_, header)) = decode(bytes) {
         // Readers compute these values from a header before they verify the rest of the frame.
         let end = header.frame_bytes();
-        if end < u64::from(header.payload_len) || header.end_offset() < header.base_offset {
+        if end < u64::from(header.stored().len) || header.end_offset() < header.base_offset {
             return Verdict::Broken("a frame ends before its start");
         }
         frame::padding(&header);
@@ -162,7 +164,7 @@ fn segment_file(bytes: &[u8]) -> Verdict {
     let mut lie = None;
     let shown = verify::dump_file(&disk, path, &mut |sight| {
         sound += 1;
-        if crc32fast::hash(sight.payload) != sight.header.payload_crc {
+        if crc32fast::hash(sight.payload) != sight.header.stored().crc {
             lie = Some("a frame with a wrong payload checksum was returned");
         }
     });

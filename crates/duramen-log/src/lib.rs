@@ -1,4 +1,4 @@
-//! The log of one replica on disk: append, sync, read, recover, trim and truncate.
+//! The log of one replica on disk: append, sync, read, recover, trim, truncate and rewrite.
 //!
 //! A log is a directory of segment files that contain consecutive *frames*, one for each entry. The
 //! caller defines the contents of an entry: this crate does not depend on Raft, Kafka or gRPC. All
@@ -12,7 +12,8 @@
 //!
 //! - A frame is readable as soon as it is appended, and durable after [`Log::sync`] returns. Until
 //!   then, it may exist only in memory, where readers find it.
-//! - Committed frames are never truncated.
+//! - Committed frames are never truncated. A [`Rewrite`] may replace their payloads, but never their
+//!   canonical headers.
 //! - Damage at or below the durable index is corruption. It is reported and never truncated. Damage
 //!   above it is a torn write, which is truncated when the log is opened.
 //! - Only sealed, completely committed segments are mapped. Everything else is read from memory or
@@ -50,9 +51,9 @@ mod verify;
 mod window;
 
 pub use error::{FrameFault, LogError, OpenError};
-pub use frame::{Frame, FrameHeader, FrameKind, NewFrame};
+pub use frame::{Frame, FrameHeader, FrameKind, NewFrame, PayloadSum};
 pub use limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES, STATE_BYTES_MAX};
-pub use log::Log;
+pub use log::{Log, Rewrite};
 pub use options::{LogIdentity, LogOptions};
 pub use report::{DamagedRange, Recovery, TornTail};
 pub use segment::SegmentInfo;

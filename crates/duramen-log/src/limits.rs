@@ -78,3 +78,7 @@ pub(crate) const CHECKED_RANGES_MAX: usize = 64;
 
 /// Distance between read-aheads: half of the range that was fetched before.
 pub(crate) const AHEAD_STEP_BYTES: u64 = AHEAD_BYTES / 2;
+
+/// A rewritten segment is synced after this many bytes. A single sync of the whole segment would
+/// delay the syncs of appends.
+pub(crate) const REWRITE_SYNC_BYTES: u64 = 4 << 20;

@@ -5,6 +5,7 @@ mod cached;
 mod open;
 mod plan;
 mod read;
+mod rewrite;
 mod sync;
 mod trim;
 mod truncate;
@@ -19,6 +20,7 @@ use duramen_env::panics::poisoned;
 use duramen_env::{Disk, Random};
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
+pub use self::rewrite::Rewrite;
 use crate::boundary::Boundary;
 use crate::error::LogError;
 use crate::meta::MetaFile;

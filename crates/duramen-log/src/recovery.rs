@@ -120,9 +120,10 @@ impl Recover<'_> {
         let holds =
             |piece: &&Piece| piece.summary.base.index <= last && last < piece.summary.end.index;
         let Some(piece) = pieces.iter().find(holds) else { return Ok(()) };
+        let Some(id) = piece.id else { return Ok(()) };
         let (target, bytes) = (Target::Index(last), piece.summary.bytes);
-        let known =
-            seek(&piece.summary.sparse, target).map_or_else(|| piece.file.seek(target, bytes), Ok);
+        let known = seek(&piece.summary.sparse, target)
+            .map_or_else(|| piece.file.seek(id, target, bytes), Ok);
         let mut position = known.map_err(OpenError::io("read a segment"))?;
         let file = piece.file.file().map_err(OpenError::io("read a segment"))?;
         let mut window = Window::of_file(file, bytes, HEADER_CHUNK_BYTES);
@@ -231,7 +232,7 @@ impl Recover<'_> {
             return Ok((Piece::trusted(first, file, index), claim));
         }
         let known = index.and_then(|index| {
-            let sparse = file.load_entries()?;
+            let sparse = file.load_entries(index.id)?;
             Some(ScanFrom::Known(Summary { sparse, ..summary_of(&index) }, index.id))
         });
         let outcome = scan(
@@ -362,8 +363,8 @@ impl Recover<'_> {
         for piece in pieces.iter().filter(|piece| !piece.trusted) {
             let handle = piece.file.file()?;
             if let (true, false, Some(id)) = (piece.head_fault, piece.damaged, piece.id) {
-                let base = piece.summary.base;
-                handle.write_at(&segment::encode(&SegmentHead { id, base }), 0)?;
+                let head = SegmentHead { id, base: piece.summary.base, compacted: piece.compacted };
+                handle.write_at(&segment::encode(&head), 0)?;
             }
             if let Some(from) = piece.unproven(durable_end) {
                 rewrite(handle.as_ref(), from..piece.summary.bytes)?;

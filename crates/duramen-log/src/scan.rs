@@ -77,6 +77,8 @@ pub(crate) struct ScanOutcome {
     pub(crate) current_end: LogIndex,
     /// The end of the nonzero data. Only set if there is an invalid frame.
     pub(crate) nonzero_end: u64,
+    /// Whether a compacted frame was found.
+    pub(crate) compacted: bool,
 }
 
 /// A callback for each valid frame, with its header, position and payload.
@@ -105,6 +107,7 @@ pub(crate) fn scan(request: ScanRequest, visit: &mut Visit<'_>) -> ScanOutcome {
             durable_end: LogIndex::ZERO,
             current_end: LogIndex::ZERO,
             nonzero_end: 0,
+            compacted: false,
         },
     };
     scanner.run(visit)
@@ -193,6 +196,7 @@ impl Scanner {
 
     fn take(&mut self, header: &FrameHeader) {
         self.outcome.summary.push(header, self.position, self.spacing);
+        self.outcome.compacted |= header.compacted.is_some();
         self.spacing.force_entry = false;
         self.position += header.frame_bytes();
     }
@@ -290,7 +294,7 @@ impl Scanner {
         ) {
             return false;
         }
-        let len = header.map_or(0, |header| u64::from(header.payload_len));
+        let len = header.map_or(0, |header| u64::from(header.stored().len));
         let end = position.saturating_add(FRAME_OVERHEAD_BYTES as u64).saturating_add(len);
         let mut at = position;
         while at < end {
@@ -346,6 +350,6 @@ impl Scanner {
 
 /// The end of a frame's payload, without padding.
 fn payload_end(position: u64, header: &FrameHeader) -> u64 {
-    let len = FRAME_OVERHEAD_BYTES as u64 + u64::from(header.payload_len);
+    let len = FRAME_OVERHEAD_BYTES as u64 + u64::from(header.stored().len);
     position.saturating_add(len)
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +34,8 @@ pub struct SegmentInfo {
     pub end_offset: Offset,
     /// Its length in bytes, without preallocated space.
     pub bytes: u64,
+    /// The append time of its first frame.
+    pub first_append_time: Timestamp,
     /// The append time of its last frame.
     pub last_append_time: Timestamp,
     /// The largest record timestamp; [`Timestamp::MIN`] if there are no records.
@@ -144,6 +146,7 @@ impl Segment {
             base_offset: base.offset,
             end_offset: end.offset,
             bytes: *bytes,
+            first_append_time: self.summary.first_append_time,
             last_append_time: end.append_time,
             max_timestamp: *max_timestamp,
             sealed: self.sealed,
@@ -197,6 +200,8 @@ pub(crate) struct SegmentFile {
     path: PathBuf,
     index_path: PathBuf,
     held: Mutex<Held>,
+    /// The open file, once its name may refer to a rewritten segment.
+    pinned: OnceLock<Arc<dyn DiskFile>>,
 }
 
 #[derive(Debug, Default)]
@@ -214,6 +219,7 @@ impl SegmentFile {
             path: dir.join(log_name(first_index)),
             index_path: dir.join(index_name(first_index)),
             held: Mutex::new(Held::default()),
+            pinned: OnceLock::new(),
         }
     }
 
@@ -237,12 +243,22 @@ impl SegmentFile {
     /// Returns the open file.
     pub(crate) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
         let mut held = self.held();
-        if let Some(file) = &held.file {
+        if let Some(file) = self.pinned.get().or(held.file.as_ref()) {
             return Ok(Arc::clone(file));
         }
         let file = self.disk.open(&self.path, OpenMode::Write)?;
         held.file = Some(Arc::clone(&file));
         Ok(file)
+    }
+
+    /// Keeps the file open for as long as this value exists, so that readers never find another file
+    /// under its name.
+    pub(crate) fn pin(&self) -> io::Result<()> {
+        // The lock waits for a concurrent `file`, which opens by name.
+        let _held = self.held();
+        let file = self.disk.open(&self.path, OpenMode::Write)?;
+        self.pinned.get_or_init(|| file);
+        Ok(())
     }
 
     /// Opens the file for direct writes, if the file system supports them.
@@ -285,12 +301,12 @@ impl SegmentFile {
 
     /// Returns the position for starting a search in a sealed segment with an index file. If the
     /// index is damaged, it is rebuilt from the first `len` bytes of the segment.
-    pub(crate) fn seek(&self, target: Target, len: u64) -> io::Result<u64> {
+    pub(crate) fn seek(&self, id: SegmentId, target: Target, len: u64) -> io::Result<u64> {
         let known = self.held().sparse.clone();
         let sparse = match known {
             Some(sparse) => sparse,
             None => {
-                let sparse = match self.load_sparse() {
+                let sparse = match self.load_sparse(id) {
                     Some(bytes) => SparseIndex::Mapped(bytes),
                     None => SparseIndex::Owned(self.rebuild_sparse(len)?),
                 };
@@ -326,9 +342,10 @@ impl SegmentFile {
         Some(bytes)
     }
 
-    /// Maps the sparse entries of the index file if they are valid.
-    fn load_sparse(&self) -> Option<Bytes> {
-        let head = self.load_head()?;
+    /// Maps the sparse entries of the index file if they are valid and belong to the segment with
+    /// this id.
+    fn load_sparse(&self, id: SegmentId) -> Option<Bytes> {
+        let head = self.load_head().filter(|head| head.id == id)?;
         let file = self.disk.open(&self.index_path, OpenMode::Read).ok()?;
         let map = file.map(u64::try_from(head.file_bytes()).ok()?).ok()?;
         let entries = map.slice(head.entries_position().min(map.len())..);
@@ -336,15 +353,15 @@ impl SegmentFile {
     }
 
     /// Reads the sparse entries of the index file if they are valid.
-    pub(crate) fn load_entries(&self) -> Option<Vec<SparseEntry>> {
-        let bytes = self.load_sparse()?;
+    pub(crate) fn load_entries(&self, id: SegmentId) -> Option<Vec<SparseEntry>> {
+        let bytes = self.load_sparse(id)?;
         (0..bytes.len() / index::ENTRY_BYTES).map(|at| index::decode_entry(&bytes, at)).collect()
     }
 
     /// Returns the sparse entries from the index file, or from the first `len` bytes of the
     /// segment.
-    pub(crate) fn entries(&self, len: u64) -> io::Result<Vec<SparseEntry>> {
-        self.load_entries().map_or_else(|| self.rebuild_sparse(len), Ok)
+    pub(crate) fn entries(&self, id: SegmentId, len: u64) -> io::Result<Vec<SparseEntry>> {
+        self.load_entries(id).map_or_else(|| self.rebuild_sparse(len), Ok)
     }
 
     /// Creates the sparse entries from the frame headers. Stops at the first invalid header, which
@@ -401,7 +418,7 @@ impl SegmentFile {
     }
 }
 
-fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

@@ -35,6 +35,7 @@ pub(crate) struct PendingWrite {
 
 /// The kind of operation.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "almost every operation writes a frame")]
 pub(crate) enum WriteKind {
     Frame(PlacedFrame),
     /// Releases unused space, because no further frames follow.

@@ -95,6 +95,13 @@ impl TailCache {
         }
     }
 
+    /// Removes the frames before an index. They must be in their files.
+    pub(crate) fn trim(&mut self, first: LogIndex) {
+        while let Some(frame) = self.frames.pop_front_if(|frame| frame.header.index < first) {
+            self.bytes -= frame.header.frame_bytes();
+        }
+    }
+
     /// Removes all frames and frees the memory.
     pub(crate) fn clear(&mut self) {
         self.frames = VecDeque::new();

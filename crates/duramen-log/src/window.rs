@@ -89,14 +89,14 @@ impl Window {
         header: &FrameHeader,
     ) -> Result<Bytes, FrameFault> {
         let at = position.saturating_add(FRAME_OVERHEAD_BYTES as u64);
-        let payload = self.slice(at, header.payload_len as usize)?;
-        let end = at.saturating_add(u64::from(header.payload_len));
+        let payload = self.slice(at, header.stored().len as usize)?;
+        let end = at.saturating_add(u64::from(header.stored().len));
         self.read_ahead(at, end);
         let is_known = |(checked, now): &(Arc<Checked>, _)| checked.covers(&(position..end), *now);
         if self.checked.as_ref().is_some_and(is_known) {
             return Ok(payload);
         }
-        if crc32fast::hash(&payload) != header.payload_crc {
+        if crc32fast::hash(&payload) != header.stored().crc {
             return Err(FrameFault::PayloadChecksum);
         }
         self.pass(position..position.saturating_add(header.frame_bytes()));

@@ -3,6 +3,7 @@
 //! Names, defaults and meanings are the same as in Kafka. Values are stored in Kafka's plain form,
 //! but requests may also use `7d`, `1GiB` or `unlimited`.
 
+mod compaction;
 mod inert;
 mod value;
 
@@ -10,6 +11,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::error::ConfigError;
+pub use compaction::CompactionConfig;
+use compaction::{canonical_policy, canonical_ratio, has_policy};
 pub use inert::{INERT_KEYS, InertKey, InertValues};
 use value::{parse_bytes, parse_millis};
 
@@ -37,10 +40,20 @@ const MESSAGE_BYTES_MAX: u64 = 64 << 20;
 /// A configuration key of a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConfigKey {
+    /// `cleanup.policy`
+    CleanupPolicy,
     /// `compression.type`
     CompressionType,
+    /// `delete.retention.ms`
+    DeleteRetentionMs,
+    /// `max.compaction.lag.ms`
+    MaxCompactionLagMs,
     /// `max.message.bytes`
     MaxMessageBytes,
+    /// `min.cleanable.dirty.ratio`
+    MinCleanableDirtyRatio,
+    /// `min.compaction.lag.ms`
+    MinCompactionLagMs,
     /// `retention.bytes`
     RetentionBytes,
     /// `retention.hold.bytes`
@@ -55,9 +68,14 @@ pub enum ConfigKey {
 
 impl ConfigKey {
     /// All keys, sorted by name.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 12] = [
+        Self::CleanupPolicy,
         Self::CompressionType,
+        Self::DeleteRetentionMs,
+        Self::MaxCompactionLagMs,
         Self::MaxMessageBytes,
+        Self::MinCleanableDirtyRatio,
+        Self::MinCompactionLagMs,
         Self::RetentionBytes,
         Self::RetentionHoldBytes,
         Self::RetentionMs,
@@ -69,8 +87,13 @@ impl ConfigKey {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
+            Self::CleanupPolicy => "cleanup.policy",
             Self::CompressionType => "compression.type",
+            Self::DeleteRetentionMs => "delete.retention.ms",
+            Self::MaxCompactionLagMs => "max.compaction.lag.ms",
             Self::MaxMessageBytes => "max.message.bytes",
+            Self::MinCleanableDirtyRatio => "min.cleanable.dirty.ratio",
+            Self::MinCompactionLagMs => "min.compaction.lag.ms",
             Self::RetentionBytes => "retention.bytes",
             Self::RetentionHoldBytes => "retention.hold.bytes",
             Self::RetentionMs => "retention.ms",
@@ -83,6 +106,21 @@ impl ConfigKey {
     #[must_use]
     pub const fn documentation(self) -> &'static str {
         match self {
+            Self::CleanupPolicy => {
+                "delete removes old segments by retention, and compact keeps the last record of \
+                 each key. compact,delete does both."
+            }
+            Self::DeleteRetentionMs => {
+                "How long a tombstone stays after compaction has removed the values of its key, in \
+                 milliseconds."
+            }
+            Self::MaxCompactionLagMs => {
+                "A compaction starts when a record has waited this many milliseconds for it."
+            }
+            Self::MinCleanableDirtyRatio => {
+                "A compaction starts when this share of a partition is not compacted."
+            }
+            Self::MinCompactionLagMs => "Records are not compacted for this many milliseconds.",
             Self::CompressionType => {
                 "Has no effect: batches are stored as the producer compressed them."
             }
@@ -113,6 +151,11 @@ impl ConfigKey {
     #[must_use]
     pub const fn default_value(self) -> &'static str {
         match self {
+            Self::CleanupPolicy => "delete",
+            Self::DeleteRetentionMs => "86400000",
+            Self::MaxCompactionLagMs => "9223372036854775807",
+            Self::MinCleanableDirtyRatio => "0.5",
+            Self::MinCompactionLagMs => "0",
             Self::CompressionType => "producer",
             Self::MaxMessageBytes => "1048588",
             Self::RetentionBytes => UNLIMITED,
@@ -133,7 +176,12 @@ impl ConfigKey {
             Self::RetentionHoldBytes => "bytes from 0, such as 10GiB, or unlimited (-1)",
             Self::RetentionMs => "milliseconds or a duration such as 7d, or unlimited (-1)",
             Self::SegmentBytes => "bytes from 64KiB to 2147483647",
-            Self::SegmentMs => "milliseconds or a duration such as 7d",
+            Self::SegmentMs
+            | Self::DeleteRetentionMs
+            | Self::MaxCompactionLagMs
+            | Self::MinCompactionLagMs => "milliseconds or a duration such as 7d",
+            Self::CleanupPolicy => "delete, compact or compact,delete",
+            Self::MinCleanableDirtyRatio => "a number from 0 to 1",
         }
     }
 
@@ -159,6 +207,10 @@ impl ConfigKey {
     pub fn canonical(self, value: &str) -> Result<String, ConfigError> {
         let value = value.trim();
         let number = match self {
+            Self::CleanupPolicy => return canonical_policy(value).ok_or_else(|| self.bad(value)),
+            Self::MinCleanableDirtyRatio => {
+                return canonical_ratio(value).ok_or_else(|| self.bad(value));
+            }
             Self::CompressionType => {
                 let known = ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
                 return if known.contains(&value) {
@@ -172,7 +224,11 @@ impl ConfigKey {
             {
                 return Ok(UNLIMITED.into());
             }
-            Self::RetentionMs | Self::SegmentMs => parse_millis(value),
+            Self::RetentionMs
+            | Self::SegmentMs
+            | Self::DeleteRetentionMs
+            | Self::MaxCompactionLagMs
+            | Self::MinCompactionLagMs => parse_millis(value),
             Self::MaxMessageBytes
             | Self::RetentionBytes
             | Self::RetentionHoldBytes
@@ -181,7 +237,9 @@ impl ConfigKey {
         let range = match self {
             Self::MaxMessageBytes => MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX,
             Self::SegmentBytes => SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX,
-            Self::RetentionHoldBytes => 0..=LARGEST,
+            Self::RetentionHoldBytes | Self::DeleteRetentionMs | Self::MinCompactionLagMs => {
+                0..=LARGEST
+            }
             _ => 1..=LARGEST,
         };
         match number.filter(|number| range.contains(number)) {
@@ -238,9 +296,10 @@ impl TopicConfig {
     #[must_use]
     pub fn of(settings: &Settings) -> Self {
         let number = |key: ConfigKey| key.number_in(settings).unwrap_or(LARGEST);
+        let deletes = has_policy(settings, "delete");
         Self {
-            retention_ms: ConfigKey::RetentionMs.number_in(settings),
-            retention_bytes: ConfigKey::RetentionBytes.number_in(settings),
+            retention_ms: ConfigKey::RetentionMs.number_in(settings).filter(|_| deletes),
+            retention_bytes: ConfigKey::RetentionBytes.number_in(settings).filter(|_| deletes),
             hold_bytes: number(ConfigKey::RetentionHoldBytes),
             segment_bytes: number(ConfigKey::SegmentBytes),
             segment_ms: number(ConfigKey::SegmentMs),

@@ -154,6 +154,14 @@ pub enum ConfigError {
         /// The resulting value of `segment.bytes`.
         segment_bytes: u64,
     },
+    /// Records would have to be compacted before they may be.
+    #[error("min.compaction.lag.ms {lag_ms_min} is larger than max.compaction.lag.ms {lag_ms_max}")]
+    CompactionLags {
+        /// The resulting value of `min.compaction.lag.ms`.
+        lag_ms_min: u64,
+        /// The resulting value of `max.compaction.lag.ms`.
+        lag_ms_max: u64,
+    },
 }
 
 fn did_you_mean(nearest: Option<ConfigKey>) -> String {

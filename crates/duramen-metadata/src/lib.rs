@@ -38,7 +38,9 @@ pub use command::{
     AdvanceReplacement, Command, FormedMark, NewPartitions, NewTopic, RemoveNode, ReplaceReplicas,
     ReplacementStep, TopicChange,
 };
-pub use config::{ConfigKey, INERT_KEYS, InertKey, InertValues, Settings, TopicConfig};
+pub use config::{
+    CompactionConfig, ConfigKey, INERT_KEYS, InertKey, InertValues, Settings, TopicConfig,
+};
 pub use error::{ConfigError, DecodeError, PlanError};
 pub use finalize::{FinalizeError, plan_finalize};
 pub use limits::{

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use duramen_types::{FeatureLevel, NodeId, PartitionId, ReplicaId, Timestamp, TopicId};
 
 use crate::command::{Command, NewPartitions, NewTopic, TopicChange};
-use crate::config::{ConfigKey, InertKey, Settings, TopicConfig};
+use crate::config::{CompactionConfig, ConfigKey, InertKey, Settings, TopicConfig};
 use crate::error::{ConfigError, PlanError};
 use crate::limits::{
     GROUP_SHARDS, GROUPS_TOPIC, NAME_BYTES_MAX, PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT,
@@ -91,7 +91,7 @@ fn plan_topic(
         return Err(PlanError::TopicExists { name: request.name.as_str().into(), topic: topic.id });
     }
     let settings = canonical_settings(&request.settings)?;
-    TopicConfig::of(&settings).check()?;
+    check_settings(state, &settings)?;
     let given = u32::try_from(request.nodes.len()).unwrap_or(u32::MAX);
     let partitions = if given > 0 { given } else { request.partitions.max(1) };
     if partitions > PARTITIONS_MAX {
@@ -277,7 +277,7 @@ pub fn plan_alter_topic(state: &State, edit: &TopicEdit) -> Result<Command, Plan
     let mut after = topic.settings.clone();
     after.retain(|key, _| !unset.contains(key));
     after.extend(set.clone());
-    TopicConfig::of(&after).check()?;
+    check_settings(state, &after)?;
     let (name, topic, unset) = (name.clone(), topic.id, unset.clone());
     Ok(Command::AlterTopic(TopicChange { name, topic, set, unset, replication_factor }))
 }
@@ -357,6 +357,17 @@ fn check_name(name: &str) -> Result<(), PlanError> {
     }
     if name.starts_with(RESERVED_PREFIX) {
         return Err(PlanError::ReservedName { name: name.into() });
+    }
+    Ok(())
+}
+
+/// Checks that all settings of a topic fit together, and that the cluster supports them.
+fn check_settings(state: &State, settings: &Settings) -> Result<(), PlanError> {
+    TopicConfig::of(settings).check()?;
+    if let Some(compaction) = CompactionConfig::of(settings) {
+        // An earlier version would apply retention, and delete the last values of keys.
+        state.require(FeatureLevel::FIVE)?;
+        compaction.check()?;
     }
     Ok(())
 }

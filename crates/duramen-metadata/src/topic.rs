@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use duramen_types::{NodeId, Offset, PartitionId, ReplicaId, Timestamp, TopicId};
 
-use crate::config::{Settings, TopicConfig};
+use crate::config::{CompactionConfig, Settings, TopicConfig};
 use crate::limits::GROUPS_TOPIC;
 
 /// A node of the cluster.
@@ -226,6 +226,12 @@ impl Topic {
     #[must_use]
     pub fn config(&self) -> TopicConfig {
         TopicConfig::of(&self.settings)
+    }
+
+    /// The settings of compaction, if the topic is compacted.
+    #[must_use]
+    pub fn compaction(&self) -> Option<CompactionConfig> {
+        CompactionConfig::of(&self.settings)
     }
 
     /// Returns a partition.

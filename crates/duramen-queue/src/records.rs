@@ -32,7 +32,8 @@ pub(crate) enum Found {
     Record(StoredRecord),
     TooLarge,
     Trimmed,
-    /// The offset belongs to the marker or an aborted record of a transaction.
+    /// The offset belongs to the marker or an aborted record of a transaction, or compaction has
+    /// removed its record.
     Skipped,
 }
 
@@ -86,6 +87,8 @@ struct OpenBatch {
     append_time: Timestamp,
     /// The decompressed records, after the first read.
     payload: Option<Bytes>,
+    /// The offsets of the records, if the batch is open and compaction has removed some.
+    offsets: Option<Vec<Offset>>,
     /// The position after each [`CURSOR_INTERVAL`] records, as far as they were read.
     cursors: Vec<RecordsCursor>,
     /// The number and the position of the record after the one that was read last.
@@ -118,8 +121,14 @@ impl Records {
     fn insert(&mut self, batch: Batch, append_time: Timestamp) {
         if let Entry::Vacant(vacant) = self.batches.entry(batch.header().base_offset) {
             let bytes = batch.bytes().len() + BATCH_OVERHEAD_BYTES;
-            let value =
-                OpenBatch { batch, append_time, payload: None, cursors: vec![], next: None };
+            let value = OpenBatch {
+                batch,
+                append_time,
+                payload: None,
+                offsets: None,
+                cursors: vec![],
+                next: None,
+            };
             vacant.insert(Cached { value, bytes, is_used: false });
             self.charge(bytes);
         }
@@ -136,8 +145,7 @@ impl Records {
             return Ok(Some(Found::Skipped));
         }
         let was_open = cached.value.payload.is_some();
-        let number = usize::try_from(offset.distance_from(base_offset)).map_err(ReadError::new)?;
-        let found = cached.value.read(number)?;
+        let found = cached.value.read(offset)?;
         cached.is_used = true;
         let opened_bytes = cached.value.payload.as_ref().map_or(0, Bytes::len);
         if !was_open && opened_bytes > cached.bytes {
@@ -238,8 +246,8 @@ fn decode_entry(payload: &[u8]) -> Result<Cached<EntryContents>, ReadError> {
 }
 
 impl OpenBatch {
-    /// Reads the record with this number in the batch.
-    fn read(&mut self, number: usize) -> Result<Found, ReadError> {
+    /// Reads the record at an offset that the batch covers.
+    fn read(&mut self, offset: Offset) -> Result<Found, ReadError> {
         let payload = match &self.payload {
             Some(payload) => payload,
             None => {
@@ -247,6 +255,16 @@ impl OpenBatch {
                 self.payload.insert(payload.map_err(ReadError::new)?)
             }
         };
+        let header = self.batch.header();
+        if header.record_count < header.offset_count() && self.offsets.is_none() {
+            let offsets = self.batch.records(payload).map(|record| record.map(|it| it.offset));
+            self.offsets = Some(offsets.collect::<Result<_, _>>().map_err(ReadError::new)?);
+        }
+        let number = match &self.offsets {
+            Some(offsets) => offsets.binary_search(&offset).ok(),
+            None => usize::try_from(offset.distance_from(header.base_offset)).ok(),
+        };
+        let Some(number) = number else { return Ok(Found::Skipped) };
         let known = self.cursors.len().min(number / CURSOR_INTERVAL);
         let stored = known.checked_sub(1).map(|last| (known * CURSOR_INTERVAL, self.cursors[last]));
         let starts = stored.into_iter().chain(self.next.filter(|(next, _)| *next <= number));

@@ -134,6 +134,7 @@ mod tests {
             base_offset: Offset::ZERO,
             end_offset: Offset::ZERO,
             bytes,
+            first_append_time: Timestamp::MIN,
             last_append_time: Timestamp::MIN,
             max_timestamp: Timestamp::MIN,
             sealed: true,

@@ -11,6 +11,7 @@
 //! |                       | continue their producers' sequences       |         |
 //! | internal, `LEDGER`    | changes of the ledgers of queues          | 0       |
 //! | internal, `RESTORED`  | empty: all earlier producers are unknown  | 0       |
+//! | internal, `COMPACT`   | `duramen.internal.v1.CompactionPlan`      | 0       |
 //! | internal,             | a step of a transaction that needs no     | 0       |
 //! | `TRANSACTION`         | marker                                    |         |
 //! | data                  | empty: offsets that a restore skips       | ≥ 1     |
@@ -29,6 +30,7 @@ pub(crate) const LOG_START: u8 = 3;
 pub(crate) const REJECTED: u8 = 4;
 pub(crate) const LEDGER: u8 = 5;
 pub(crate) const RESTORED: u8 = 6;
+pub(crate) const COMPACT: u8 = 7;
 pub(crate) const TRANSACTION: u8 = 17;
 
 /// Encodes a frame kind for messages between nodes: 0 is data, other values are internal kinds plus
@@ -61,9 +63,9 @@ pub(crate) fn from_frame(frame: Frame) -> Result<Entry, WireError> {
             LogPayload::Membership(wire::decode_membership(&frame.payload)?)
         }
         FrameKind::Data
-        | FrameKind::Internal(COMMAND | LOG_START | REJECTED | LEDGER | RESTORED | TRANSACTION) => {
-            LogPayload::Stored
-        }
+        | FrameKind::Internal(
+            COMMAND | LOG_START | REJECTED | LEDGER | RESTORED | COMPACT | TRANSACTION,
+        ) => LogPayload::Stored,
         FrameKind::Internal(kind) => return Err(NewerVersion::of_entry(kind).into()),
     };
     let id = log_id(frame.header.term, frame.header.index);

@@ -15,6 +15,7 @@ use duramen_types::{
 };
 use openraft::vote::leader_id_std::LeaderId;
 
+use crate::compaction::{Compacted, CompactionPlan};
 use crate::hard_state::format::{Head, Owner, Record};
 use crate::hard_state::{recover, scan};
 use crate::producers::{BatchId, Check};
@@ -84,6 +85,20 @@ pub const DECODERS: &[Decoder] = &[
         memory: MemoryLimit::FIELDS,
     },
     Decoder {
+        name: "raft-compaction-plan",
+        run: |bytes| round_trip(bytes, CompactionPlan::decode, |plan| plan.encode()),
+        seeds: || vec![plan().encode().to_vec()],
+        seal: None,
+        memory: MemoryLimit::FIELDS,
+    },
+    Decoder {
+        name: "raft-compaction-progress",
+        run: |bytes| round_trip(bytes, Compacted::decode, Compacted::encode),
+        seeds: || vec![Compacted { clean: plan().end, tombstones: plan().tombstones }.encode()],
+        seal: None,
+        memory: MemoryLimit::FIELDS,
+    },
+    Decoder {
         name: "raft-snapshot",
         run: snapshot,
         seeds: || vec![snapshot_file().encode().to_vec()],
@@ -122,8 +137,14 @@ fn stored_membership() -> StoredMembership {
     StoredMembership::new(Some(LogId::new_term_index(2, 7)), membership())
 }
 
+fn plan() -> CompactionPlan {
+    let [tombstones, clean, end] = [20, 40, 60].map(Offset::new);
+    CompactionPlan { end, clean, clean_at: Timestamp::from_millis(1_000), tombstones }
+}
+
 fn tracker() -> Tracker {
-    let mut tracker = Tracker { membership: stored_membership(), ..Tracker::default() };
+    let compaction = Some((plan(), LogIndex::new(30)));
+    let mut tracker = Tracker { membership: stored_membership(), compaction, ..Tracker::default() };
     for batch in 0..7_u32 {
         let id = BatchId {
             producer: ProducerId::new(u64::from(batch % 2) + 1),

@@ -219,6 +219,7 @@ mod tests {
             base_offset: Offset::new(100 * number),
             end_offset: Offset::new(100 * number + 100),
             bytes: BYTES,
+            first_append_time: Timestamp::EPOCH,
             last_append_time: Timestamp::EPOCH,
             max_timestamp: Timestamp::EPOCH,
             sealed: true,

@@ -12,6 +12,7 @@
 
 mod checkpoint;
 mod checkpoints;
+mod compaction;
 mod condition;
 mod config;
 mod disk_room;
@@ -51,6 +52,7 @@ mod types;
 mod version;
 mod wire;
 
+pub use compaction::{CompactionError, CompactionPlan, CompactionRound, CompactionRules, StepDone};
 pub use disk_room::{DiskRoom, keep_spare, release_spare};
 pub use fail_stop::FailStop;
 pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};

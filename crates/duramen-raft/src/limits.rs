@@ -173,3 +173,12 @@ pub const SNAPSHOT_INSTALL_RATE: u64 = 4 << 20;
 /// The largest payload of a log entry: the largest message that a follower accepts, less room for
 /// the rest of that message.
 pub const ENTRY_BYTES_MAX: usize = duramen_net::limits::MESSAGE_BYTES_MAX - (64 << 10);
+
+/// Keys that one round of compaction remembers, in 120 MiB. More keys take more rounds.
+pub const COMPACTION_KEYS_MAX: usize = 4 << 20;
+
+/// Bytes that compaction reads or decompresses before it pauses for its rate limit.
+pub const COMPACTION_STEP_BYTES: u64 = 1 << 20;
+
+/// Decompressed bytes of a batch that compaction opens. Larger batches are never stored.
+pub const COMPACTION_BATCH_BYTES_MAX: usize = 128 << 20;

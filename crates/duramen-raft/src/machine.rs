@@ -78,6 +78,7 @@ impl Machine {
                 | entry::REJECTED
                 | entry::LEDGER
                 | entry::RESTORED
+                | entry::COMPACT
                 | entry::TRANSACTION,
             ) => {}
             FrameKind::Internal(kind) => {

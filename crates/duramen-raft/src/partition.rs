@@ -81,16 +81,21 @@ impl RaftGroup {
         Ok(fetched(offset, frames))
     }
 
-    /// Returns base offset and batches of the first committed entry with a record that is not older
-    /// than a time. Returns `None` if all records are older. Blocks while it reads the disk.
+    /// Returns the first committed entry from an index on that was appended with a record that is not
+    /// older than a time. Returns `None` if all records are older. Blocks while it reads the disk.
     ///
     /// # Errors
     /// [`LogError`].
-    pub fn find_timestamp(&self, time: Timestamp) -> Result<Option<(Offset, Bytes)>, LogError> {
+    pub fn find_timestamp(
+        &self,
+        time: Timestamp,
+        from: LogIndex,
+    ) -> Result<Option<Frame>, LogError> {
         let below = self.progress().borrow().applied_end;
-        let Some(header) = self.replica.log.find_timestamp(time, below)? else { return Ok(None) };
-        let frames = self.replica.log.read(header.index, header.index.next(), 0)?;
-        Ok(frames.into_iter().next().map(|frame| (header.base_offset, frame.payload)))
+        let Some(header) = self.replica.log.find_timestamp_from(time, from, below)? else {
+            return Ok(None);
+        };
+        Ok(self.replica.log.read(header.index, header.index.next(), 0)?.pop())
     }
 
     /// Returns the term and the append time of the record at an offset, if it is still stored. May
@@ -286,6 +291,7 @@ mod tests {
             base_offset: Offset::ZERO,
             end_offset: Offset::ZERO,
             bytes: 1,
+            first_append_time: Timestamp::from_millis(*time),
             last_append_time: Timestamp::from_millis(*time),
             max_timestamp: Timestamp::MIN,
             sealed: true,

@@ -10,6 +10,7 @@ use duramen_record::{BatchError, BatchHeader, ProducerStamp, split_batches, stam
 use duramen_transaction::Step;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
+use crate::compaction::CompactionPlan;
 use crate::producers::BatchId;
 
 /// An entry that a leader proposes to its group.
@@ -29,6 +30,8 @@ pub enum Proposal {
     /// A step of a transaction. It becomes a marker if it ends a transaction with records. Needs
     /// feature level 5.
     Transaction(Box<Step>),
+    /// How far all replicas compact their logs. Needs feature level 5.
+    Compact(CompactionPlan),
 }
 
 /// An entry that fills a new partition from a backup.
@@ -52,6 +55,7 @@ impl Proposal {
             | Self::Ledger(payload) => payload.len(),
             Self::LogStart(_) => size_of::<u64>(),
             Self::Transaction(_) => 2 * duramen_transaction::limits::ID_BYTES_MAX,
+            Self::Compact(_) => size_of::<CompactionPlan>(),
             Self::Restore(_, restored) => match &**restored {
                 Restored::Batches(Batches { payload, .. }) | Restored::Ledger(payload) => {
                     payload.len()
@@ -71,6 +75,7 @@ impl fmt::Display for Proposal {
             Self::Restore(index, _) => write!(f, "restored entry {index}"),
             Self::Transaction(step) => write!(f, "{step:?}"),
             Self::LogStart(index) => write!(f, "log start {index}"),
+            Self::Compact(plan) => write!(f, "compaction up to offset {}", plan.end),
         }
     }
 }
@@ -101,8 +106,8 @@ impl From<&BatchHeader> for BatchSummary {
     fn from(header: &BatchHeader) -> Self {
         Self {
             bytes: header.size_bytes,
-            // An empty batch has offsets too.
-            records: header.last_offset_delta.saturating_add(1),
+            // Removed records still count for offsets and sequence numbers.
+            records: header.offset_count(),
             producer: header.producer,
             is_transactional: header.attributes.is_transactional(),
         }

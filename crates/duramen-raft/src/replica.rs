@@ -28,6 +28,7 @@ use tokio::sync::{Notify, watch};
 pub use self::progress::Progress;
 use self::snapshots::MappedSnapshot;
 use crate::checkpoints;
+use crate::compaction::Compacted;
 use crate::disk_room::is_full;
 use crate::fail_stop::FailStop;
 use crate::group_commit::GroupCommit;
@@ -71,6 +72,8 @@ pub(crate) struct Replica {
     /// Leader and append time of the group's first entry, if several replicas may create it.
     pub(crate) first_entry: OnceLock<(NodeId, Timestamp)>,
     pub(crate) fail_stop: FailStop,
+    /// How far this replica has compacted its log.
+    pub(crate) compacted: Mutex<Compacted>,
     /// Entries after which a snapshot is written.
     snapshot_entries: u64,
     /// Bytes of the state in the stored snapshot.
@@ -150,6 +153,7 @@ impl Replica {
             inbox: StateInbox::default(),
             first_entry: OnceLock::new(),
             fail_stop: parts.fail_stop,
+            compacted: Mutex::default(),
             snapshot_entries: parts.snapshot_entries,
             snapshot_bytes: AtomicU64::new(0),
             mapped: Mutex::default(),
@@ -163,6 +167,9 @@ impl Replica {
         };
         let mut tracker = replica.tracker_before(replica.log.end_index())?;
         let stable = tracker.transactions.advance(applied.next_offset);
+        if tracker.compaction.is_some() {
+            *lock(&replica.compacted) = Compacted::load(&replica);
+        }
         replica.lock().tracker = tracker;
         replica.tell_opened();
         let log_start_offset = replica.log.start().base_offset;

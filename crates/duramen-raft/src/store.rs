@@ -106,6 +106,7 @@ impl LogStore {
             LogPayload::Proposed(Proposal::Transaction(step)) => {
                 return self.append_step(entry.log_id, &step);
             }
+            LogPayload::Proposed(Proposal::Compact(plan)) => (entry::COMPACT, plan.encode()),
             LogPayload::Proposed(Proposal::Batches(batches)) => {
                 return self.append_batches(entry.log_id, batches);
             }

@@ -1,5 +1,5 @@
 //! The state that is derived from the appended log: the voters, the sequence numbers of producers
-//! and their transactions, and the ledgers of queues.
+//! and their transactions, the ledgers of queues, and the plan of compaction.
 //!
 //! It is updated by appends and rebuilt by truncations. Checkpoints are saved at segment boundaries
 //! and at shutdown, so that a restart reads at most about one segment.
@@ -13,6 +13,7 @@ use duramen_transaction::{PartitionTransactions, Verdict, format};
 use duramen_types::{LedgerEntry, LogIndex, Offset};
 use prost::Message as _;
 
+use crate::compaction::CompactionPlan;
 use crate::entry;
 use crate::producers::Producers;
 use crate::proposal::{Batches, ProducerRun};
@@ -26,6 +27,8 @@ pub(crate) struct Tracker {
     pub(crate) producers: Producers,
     pub(crate) ledgers: Ledgers,
     pub(crate) transactions: PartitionTransactions,
+    /// The plan, and the index of the last entry that has changed it.
+    pub(crate) compaction: Option<(CompactionPlan, LogIndex)>,
 }
 
 /// Why an entry could not be processed. The log has verified its checksum, so the entry was written
@@ -52,6 +55,8 @@ pub(crate) enum TrackError {
     },
     #[error("could not read the transaction of log index {index}")]
     Transaction { index: LogIndex },
+    #[error("could not read the compaction plan of log index {index}")]
+    Compaction { index: LogIndex },
     #[error("could not read the saved state of a replica")]
     State,
 }
@@ -94,6 +99,14 @@ impl Tracker {
                 self.producers = Producers::default();
                 Ok(())
             }
+            FrameKind::Internal(entry::COMPACT) => {
+                let plan = CompactionPlan::decode(&frame.payload);
+                let plan = plan.filter(|plan| plan.end <= header.base_offset);
+                let plan = plan.ok_or(TrackError::Compaction { index })?;
+                let plan = self.compaction.map_or(plan, |(before, _)| before.followed_by(plan));
+                self.compaction = Some((plan, index));
+                Ok(())
+            }
             FrameKind::Internal(_) => Ok(()),
         }
     }
@@ -129,6 +142,8 @@ impl Tracker {
                 true => Bytes::new(),
                 false => format::encode(&self.transactions).into(),
             },
+            compaction: self.compaction.map(|(plan, _)| plan.to_wire()),
+            compaction_index: self.compaction.map_or(0, |(_, index)| index.get()),
         };
         state.encode_to_vec().into()
     }
@@ -151,7 +166,10 @@ impl Tracker {
             [] => PartitionTransactions::default(),
             bytes => format::decode(bytes).ok_or(TrackError::State)?,
         };
-        Ok(Self { membership, producers, ledgers, transactions })
+        let plan =
+            state.compaction.map(|it| CompactionPlan::from_wire(it).ok_or(TrackError::State));
+        let compaction = plan.transpose()?.map(|it| (it, LogIndex::new(state.compaction_index)));
+        Ok(Self { membership, producers, ledgers, transactions, compaction })
     }
 }
 

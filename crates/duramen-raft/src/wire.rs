@@ -1,6 +1,6 @@
 //! Converts between openraft's types and the messages of the peer protocol.
 
-use duramen_log::{Frame, FrameHeader};
+use duramen_log::{Frame, FrameHeader, PayloadSum};
 use duramen_proto::internal as pb;
 use duramen_types::{
     LogIndex, NodeId, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
@@ -183,12 +183,15 @@ pub(crate) fn frame_to_wire(frame: &Frame) -> pb::LogEntry {
         payload_crc: header.payload_crc,
         chain: header.chain,
         payload: frame.payload.clone(),
+        compacted: header
+            .compacted
+            .map(|sum| pb::CompactedPayload { original_len: header.payload_len, crc: sum.crc }),
     }
 }
 
 pub(crate) fn entry_from_wire(wire: pb::LogEntry) -> Result<Entry, WireError> {
     log_id_from_wire(pb::LogId { term: wire.term, index: wire.index })?;
-    let payload_len = u32::try_from(wire.payload.len()).map_err(|_| invalid("payload"))?;
+    let len = u32::try_from(wire.payload.len()).map_err(|_| invalid("payload"))?;
     let header = FrameHeader {
         kind: entry::kind_from_wire(wire.kind).ok_or(invalid("frame kind"))?,
         term: Term::new(wire.term),
@@ -198,9 +201,10 @@ pub(crate) fn entry_from_wire(wire: pb::LogEntry) -> Result<Entry, WireError> {
         records: wire.records,
         append_time: Timestamp::from_millis(wire.append_time),
         max_timestamp: Timestamp::from_millis(wire.max_timestamp),
-        payload_len,
+        payload_len: wire.compacted.map_or(len, |compacted| compacted.original_len),
         payload_crc: wire.payload_crc,
         chain: wire.chain,
+        compacted: wire.compacted.map(|compacted| PayloadSum { len, crc: compacted.crc }),
     };
     entry::from_frame(Frame { header, payload: wire.payload })
 }

@@ -97,6 +97,9 @@ pub(crate) struct ServerArgs {
     /// Bytes per second that the balancer moves; 0 moves only leaders [default: 67108864]
     #[arg(long, value_name = "BYTES")]
     balance_bytes_per_second: Option<u64>,
+    /// Bytes per second that compaction reads; 0 pauses it [default: 134217728]
+    #[arg(long, value_name = "BYTES")]
+    compaction_bytes_per_second: Option<u64>,
     /// Assignor of consumer groups: uniform or range; use the same on every node [default: uniform]
     #[arg(long, value_name = "NAME")]
     group_assignor: Option<String>,
@@ -183,6 +186,7 @@ impl ServerArgs {
             insecure: self.insecure,
             disk_reserve_bytes: self.disk_reserve_bytes,
             balance_bytes_per_second: self.balance_bytes_per_second,
+            compaction_bytes_per_second: self.compaction_bytes_per_second,
             group_assignor: self.group_assignor,
             group_initial_delay_ms: self.group_initial_delay_ms,
             group_retention_days: self.group_retention_days,

@@ -166,6 +166,8 @@ pub struct Finding {
     pub offsets: (u64, u64),
     /// Chain hash of the last entry.
     pub chain: String,
+    /// A hash of all payloads, including compacted ones.
+    pub contents: String,
     /// Whether the log ends with a torn frame.
     pub torn: bool,
     /// Descriptions of the damage.
@@ -202,6 +204,7 @@ impl Finding {
             indexes: (number("start_index")?, number("end_index")?),
             offsets: (number("start_offset")?, number("end_offset")?),
             chain: text("chain")?.to_owned(),
+            contents: text("contents")?.to_owned(),
             torn: value["torn"].as_bool().ok_or("torn is missing")?,
             problems: problems.iter().map(problem).collect(),
         })

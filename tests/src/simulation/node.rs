@@ -137,6 +137,7 @@ impl Node {
             level: if is_old { FeatureLevel::BASE } else { FeatureLevel::NEWEST },
             disk_reserve_bytes: DISK_RESERVE_BYTES,
             balance_bytes_per_second: 0,
+            compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
             files_max: usize::MAX,
             security: duramen_broker::SecurityOptions::default(),
             snapshot_entries: Some(plan.snapshot_entries),

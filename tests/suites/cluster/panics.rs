@@ -64,6 +64,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
         files_max: usize::MAX,
         disk_reserve_bytes: 0,
         balance_bytes_per_second: 0,
+        compaction_bytes_per_second: 0,
         security: duramen_broker::SecurityOptions::default(),
         snapshot_entries: None,
         group_shards: Some(1),

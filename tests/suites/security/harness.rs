@@ -136,6 +136,7 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
         files_max: usize::MAX,
         disk_reserve_bytes: 0,
         balance_bytes_per_second: 0,
+        compaction_bytes_per_second: 0,
         security,
         snapshot_entries: None,
         group_shards: Some(1),

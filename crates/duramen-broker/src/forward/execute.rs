@@ -55,6 +55,10 @@ pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
         Ok(PeerCall::AwaitApplied(index)) => {
             local.metadata().wait_for(index).await.map(|()| Answer::Received).map_err(Failure::from)
         }
+        Ok(PeerCall::CleanOffset(id, replica)) => {
+            let handle = local.replicas.get(id).filter(|it| it.group.replica() == replica);
+            Ok(Answer::CleanOffset(handle.map_or(Offset::ZERO, |it| it.group.clean_offset())))
+        }
         Err(failure) => Err(failure),
     };
     format::encode(&result)

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use duramen_queue::{Call, Event, Explanation, QueueError, Reply, WorkerReply};
 use duramen_transaction::TransactionError;
 use duramen_types::{
-    ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, Sequence, TopicId,
-    TopicPartition,
+    ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, ReplicaId, Sequence,
+    TopicId, TopicPartition,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,8 @@ pub(crate) enum PeerCall {
     TopicReplies(TopicId, Vec<WorkerReply>),
     /// Waits until the called node has the metadata up to the index. Needs feature level 3.
     AwaitApplied(MetadataIndex),
+    /// Asks how far a replica has compacted its log. Needs feature level 5.
+    CleanOffset(TopicPartition, ReplicaId),
 }
 
 /// A call that only the leader of a partition can execute. The caller has authorized it.
@@ -66,6 +68,7 @@ pub(crate) enum Answer {
     Transactions(Vec<ListedTransaction>),
     /// Records, and the number of offsets after the last stable one. Needs feature level 5.
     Unstable(Fetched, u64),
+    CleanOffset(Offset),
 }
 
 /// The errors that the calling node tells apart.
@@ -217,6 +220,7 @@ mod tests {
         check::<PeerCall>(&[1, 0], "WorkerReplies([])");
         check::<PeerCall>(&[&[3; 17][..], &[0]].concat(), "TopicReplies");
         check::<PeerCall>(&[4, 7], "AwaitApplied(MetadataIndex(7))");
+        check::<PeerCall>(&[&[5; 18][..], &[7]].concat(), "CleanOffset");
     }
 
     #[test]
@@ -231,6 +235,7 @@ mod tests {
             start_offset: Offset(4), next_offset: Offset(5), batches: []";
         check::<Answer>(&[&[4; 17][..], &[1, 2, 3, 4, 5, 0]].concat(), fetched);
         check::<Answer>(&[5], "Received");
+        check::<Answer>(&[9, 7], "CleanOffset(Offset(7))");
     }
 
     #[test]

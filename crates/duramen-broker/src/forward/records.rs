@@ -41,6 +41,7 @@ impl Broker {
             return self.produce(caller, request).await;
         }
         let checked = local.checks.check(&batches, found.batch_bytes_max()).await?;
+        checked.check_keys(&found.topic)?;
         if let Some(run) = checked.producer {
             local.metadata().check_issued(run.producer).await?;
         }

@@ -112,9 +112,10 @@ pub(crate) async fn send(
     let address = local.host.node_address(node).ok_or(Failure::NotLeader(None))?;
     let wait = match &call {
         PeerCall::Leader(_, call) | PeerCall::LeaderFor(_, call, _) => call.wait(),
-        PeerCall::WorkerReplies(_) | PeerCall::TopicReplies(..) | PeerCall::AwaitApplied(_) => {
-            Duration::ZERO
-        }
+        PeerCall::WorkerReplies(_)
+        | PeerCall::TopicReplies(..)
+        | PeerCall::AwaitApplied(_)
+        | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
     let channel = local.peers.channel(&local.env, node, &address, !wait.is_zero());
     let mut client = PeerServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);

@@ -76,3 +76,19 @@ pub const LAG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which a node starts the dispatchers of partitions that it has begun to lead.
 pub const QUEUES_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often leaders check whether a compaction is due, and replicas whether they have work.
+pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a leader may take to ask its replicas and to commit a plan of compaction.
+pub const COMPACTION_PLAN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Partitions whose plans a node advances at the same time.
+pub const COMPACTION_PLANS_IN_PARALLEL: usize = 32;
+
+/// How long a replica waits after a failed round of compaction, which may have been expensive.
+pub const COMPACTION_RETRY: Duration = Duration::from_secs(30);
+
+/// Default of the bytes per second that compaction reads: a small part of a disk's bandwidth, and at
+/// most one core.
+pub const COMPACTION_BYTES_PER_SECOND: u64 = 128 << 20;

@@ -9,6 +9,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 use duramen_env::Tasks;
+use duramen_metadata::Topic;
 use duramen_raft::{BatchId, BatchSummary};
 use duramen_record::{
     Batch, BatchError, BatchHeader, Compression, Decoders, Opened, split_batches,
@@ -34,6 +35,8 @@ pub(crate) struct Checked {
     pub(crate) max_timestamp: Timestamp,
     /// The producer and the sequence numbers of all batches, if they are idempotent.
     pub(crate) producer: Option<BatchId>,
+    /// Whether a record has no key.
+    pub(crate) has_null_key: bool,
 }
 
 /// Checks batches. Limits how many large requests are checked at once.
@@ -103,7 +106,7 @@ fn check(
             return Ok(None);
         };
         opened_left = opened_left.saturating_sub(opened.bytes);
-        checked = Some(Checked::with(checked, batch.header(), opened.max_timestamp)?);
+        checked = Some(Checked::with(checked, batch.header(), opened)?);
     }
     Ok(checked)
 }
@@ -140,23 +143,38 @@ fn check_batch(
 }
 
 impl Checked {
+    /// Rejects a client's records without keys if the topic is compacted.
+    pub(crate) fn check_keys(&self, topic: &Topic) -> Result<(), BrokerError> {
+        if self.has_null_key && topic.compaction().is_some() {
+            return Err(BrokerError::KeyMissing);
+        }
+        Ok(())
+    }
+
     /// Adds the next batch of a request.
     fn with(
         before: Option<Self>,
         batch: &BatchHeader,
-        max_timestamp: Timestamp,
+        Opened { max_timestamp, has_null_key, .. }: Opened,
     ) -> Result<Self, BrokerError> {
         let records = batch.record_count;
         let summary = BatchSummary::from(batch);
         let producer = summary.id();
         let Some(mut all) = before else {
-            return Ok(Self { summaries: vec![summary], records, max_timestamp, producer });
+            return Ok(Self {
+                summaries: vec![summary],
+                records,
+                max_timestamp,
+                producer,
+                has_null_key,
+            });
         };
         all.summaries.push(summary);
         let records = all.records.checked_add(records);
         all.records = records
             .ok_or_else(|| BrokerError::invalid("batches", "must have under 2^32 records"))?;
         all.max_timestamp = all.max_timestamp.max(max_timestamp);
+        all.has_null_key |= has_null_key;
         let continues = match (&mut all.producer, producer) {
             (None, None) => true,
             (Some(run), Some(next)) => run.extend(&next),

@@ -41,7 +41,11 @@ impl Broker {
         let any = PartitionId::new(u32::try_from(id >> 32).unwrap_or(0));
         let partition = destination(&topic).partition_for(&record, any);
         let batch = build(&[record], None, local.host.time().now())?;
-        local.checks.check(&batch, topic.config().max_message_bytes as usize).await?;
+        local
+            .checks
+            .check(&batch, topic.config().max_message_bytes as usize)
+            .await?
+            .check_keys(&topic)?;
 
         let (sender, reply) = oneshot::channel();
         lock(&local.queues.requests).insert(id, (topic.id, sender));

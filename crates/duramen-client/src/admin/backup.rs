@@ -71,6 +71,17 @@ impl BackupAdmin {
         Box::pin(call).await
     }
 
+    /// Returns the offset before which compaction may have removed records.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn compacted_offset(&self, named: &NamedPartition) -> Result<Offset, ClientError> {
+        let asked = [(named.partition, Start::First)].into();
+        let found = Box::pin(self.cluster.list_offsets(&pinned(named), &asked)).await?;
+        let found = found.get(&named.partition).map(|offsets| offsets.compacted_offset);
+        found.ok_or(ClientError::Protocol { what: "offsets are missing" })
+    }
+
     /// Reads a page of a queue's ledger, or of the unsent outputs if `queue` is empty.
     ///
     /// # Errors
@@ -140,9 +151,7 @@ impl BackupAdmin {
         named: &NamedPartition,
         call: impl Fn(Arc<Node>, v1::BackupPartition) -> F,
     ) -> Result<T, ClientError> {
-        let (cluster, partition) = (&self.cluster, named.partition);
-        let (name, partitions) = (Arc::clone(&named.topic), partition.get().saturating_add(1));
-        let topic = PinnedTopic { name, id: named.topic_id, partitions };
+        let (cluster, partition, topic) = (&self.cluster, named.partition, pinned(named));
         let (mut attempts, mut failures) =
             (Attempts::new(what, cluster.options.request_timeout), 0);
         loop {
@@ -167,4 +176,9 @@ impl BackupAdmin {
             attempts.again(failure, cluster.random()).await?;
         }
     }
+}
+
+fn pinned(named: &NamedPartition) -> PinnedTopic {
+    let (name, partitions) = (Arc::clone(&named.topic), named.partition.get().saturating_add(1));
+    PinnedTopic { name, id: named.topic_id, partitions }
 }

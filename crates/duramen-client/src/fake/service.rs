@@ -326,7 +326,7 @@ impl LogService for FakeNode {
                 log_start_offset: partition.log_start,
                 high_watermark: partition.next,
                 leader_epoch: partition.epoch,
-                error: None,
+                ..v1::PartitionOffsets::default()
             }
         });
         let partitions = partitions.collect();

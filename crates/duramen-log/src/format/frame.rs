@@ -24,19 +24,23 @@
 //! ```
 //! The CRC at 40 is CRC-32 over bytes 0..40 and 44..120. The chain hash is xxh3-64 over the
 //! previous chain hash (8 bytes) and bytes 0..64 of the canonical header.
+//!
+//! A compacted frame has version 2. Its generation has 4 bytes, 28..32 is the length of the
+//! compacted payload, and 44..48 is the CRC of that payload.
 
 use duramen_types::{LogIndex, NodeId, Offset, Term, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Input, Output};
 use crate::error::FrameFault;
-use crate::frame::{FrameHeader, FrameKind};
+use crate::frame::{FrameHeader, FrameKind, PayloadSum};
 use crate::limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES};
 use crate::segment_id::SegmentId;
 
 /// The first four bytes of every frame.
 pub(crate) const FRAME_MAGIC: [u8; 4] = *b"DFRM";
 const VERSION: u8 = 1;
+const VERSION_COMPACTED: u8 = 2;
 const ENVELOPE_BYTES: usize = FRAME_OVERHEAD_BYTES - CANONICAL_HEADER_BYTES;
 /// Frames start at multiples of this many bytes.
 pub(crate) const FRAME_ALIGN: u64 = 8;
@@ -63,7 +67,7 @@ pub(crate) fn frame_bytes(payload_len: u32) -> u64 {
 /// The zeros between a frame's payload and the next frame.
 pub(crate) fn padding(header: &FrameHeader) -> &'static [u8] {
     const ZEROS: [u8; 8] = [0; 8];
-    let len = FRAME_OVERHEAD_BYTES as u64 + u64::from(header.payload_len);
+    let len = FRAME_OVERHEAD_BYTES as u64 + u64::from(header.stored().len);
     let zeros = usize::try_from(header.frame_bytes() - len).unwrap_or(0);
     ZEROS.get(..zeros).unwrap_or_default()
 }
@@ -113,6 +117,7 @@ pub(crate) fn decode_canonical(
             payload_len: input.u32()?,
             payload_crc: input.u32()?,
             chain: input.u64()?,
+            compacted: None,
         }))
     }
     read(Input(bytes)).unwrap_or(Err(FrameFault::Short))
@@ -132,13 +137,19 @@ pub(crate) fn chain_after(previous: u64, header: &FrameHeader) -> u64 {
 pub(crate) fn encode_head(envelope: &Envelope, header: &FrameHeader) -> [u8; FRAME_OVERHEAD_BYTES] {
     let canonical = encode_canonical(header);
     let mut out = Output::<FRAME_OVERHEAD_BYTES>::new();
-    out.put(FRAME_MAGIC)
-        .put([VERSION, 0, 0, 0])
-        .put(envelope.segment.0)
-        .put(envelope.generation.to_le_bytes())
-        .put(envelope.durable_end.get().to_le_bytes());
-    let crc = head_crc(out.filled(), &[0; 4], &canonical);
-    out.put(crc.to_le_bytes()).put([0; 4]).put(canonical);
+    let version = if header.compacted.is_some() { VERSION_COMPACTED } else { VERSION };
+    out.put(FRAME_MAGIC).put([version, 0, 0, 0]).put(envelope.segment.0);
+    match header.compacted {
+        None => out.put(envelope.generation.to_le_bytes()),
+        // Each generation takes two syncs and a new leader, so no log reaches the limit.
+        Some(compacted) => out
+            .put(u32::try_from(envelope.generation).unwrap_or(u32::MAX).to_le_bytes())
+            .put(compacted.len.to_le_bytes()),
+    };
+    out.put(envelope.durable_end.get().to_le_bytes());
+    let compacted_crc = header.compacted.map_or(0, |compacted| compacted.crc).to_le_bytes();
+    let crc = head_crc(out.filled(), &compacted_crc, &canonical);
+    out.put(crc.to_le_bytes()).put(compacted_crc).put(canonical);
     out.finish()
 }
 
@@ -153,32 +164,39 @@ pub(crate) fn decode_head(bytes: &[u8]) -> Result<(Envelope, FrameHeader), Frame
         return Err(FrameFault::Magic);
     }
     let (hashed, rest) = envelope_bytes.split_first_chunk::<40>().ok_or(FrameFault::Short)?;
-    let (crc, zero) = rest.split_first_chunk::<4>().ok_or(FrameFault::Short)?;
-    if head_crc(hashed, zero, canonical) != u32::from_le_bytes(*crc) {
+    let (crc, after) = rest.split_first_chunk::<4>().ok_or(FrameFault::Short)?;
+    if head_crc(hashed, after, canonical) != u32::from_le_bytes(*crc) {
         return Err(FrameFault::HeaderChecksum);
     }
-    let envelope = decode_envelope(Input(hashed)).unwrap_or(Err(FrameFault::Short))?;
-    Ok((envelope, decode_canonical(canonical)?))
+    let (envelope, compacted) =
+        decode_envelope(Input(hashed), Input(after)).unwrap_or(Err(FrameFault::Short))?;
+    Ok((envelope, FrameHeader { compacted, ..decode_canonical(canonical)? }))
 }
 
-fn decode_envelope(mut input: Input<'_>) -> Option<Result<Envelope, FrameFault>> {
+/// Decodes the parts of an envelope before and after its checksum.
+fn decode_envelope(
+    mut input: Input<'_>,
+    mut after: Input<'_>,
+) -> Option<Result<(Envelope, Option<PayloadSum>), FrameFault>> {
     input.take::<4>()?;
     let version = input.u8()?;
-    if version != VERSION {
+    if version != VERSION && version != VERSION_COMPACTED {
         return Some(Err(FrameFault::Version(version)));
     }
     input.take::<3>()?;
-    Some(Ok(Envelope {
-        segment: SegmentId(input.take()?),
-        generation: input.u64()?,
-        durable_end: LogIndex::new(input.u64()?),
-    }))
+    let segment = SegmentId(input.take()?);
+    let (generation, compacted) = match version {
+        VERSION => (input.u64()?, None),
+        _ => (input.u32()?.into(), Some(PayloadSum { len: input.u32()?, crc: after.u32()? })),
+    };
+    let durable_end = LogIndex::new(input.u64()?);
+    Some(Ok((Envelope { segment, generation, durable_end }, compacted)))
 }
 
-fn head_crc(before: &[u8], zero: &[u8], canonical: &[u8]) -> u32 {
+fn head_crc(before: &[u8], after: &[u8], canonical: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(before);
-    hasher.update(zero);
+    hasher.update(after);
     hasher.update(canonical);
     hasher.finalize()
 }

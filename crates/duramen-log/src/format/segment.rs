@@ -11,7 +11,8 @@
 //!   | prev. chain | previous append time | zeros        | CRC |
 //!   +-------------+----------------------+--------------+-----+
 //! ```
-//! Flag 1: there is a previous term. The CRC is CRC-32 over bytes 0..124.
+//! Flag 1: there is a previous term. The CRC is CRC-32 over bytes 0..124. A segment that may
+//! contain compacted frames has version 2 and the same layout.
 
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
@@ -24,6 +25,7 @@ use crate::segment_id::SegmentId;
 pub(crate) const SEGMENT_HEAD_BYTES: usize = 128;
 const MAGIC: [u8; 8] = *b"DURSEGMT";
 const VERSION: u32 = 1;
+const VERSION_COMPACTED: u32 = 2;
 const HAS_TERM: u32 = 1;
 const ZEROS: usize = SEGMENT_HEAD_BYTES - 72 - 4;
 
@@ -34,13 +36,15 @@ pub(crate) struct SegmentHead {
     pub(crate) id: SegmentId,
     /// The boundary before the segment's first frame.
     pub(crate) base: Boundary,
+    /// Whether the segment may contain compacted frames, which earlier versions cannot read.
+    pub(crate) compacted: bool,
 }
 
 pub(crate) fn encode(head: &SegmentHead) -> [u8; SEGMENT_HEAD_BYTES] {
     let base = &head.base;
     let mut out = Output::<SEGMENT_HEAD_BYTES>::new();
     out.put(MAGIC)
-        .put(VERSION.to_le_bytes())
+        .put(if head.compacted { VERSION_COMPACTED } else { VERSION }.to_le_bytes())
         .put(if base.term.is_some() { HAS_TERM } else { 0 }.to_le_bytes())
         .put(head.id.0)
         .put(base.index.get().to_le_bytes())
@@ -69,7 +73,7 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<SegmentHead, FrameFault> {
 fn read(mut input: Input<'_>) -> Option<Result<SegmentHead, FrameFault>> {
     input.take::<8>()?;
     let version = input.u32()?;
-    if version != VERSION {
+    if version != VERSION && version != VERSION_COMPACTED {
         return Some(Err(FrameFault::Version(version.to_le_bytes()[0])));
     }
     let flags = input.u32()?;
@@ -80,5 +84,6 @@ fn read(mut input: Input<'_>) -> Option<Result<SegmentHead, FrameFault>> {
     let chain = input.u64()?;
     let append_time = Timestamp::from_millis(input.i64()?);
     let term = (flags & HAS_TERM != 0).then_some(term);
-    Some(Ok(SegmentHead { id, base: Boundary { index, offset, term, chain, append_time } }))
+    let base = Boundary { index, offset, term, chain, append_time };
+    Some(Ok(SegmentHead { id, base, compacted: version == VERSION_COMPACTED }))
 }

@@ -103,7 +103,7 @@ impl LogView {
                 Err(_) => return Err("an index within the log is not readable"),
             };
             if let Some(frame) = &frame
-                && (crc32fast::hash(&frame.payload) != frame.header.payload_crc
+                && (crc32fast::hash(&frame.payload) != frame.header.stored().crc
                     || frame.header.index != index)
             {
                 return Err("an invalid frame was returned");

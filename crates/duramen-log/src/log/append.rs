@@ -37,6 +37,8 @@ pub(super) struct Active {
     /// The position of the next frame.
     bytes: u64,
     first_append_time: Timestamp,
+    /// Whether its head is known to allow compacted frames.
+    compacted: bool,
 }
 
 impl Writer {
@@ -65,6 +67,7 @@ impl Active {
             id,
             bytes: summary.bytes,
             first_append_time: summary.first_append_time,
+            compacted: false,
         }
     }
 }
@@ -116,10 +119,10 @@ impl Log {
             let header = frame.header;
             expect_next(end, header.index)?;
             let diverged = |fault| LogError::Diverged { index: header.index, fault };
-            if frame.payload.len() != header.payload_len as usize {
+            if frame.payload.len() != header.stored().len as usize {
                 return Err(diverged(FrameFault::PayloadLength));
             }
-            if crc32fast::hash(&frame.payload) != header.payload_crc {
+            if crc32fast::hash(&frame.payload) != header.stored().crc {
                 return Err(diverged(FrameFault::PayloadChecksum));
             }
             if !is_planted(Planted::SkipChainCheck) {
@@ -207,8 +210,9 @@ impl Log {
                     id,
                     bytes: SEGMENT_HEAD_BYTES as u64,
                     first_append_time: first.append_time,
+                    compacted: first.compacted.is_some(),
                 };
-                head = Some(SegmentHead { id, base });
+                head = Some(SegmentHead { id, base, compacted: fresh.compacted });
                 state.begin_segment(&fresh);
                 if let Some(full) = writer.active.replace(fresh) {
                     state.fit(&full);
@@ -231,7 +235,7 @@ impl Log {
         }
     }
 
-    fn draw_segment_id(&self) -> SegmentId {
+    pub(super) fn draw_segment_id(&self) -> SegmentId {
         let mut id = [0; 16];
         self.random.fill(&mut id);
         SegmentId(id)
@@ -300,19 +304,24 @@ impl State {
 }
 
 /// Distributes frames among the active segment and new ones. Append times never decrease within a
-/// segment, so that the last one is the latest.
+/// segment, so that the last one is the latest. A compacted frame needs a segment whose head says so.
 fn divide(active: Option<&Active>, headers: &[FrameHeader], before: &Before) -> Vec<Run> {
     let options = &before.options;
     let mut runs: Vec<Run> = Vec::with_capacity(1);
     let mut previous = before.end.append_time;
     let mut room = active.map(|active| (active.bytes, active.first_append_time));
+    let mut allows_compacted = active.is_some_and(|active| active.compacted);
     for (at, header) in headers.iter().enumerate() {
         let bytes = header.frame_bytes();
         let is_full = room.is_none_or(|(position, since)| {
             position.saturating_add(bytes) > options.segment_bytes
                 || header.append_time.millis_since(since) >= options.segment_ms
                 || header.append_time < previous
+                || (header.compacted.is_some() && !allows_compacted)
         });
+        if is_full {
+            allows_compacted = header.compacted.is_some();
+        }
         previous = header.append_time;
         let (position, since) = match room {
             Some(room) if !is_full => room,

@@ -9,6 +9,7 @@ use duramen_types::{LogIndex, Term};
 
 use super::State;
 use crate::error::{FrameFault, LogError};
+use crate::format::frame::Envelope;
 use crate::frame::FrameHeader;
 use crate::report::DamagedRange;
 use crate::segment::{Segment, SegmentFile};
@@ -142,6 +143,11 @@ impl Plan {
                 }
             }
         }
+        self.unmapped_window(chunk)
+    }
+
+    /// Returns a view of the segment that is read in chunks of about `chunk` bytes.
+    pub(super) fn unmapped_window(&self, chunk: usize) -> Result<Window, Fault> {
         let file = self.file.file().map_err(Fault::Io)?;
         Ok(Window::of_file(file, self.bytes, chunk))
     }
@@ -150,7 +156,7 @@ impl Plan {
     pub(super) fn begin(&self) -> Result<u64, Fault> {
         match self.from {
             Some(from) => Ok(from),
-            None => self.file.seek(self.target, self.bytes).map_err(Fault::Io),
+            None => self.file.seek(self.id, self.target, self.bytes).map_err(Fault::Io),
         }
     }
 
@@ -161,6 +167,16 @@ impl Plan {
         position: u64,
         due: &mut Option<LogIndex>,
     ) -> Result<FrameHeader, Fault> {
+        self.head(window, position, due).map(|(_, header)| header)
+    }
+
+    /// Like [`Self::header`], with the frame's envelope.
+    pub(super) fn head(
+        &self,
+        window: &mut Window,
+        position: u64,
+        due: &mut Option<LogIndex>,
+    ) -> Result<(Envelope, FrameHeader), Fault> {
         let expected = *due;
         let index = expected.unwrap_or(match self.target {
             Target::Index(index) => index,
@@ -180,7 +196,7 @@ impl Plan {
             return Err(bad(FrameFault::Term { found: header.term }));
         }
         *due = Some(header.index.saturating_add(1));
-        Ok(header)
+        Ok((envelope, header))
     }
 
     fn term_at(&self, index: LogIndex) -> Option<Term> {

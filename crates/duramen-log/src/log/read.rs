@@ -62,7 +62,7 @@ impl Frames {
         if !self.is_wanted(header) {
             return false;
         }
-        let bytes = FRAME_OVERHEAD_BYTES as u64 + u64::from(header.payload_len);
+        let bytes = FRAME_OVERHEAD_BYTES as u64 + u64::from(header.stored().len);
         if !self.frames.is_empty() && self.bytes.saturating_add(bytes) > self.bytes_max {
             self.done = true;
             return false;
@@ -260,7 +260,19 @@ impl Log {
         time: Timestamp,
         below: LogIndex,
     ) -> Result<Option<FrameHeader>, LogError> {
-        let mut from = self.state().start.first_index;
+        self.find_timestamp_from(time, LogIndex::ZERO, below)
+    }
+
+    /// Like [`Log::find_timestamp`], but ignores the frames before `from`.
+    ///
+    /// # Errors
+    /// The same as [`Log::find_timestamp`].
+    pub fn find_timestamp_from(
+        &self,
+        time: Timestamp,
+        mut from: LogIndex,
+        below: LogIndex,
+    ) -> Result<Option<FrameHeader>, LogError> {
         loop {
             let is_behind = {
                 let state = self.state();
@@ -275,7 +287,12 @@ impl Log {
                 let mut later = state.segments.iter().filter(|one| one.summary.end.index > from);
                 match later.find(|one| one.summary.max_timestamp >= time) {
                     Some(segment) if segment.summary.base.index.max(from) < below => {
-                        state.plan(segment, Target::Time(time))
+                        let is_within =
+                            from > segment.summary.base.index.max(state.start.first_index);
+                        state.plan(
+                            segment,
+                            if is_within { Target::Index(from) } else { Target::Time(time) },
+                        )
                     }
                     _ => return state.unless_hidden(None, below),
                 }
@@ -384,7 +401,11 @@ impl Log {
 
     /// Converts a fault to an error. Returns `None` if the segment was truncated or trimmed
     /// concurrently, so that the caller should retry.
-    fn settle<T>(&self, plan: &Plan, result: Result<T, Fault>) -> Result<Option<T>, LogError> {
+    pub(super) fn settle<T>(
+        &self,
+        plan: &Plan,
+        result: Result<T, Fault>,
+    ) -> Result<Option<T>, LogError> {
         let fault = match result {
             Ok(value) => return Ok(Some(value)),
             Err(fault) => fault,

@@ -156,7 +156,7 @@ impl Log {
         }
     }
 
-    fn write_index(&self, first: LogIndex, generation: u64) {
+    pub(super) fn write_index(&self, first: LogIndex, generation: u64) {
         let taken = {
             let mut state = self.state();
             state.beginning_at(first).map(|segment| {

@@ -73,7 +73,7 @@ impl Log {
     /// Determines what remains. Returns `None` if there is nothing to truncate. Has no side
     /// effects.
     fn prepare_cut(&self, end: LogIndex) -> Result<Option<Cut>, LogError> {
-        let (at, file, summary, indexed, unwritten) = {
+        let (at, file, summary, index_of, unwritten) = {
             let state = self.state();
             if end >= state.end.index {
                 return Ok(None);
@@ -91,14 +91,17 @@ impl Log {
             match state.segments.get(at) {
                 Some(one) if one.summary.base.index < end => {
                     let unwritten = state.unwritten_headers(one.summary.base.index, end);
-                    (at, Arc::clone(&one.file), one.summary.clone(), one.indexed, unwritten)
+                    let index_of = one.indexed.then_some(one.id);
+                    (at, Arc::clone(&one.file), one.summary.clone(), index_of, unwritten)
                 }
                 _ => return Ok(Some(Cut { kept: at, last: None, end: whole })),
             }
         };
         let io = LogError::io("read a segment");
-        let entries =
-            if indexed { file.entries(summary.bytes).map_err(io)? } else { summary.sparse.clone() };
+        let entries = match index_of {
+            Some(id) => file.entries(id, summary.bytes).map_err(io)?,
+            None => summary.sparse.clone(),
+        };
         let spacing = self.state().options.index_interval_bytes;
         let last = shorten(&file, &summary, &entries, (end, spacing), &unwritten)?;
         Ok(Some(Cut { kept: at + 1, end: last.end, last: Some(last) }))

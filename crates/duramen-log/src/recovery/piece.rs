@@ -23,6 +23,8 @@ pub(super) struct Piece {
     pub(super) summary: Summary,
     pub(super) bad_spots: Vec<BadSpot>,
     pub(super) head_fault: bool,
+    /// Whether the scan found a compacted frame.
+    pub(super) compacted: bool,
     pub(super) nonzero_end: u64,
     /// Whether there is a later segment or the index marks this one as sealed.
     pub(super) sealed: bool,
@@ -72,6 +74,7 @@ impl Piece {
             summary: summary_of(index),
             bad_spots: Vec::new(),
             head_fault: false,
+            compacted: false,
             nonzero_end: 0,
             sealed: true,
             trusted: true,
@@ -93,6 +96,7 @@ impl Piece {
             summary: outcome.summary,
             bad_spots: outcome.bad_spots,
             head_fault: outcome.head_fault.is_some(),
+            compacted: outcome.compacted,
             nonzero_end: outcome.nonzero_end,
             sealed,
             trusted: false,

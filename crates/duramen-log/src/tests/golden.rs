@@ -41,6 +41,7 @@ fn header() -> FrameHeader {
         payload_len: 3,
         payload_crc: crc32fast::hash(b"abc"),
         chain: 0,
+        compacted: None,
     };
     header.chain = chain_after(0x77, &header);
     header
@@ -85,8 +86,26 @@ fn frame_head_has_the_documented_layout() {
 }
 
 #[test]
+fn compacted_frame_differs_only_in_its_envelope() {
+    let envelope = Envelope { segment: ID, generation: 6, durable_end: LogIndex::new(7) };
+    let compacted = Some(crate::PayloadSum { len: 1, crc: 0x0a0b_0c0d });
+    let compacted = FrameHeader { compacted, ..header() };
+    let bytes = encode_head(&envelope, &compacted);
+    let id = "a5a5a5a5a5a5a5a5";
+    check(&bytes[..40], &["4446524d02000000", id, id, "0600000001000000", "0700000000000000"]);
+    // An earlier version computes the same checksum, and so reports a newer version and no damage.
+    assert_eq!(
+        bytes[40..44],
+        crc32fast::hash(&[&bytes[..40], &bytes[44..]].concat()).to_le_bytes()
+    );
+    check(&bytes[44..48], &["0d0c0b0a"]);
+    assert_eq!(bytes[48..], header().encode());
+    assert_eq!(decode_head(&bytes), Ok((envelope, compacted)));
+}
+
+#[test]
 fn segment_head_has_the_documented_layout() {
-    let head = SegmentHead { id: ID, base: boundary() };
+    let head = SegmentHead { id: ID, base: boundary(), compacted: false };
     let bytes = segment::encode(&head);
     check(
         &bytes,
@@ -293,6 +312,7 @@ proptest! {
             payload_len: numbers.1,
             payload_crc: numbers.2,
             chain: numbers.3,
+            compacted: None,
         };
         assert_eq!(FrameHeader::decode(&header.encode()), Ok(header));
     }

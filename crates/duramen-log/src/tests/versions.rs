@@ -78,7 +78,7 @@ fn files_of_a_newer_version_are_not_taken_for_damaged_ones() {
     });
     check_newer(&start, "log-start");
     check_newer(
-        &log_with(segment, |bytes| patch(bytes, (8, 2), from_ref(&(0..124)), 124)),
+        &log_with(segment, |bytes| patch(bytes, (8, 3), from_ref(&(0..124)), 124)),
         segment,
     );
     let index_world = log_with(index, |bytes| {
@@ -91,7 +91,7 @@ fn files_of_a_newer_version_are_not_taken_for_damaged_ones() {
 #[test]
 fn frames_of_a_newer_version_are_not_truncated() {
     // The first frame follows the segment's head. Its version is at 4 and its kind at 48.
-    for (at, value) in [(4, 2), (48, 3)] {
+    for (at, value) in [(4, 3), (48, 3)] {
         let world = log_with("00000000000000000000.log", |bytes| {
             patch(&mut bytes[128..], (at, value), &[0..40, 44..120], 40);
         });

@@ -20,8 +20,6 @@ pub struct InertKey {
 pub enum InertValues {
     /// Any whole number.
     Number,
-    /// Any decimal number.
-    Ratio,
     /// `true` or `false`.
     Flag,
     /// Any text.
@@ -34,16 +32,13 @@ const fn key(name: &'static str, default_value: &'static str, values: InertValue
     InertKey { name, default_value, values }
 }
 
-use InertValues::{Flag, Number, Only, Ratio, Text};
+use InertValues::{Flag, Number, Only, Text};
 
 /// All settings without an effect, sorted by name.
-pub const INERT_KEYS: [InertKey; 26] = [
-    // Compaction does not exist yet. Deleting old records instead would lose clients' state.
-    key("cleanup.policy", "delete", Only(&["delete"])),
+pub const INERT_KEYS: [InertKey; 21] = [
     key("compression.gzip.level", "-1", Number),
     key("compression.lz4.level", "9", Number),
     key("compression.zstd.level", "3", Number),
-    key("delete.retention.ms", "86400000", Number),
     key("file.delete.delay.ms", "60000", Number),
     key("flush.messages", "9223372036854775807", Number),
     key("flush.ms", "9223372036854775807", Number),
@@ -52,13 +47,10 @@ pub const INERT_KEYS: [InertKey; 26] = [
     key("leader.replication.throttled.replicas", "", Text),
     key("local.retention.bytes", "-2", Number),
     key("local.retention.ms", "-2", Number),
-    key("max.compaction.lag.ms", "9223372036854775807", Number),
     key("message.downconversion.enable", "true", Flag),
     key("message.timestamp.after.max.ms", "9223372036854775807", Number),
     key("message.timestamp.before.max.ms", "9223372036854775807", Number),
     key("message.timestamp.type", "CreateTime", Only(&["CreateTime"])),
-    key("min.cleanable.dirty.ratio", "0.5", Ratio),
-    key("min.compaction.lag.ms", "0", Number),
     // Acknowledged records are always on a majority of the replicas, such as two of three.
     key("min.insync.replicas", "1", Only(&["1", "2"])),
     key("preallocate", "false", Flag),
@@ -84,7 +76,6 @@ impl InertKey {
         let is_short = value.len() <= INERT_VALUE_BYTES_MAX;
         let is_valid = match self.values {
             Number => value.parse::<i64>().is_ok(),
-            Ratio => value.parse::<f64>().is_ok_and(f64::is_finite),
             Flag => matches!(value, "true" | "false"),
             Text => true,
             Only(values) => values.contains(&value),
@@ -101,7 +92,6 @@ impl InertKey {
     pub fn expected(&self) -> String {
         match self.values {
             Number => "an integer".into(),
-            Ratio => "a number".into(),
             Flag => "true or false".into(),
             Text => format!("at most {INERT_VALUE_BYTES_MAX} bytes of text"),
             Only(values) => format!("{} (no other value is supported)", values.join(" or ")),
@@ -123,10 +113,10 @@ mod tests {
 
     #[test]
     fn value_that_would_change_the_topic_is_rejected() {
-        let error = InertKey::find("cleanup.policy").unwrap().canonical("compact").unwrap_err();
+        let error = InertKey::find("min.insync.replicas").unwrap().canonical("3").unwrap_err();
         assert_eq!(
             error.to_string(),
-            "invalid value \"compact\" for cleanup.policy: expected delete (no other value is supported)"
+            "invalid value \"3\" for min.insync.replicas: expected 1 or 2 (no other value is supported)"
         );
         assert!(InertKey::find("flush.ms").unwrap().canonical("often").is_err());
         assert!(InertKey::find("retention.ms").is_none());

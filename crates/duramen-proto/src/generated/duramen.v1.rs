@@ -2843,6 +2843,10 @@ pub struct PartitionOffsets {
     pub leader_epoch: u64,
     #[prost(message, optional, tag = "6")]
     pub error: ::core::option::Option<Error>,
+    /// Compaction may have removed records before this offset; 0 if it has never run. A reader that
+    /// has reached it has seen a value of every key.
+    #[prost(uint64, tag = "7")]
+    pub compacted_offset: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitProducerRequest {}

@@ -246,6 +246,7 @@ fn entries() -> Vec<pb::LogEntry> {
             payload_len: u32::try_from(payload.len()).unwrap_or(0),
             payload_crc: crc32fast::hash(&payload),
             chain: 0x0123_4567,
+            compacted: None,
         };
         wire::frame_to_wire(&LogFrame { header, payload })
     };

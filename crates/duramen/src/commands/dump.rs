@@ -50,6 +50,9 @@ struct FrameJson {
     max_timestamp: Option<i64>,
     payload_bytes: u32,
     payload_crc: String,
+    /// The size of the payload now, if compaction has replaced it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    compacted_bytes: Option<u32>,
     chain: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     batches: Vec<BatchJson>,
@@ -246,6 +249,7 @@ fn frame_json(position: u64, header: &FrameHeader, batches: Vec<BatchJson>) -> F
         max_timestamp: newest.map(Timestamp::as_millis),
         payload_bytes: header.payload_len,
         payload_crc: format!("{:08x}", header.payload_crc),
+        compacted_bytes: header.compacted.map(|payload| payload.len),
         chain: format!("{:016x}", header.chain),
         batches,
     }
@@ -258,9 +262,12 @@ fn frame_text(position: u64, header: &FrameHeader) -> String {
     };
     let FrameHeader { index, term, leader, base_offset, records, payload_len, chain, .. } = header;
     let append_time = time::show(header.append_time);
+    let compacted =
+        header.compacted.map_or_else(String::new, |it| format!(" compacted={}", it.len));
     format!(
         "byte={position} index={index} term={term} leader={leader} {kind} offset={base_offset} \
-         records={records} bytes={payload_len} appended={append_time} chain={chain:016x}"
+         records={records} bytes={payload_len}{compacted} appended={append_time} \
+         chain={chain:016x}"
     )
 }
 

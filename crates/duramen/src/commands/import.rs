@@ -166,8 +166,10 @@ async fn create(
     let mut settings = source.settings(name).await?;
     let is_compacted = settings.get("cleanup.policy").is_some_and(|it| it.contains("compact"));
     if is_compacted {
+        // An import resumes by the number of stored records, and Kafka may have some without keys.
         output::note(&format!(
-            "{name} is compacted in Kafka; Duramen has no compaction and keeps all records"
+            "{name} is compacted in Kafka. It keeps all records here until you set \
+             cleanup.policy=compact after the last import"
         ));
         settings.remove("cleanup.policy");
         settings.remove("retention.bytes");

@@ -12,6 +12,7 @@ use duramen_log::{
 use duramen_record::{BatchError, split_batches};
 use duramen_types::{LogIndex, Offset, Term};
 use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::backup;
 use crate::archive::Archive;
@@ -65,6 +66,9 @@ struct Finding {
     durable_end: u64,
     /// The chain hash of the last entry, in hexadecimal.
     chain: String,
+    /// A hash of the payloads from the log start on, in hexadecimal. Replicas with the same range of
+    /// entries have the same one when they have finished their compaction.
+    contents: String,
     /// Whether there is a torn end, which the next start truncates.
     torn: bool,
     /// The damage.
@@ -151,14 +155,15 @@ fn find_replicas(
 fn check(disk: &Arc<dyn Disk>, dir: &Path) -> Checked {
     let mut walk = Walk::default();
     let outcome = verify_dir(disk, dir, &mut |frame| walk.see(&frame));
-    let Walk { batches, records, mut problems, chains } = walk;
+    let Walk { batches, records, mut problems, chains, compacted } = walk;
     let partition = partition_name(dir);
     let finding = match outcome {
         Ok(report) => {
             let torn = report.problems.iter().any(|p| p.class == ProblemClass::Torn);
             let corrupt = report.problems.iter().filter(|p| p.class == ProblemClass::Corrupt);
             problems.extend(corrupt.map(describe));
-            Finding { batches, records, torn, problems, ..sound(dir, partition, &report) }
+            let contents = format!("{:016x}", contents(&compacted, &report));
+            Finding { batches, records, torn, problems, contents, ..sound(dir, partition, &report) }
         }
         Err(error) => {
             problems.push(lost(&error));
@@ -175,22 +180,33 @@ struct Walk {
     records: u64,
     problems: Vec<String>,
     chains: Chains,
+    /// The index and the hash of each compacted payload.
+    compacted: Vec<(LogIndex, u64)>,
+}
+
+/// Extends the chain hash, which covers the original payloads, with the compacted ones.
+fn contents(compacted: &[(LogIndex, u64)], report: &VerifyReport) -> u64 {
+    let kept = compacted.iter().filter(|(index, _)| *index >= report.start_index);
+    kept.fold(report.chain, |hash, (_, payload)| xxh3_64_with_seed(&payload.to_le_bytes(), hash))
 }
 
 impl Walk {
     fn see(&mut self, frame: &FrameSight<'_>) {
         let header = frame.header;
         self.chains.insert(header.index, (header.term, header.chain));
+        if header.compacted.is_some() {
+            self.compacted.push((header.index, xxh3_64_with_seed(frame.payload, header.chain)));
+        }
         // A data frame without a payload stands for offsets that a restore has skipped.
         if !header.is_data() || frame.payload.is_empty() {
             return;
         }
-        self.records += u64::from(header.records);
         match check_payload(frame.payload, header.base_offset, header.term) {
-            Ok((batches, records)) if records == u64::from(header.records) => {
+            Ok((batches, offsets, records)) if offsets == u64::from(header.records) => {
                 self.batches += batches;
+                self.records += records;
             }
-            Ok((_, records)) => self.problems.push(format!(
+            Ok((_, records, _)) => self.problems.push(format!(
                 "entry {}: its batches contain {records} records instead of {}",
                 header.index, header.records
             )),
@@ -210,9 +226,13 @@ enum PayloadError {
     Epoch { found: Option<Term>, term: Term },
 }
 
-/// Decodes every batch of an entry. Returns the number of batches and offsets.
-fn check_payload(payload: &[u8], base: Offset, term: Term) -> Result<(u64, u64), PayloadError> {
-    let (mut batches, mut next) = (0, base);
+/// Decodes every batch of an entry. Returns the number of batches, offsets and records.
+fn check_payload(
+    payload: &[u8],
+    base: Offset,
+    term: Term,
+) -> Result<(u64, u64, u64), PayloadError> {
+    let (mut batches, mut records, mut next) = (0, 0, base);
     for batch in split_batches(bytes::Bytes::copy_from_slice(payload)) {
         let batch = batch?;
         let header = batch.header();
@@ -226,8 +246,9 @@ fn check_payload(payload: &[u8], base: Offset, term: Term) -> Result<(u64, u64),
         }
         next = header.next_offset();
         batches += 1;
+        records += u64::from(header.record_count);
     }
-    Ok((batches, next.distance_from(base)))
+    Ok((batches, next.distance_from(base), records))
 }
 
 fn sound(dir: &Path, partition: String, report: &VerifyReport) -> Finding {
@@ -264,6 +285,7 @@ fn unreadable(dir: &Path, partition: String) -> Finding {
         end_offset: 0,
         durable_end: 0,
         chain: String::new(),
+        contents: String::new(),
         torn: false,
         problems: Vec::new(),
     }

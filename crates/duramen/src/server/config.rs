@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use duramen_auth::Mode;
-use duramen_broker::limits::{BALANCE_BYTES_PER_SECOND, DISK_RESERVE_BYTES};
+use duramen_broker::limits::{
+    BALANCE_BYTES_PER_SECOND, COMPACTION_BYTES_PER_SECOND, DISK_RESERVE_BYTES,
+};
 use duramen_group::{Assignor, UniformSticky};
 use serde::Deserialize;
 
@@ -37,7 +39,7 @@ const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
 const GROUP_RETENTION_DAYS: u64 = 100;
 
 /// The environment variables, in the order of the fields in [`Layer`].
-pub(crate) const ENVIRONMENT: [&str; 24] = [
+pub(crate) const ENVIRONMENT: [&str; 25] = [
     "DURAMEN_ID",
     "DURAMEN_DIR",
     "DURAMEN_LISTEN",
@@ -53,6 +55,7 @@ pub(crate) const ENVIRONMENT: [&str; 24] = [
     "DURAMEN_INSECURE",
     "DURAMEN_DISK_RESERVE_BYTES",
     "DURAMEN_BALANCE_BYTES_PER_SECOND",
+    "DURAMEN_COMPACTION_BYTES_PER_SECOND",
     "DURAMEN_GROUP_ASSIGNOR",
     "DURAMEN_GROUP_INITIAL_DELAY_MS",
     "DURAMEN_GROUP_RETENTION_DAYS",
@@ -84,6 +87,7 @@ pub(crate) struct Layer {
     pub(super) insecure: Option<bool>,
     pub(super) disk_reserve_bytes: Option<u64>,
     pub(super) balance_bytes_per_second: Option<u64>,
+    pub(super) compaction_bytes_per_second: Option<u64>,
     pub(super) group_assignor: Option<String>,
     pub(super) group_initial_delay_ms: Option<u64>,
     pub(super) group_retention_days: Option<u64>,
@@ -139,6 +143,7 @@ impl Layer {
             insecure: flag("DURAMEN_INSECURE")?,
             disk_reserve_bytes: number("DURAMEN_DISK_RESERVE_BYTES")?,
             balance_bytes_per_second: number("DURAMEN_BALANCE_BYTES_PER_SECOND")?,
+            compaction_bytes_per_second: number("DURAMEN_COMPACTION_BYTES_PER_SECOND")?,
             group_assignor: text("DURAMEN_GROUP_ASSIGNOR"),
             group_initial_delay_ms: number("DURAMEN_GROUP_INITIAL_DELAY_MS")?,
             group_retention_days: number("DURAMEN_GROUP_RETENTION_DAYS")?,
@@ -197,6 +202,9 @@ impl Layer {
             balance_bytes_per_second: self
                 .balance_bytes_per_second
                 .or(below.balance_bytes_per_second),
+            compaction_bytes_per_second: self
+                .compaction_bytes_per_second
+                .or(below.compaction_bytes_per_second),
             group_assignor: self.group_assignor.or(below.group_assignor),
             group_initial_delay_ms: self.group_initial_delay_ms.or(below.group_initial_delay_ms),
             group_retention_days: self.group_retention_days.or(below.group_retention_days),
@@ -242,6 +250,8 @@ pub(crate) struct ServerConfig {
     pub(crate) disk_reserve_bytes: u64,
     /// Bytes per second that the balancer moves on average; with 0 it moves only leaders.
     pub(crate) balance_bytes_per_second: u64,
+    /// Bytes per second that compaction reads; 0 pauses it.
+    pub(crate) compaction_bytes_per_second: u64,
     /// Computes the assignment of partitions in consumer groups.
     pub(crate) group_assignor: &'static dyn Assignor,
     /// How long the first rebalance of an empty group of Kafka clients waits for more members.
@@ -318,6 +328,9 @@ impl ServerConfig {
             balance_bytes_per_second: layer
                 .balance_bytes_per_second
                 .unwrap_or(BALANCE_BYTES_PER_SECOND),
+            compaction_bytes_per_second: layer
+                .compaction_bytes_per_second
+                .unwrap_or(COMPACTION_BYTES_PER_SECOND),
             group_assignor: group_assignor(layer.group_assignor)?,
             group_initial_delay: group_initial_delay.unwrap_or(GROUP_INITIAL_DELAY),
             group_retention: group_retention(layer.group_retention_days),

@@ -250,6 +250,7 @@ async fn open(
         level: FeatureLevel::NEWEST,
         disk_reserve_bytes: config.disk_reserve_bytes,
         balance_bytes_per_second: config.balance_bytes_per_second,
+        compaction_bytes_per_second: config.compaction_bytes_per_second,
         files_max,
         snapshot_entries: None,
         group_shards: None,

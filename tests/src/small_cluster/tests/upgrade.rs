@@ -51,6 +51,9 @@ async fn scenario(machines: Machines, restart: Rc<Cell<Option<(u64, FeatureLevel
     operator.install(&[3, 2], NEW).await;
     assert_eq!(admin.finalize_cluster().await.unwrap().level, NEW.get());
     admin.move_leader(TOPIC, PARTITION, follower).await.unwrap();
+    let compact = [("cleanup.policy".to_owned(), "compact".to_owned())];
+    let error = admin.alter_topic(TOPIC, compact.into(), Vec::new()).await.unwrap_err();
+    assert!(error.to_string().contains("needs feature level 5"), "{error}");
     assert_eq!(replicas(&env).await[0], follower.get());
 
     machines[&4].may_stop.set(true);

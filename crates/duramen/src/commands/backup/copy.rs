@@ -69,21 +69,32 @@ impl<'a> Copier<'a> {
     }
 
     /// Copies the batches from `start`, or from the log start, up to the high watermark. The result
-    /// starts later if records are deleted before they are copied.
+    /// starts later if records are deleted before they are copied. It ends later if compaction has
+    /// passed the high watermark, because later records may then replace removed ones.
     pub(super) async fn batches(
         &self,
         partition: &NamedPartition,
         start: Option<u64>,
     ) -> Result<SavedPartition, CliError> {
         let dir = partition_dir(partition.topic_id, partition.partition.get());
-        let known = self.chunks.borrow().get(&dir).cloned().unwrap_or_default();
-        let log = self.bounds(partition).await?;
+        let mut known = self.chunks.borrow().get(&dir).cloned().unwrap_or_default();
+        let mut log = self.bounds(partition).await?;
         if let Some(newest) = known.iter().max_by_key(|chunk| chunk.end) {
             self.check_history(partition, *newest, &log).await?;
         }
+        if !known.is_empty() && self.compacted_offset(partition).await? > 0 {
+            // Earlier chunks may have values whose tombstones came and went since then.
+            known.clear();
+        }
         let at = |start| SavedPartition { start, end: start, ..SavedPartition::default() };
         let (mut saved, mut known) = (at(start.unwrap_or(log.start)), known.into_iter().peekable());
-        while saved.end < log.end {
+        loop {
+            if saved.end >= log.end {
+                log.end = self.compacted_offset(partition).await?;
+                if saved.end >= log.end {
+                    return Ok(saved);
+                }
+            }
             let chunk = match known.next_if(|chunk| chunk.start <= saved.end) {
                 Some(chunk) if !chunk.contains(saved.end) => continue,
                 Some(chunk) => Some(chunk),
@@ -106,7 +117,10 @@ impl<'a> Copier<'a> {
             }
             saved = at(start);
         }
-        Ok(saved)
+    }
+
+    async fn compacted_offset(&self, partition: &NamedPartition) -> Result<u64, CliError> {
+        Ok(self.admin.compacted_offset(partition).await?.get())
     }
 
     /// Returns the offsets of a partition, after the transactions that are open now have ended.
@@ -149,8 +163,9 @@ impl<'a> Copier<'a> {
             self.bar.suspend(|| output::note(&text));
         }
         let last = self.fetch(partition, newest.end - 1, 1).await?;
+        let is_changed = last.first().is_some_and(|it| xxh3_64(it.bytes()) != newest.last_batch);
         if newest.end > log.end
-            || last.first().is_some_and(|it| xxh3_64(it.bytes()) != newest.last_batch)
+            || (is_changed && self.compacted_offset(partition).await? < newest.end)
         {
             return Err(CliError::Failed(format!(
                 "the destination has records of {partition} that the cluster has lost: keep it, and \
@@ -190,8 +205,10 @@ impl<'a> Copier<'a> {
         let chunk =
             Chunk { start, end, last_batch: xxh3_64(&file[last..]), content: Content::of(&file) };
         chunk.batches(file.clone()).map_err(|problem| invalid(partition, problem))?;
-        self.write(&chunk.path(dir), file).await?;
-        self.chunks.borrow_mut().entry(dir.to_owned()).or_default().insert(chunk);
+        if !self.chunks.borrow().get(dir).is_some_and(|known| known.contains(&chunk)) {
+            self.write(&chunk.path(dir), file).await?;
+            self.chunks.borrow_mut().entry(dir.to_owned()).or_default().insert(chunk);
+        }
         Ok(Some(chunk))
     }
 

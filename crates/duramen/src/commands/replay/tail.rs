@@ -56,6 +56,28 @@ pub(super) async fn catch_up(
     Ok(())
 }
 
+/// Fails if stored records must be skipped in a compacted part of the source. They are skipped by
+/// their number, which compaction may have changed.
+pub(super) async fn check_source(
+    client: &Client,
+    topic: &str,
+    state: &State,
+) -> Result<(), CliError> {
+    if state.targets.values().all(|target| target.stored == 0) {
+        return Ok(());
+    }
+    for (partition, bounds) in client.admin().list_offsets(topic, &BTreeMap::new()).await? {
+        let range = state.plan.ranges.get(&partition.get());
+        if range.is_some_and(|it| it.next < it.end.min(bounds.compacted_offset.get())) {
+            return Err(CliError::Failed(format!(
+                "partition {partition} of {topic} is compacted, so it is unknown which of its \
+                 records the interrupted replay has stored. Add --restart to write all records again"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Creates a consumer for the records that were written since the state was saved. Returns `None`
 /// if there are none.
 async fn open(
@@ -90,7 +112,7 @@ impl Target {
     fn after(&self, producer: u64, header: &BatchHeader) -> Option<Sequence> {
         let stamp = header.producer?;
         let is_own = stamp.id.get() == producer && stamp.epoch.get() == self.epoch;
-        is_own.then(|| stamp.base_sequence.advance(header.record_count))
+        is_own.then(|| stamp.base_sequence.advance(header.offset_count()))
     }
 
     /// Updates the state with the sequence number that was found after the recorded offset, if any,

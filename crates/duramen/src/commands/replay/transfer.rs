@@ -111,6 +111,7 @@ impl Transfer {
             caught_up = tail::catch_up(&self.client, &self.target.name, state) => caught_up?,
             () = signals.next() => return Err(CliError::Interrupted),
         }
+        signals.interruptible(tail::check_source(&self.client, &self.source.name, state)).await?;
         if let Some(partition) = forgotten {
             state.renew_epoch(partition.get());
         }

@@ -1,0 +1,181 @@
+//! Compaction. The leader of each partition advances its plan, and every replica executes it.
+//!
+//! A node runs one round at a time, which bounds its memory and its extra disk space. A committed
+//! plan is executed even if the topic is no longer compacted, so that the replicas stay equal. Plans
+//! do not advance while this node's clock may be wrong.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_log::LogError;
+use duramen_metadata::CompactionConfig;
+use duramen_queue::Ledgers;
+use duramen_raft::{CompactionError, CompactionPlan, CompactionRules, DiskRoom, RaftGroup};
+use duramen_types::{ErrorKind, Offset, ReplicaId, Term, Timestamp, TopicPartition};
+use futures::StreamExt as _;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use crate::error::with_causes;
+use crate::forward::format::{Answer, PeerCall};
+use crate::forward::send::send;
+use crate::local_node::LocalNode;
+use crate::{limits, metrics};
+
+/// Never returns.
+pub(super) async fn run(local: &LocalNode) {
+    tokio::join!(advance_plans(local), execute_plans(local));
+}
+
+/// A compacted partition that this node leads.
+struct Led {
+    id: TopicPartition,
+    group: Arc<RaftGroup>,
+    term: Term,
+    config: CompactionConfig,
+    segment_ms: u64,
+}
+
+async fn advance_plans(local: &LocalNode) {
+    loop {
+        sleep(limits::COMPACTION_INTERVAL).await;
+        let advancing = futures::stream::iter(led_partitions(local)).for_each_concurrent(
+            limits::COMPACTION_PLANS_IN_PARALLEL,
+            |led| async move {
+                if timeout(limits::COMPACTION_PLAN_TIMEOUT, advance(local, &led)).await.is_err() {
+                    tracing::debug!(partition = %led.id, "compaction was not planned in time");
+                }
+            },
+        );
+        advancing.await;
+    }
+}
+
+fn led_partitions(local: &LocalNode) -> Vec<Led> {
+    let led = local.replicas.all().into_iter().filter_map(|(id, handle)| {
+        let topic = local.metadata().state().topic_by_id(id.topic).cloned()?;
+        let config = topic.compaction().filter(|_| !topic.is_restoring())?;
+        let (group, segment_ms) = (Arc::clone(&handle.group), topic.config().segment_ms);
+        Some(Led { id, term: group.serving_term()?, group, config, segment_ms })
+    });
+    led.collect()
+}
+
+/// Commits the next plan of a partition, if one is due.
+async fn advance(local: &LocalNode, led: &Led) -> Option<()> {
+    let Led { id, group, term, config, .. } = led;
+    // The sizes of the segments tell little until this replica has executed the last plan.
+    let last = group.compaction_plan().filter(|_| !group.has_compaction_work())?;
+    let mut plan = last.expire_tombstones(config.tombstone_ms, local.host.time().confirmed()?);
+    if plan.awaits_replicas()
+        && let Some(clean) = clean_everywhere(local, led).await.filter(|it| *it > plan.clean)
+    {
+        let clean_at = local.host.time().confirmed()?;
+        plan = CompactionPlan { clean: clean.min(plan.end), clean_at, ..plan };
+    }
+    plan.end = next_end(local, led, local.host.time().confirmed()?).unwrap_or(plan.end);
+    if plan != last
+        && let Err(error) = group.commit_compaction(plan, *term).await
+    {
+        tracing::debug!(partition = %id, %error, "compaction is postponed");
+    }
+    Some(())
+}
+
+fn next_end(local: &LocalNode, led: &Led, now: Timestamp) -> Option<Offset> {
+    // It is unknown which records a new queue needs until its ledger has begun.
+    let known = led.group.with_ledgers(Ledgers::metadata_index).get();
+    if local.metadata().state().queues().of_topic(led.id.topic).any(|(it, _)| it.get() > known) {
+        return None;
+    }
+    let CompactionConfig { dirty_ratio, lag_ms_min, lag_ms_max, .. } = led.config;
+    let rules = CompactionRules { dirty_ratio, lag_ms_min, lag_ms_max, segment_ms: led.segment_ms };
+    led.group.next_compaction_end(&rules, now).ok()?
+}
+
+/// Returns the offset up to which all voters and learners have compacted their logs, if all of them
+/// answer. Later members can only copy from these.
+async fn clean_everywhere(local: &LocalNode, led: &Led) -> Option<Offset> {
+    let members = led.group.appended_members();
+    let offsets = join_all(members.iter().map(|member| clean_offset(local, led, *member))).await;
+    // `None` is less than any offset.
+    offsets.into_iter().min()?.filter(|_| led.group.appended_members() == members)
+}
+
+async fn clean_offset(local: &LocalNode, led: &Led, replica: ReplicaId) -> Option<Offset> {
+    if replica == led.group.replica() {
+        return Some(led.group.clean_offset());
+    }
+    let node = led.group.node_of(replica).filter(|node| local.host.is_node_up(*node))?;
+    match send(local, node, PeerCall::CleanOffset(led.id, replica)).await {
+        Ok(Answer::CleanOffset(offset)) => Some(offset),
+        _ => None,
+    }
+}
+
+/// Gives one round to each replica that has work, in turn.
+async fn execute_plans(local: &LocalNode) {
+    let mut failed_at = BTreeMap::<TopicPartition, Instant>::new();
+    loop {
+        sleep(limits::COMPACTION_INTERVAL).await;
+        failed_at.retain(|_, at| at.elapsed() < limits::COMPACTION_RETRY);
+        let all = local.replicas.all().into_iter();
+        let due =
+            all.filter(|(id, it)| !failed_at.contains_key(id) && it.group.has_compaction_work());
+        // A replica that is closed in the meantime must not stay in memory.
+        for id in due.map(|(id, _)| id).collect::<Vec<_>>() {
+            let Some(group) = local.replicas.get(id).map(|it| Arc::clone(&it.group)) else {
+                continue;
+            };
+            let Err(error) = execute_round(local, id, &group).await else { continue };
+            if error.kind() == ErrorKind::Corrupt {
+                local.replicas.take_out(id, group.replica(), error.to_string());
+            } else if !group.status().stopped {
+                tracing::warn!(partition = %id, error = with_causes(&error), "could not compact");
+                metrics::compaction_failed();
+                failed_at.insert(id, Instant::now());
+            }
+        }
+    }
+}
+
+/// Runs a round at the node's rate. Cancels it if the replica stops or the disk is exhausted.
+async fn execute_round(
+    local: &LocalNode,
+    id: TopicPartition,
+    group: &Arc<RaftGroup>,
+) -> Result<(), CompactionError> {
+    let (tasks, rate) = (&local.env.tasks, local.options.compaction_bytes_per_second);
+    let is_full = || local.host.disk_room() == DiskRoom::Exhausted;
+    if rate == 0 || is_full() {
+        return Ok(());
+    }
+    let config = local.metadata().state().topic_by_id(id.topic).map(|topic| topic.config());
+    let may_merge = config.is_some_and(|config| config.retention_ms.is_none());
+    let beginning = Arc::clone(group);
+    let mut next =
+        tasks.blocking("compaction", move || beginning.begin_compaction(may_merge)).await?;
+    let mut freed_bytes = 0;
+    while let Some(mut round) = next {
+        let started = Instant::now();
+        let closed = group.status().stopped.then_some(LogError::Closed);
+        let cancelled = closed.or(is_full().then_some(LogError::Full));
+        // A round that ends is dropped on the other thread, because that may delete a file.
+        let stepping = move || {
+            let step = cancelled.map_or_else(|| round.step(), |reason| Err(reason.into()))?;
+            Ok::<_, CompactionError>((step, (!step.is_last).then_some(round)))
+        };
+        let (step, rest) = tasks.blocking("compaction", stepping).await?;
+        metrics::compacted(&step);
+        freed_bytes += step.freed_bytes;
+        if step.is_last {
+            let offset = group.clean_offset();
+            tracing::info!(partition = %id, %offset, freed_bytes, "compacted the log");
+        }
+        next = rest;
+        let due = Duration::from_micros(step.read_bytes.saturating_mul(1_000_000) / rate);
+        sleep_until(started + due).await;
+    }
+    Ok(())
+}

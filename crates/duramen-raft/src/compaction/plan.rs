@@ -1,0 +1,214 @@
+//! The replicated plan of compaction, and the rules by which a leader advances it.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use duramen_log::SegmentInfo;
+use duramen_proto::internal as pb;
+use duramen_types::{Offset, Timestamp};
+use prost::Message as _;
+
+/// How far all replicas compact their logs. Its offsets never decrease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompactionPlan {
+    /// Before this offset, only the last record of each key remains.
+    pub end: Offset,
+    /// Every member had compacted its log up to this offset at the time `clean_at`.
+    pub clean: Offset,
+    /// The start of `delete.retention.ms` for the tombstones before `clean`.
+    pub clean_at: Timestamp,
+    /// Before this offset, tombstones are removed, except at the last one. So a log always ends with
+    /// a record, and a consumer that commits the offset after it has no lag.
+    pub tombstones: Offset,
+}
+
+impl CompactionPlan {
+    pub(super) fn is_valid(&self) -> bool {
+        self.tombstones <= self.clean && self.clean <= self.end
+    }
+
+    /// Returns the plan after another one. A delayed proposal cannot take anything back.
+    pub(crate) fn followed_by(self, next: Self) -> Self {
+        let Self { clean, clean_at, .. } = if next.clean > self.clean { next } else { self };
+        let (end, tombstones) = (self.end.max(next.end), self.tombstones.max(next.tombstones));
+        Self { end, clean, clean_at, tombstones }
+    }
+
+    /// Returns the plan that also removes the tombstones before `clean`, if they were kept for long
+    /// enough.
+    #[must_use]
+    pub fn expire_tombstones(self, kept_ms: u64, now: Timestamp) -> Self {
+        let is_due = now.millis_since(self.clean_at) >= kept_ms;
+        if is_due { Self { tombstones: self.clean, ..self } } else { self }
+    }
+
+    /// Whether `clean` may advance. It stays while earlier tombstones wait for their removal.
+    #[must_use]
+    pub fn awaits_replicas(&self) -> bool {
+        self.tombstones == self.clean && self.clean < self.end
+    }
+
+    pub(crate) const fn to_wire(self) -> pb::CompactionPlan {
+        pb::CompactionPlan {
+            end_offset: self.end.get(),
+            clean_offset: self.clean.get(),
+            clean_at: self.clean_at.as_millis(),
+            tombstone_offset: self.tombstones.get(),
+        }
+    }
+
+    pub(crate) fn from_wire(wire: pb::CompactionPlan) -> Option<Self> {
+        let plan = Self {
+            end: Offset::new(wire.end_offset),
+            clean: Offset::new(wire.clean_offset),
+            clean_at: Timestamp::from_millis(wire.clean_at),
+            tombstones: Offset::new(wire.tombstone_offset),
+        };
+        plan.is_valid().then_some(plan)
+    }
+
+    pub(crate) fn encode(self) -> Bytes {
+        self.to_wire().encode_to_vec().into()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        Self::from_wire(pb::CompactionPlan::decode(bytes).ok()?)
+    }
+}
+
+/// When a partition is compacted. Ages count from the append time.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct CompactionRules {
+    /// The share of new bytes at which a compaction is due, from 0 to 1.
+    pub dirty_ratio: f64,
+    /// Younger records are not compacted.
+    pub lag_ms_min: u64,
+    /// A compaction is due when a new record has this age.
+    pub lag_ms_max: u64,
+    /// The active segment is sealed at this age.
+    pub segment_ms: u64,
+}
+
+impl CompactionRules {
+    /// Whether the last segment must be sealed, so that its records can be compacted.
+    pub(super) fn must_seal(&self, last: &SegmentInfo, now: Timestamp) -> bool {
+        let is_old =
+            now.millis_since(last.first_append_time) >= self.segment_ms.min(self.lag_ms_max);
+        !last.sealed && last.end_offset > last.base_offset && is_old
+    }
+
+    /// Returns the end of the next plan, if a compaction is due. `new` starts at the end of the last
+    /// plan, and ends at the first record that must stay.
+    pub(super) fn next_end(
+        &self,
+        segments: &[SegmentInfo],
+        new: Range<Offset>,
+        now: Timestamp,
+    ) -> Option<Offset> {
+        let (clean, rest) =
+            segments.split_at(segments.partition_point(|it| it.end_offset <= new.start));
+        let is_ready = |it: &&SegmentInfo| {
+            it.sealed
+                && it.end_offset <= new.end
+                && now.millis_since(it.last_append_time) >= self.lag_ms_min
+        };
+        let dirty = &rest[..rest.iter().take_while(is_ready).count()];
+        let is_late = now.millis_since(dirty.first()?.first_append_time) >= self.lag_ms_max;
+        let is_dirty = bytes(dirty) >= self.dirty_ratio * (bytes(clean) + bytes(dirty));
+        dirty.last().filter(|_| is_late || is_dirty).map(|last| last.end_offset)
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a ratio needs no exact size")]
+fn bytes(segments: &[SegmentInfo]) -> f64 {
+    segments.iter().map(|segment| segment.bytes).sum::<u64>() as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::LogIndex;
+
+    use super::*;
+
+    const RULES: CompactionRules = CompactionRules {
+        dirty_ratio: 0.5,
+        lag_ms_min: 0,
+        lag_ms_max: u64::MAX,
+        segment_ms: u64::MAX,
+    };
+
+    /// Segment `n` has the offsets from `10 * n` and the times from `100 * n`. Number 4 is active.
+    fn segment(number: u8) -> SegmentInfo {
+        let (offset, time) = (10 * u64::from(number), 100 * i64::from(number));
+        SegmentInfo {
+            first_index: LogIndex::new(offset),
+            last_index: LogIndex::new(offset + 9),
+            base_offset: Offset::new(offset),
+            end_offset: Offset::new(offset + 10),
+            bytes: 1_000,
+            first_append_time: Timestamp::from_millis(time),
+            last_append_time: Timestamp::from_millis(time + 99),
+            max_timestamp: Timestamp::MIN,
+            sealed: number < 4,
+        }
+    }
+
+    fn next_end(rules: CompactionRules, new: Range<u64>) -> Option<u64> {
+        let (new, now) =
+            (Offset::new(new.start)..Offset::new(new.end), Timestamp::from_millis(500));
+        rules.next_end(&[0, 1, 2, 3, 4].map(segment), new, now).map(Offset::get)
+    }
+
+    fn plan(tombstones: u64, clean: u64, clean_at: i64, end: u64) -> CompactionPlan {
+        let [tombstones, clean, end] = [tombstones, clean, end].map(Offset::new);
+        CompactionPlan { end, clean, clean_at: Timestamp::from_millis(clean_at), tombstones }
+    }
+
+    #[test]
+    fn compaction_is_due_at_the_ratio_or_at_the_largest_lag() {
+        assert_eq!(
+            [0, 20, 30, 40].map(|from| next_end(RULES, from..50)),
+            [Some(40), Some(40), None, None]
+        );
+        let late = |lag_ms_max| next_end(CompactionRules { lag_ms_max, ..RULES }, 30..50);
+        assert_eq!([200, 201].map(late), [Some(40), None]);
+    }
+
+    #[test]
+    fn young_and_needed_records_are_not_compacted() {
+        let young = |lag_ms_min| next_end(CompactionRules { lag_ms_min, ..RULES }, 0..50);
+        assert_eq!([101, 102, 402].map(young), [Some(40), Some(30), None]);
+        assert_eq!([9, 10, 29].map(|end| next_end(RULES, 0..end)), [None, Some(10), Some(20)]);
+    }
+
+    #[test]
+    fn active_segment_is_sealed_when_its_records_are_late() {
+        let rules = CompactionRules { lag_ms_max: 100, ..RULES };
+        let must_seal = |last, now| rules.must_seal(&last, Timestamp::from_millis(now));
+        assert!(must_seal(segment(4), 500) && !must_seal(segment(4), 499));
+        assert!(!must_seal(SegmentInfo { end_offset: Offset::new(40), ..segment(4) }, 500));
+    }
+
+    #[test]
+    fn tombstones_expire_after_all_replicas_have_kept_them_for_long_enough() {
+        let waiting = plan(0, 20, 1_000, 30);
+        let at = |now| waiting.expire_tombstones(500, Timestamp::from_millis(now));
+        assert_eq!([0, 1_499, 1_500].map(at), [waiting, waiting, plan(20, 20, 1_000, 30)]);
+        assert!(!waiting.awaits_replicas() && at(1_500).awaits_replicas());
+    }
+
+    #[test]
+    fn delayed_plan_takes_nothing_back() {
+        let current = plan(10, 20, 5, 30);
+        assert_eq!(current.followed_by(plan(0, 20, 1, 40)), plan(10, 20, 5, 40));
+        assert_eq!(current.followed_by(plan(20, 25, 9, 25)), plan(20, 25, 9, 30));
+    }
+
+    #[test]
+    fn plan_has_fixed_bytes_and_ordered_offsets() {
+        assert_eq!(plan(1, 2, 3, 4).encode(), [8, 4, 16, 2, 24, 6, 32, 1][..]);
+        assert_eq!(CompactionPlan::decode(&plan(1, 2, 3, 4).encode()), Some(plan(1, 2, 3, 4)));
+        assert_eq!(CompactionPlan::decode(&plan(3, 2, 0, 4).encode()), None);
+        assert_eq!(CompactionPlan::decode(&plan(1, 5, 0, 4).encode()), None);
+    }
+}

@@ -1,0 +1,239 @@
+//! Tests compacted topics: lagging and replaced replicas, readers, queues and backups.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_broker::limits::TIMESTAMP_SEARCH_ENTRIES_MAX;
+use duramen_client::{
+    Client, ConsumerOptions, ErrorCode, MessageState, NewTopic, PartitionId, PeekOptions,
+    ProducerOptions, ProducerRecord, QueueChange, Settled, Start, Timestamp,
+};
+use duramen_tests::processes::{Cluster, Outcome, eventually};
+use duramen_tests::queues::steps::{settle, take};
+
+use crate::{cluster_with, program, small_segments, verify_all};
+
+const TOPIC: &str = "rings";
+const PARTITION: PartitionId = PartitionId::new(0);
+
+/// Keys and values, by offset.
+type Records = BTreeMap<u64, (Bytes, Option<Bytes>)>;
+
+/// A topic that is compacted, and loses its tombstones, as soon as possible.
+fn compacted(name: &str) -> NewTopic {
+    small_segments(name)
+        .config("cleanup.policy", "compact")
+        .config("max.compaction.lag.ms", "1")
+        .config("delete.retention.ms", "0")
+        .config("retention.bytes", "1")
+}
+
+/// Writes a value or a tombstone for each key. A record's timestamp is its offset plus one.
+async fn write(
+    client: &Client,
+    all: &mut Records,
+    keys: impl IntoIterator<Item = u32>,
+    value: Option<&str>,
+) -> Outcome {
+    let options = ProducerOptions { batch_bytes: 8 << 10, ..ProducerOptions::default() };
+    let producer = client.producer(TOPIC, options).await?;
+    let mut deliveries = Vec::new();
+    for key in keys {
+        let (key, offset) = (Bytes::from(key.to_string()), all.len() as u64);
+        let value = value.map(|value| Bytes::from(format!("{value} {offset:0400}")));
+        let record = ProducerRecord { value: value.clone(), ..ProducerRecord::default() };
+        let time = Timestamp::from_millis(offset.cast_signed() + 1);
+        deliveries.push((offset, producer.send(record.key(key.clone()).timestamp(time)).await?));
+        all.insert(offset, (key, value));
+    }
+    for (offset, delivery) in deliveries {
+        assert_eq!(delivery.await?.offset.get(), offset);
+    }
+    Ok(())
+}
+
+async fn read(client: &Client) -> Outcome<Records> {
+    let options = ConsumerOptions::default().start(Start::First).until_high_watermark();
+    let (mut consumer, mut read) = (client.consumer(TOPIC, options).await?, Records::new());
+    while let Some(record) = consumer.next().await.transpose()? {
+        read.insert(record.offset.get(), (record.key.unwrap_or_default(), record.value));
+    }
+    Ok(read)
+}
+
+/// The last record of each key.
+fn last_records(all: &Records) -> Records {
+    let last: BTreeMap<_, _> = all.iter().map(|(offset, (key, _))| (key, *offset)).collect();
+    last.into_values().map(|offset| (offset, all[&offset].clone())).collect()
+}
+
+fn last_values(all: &Records) -> Records {
+    last_records(all).into_iter().filter(|(_, (_, value))| value.is_some()).collect()
+}
+
+async fn wait_for(client: &Client, expected: &Records) -> Outcome {
+    eventually("the topic is compacted", async || match read(client).await? {
+        found if found == *expected => Ok(()),
+        found => Err(format!("{:?} instead of {:?}", found.keys(), expected.keys()).into()),
+    })
+    .await
+}
+
+/// Waits until three replicas have the same payloads, with this many records.
+pub(crate) async fn wait_equal(cluster: &Cluster, records: usize) -> Outcome {
+    eventually("the replicas are equal", async || {
+        let mut found = verify_all(cluster).await?.findings;
+        found.retain(|it| it.partition != "metadata" && it.offsets.1 > 0);
+        let is_equal = found.iter().all(|it| {
+            it.problems.is_empty()
+                && it.records == records as u64
+                && it.contents == found[0].contents
+        });
+        if is_equal && found.len() == 3 { Ok(()) } else { Err(format!("{found:?}").into()) }
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lagging_and_replaced_replicas_end_with_the_same_records() {
+    let (mut cluster, client) = cluster_with(compacted(TOPIC)).await.unwrap();
+    let mut all = Records::new();
+    write(&client, &mut all, (0..600).map(|number| number % 50), Some("old")).await.unwrap();
+    wait_equal(&cluster, 50).await.unwrap();
+    let (leader, _) = cluster.leader(TOPIC, PARTITION).await.unwrap();
+    let follower = leader % 3 + 1;
+    cluster.node(follower).kill().await.unwrap();
+
+    // The follower has values of the deleted keys, so their tombstones must stay while it is away.
+    write(&client, &mut all, 0..10, None).await.unwrap();
+    for _ in 0..3 {
+        write(&client, &mut all, (0..100).map(|number| 30 + number % 20), Some("new"))
+            .await
+            .unwrap();
+        wait_for(&client, &last_records(&all)).await.unwrap();
+    }
+    cluster.node(follower).start().unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    wait_equal(&cluster, 40).await.unwrap();
+
+    cluster.replace_replicas(leader).await.unwrap();
+    write(&client, &mut all, 10..15, Some("newest")).await.unwrap();
+    cluster.kill_all().await.unwrap();
+    cluster.start_all().unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    wait_equal(&cluster, 40).await.unwrap();
+    cluster.kill_all().await.unwrap();
+    assert!(verify_all(&cluster).await.unwrap().sound);
+    cluster.passed();
+}
+
+async fn single_node() -> Outcome<(Cluster, Client)> {
+    let cluster = Cluster::start(&program(), 1).await?;
+    let client = cluster.client().await?;
+    client.admin().create_topic(compacted(TOPIC)).await?;
+    Ok((cluster, client))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn readers_skip_removed_records() {
+    let (cluster, client) = single_node().await.unwrap();
+    let producer = client.producer(TOPIC, ProducerOptions::default()).await.unwrap();
+    let refused = producer.send_now(ProducerRecord::new("no key")).await.unwrap_err();
+    assert_eq!(refused.code(), Some(ErrorCode::InvalidRequest), "{refused}");
+    let mut all = Records::new();
+    for keys in [[1, 2, 3], [1, 2, 3], [1, 4, 2], [3, 1, 2]] {
+        write(&client, &mut all, keys, Some("value")).await.unwrap();
+    }
+    wait_for(&client, &last_values(&all)).await.unwrap();
+
+    let by_time = [(PARTITION, Start::Timestamp(Timestamp::from_millis(2)))].into();
+    let found = client.admin().list_offsets(TOPIC, &by_time).await.unwrap()[&PARTITION];
+    assert_eq!([found.offset, found.compacted_offset].map(|it| it.get()), [7, 12]);
+    for arguments in [&["consume", TOPIC][..], &["consume", TOPIC, "--group", "readers"]] {
+        let output = cluster.tool().succeed(&[arguments, &["--json"]].concat()).await.unwrap();
+        let lines = output.json_lines().unwrap();
+        let offsets: Vec<_> = lines.iter().filter_map(|line| line["offset"].as_u64()).collect();
+        assert_eq!(offsets, [7, 9, 10, 11], "{arguments:?}");
+    }
+    let queue = client.queue("jobs");
+    queue.create(QueueChange::default().topic(TOPIC).set("start", "earliest")).await.unwrap();
+    let taken = take(&queue, 4).await.unwrap();
+    let taken =
+        taken.iter().map(|it| (it.offset.get(), (it.key.clone().unwrap(), it.value.clone())));
+    assert_eq!(taken.collect::<Records>(), last_values(&all));
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn search_by_timestamp_ends_in_a_long_range_of_removed_records() {
+    let (cluster, client) = single_node().await.unwrap();
+    let options = ProducerOptions { linger: Duration::ZERO, ..ProducerOptions::default() };
+    let producer = client.producer(TOPIC, options).await.unwrap();
+    let last = u64::from(TIMESTAMP_SEARCH_ENTRIES_MAX);
+    for offset in 0..=last {
+        let time = Timestamp::from_millis(offset.cast_signed() + 1);
+        producer.send_now(ProducerRecord::new("").key("k").timestamp(time)).await.unwrap();
+    }
+    wait_for(&client, &[(last, ("k".into(), Some(Bytes::new())))].into()).await.unwrap();
+    for (time, offset) in [(1, last - 1), (2, last)] {
+        let asked = [(PARTITION, Start::Timestamp(Timestamp::from_millis(time)))].into();
+        let found = client.admin().list_offsets(TOPIC, &asked).await.unwrap();
+        assert_eq!(found[&PARTITION].offset.get(), offset);
+    }
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dead_letter_survives_compaction() {
+    let (cluster, client) = single_node().await.unwrap();
+    let (queue, mut all) = (client.queue("jobs"), Records::new());
+    queue.create(QueueChange::default().topic(TOPIC)).await.unwrap();
+    write(&client, &mut all, [1, 1], Some("done")).await.unwrap();
+    settle(&queue, take(&queue, 2).await.unwrap().iter().map(|it| it.done())).await.unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    write(&client, &mut all, [2, 2], Some("value")).await.unwrap();
+    let taken = take(&queue, 2).await.unwrap();
+    settle(&queue, [taken[0].settled(Settled::reject("broken")), taken[1].done()]).await.unwrap();
+
+    // Another topic shows that enough time has passed for two compactions.
+    client.admin().create_topic(compacted("clock")).await.unwrap();
+    let producer = client.producer("clock", ProducerOptions::default()).await.unwrap();
+    for _ in 0..2 {
+        let offset = producer.send_now(ProducerRecord::new("").key("k")).await.unwrap().offset;
+        let is_compacted = async || {
+            let found = client.admin().list_offsets("clock", &BTreeMap::new()).await?;
+            Ok((found[&PARTITION].compacted_offset > offset).then_some(()).ok_or("not yet")?)
+        };
+        eventually("the other topic is compacted", is_compacted).await.unwrap();
+    }
+    let options = PeekOptions { state: Some(MessageState::Dead), ..PeekOptions::default() };
+    assert_eq!(queue.peek(options).await.unwrap().messages.len(), 1);
+    assert!(read(&client).await.unwrap().into_keys().eq([1, 2, 3]));
+
+    queue.delete().await.unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn key_that_was_deleted_between_two_backups_is_not_restored() {
+    let (cluster, client) = single_node().await.unwrap();
+    let (tool, mut all) = (cluster.tool(), Records::new());
+    let archive = cluster.dir().join("archive").display().to_string();
+    write(&client, &mut all, (0..40).map(|number| number % 10), Some("old")).await.unwrap();
+    tool.succeed(&["backup", &archive]).await.unwrap();
+    write(&client, &mut all, [3], None).await.unwrap();
+    write(&client, &mut all, [9, 8, 9], Some("new")).await.unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    tool.succeed(&["backup", &archive]).await.unwrap();
+    tool.succeed(&["verify", &archive]).await.unwrap();
+
+    client.admin().delete_topic(TOPIC).await.unwrap();
+    tool.succeed(&["restore", &archive]).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    assert_eq!(read(&client).await.unwrap(), last_values(&all));
+    write(&client, &mut all, [0, 1], Some("restored")).await.unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    cluster.passed();
+}
