@@ -2,6 +2,7 @@
 
 pub mod campaign;
 pub mod chaos;
+pub mod compaction;
 pub mod corrupt;
 pub mod crashpoints;
 pub mod different_nodes;
