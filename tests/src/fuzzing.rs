@@ -18,6 +18,7 @@ mod network;
 mod planted;
 mod queue;
 mod records;
+mod schemas;
 mod table;
 mod transaction;
 mod worker;

@@ -21,7 +21,7 @@ use std::io::Write as _;
 pub use cluster::Cluster;
 pub use damage::{append_garbage, flip_bit, segments};
 pub use duramen_checker::{Fate, Placed};
-pub use http::get;
+pub use http::{get, request};
 pub use load::{Load, LoadOptions};
 pub use member::{Member, coordinator};
 pub use node::Node;

@@ -65,6 +65,8 @@ mod requests;
 mod restore;
 #[path = "cluster/retention.rs"]
 mod retention;
+#[path = "cluster/schemas.rs"]
+mod schemas;
 #[path = "cluster/secure.rs"]
 mod secure;
 #[path = "cluster/secure_http.rs"]

@@ -12,5 +12,7 @@ mod harness;
 mod kafka;
 #[path = "security/peers.rs"]
 mod peers;
+#[path = "security/schemas.rs"]
+mod schemas;
 #[path = "security/wire.rs"]
 mod wire;

@@ -76,26 +76,29 @@ impl Guard {
         resource: Resource<'_>,
     ) -> Result<(), BrokerError> {
         use Operation::{Alter, AlterConfigs, Create, Delete, Read};
-        self.enforce(caller, || self.check(caller, operation, resource, Scope::Name))?;
+        self.authorize_quietly(caller, operation, resource)?;
         match operation {
             Read => self.remember(caller, operation, resource, Scope::Name),
             Create | Delete | Alter | AlterConfigs if !self.is_off() => {
-                self.log.try_write(Event::Allowed, caller, &format!("{operation} {resource}"))
+                self.audit(caller, &format!("{operation} {resource}"))
             }
             _ => Ok(()),
         }
     }
 
-    /// Authorizes an administrative act that the operation does not identify. `act` describes it in
-    /// the audit log.
-    pub(crate) fn authorize_act(
+    /// Authorizes a short operation. Only a refusal is audited.
+    pub(crate) fn authorize_quietly(
         &self,
         caller: &Caller,
-        (operation, resource): (Operation, Resource<'_>),
-        act: &str,
+        operation: Operation,
+        resource: Resource<'_>,
     ) -> Result<(), BrokerError> {
-        self.enforce(caller, || self.check(caller, operation, resource, Scope::Name))?;
-        if self.is_off() { Ok(()) } else { self.log.try_write(Event::Allowed, caller, &act) }
+        self.enforce(caller, || self.check(caller, operation, resource, Scope::Name))
+    }
+
+    /// Audits an authorized change. If this fails, the change must not be made.
+    pub(crate) fn audit(&self, caller: &Caller, change: &str) -> Result<(), BrokerError> {
+        if self.is_off() { Ok(()) } else { self.log.try_write(Event::Allowed, caller, &change) }
     }
 
     /// Authorizes an operation on all resources whose names start with `prefix`.

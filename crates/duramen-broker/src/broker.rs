@@ -152,11 +152,12 @@ impl Broker {
     pub(crate) fn admit_act(
         &self,
         caller: &Caller,
-        permission: (Operation, Resource<'_>),
+        (operation, resource): (Operation, Resource<'_>),
         act: &str,
     ) -> Result<&Arc<LocalNode>, BrokerError> {
         let local = self.local()?;
-        self.guard.authorize_act(caller, permission, act)?;
+        self.guard.authorize_quietly(caller, operation, resource)?;
+        self.guard.audit(caller, act)?;
         Ok(local)
     }
 

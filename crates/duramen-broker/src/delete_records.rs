@@ -26,6 +26,7 @@ impl Broker {
     ) -> Result<Offset, BrokerError> {
         let reader = self.open_reader(caller, Operation::Delete, name).await?;
         let local = self.local()?;
+        local.find("", reader.topic_id(), name.partition)?.check_writable()?;
         reader.lease()?;
         let now = reader.progress();
         let first_offset = before.unwrap_or(now.high_watermark);

@@ -432,6 +432,23 @@ pub(crate) fn is_electing(local: &LocalNode, shard: PartitionId) -> bool {
     )
 }
 
+/// Fails while a new topic for `purpose` would get too few replicas, because founders that were not
+/// removed have not registered yet.
+pub(crate) fn check_founders(
+    local: &LocalNode,
+    state: &duramen_metadata::State,
+    purpose: &str,
+) -> Result<(), BrokerError> {
+    let replicas = usize::try_from(REPLICATION_FACTOR_DEFAULT).unwrap_or(usize::MAX);
+    let is_expected = |founder: &&Founder| !state.is_retired(ReplicaId::new(founder.incarnation));
+    let wanted = local.writer.founders.iter().filter(is_expected).count().min(replicas);
+    if state.nodes().count() < wanted {
+        let reason = format!("{purpose} require {wanted} registered nodes");
+        return Err(BrokerError::MetadataUnavailable { reason });
+    }
+    Ok(())
+}
+
 /// Creates the topic of the shards if it does not exist.
 pub(crate) async fn make_topic(local: &LocalNode) -> Result<(), BrokerError> {
     if local.metadata().state().topic(GROUPS_TOPIC).is_some() {
@@ -439,15 +456,7 @@ pub(crate) async fn make_topic(local: &LocalNode) -> Result<(), BrokerError> {
     }
     let command = {
         let state = local.metadata().state();
-        let replicas = usize::try_from(REPLICATION_FACTOR_DEFAULT).unwrap_or(usize::MAX);
-        // Wait for founders that have not registered yet, unless they were removed.
-        let is_expected =
-            |founder: &&Founder| !state.is_retired(ReplicaId::new(founder.incarnation));
-        let wanted = local.writer.founders.iter().filter(is_expected).count().min(replicas);
-        if state.nodes().count() < wanted {
-            let reason = format!("consumer groups require {wanted} registered nodes");
-            return Err(BrokerError::MetadataUnavailable { reason });
-        }
+        check_founders(local, &state, "consumer groups")?;
         let avoid = local.nodes_down(&state);
         let (now, shards) = (local.host.time().now(), local.options.group_shards);
         let mut draw = || local.env.random.next_u64();

@@ -1,10 +1,12 @@
 //! Limits and timings of the broker, each with its reason.
 
 mod background;
+mod schemas;
 
 use std::time::Duration;
 
 pub use self::background::*;
+pub use self::schemas::*;
 
 /// Entries that a search by timestamp opens if compaction has removed the records that it looks for.
 pub const TIMESTAMP_SEARCH_ENTRIES_MAX: u32 = 1_000;
@@ -289,7 +291,7 @@ pub const LAG_METRICS_MAX: usize = 20_000;
 pub const FILES_PER_REPLICA: usize = 4;
 
 /// Open files that neither replicas nor clients may use. They are for listeners, 64 connections for
-/// metrics, connections between nodes, and files that are only open while they are written (votes,
+/// HTTP, connections between nodes, and files that are only open while they are written (votes,
 /// snapshots, indexes).
 pub const FILES_RESERVED: usize = 192;
 

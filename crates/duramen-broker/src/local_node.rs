@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use duramen_env::Env;
 use duramen_env::panics::poisoned;
 use duramen_log::LogOptions;
-use duramen_metadata::{Node, State, Topic};
+use duramen_metadata::{Node, SCHEMAS_TOPIC, State, Topic};
 use duramen_raft::{Clocks, FailStop, GroupId, RaftHost};
 use duramen_types::{
     MetadataIndex, NodeId, Offset, PartitionId, ReplicaId, TopicId, TopicPartition,
@@ -34,6 +34,7 @@ use crate::produce::checks::Checks;
 use crate::producer_ids::ProducerIds;
 use crate::queues::shared::NodeQueues;
 use crate::replicas::LocalReplicas;
+use crate::schemas::NodeSchemas;
 
 /// Options of the metadata group's log. Its segments are small because snapshots trim it.
 pub(crate) fn metadata_log() -> LogOptions {
@@ -98,6 +99,7 @@ pub(crate) struct LocalNode {
     pub(crate) checks: Checks,
     pub(crate) restore_steps: tokio::sync::Semaphore,
     pub(crate) free_space: FreeSpace,
+    pub(crate) schemas: NodeSchemas,
     pub(crate) peers: Peers,
     pub(crate) queues: NodeQueues,
 }
@@ -112,6 +114,14 @@ impl ResolvedPartition {
     /// Fails while a restore is filling the topic.
     pub(crate) fn check_complete(&self) -> Result<(), BrokerError> {
         if self.topic.is_restoring() { Err(BrokerError::Restoring) } else { Ok(()) }
+    }
+
+    /// Fails for a topic whose records only the cluster itself may append or delete.
+    pub(crate) fn check_writable(&self) -> Result<(), BrokerError> {
+        if self.topic.name == SCHEMAS_TOPIC {
+            return Err(BrokerError::invalid("topic", "is changed only by the schema registry"));
+        }
+        Ok(())
     }
 
     /// The topic's `max.message.bytes`.
@@ -137,6 +147,7 @@ impl LocalNode {
             checks: Checks::new(env.tasks.clone()),
             free_space: FreeSpace::default(),
             restore_steps: tokio::sync::Semaphore::new(limits::RESTORE_STEPS_IN_PARALLEL),
+            schemas: NodeSchemas::new(&env.tasks),
             peers: Peers::default(),
             refreshed_at: tokio::sync::Mutex::default(),
             queues: NodeQueues::default(),

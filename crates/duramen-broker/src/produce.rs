@@ -120,6 +120,7 @@ pub(crate) async fn queue(
     source: Source,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
+    found.check_writable()?;
     found.check_complete()?;
     let handle = local.led(found)?;
     if !local.host.may_lead_records(&handle.group) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_metadata::{
     Command, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, Topic, TopicChange, TopicRequest,
-    plan_create_topic,
+    plan_restore_topic,
 };
 use duramen_queue::limits::RESTORED_COUNT_MAX;
 use duramen_queue::{Destination, ImportTarget, Ledgers};
@@ -76,7 +76,7 @@ impl Broker {
             request.avoid = local.nodes_down(&state);
             let (now, random) = (local.host.time().now(), &mut || local.env.random.next_u64());
             let count = producer_id_end.saturating_sub(state.producer_id_end());
-            (plan_create_topic(&state, &request, now, random)?, count)
+            (plan_restore_topic(&state, &request, now, random)?, count)
         };
         if let Command::CreateTopic(new) = &mut command {
             new.settings.extend([RESTORED_FROM, RESTORING].map(|key| (key.into(), backup.into())));

@@ -69,14 +69,14 @@ impl Broker {
         })
     }
 
-    /// Returns the names and ids of the topics that the caller may describe, except internal ones.
+    /// Returns the names and ids of the topics that the caller may describe, except reserved ones.
     ///
     /// # Errors
     /// [`BrokerError`].
     pub fn topic_ids(&self, caller: &Caller) -> Result<Vec<(String, TopicId)>, BrokerError> {
         let local = self.admit_user(caller)?;
         let state = local.metadata().state();
-        let topics = state.topics().filter(|topic| !topic.is_internal());
+        let topics = state.topics().filter(|topic| !topic.is_reserved());
         let topics = topics.filter(|topic| local.is_topic_visible(caller, &topic.name));
         Ok(topics.map(|topic| (topic.name.clone(), topic.id)).collect())
     }

@@ -29,6 +29,7 @@ mod replace;
 mod replication;
 mod report;
 mod restore;
+mod schemas;
 mod stalls;
 mod state;
 mod topic;
@@ -46,7 +47,8 @@ pub use finalize::{FinalizeError, plan_finalize};
 pub use limits::{
     DELETED_TOPICS_MAX, GROUP_SHARDS, GROUPS_TOPIC, NAME_BYTES_MAX, PARTITIONS_MAX,
     PREFERRED_LEADERS_MAX, QUEUE_TOPICS_MAX, QUEUES_MAX, REMOVED_REPLICAS_MAX, REPLACEMENTS_MAX,
-    REPLICATION_FACTOR_DEFAULT, RESERVED_PREFIX, RETIRED_INCARNATIONS_MAX, WEIGHT_MAX,
+    REPLICATION_FACTOR_DEFAULT, RESERVED_PREFIX, RETIRED_INCARNATIONS_MAX, SCHEMAS_TOPIC,
+    WEIGHT_MAX,
 };
 pub use outcome::{Outcome, Refusal};
 pub use placement::{Candidate, place};
@@ -64,6 +66,7 @@ pub use replace::{
 pub use replication::{Reachability, is_resizing, plan_replication};
 pub use report::{NodeReport, ReplicaLoad, Reports};
 pub use restore::{RESTORED_FROM, RESTORED_UNTIL, RESTORING};
+pub use schemas::{plan_create_schemas_topic, plan_restore_topic};
 pub use stalls::Stalls;
 pub use state::State;
 pub use topic::{ExternalAddresses, Node, Partition, Replacement, Replica, Topic};

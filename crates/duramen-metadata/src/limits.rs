@@ -14,6 +14,9 @@ pub const RESERVED_PREFIX: &str = "__duramen";
 /// The topic that contains the shards of consumer groups.
 pub const GROUPS_TOPIC: &str = "__duramen_groups";
 
+/// The topic with the records of the schema registry.
+pub const SCHEMAS_TOPIC: &str = "__duramen_schemas";
+
 /// Number of shards for consumer groups. One Raft group per consumer group does not scale (NATS
 /// failed at 3,000), but a fixed number has the same cost as sixteen partitions.
 pub const GROUP_SHARDS: u32 = 16;

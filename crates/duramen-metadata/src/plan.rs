@@ -80,7 +80,7 @@ pub fn plan_create_groups_topic(
     plan_topic(state, &request, created_at, random)
 }
 
-fn plan_topic(
+pub(crate) fn plan_topic(
     state: &State,
     request: &TopicRequest,
     created_at: Timestamp,
@@ -288,7 +288,7 @@ fn check_replicas(state: &State, topic: &Topic, asked: u32) -> Result<(), PlanEr
         return Err(PlanError::NotEnoughNodes { asked, nodes });
     }
     let least = internal_replicas(nodes);
-    if topic.is_internal() && asked < least {
+    if topic.is_reserved() && asked < least {
         return Err(PlanError::TooFewReplicas { asked, least });
     }
     Ok(())
@@ -305,7 +305,11 @@ pub(crate) fn internal_replicas(nodes: usize) -> u32 {
 /// # Errors
 /// Returns an error if the topic is unknown or has a different id, or if the name is reserved.
 pub fn plan_delete_topic(state: &State, name: &str, id: TopicId) -> Result<Command, PlanError> {
-    let topic = find_own(state, name)?;
+    // A restore is abandoned by deleting its topics, and one of them may be reserved.
+    let topic = match state.topic(name) {
+        Some(topic) if topic.is_restoring() => topic,
+        _ => find_own(state, name)?,
+    };
     if !id.is_nil() && id != topic.id {
         return Err(PlanError::TopicReplaced { name: name.into(), current: topic.id });
     }

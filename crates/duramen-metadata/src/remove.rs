@@ -87,7 +87,7 @@ pub fn plan_remove_node(
     for topic in state.topics() {
         let (name, replicas) = (topic.name.as_str(), topic.replication_factor);
         // The replicas of internal topics follow the number of nodes.
-        if !topic.is_internal() && usize::try_from(replicas).is_ok_and(|asked| asked > left) {
+        if !topic.is_reserved() && usize::try_from(replicas).is_ok_and(|asked| asked > left) {
             return Err(RemoveError::Needed { topic: name.into(), replicas, left });
         }
         for (partition, placed) in topic.partitions().filter(|_| down.contains(&node)) {

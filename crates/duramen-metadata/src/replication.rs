@@ -11,7 +11,7 @@ use duramen_types::{FeatureLevel, NodeId, ReplicaId, TopicPartition};
 
 use crate::command::{Command, RemoveNode, ReplaceReplicas, TopicChange};
 use crate::config::Settings;
-use crate::limits::{GROUPS_TOPIC, REPLACEMENTS_MAX};
+use crate::limits::REPLACEMENTS_MAX;
 use crate::placement::{Candidate, place_more};
 use crate::plan::internal_replicas;
 use crate::replace::{cancel, draw};
@@ -74,9 +74,9 @@ pub fn plan_replication(
 }
 
 fn extend_internal(state: &State) -> Option<Command> {
-    let topic = state.topic(GROUPS_TOPIC)?;
     let least = internal_replicas(state.staying_nodes());
-    (topic.replication_factor < least).then(|| {
+    let topic = state.topics().find(|it| it.replication_factor < least && it.is_reserved());
+    topic.map(|topic| {
         Command::AlterTopic(TopicChange {
             name: topic.name.clone(),
             topic: topic.id,
@@ -236,6 +236,7 @@ mod tests {
 
     use super::*;
     use crate::command::{AdvanceReplacement, FormedMark, NewTopic, ReplacementStep};
+    use crate::limits::{GROUPS_TOPIC, SCHEMAS_TOPIC};
     use crate::outcome::Outcome;
     use crate::report::ReplicaLoad;
     use crate::topic::Node;
@@ -369,11 +370,13 @@ mod tests {
         let mut cluster = Cluster::new(1);
         cluster.create(GROUPS_TOPIC, 1, 16, &[1]);
         cluster.create("a", 2, 1, &[1]);
+        cluster.create(SCHEMAS_TOPIC, 3, 1, &[1]);
         cluster.join(2);
         assert_eq!(cluster.plan(), None);
         cluster.join(3);
         cluster.settle();
         assert_eq!(cluster.places(GROUPS_TOPIC), vec![vec![1, 2, 3]; 16]);
+        assert_eq!(cluster.places(SCHEMAS_TOPIC), [[1, 2, 3]]);
         assert_eq!(cluster.places("a"), [[1]], "other topics change only on request");
         cluster.join(4);
         assert_eq!(cluster.plan(), None);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use duramen_types::{NodeId, Offset, PartitionId, ReplicaId, Timestamp, TopicId};
 
 use crate::config::{CompactionConfig, Settings, TopicConfig};
-use crate::limits::GROUPS_TOPIC;
+use crate::limits::{GROUPS_TOPIC, RESERVED_PREFIX};
 
 /// A node of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -220,6 +220,13 @@ impl Topic {
     #[must_use]
     pub fn is_internal(&self) -> bool {
         self.name == GROUPS_TOPIC
+    }
+
+    /// Whether the cluster itself owns the topic. Clients cannot change it, and the number of its
+    /// replicas follows the number of nodes.
+    #[must_use]
+    pub fn is_reserved(&self) -> bool {
+        self.name.starts_with(RESERVED_PREFIX)
     }
 
     /// The effective configuration.

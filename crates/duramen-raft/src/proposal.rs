@@ -24,8 +24,8 @@ pub enum Proposal {
     LogStart(LogIndex),
     /// Changes of the ledgers of a partition's queues. Needs feature level 2.
     Ledger(Bytes),
-    /// A part of a backup. It is rejected unless it gets this log index, so the log is exactly as
-    /// the proposer has seen it. Needs feature level 4.
+    /// A part of a backup, or a change of the schema registry. It is rejected unless it gets this
+    /// log index, so the log is exactly as the proposer has seen it. Needs feature level 4.
     Restore(LogIndex, Box<Restored>),
     /// A step of a transaction. It becomes a marker if it ends a transaction with records. Needs
     /// feature level 5.

@@ -94,8 +94,15 @@ pub(crate) const REPLAY_ATTEMPTS: usize = 4;
 /// Number of partitions of a topic that an import copies at the same time.
 pub(crate) const IMPORT_PARTITIONS: usize = 8;
 
-/// Maximum number of HTTP connections.
+/// HTTP connections that a node always accepts, so that clients cannot keep health checks out.
 pub(crate) const HTTP_CONNECTIONS: usize = 64;
+
+/// HTTP connections while the node has files left for clients. Many applications may start together
+/// and ask for their schemas.
+pub(crate) const HTTP_CONNECTIONS_MAX: usize = 1_024;
+
+/// Buffer of an HTTP connection. It must hold the head of a request with the largest token.
+pub(crate) const HTTP_BUFFER_BYTES: usize = 64 << 10;
 
 /// Time limit for receiving the head of an HTTP request.
 pub(crate) const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -63,9 +63,13 @@ pub(crate) struct ServerArgs {
     /// Address for other nodes [default: --listen with its port + 2]
     #[arg(long, value_name = "HOST:PORT")]
     peer_listen: Option<String>,
-    /// Address for metrics and health checks, or "off" [default: --listen with its port + 1]
+    /// Address for metrics, health checks and the schema registry, or "off" [default: --listen with
+    /// its port + 1]
     #[arg(long, value_name = "HOST:PORT")]
     http_listen: Option<String>,
+    /// Serve the schema registry on the HTTP port [default: true]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    schema_registry: Option<bool>,
     /// Address for Kafka clients, or "off" [default: port 9092, or --listen with its port + 3 if
     /// that is not port 7650]
     #[arg(long, value_name = "HOST:PORT")]
@@ -176,6 +180,7 @@ impl ServerArgs {
             listen: self.listen,
             peer_listen: self.peer_listen,
             http_listen: self.http_listen,
+            schema_registry: self.schema_registry,
             kafka_listen: self.kafka_listen,
             advertise: self.advertise,
             advertise_peer: self.advertise_peer,

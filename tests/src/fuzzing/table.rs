@@ -2,7 +2,7 @@
 
 use duramen_env::fuzz::Decoder;
 
-use super::{auth, group, metadata, network, planted, queue, records, transaction};
+use super::{auth, group, metadata, network, planted, queue, records, schemas, transaction};
 
 /// Returns all decoders of the product, in the order of their layers.
 #[must_use]
@@ -15,6 +15,7 @@ pub fn all() -> Vec<Decoder> {
         group::DECODERS,
         queue::DECODERS,
         transaction::DECODERS,
+        schemas::DECODERS,
         duramen_raft::fuzz::DECODERS,
         duramen_broker::fuzz::DECODERS,
         duramen_grpc::fuzz::DECODERS,

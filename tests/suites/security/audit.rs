@@ -6,6 +6,7 @@ use std::sync::{Mutex, Once};
 use duramen_auth::{Change, Mode, QuotaEntity, QuotaKind, Selector};
 use duramen_broker::Credential;
 use duramen_net::Remote;
+use duramen_schema::Deletion;
 
 use crate::harness::Node;
 
@@ -77,4 +78,17 @@ async fn acts_that_need_the_same_permission_are_logged_by_name() {
     for act in ["pause the balancer", "remove node 37", r#"offsets of the group \"audited"#] {
         assert!(count("allowed", act) > 0, "{act}");
     }
+}
+
+#[tokio::test]
+async fn change_of_a_subject_is_not_logged_as_a_change_of_its_topic() {
+    let node = start().await;
+    let change = duramen_schema::Change::Delete("audited-value".into(), None, Deletion::Soft);
+    node.broker.change_schemas(&node.admin, change.clone()).await.unwrap_err();
+    assert_eq!(count("allowed", r#"soft-delete subject \"audited-value"#), 1);
+    let (key, remote) =
+        (node.create_user("intruder").await, Remote::encrypted([10, 0, 0, 1].into(), None));
+    let caller = node.broker.login(&remote, Credential::Bearer(&key)).await.unwrap();
+    node.broker.change_schemas(&caller, change).await.unwrap_err();
+    assert_eq!((count("refused", "audited"), count("allowed", "audited")), (1, 1));
 }

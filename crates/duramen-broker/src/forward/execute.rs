@@ -16,7 +16,7 @@ use crate::error::BrokerError;
 use crate::fetch::{FetchLimits, Reader};
 use crate::local_node::LocalNode;
 use crate::queues::actor;
-use crate::{limits, produce, transactions};
+use crate::{limits, produce, schemas, transactions};
 
 /// Executes a call at the partition's leader, which may be this node. Repeats the call for up to
 /// `leader_wait` while there is no leader.
@@ -92,18 +92,29 @@ async fn execute(
             let has_records = tokio::time::timeout(wait, arrival).await.is_ok();
             Ok(Answer::Located { offset, has_records })
         }
-        LeaderCall::Fetch(offset, bytes_max) => {
-            let wanted = FetchLimits { bytes_max, ..FetchLimits::default() };
-            // The calling node has charged the memory to its client.
-            let account = Account::open(&ClientMemory::new(usize::MAX));
-            let fetched = reader(local, id)?.fetch(offset, wanted, &account).await?;
-            let (fetched, _) = fetched.cut(wanted.most_bytes())?;
-            Ok(match fetched.unstable_offsets() {
-                0 => Answer::Fetched(fetched),
-                count => Answer::Unstable(fetched, count),
-            })
+        LeaderCall::Fetch(offset, bytes_max) => fetch(local, id, offset, bytes_max).await,
+        LeaderCall::Schemas(change) => {
+            schemas::leader::execute(local, id, *change).await.map(Answer::Schemas)
         }
     }
+}
+
+/// Executes [`LeaderCall::Fetch`].
+pub(crate) async fn fetch(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+    offset: Offset,
+    bytes_max: u64,
+) -> Result<Answer, BrokerError> {
+    let wanted = FetchLimits { bytes_max, ..FetchLimits::default() };
+    // The calling node has charged the memory to its client.
+    let account = Account::open(&ClientMemory::new(usize::MAX));
+    let fetched = reader(local, id)?.fetch(offset, wanted, &account).await?;
+    let (fetched, _) = fetched.cut(wanted.most_bytes())?;
+    Ok(match fetched.unstable_offsets() {
+        0 => Answer::Fetched(fetched),
+        count => Answer::Unstable(fetched, count),
+    })
 }
 
 fn reader(local: &Arc<LocalNode>, id: TopicPartition) -> Result<Reader, BrokerError> {

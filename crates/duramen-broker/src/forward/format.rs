@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_queue::{Call, Event, Explanation, QueueError, Reply, WorkerReply};
+use duramen_schema::{Change, Outcome, RegistryError};
 use duramen_transaction::TransactionError;
 use duramen_types::{
     ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, ReplicaId, Sequence,
@@ -51,6 +52,8 @@ pub(crate) enum LeaderCall {
     Fetch(Offset, u64),
     /// Needs feature level 5.
     Transaction(Box<TransactionCall>),
+    /// Changes the schema registry. Needs feature level 5.
+    Schemas(Box<Change>),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -69,6 +72,7 @@ pub(crate) enum Answer {
     /// Records, and the number of offsets after the last stable one. Needs feature level 5.
     Unstable(Fetched, u64),
     CleanOffset(Offset),
+    Schemas(Result<Outcome, RegistryError>),
 }
 
 /// The errors that the calling node tells apart.
@@ -103,14 +107,21 @@ pub(crate) enum Failure {
 }
 
 impl LeaderCall {
+    /// Whether the call may be sent again if its outcome is unknown.
+    pub(crate) const fn is_repeatable(&self) -> bool {
+        !matches!(self, Self::Produce(_) | Self::Schemas(_))
+    }
+
     /// How long the leader may wait for records or messages.
     pub(crate) const fn wait(&self) -> Duration {
         match self {
             Self::Queue(_, _, call) => call.wait(),
             Self::Locate(_, wait) => *wait,
-            Self::History(..) | Self::Produce(_) | Self::Fetch(..) | Self::Transaction(_) => {
-                Duration::ZERO
-            }
+            Self::History(..)
+            | Self::Produce(_)
+            | Self::Fetch(..)
+            | Self::Transaction(_)
+            | Self::Schemas(_) => Duration::ZERO,
         }
     }
 }
@@ -236,6 +247,12 @@ mod tests {
         check::<Answer>(&[&[4; 17][..], &[1, 2, 3, 4, 5, 0]].concat(), fetched);
         check::<Answer>(&[5], "Received");
         check::<Answer>(&[9, 7], "CleanOffset(Offset(7))");
+    }
+
+    #[test]
+    fn changes_of_schemas_have_fixed_bytes() {
+        check::<LeaderCall>(&[6, 2, 0, 0], "Schemas(SetLevel(None, None))");
+        check::<Answer>(&[10, 1, 0], "Schemas(Err(UnknownSubject))");
     }
 
     #[test]

@@ -23,6 +23,9 @@ pub(super) async fn authorize(
         LeaderCall::Transaction(_) => {
             local.guard.authorize(caller, Operation::Alter, Resource::Cluster)
         }
+        LeaderCall::Schemas(change) => {
+            crate::schemas::permissions::authorize(&local.guard, caller, change)
+        }
         LeaderCall::History(ledger, _) => {
             let queue = queue_name(local, id, *ledger).await?;
             local.guard.authorize(caller, Operation::Read, Resource::Queue(&queue))

@@ -59,7 +59,7 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
         };
         let leader = match result {
             Err(Failure::NotLeader(leader)) => leader,
-            Err(Failure::UnknownOutcome) if !matches!(call, LeaderCall::Produce(_)) => {
+            Err(Failure::UnknownOutcome) if call.is_repeatable() => {
                 error = BrokerError::UnknownOutcome;
                 None
             }

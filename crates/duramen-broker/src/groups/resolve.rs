@@ -38,7 +38,7 @@ pub(super) struct Topics {
 
 impl Topics {
     pub(super) fn of(state: &State) -> Self {
-        let topics = state.topics().filter(|topic| !topic.is_internal());
+        let topics = state.topics().filter(|topic| !topic.is_reserved());
         let entry = |topic: &Arc<duramen_metadata::Topic>| {
             let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
             (Arc::from(topic.name.as_str()), (topic.id, partitions))

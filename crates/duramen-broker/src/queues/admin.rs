@@ -185,7 +185,7 @@ impl Broker {
         name: &str,
     ) -> Result<Option<Arc<Topic>>, BrokerError> {
         let local = self.admit(caller, Operation::Describe, Resource::Topic(name))?;
-        Ok(local.metadata().state().topic(name).filter(|topic| !topic.is_internal()).cloned())
+        Ok(local.metadata().state().topic(name).filter(|topic| !topic.is_reserved()).cloned())
     }
 
     pub(super) fn or_random(&self, request_id: u64) -> u64 {

@@ -66,7 +66,7 @@ impl Broker {
     ) -> Result<Arc<Topic>, BrokerError> {
         let local = self.admit(caller, operation, Resource::Topic(name))?;
         let topic = find_fresh(local, |state| state.topic(name).cloned()).await?;
-        let topic = topic.filter(|topic| !topic.is_internal());
+        let topic = topic.filter(|topic| !topic.is_reserved());
         topic.ok_or_else(|| BrokerError::UnknownTopic { name: shown(name) })
     }
 }

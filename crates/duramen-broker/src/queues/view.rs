@@ -137,7 +137,7 @@ impl Partition for View {
 
     fn destination(&self, topic: &str) -> Option<Destination> {
         let state = self.local.metadata().state();
-        state.topic(topic).filter(|topic| !topic.is_internal()).map(|topic| destination(topic))
+        state.topic(topic).filter(|topic| !topic.is_reserved()).map(|topic| destination(topic))
     }
 }
 

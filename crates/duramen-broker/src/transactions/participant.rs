@@ -30,6 +30,7 @@ impl Broker {
         let local = self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         local.authorize_topic(caller, Operation::Write, &name.topic, name.topic_id)?;
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
+        found.check_writable()?;
         found.check_complete()?;
         let group = Arc::clone(&local.led(&found)?.group);
         let is_own = |open: &Transaction| open.id == *id && open.producer == *producer;

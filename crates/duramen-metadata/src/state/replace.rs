@@ -151,7 +151,7 @@ impl State {
             // The plan does not know of concurrent removals. Earlier versions lack this check.
             let is_checked = self.level >= FeatureLevel::FOUR && !self.is_leaving(node);
             let staying = self.staying_nodes();
-            let mut topics = self.topics.values().filter(|topic| !topic.is_internal());
+            let mut topics = self.topics.values().filter(|topic| !topic.is_reserved());
             if is_checked && topics.any(|topic| topic.replication_factor as usize >= staying) {
                 return Err(Refusal::NodeInUse { node });
             }

@@ -39,12 +39,13 @@ const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
 const GROUP_RETENTION_DAYS: u64 = 100;
 
 /// The environment variables, in the order of the fields in [`Layer`].
-pub(crate) const ENVIRONMENT: [&str; 25] = [
+pub(crate) const ENVIRONMENT: [&str; 26] = [
     "DURAMEN_ID",
     "DURAMEN_DIR",
     "DURAMEN_LISTEN",
     "DURAMEN_PEER_LISTEN",
     "DURAMEN_HTTP_LISTEN",
+    "DURAMEN_SCHEMA_REGISTRY",
     "DURAMEN_KAFKA_LISTEN",
     "DURAMEN_ADVERTISE",
     "DURAMEN_ADVERTISE_PEER",
@@ -77,6 +78,7 @@ pub(crate) struct Layer {
     pub(super) listen: Option<String>,
     pub(super) peer_listen: Option<String>,
     pub(super) http_listen: Option<String>,
+    pub(super) schema_registry: Option<bool>,
     pub(super) kafka_listen: Option<String>,
     pub(super) advertise: Option<String>,
     pub(super) advertise_peer: Option<String>,
@@ -133,6 +135,7 @@ impl Layer {
             listen: text("DURAMEN_LISTEN"),
             peer_listen: text("DURAMEN_PEER_LISTEN"),
             http_listen: text("DURAMEN_HTTP_LISTEN"),
+            schema_registry: flag("DURAMEN_SCHEMA_REGISTRY")?,
             kafka_listen: text("DURAMEN_KAFKA_LISTEN"),
             advertise: text("DURAMEN_ADVERTISE"),
             advertise_peer: text("DURAMEN_ADVERTISE_PEER"),
@@ -190,6 +193,7 @@ impl Layer {
             listen: self.listen.or(below.listen),
             peer_listen: self.peer_listen.or(below.peer_listen),
             http_listen: self.http_listen.or(below.http_listen),
+            schema_registry: self.schema_registry.or(below.schema_registry),
             kafka_listen: self.kafka_listen.or(below.kafka_listen),
             advertise: self.advertise.or(below.advertise),
             advertise_peer: self.advertise_peer.or(below.advertise_peer),
@@ -232,6 +236,8 @@ pub(crate) struct ServerConfig {
     pub(crate) peer_listen: String,
     /// The address for metrics and health checks; `None` = disabled.
     pub(crate) http_listen: Option<String>,
+    /// Whether the HTTP listener serves the schema registry.
+    pub(crate) schema_registry: bool,
     /// The address for Kafka clients; `None` = disabled.
     pub(crate) kafka_listen: Option<String>,
     /// The advertised address for clients.
@@ -317,6 +323,7 @@ impl ServerConfig {
             listen,
             peer_listen,
             http_listen,
+            schema_registry: layer.schema_registry.unwrap_or(true),
             kafka_listen,
             advertise,
             advertise_peer,

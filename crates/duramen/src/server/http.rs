@@ -1,6 +1,7 @@
-//! The HTTP listener of a node: metrics and health checks.
+//! The HTTP listener of a node: metrics, health checks, and the API of `duramen-http`.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
@@ -8,13 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use duramen_broker::{Broker, BrokerError, Operation, Resource};
 use duramen_env::{Connection, Env, Listener, TaskHandle};
-use duramen_net::{Acceptor, Remote, counted_address};
+use duramen_http::{Api, Body, Client};
+use duramen_net::{Acceptor, Account, Remote, counted_address};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -58,6 +58,7 @@ pub(super) type Ready = dyn Fn() -> Result<(), String> + Send + Sync;
 pub(super) struct Pages {
     pub(super) metrics: PrometheusHandle,
     pub(super) ready: Box<Ready>,
+    pub(super) api: Api,
 }
 
 /// The broker, once it has opened its data directory. Health checks are answered before that.
@@ -69,6 +70,8 @@ struct Place {
     /// Whether the last request had the permission for all pages.
     is_trusted: Arc<AtomicBool>,
     task: TaskHandle<()>,
+    /// Counts the connection among those of clients, unless it uses a file that is kept for HTTP.
+    reservation: Option<Arc<()>>,
 }
 
 /// Serves until `shutdown` completes. Open connections end with the process.
@@ -89,17 +92,18 @@ pub(super) async fn serve(
         };
         match accepted {
             Ok((connection, peer)) => {
-                make_room(&mut places);
+                let reservation = make_room(&mut places, || broker.get()?.take_place());
                 let (broker, pages, is_trusted) =
                     (Arc::clone(&broker), Arc::clone(&pages), Arc::default());
                 let session = Session {
                     acceptor: acceptor.clone(),
+                    account: broker.get().map(|broker| Account::open(broker.client_memory())),
                     broker,
                     pages,
                     is_trusted: Arc::clone(&is_trusted),
                 };
                 let task = env.tasks.request("http-connection", session.serve(connection, peer));
-                places.push(Place { address: peer.ip(), is_trusted, task });
+                places.push(Place { address: peer.ip(), is_trusted, task, reservation });
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept an HTTP connection");
@@ -110,20 +114,29 @@ pub(super) async fn serve(
     places.into_iter().for_each(|place| place.task.detach());
 }
 
-/// If all places are taken, closes the oldest connection of the address that has the most. Trusted
-/// connections are closed last.
-fn make_room(places: &mut Vec<Place>) {
+/// Returns the reservation for a new connection, if it needs one. If all places are taken, closes
+/// the oldest connection of the address that has the most. Trusted connections are closed last.
+fn make_room(
+    places: &mut Vec<Place>,
+    reserve: impl FnOnce() -> Option<Arc<()>>,
+) -> Option<Arc<()>> {
     places.retain(|place| !place.task.is_finished());
+    if places.len() < limits::HTTP_CONNECTIONS_MAX {
+        if places.iter().filter(|it| it.reservation.is_none()).count() < limits::HTTP_CONNECTIONS {
+            return None;
+        }
+        if let Some(reservation) = reserve() {
+            return Some(reservation);
+        }
+    }
+    let mut counts = BTreeMap::<IpAddr, usize>::new();
+    places.iter().for_each(|it| *counts.entry(counted_address(it.address)).or_default() += 1);
     let rank = |(_, place): &(usize, &Place)| {
-        let own = counted_address(place.address);
-        let of_address = places.iter().filter(|it| counted_address(it.address) == own).count();
+        let of_address = counts.get(&counted_address(place.address));
         (place.is_trusted.load(Ordering::Relaxed), Reverse(of_address))
     };
-    if places.len() >= limits::HTTP_CONNECTIONS
-        && let Some((index, _)) = places.iter().enumerate().min_by_key(rank)
-    {
-        places.remove(index);
-    }
+    let (index, _) = places.iter().enumerate().min_by_key(rank)?;
+    places.remove(index).reservation
 }
 
 /// Answers the requests of one connection.
@@ -132,6 +145,8 @@ struct Session {
     broker: OpenedBroker,
     pages: Arc<Pages>,
     is_trusted: Arc<AtomicBool>,
+    /// The connection's memory; `None` if the connection is older than the broker.
+    account: Option<Account>,
 }
 
 impl Session {
@@ -143,17 +158,29 @@ impl Session {
         let service = service_fn(move |request| async move {
             Ok::<_, Infallible>(session.answer(remote, request).await)
         });
-        let served = hyper::server::conn::http1::Builder::new()
+        let serving = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(limits::HTTP_HEAD_TIMEOUT)
-            .serve_connection(TokioIo::new(connection), service)
-            .await;
+            .max_buf_size(limits::HTTP_BUFFER_BYTES)
+            .serve_connection(TokioIo::new(connection), service);
+        let served = tokio::select! {
+            served = serving => served,
+            () = self.must_close() => return,
+        };
         if let Err(error) = served {
             tracing::debug!(%error, "an HTTP connection ended");
         }
     }
 
-    async fn answer(&self, remote: &Remote, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    /// Completes if the client holds memory that others need.
+    async fn must_close(&self) {
+        match &self.account {
+            Some(account) => account.must_close().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    async fn answer(&self, remote: &Remote, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path();
         let Some(broker) = self.broker.get() else {
             if Page::at(path).is_some_and(Page::is_open) {
@@ -166,6 +193,12 @@ impl Session {
         let (operation, cluster) = (Operation::Describe, Resource::Cluster);
         let is_trusted = caller.as_ref().is_ok_and(|it| broker.allows(it, operation, cluster));
         self.is_trusted.store(is_trusted, Ordering::Relaxed);
+        if self.pages.api.serves(path) {
+            let open = || Account::open(broker.client_memory());
+            let account = self.account.clone().unwrap_or_else(open);
+            let client = Client { caller, is_encrypted: remote.is_encrypted, account };
+            return Box::pin(self.pages.api.answer(broker, client, request.map(Body::new))).await;
+        }
         if !Page::at(path).is_some_and(Page::is_open)
             && let Err(error) = caller.and_then(|it| broker.authorize(&it, operation, cluster))
         {
@@ -175,7 +208,7 @@ impl Session {
     }
 }
 
-fn refusal(error: &BrokerError) -> Response<Full<Bytes>> {
+fn refusal(error: &BrokerError) -> Response<Body> {
     let status = match error {
         BrokerError::Unauthenticated { .. } => StatusCode::UNAUTHORIZED,
         BrokerError::Denied { .. } => StatusCode::FORBIDDEN,
@@ -196,7 +229,7 @@ fn index() -> String {
     others.flat_map(|(path, _)| [*path, "\n"]).collect()
 }
 
-fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Response<Full<Bytes>> {
+fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Response<Body> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".into());
     }
@@ -216,8 +249,8 @@ fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Resp
     }
 }
 
-fn text(status: StatusCode, body: String) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(Bytes::from(body)));
+fn text(status: StatusCode, body: String) -> Response<Body> {
+    let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
     let kind = HeaderValue::from_static("text/plain; charset=utf-8");
     response.headers_mut().insert(CONTENT_TYPE, kind);
@@ -234,7 +267,7 @@ mod tests {
         let recorder = PrometheusBuilder::new().build_recorder();
         let metrics = recorder.handle();
         metrics::with_local_recorder(&recorder, || metrics::counter!("asked_total").increment(3));
-        Pages { metrics, ready: Box::new(move || ready.clone()) }
+        Pages { metrics, ready: Box::new(move || ready.clone()), api: Api::new(false) }
     }
 
     async fn get(pages: &Pages, path: &str) -> (u16, String) {
@@ -278,8 +311,9 @@ mod tests {
     async fn flood_of_connections_displaces_only_its_own() {
         let (tasks, mut places) = (Env::real().tasks, Vec::new());
         for (host, is_trusted) in [(1, false), (2, true)].into_iter().chain([(2, false); 200]) {
-            make_room(&mut places);
+            let reservation = make_room(&mut places, || None);
             places.push(Place {
+                reservation,
                 address: [10, 0, 0, host].into(),
                 is_trusted: Arc::new(is_trusted.into()),
                 task: tasks.request("test", std::future::pending()),
@@ -291,14 +325,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn further_http_connections_count_among_those_of_clients() {
+        let (tasks, mut places, shared) = (Env::real().tasks, Vec::new(), Arc::new(()));
+        for _ in 0..limits::HTTP_CONNECTIONS_MAX + 100 {
+            let reservation = make_room(&mut places, || Some(Arc::clone(&shared)));
+            let (address, task) =
+                ([10, 0, 0, 1].into(), tasks.request("test", std::future::pending()));
+            places.push(Place { address, is_trusted: Arc::default(), task, reservation });
+        }
+        assert_eq!(places.len(), limits::HTTP_CONNECTIONS_MAX);
+        assert_eq!(Arc::strong_count(&shared) - 1, places.len() - limits::HTTP_CONNECTIONS);
+    }
+
+    #[tokio::test]
     async fn flood_from_one_ipv6_network_displaces_only_its_own() {
         let (tasks, mut places) = (Env::real().tasks, Vec::new());
         let probe = IpAddr::from([10, 0, 0, 1]);
         let flood = (0..200_u16).map(|host| IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, host]));
         for address in [probe].into_iter().chain(flood) {
-            make_room(&mut places);
+            let reservation = make_room(&mut places, || None);
             let task = tasks.request("test", std::future::pending());
-            places.push(Place { address, is_trusted: Arc::default(), task });
+            places.push(Place { address, is_trusted: Arc::default(), task, reservation });
         }
         assert_eq!(places[0].address, probe);
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use duramen_broker::{Broker, SecurityOptions, StartOptions};
 use duramen_env::{Env, Listener, RealNet, TaskHandle};
 use duramen_grpc::GrpcOptions;
+use duramen_http::Api;
 use duramen_kafka::KafkaOptions;
 use duramen_net::Acceptor;
 use duramen_types::{FeatureLevel, NodeId};
@@ -90,7 +91,8 @@ pub(super) async fn run(
     let (ending, ended) = watch::channel(false);
     let shutdown = || wait_for_shutdown(ended.clone());
     let (options, opened) = (security.options(&config), OpenedBroker::default());
-    let web = web.map(|web| serve_http(&env, web, &options.clients, &opened, &metrics, shutdown()));
+    let pages = pages(&config, &opened, &metrics);
+    let web = web.map(|web| serve_http(&env, web, &options.clients, &opened, pages, shutdown()));
     let broker = tokio::select! {
         broker = open(&env, &config, options) => broker?,
         () = signals.next() => return Ok(()),
@@ -142,17 +144,20 @@ fn serve_kafka(
     env.tasks.critical("kafka-listener", serving)
 }
 
+fn pages(config: &ServerConfig, broker: &OpenedBroker, metrics: &PrometheusHandle) -> Arc<Pages> {
+    let node = Arc::clone(broker);
+    let ready = Box::new(move || node.get().ok_or("opening the data directory")?.ready());
+    Arc::new(Pages { metrics: metrics.clone(), ready, api: Api::new(config.schema_registry) })
+}
+
 fn serve_http(
     env: &Env,
     listener: Arc<dyn Listener>,
     acceptor: &Acceptor,
     broker: &OpenedBroker,
-    metrics: &PrometheusHandle,
+    pages: Arc<Pages>,
     over: impl Future<Output = ()> + Send + 'static,
 ) -> TaskHandle<()> {
-    let node = Arc::clone(broker);
-    let ready = Box::new(move || node.get().ok_or("opening the data directory")?.ready());
-    let pages = Arc::new(Pages { metrics: metrics.clone(), ready });
     let serving =
         http::serve(env.clone(), listener, acceptor.clone(), Arc::clone(broker), pages, over);
     env.tasks.critical("http-listener", serving)

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU32;
 
+use duramen_broker::SCHEMAS_TOPIC;
 use duramen_client::{Client, GroupOffset, NamedPartition, Offset};
 use duramen_proto::v1::restore_partition_request::Step;
 use duramen_proto::v1::{self, CatalogTopic};
@@ -106,6 +107,11 @@ impl Restore<'_> {
                      --number, or delete its topics and queues"
                 )));
             }
+            Some(topic) if topic.name == SCHEMAS_TOPIC => {
+                return Err(CliError::Failed(
+                    "the cluster has its own schemas: restore into another cluster".into(),
+                ));
+            }
             Some(topic) => return Err(taken("topic", &topic.name)),
             // An earlier run may have created the queues.
             None if !existing.is_empty() => return Ok(()),
@@ -124,7 +130,7 @@ impl Restore<'_> {
         saved: &SavedTopic,
         replicas: u32,
     ) -> Result<CatalogTopic, CliError> {
-        if replicas < saved.replicas {
+        if replicas < saved.replicas && saved.name != SCHEMAS_TOPIC {
             self.note(&format!(
                 "topic {} had {} replicas, and now has {replicas}",
                 saved.name, saved.replicas

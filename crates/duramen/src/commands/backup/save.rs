@@ -2,11 +2,13 @@
 //!
 //! The order makes it consistent: the offsets of groups and the ledgers of queues are read before
 //! the high watermarks, so they never refer to records that the backup lacks. Most batches are
-//! copied even earlier, so that little time passes between those two steps.
+//! copied even earlier, so that little time passes between those two steps. The schema registry is
+//! copied last, so it has the schemas of all copied records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 
+use duramen_broker::SCHEMAS_TOPIC;
 use duramen_client::{Client, ErrorCode, NamedPartition, PartitionId, TopicId};
 use duramen_proto::v1::CatalogTopic;
 
@@ -79,8 +81,14 @@ async fn attempt(
     }
     forget_deleted(&mut queues, &mut readers);
     // Consumers and workers may have written their results to new partitions.
-    let (topics, producer_id_end) = catalog(client).await?;
+    let (mut topics, producer_id_end) = catalog(client).await?;
+    topics.retain(|topic| topic.name != SCHEMAS_TOPIC);
     let mut saved = copy_batches(copier, &topics, &readers).await?;
+    if let Some(schemas) = catalog(client).await?.0.into_iter().find(|it| it.name == SCHEMAS_TOPIC)
+    {
+        saved.extend(copy_batches(copier, std::slice::from_ref(&schemas), &readers).await?);
+        topics.insert(0, schemas);
+    }
     for (name, Readers { mut groups, ledgers, needed, .. }) in readers {
         let Some(partition) = saved.get_mut(&name) else { continue };
         if needed.is_some_and(|needed| needed < partition.start) {

@@ -28,18 +28,21 @@ impl Reporter {
     /// A node was started.
     pub(super) fn started(&self, node: &NodePlan, pid: u32) {
         let NodePlan { id, grpc, http, kafka, dir, .. } = node;
-        let dir = dir.display().to_string();
+        let (dir, url) = (dir.display().to_string(), self.url(node));
         if self.json {
             event(json!({
                 "event": "node", "node": id, "grpc": grpc, "http": http, "kafka": kafka,
-                "pid": pid, "dir": dir,
+                "schema_registry": url, "pid": pid, "dir": dir,
             }));
         } else {
-            let url = format!("{}://{http}", self.scheme);
             line(&format!(
                 "node {id}  clients {grpc}  Kafka clients {kafka}  {url}  pid {pid}  {dir}"
             ));
         }
+    }
+
+    fn url(&self, node: &NodePlan) -> String {
+        format!("{}://{}", self.scheme, node.http)
     }
 
     /// A node exited.
@@ -122,6 +125,8 @@ impl Reporter {
         line("  duramen cluster describe");
         let kafka = plan.kafka_servers().join(",");
         line(&format!("\nKafka clients: bootstrap.servers={kafka}"));
+        let urls: Vec<_> = plan.nodes.iter().map(|node| self.url(node)).collect();
+        line(&format!("Schema registry: schema.registry.url={}", urls.join(",")));
         if let (Some(files), Some(node)) = (&plan.secure, plan.nodes.first()) {
             line(&format!("\n{}", files.examples(node)));
         }

@@ -1,0 +1,212 @@
+//! The schema registry. Its state is the compacted topic `__duramen_schemas` with one partition.
+//!
+//! - The partition's leader decides all changes, one at a time. Its batch is appended only directly
+//!   after the records that it has read, so two decisions never use the same id or version.
+//! - Every node has a copy of the state, and brings it up to the leader's high watermark before it
+//!   answers. So a read sees all changes that were acknowledged before it began.
+
+mod copy;
+pub(crate) mod leader;
+pub(crate) mod permissions;
+mod reader;
+
+use std::sync::Arc;
+
+use duramen_env::Tasks;
+use duramen_metadata::{
+    Outcome as Created, PlanError, Refusal, SCHEMAS_TOPIC, Topic, plan_create_schemas_topic,
+};
+use duramen_schema::{
+    Change, Outcome, Registered, Registry, RegistryError, Schema, Shown, Version,
+};
+use duramen_types::{PartitionId, TopicId, TopicPartition};
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use self::copy::RegistryCopy;
+pub use self::reader::SchemaReader;
+use crate::authorize::{Caller, Operation};
+use crate::broker::Broker;
+use crate::compute::{ComputeSlots, Slot};
+use crate::error::BrokerError;
+use crate::forward::execute::at_leader;
+use crate::forward::format::{Answer, LeaderCall};
+use crate::limits;
+use crate::local_node::LocalNode;
+use crate::refresh::find_fresh;
+use crate::topics::{refused, wait_formed};
+
+/// Why a call of the schema registry failed.
+#[derive(Debug, thiserror::Error)]
+pub enum SchemaError {
+    /// The registry has rejected the request.
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    /// The caller lacks a permission, or the registry is not available.
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+}
+
+/// A node's part of the registry.
+#[derive(Debug)]
+pub(crate) struct NodeSchemas {
+    copy: Mutex<RegistryCopy>,
+    /// Held from the read of the state until the change is committed.
+    turn: Mutex<()>,
+    /// Changes have their own slot, so that checks cannot delay them.
+    plans: ComputeSlots,
+    checks: ComputeSlots,
+}
+
+impl NodeSchemas {
+    pub(crate) fn new(tasks: &Tasks) -> Self {
+        Self {
+            copy: Mutex::default(),
+            turn: Mutex::default(),
+            plans: ComputeSlots::new(tasks.clone(), 1),
+            checks: ComputeSlots::new(tasks.clone(), limits::SCHEMA_CHECKS_IN_PARALLEL),
+        }
+    }
+}
+
+impl Broker {
+    /// Returns the registry with all changes that were acknowledged before the call. Drop it soon,
+    /// because the next change must copy a registry that is still in use.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the registry's partition has no leader.
+    pub async fn schemas<'a>(
+        &'a self,
+        caller: &'a Caller,
+    ) -> Result<SchemaReader<'a>, BrokerError> {
+        let local = self.admit_user(caller)?;
+        Ok(SchemaReader { guard: &self.guard, caller, registry: current(local).await? })
+    }
+
+    /// Finds the version of a subject that has a schema.
+    ///
+    /// # Errors
+    /// [`SchemaError`].
+    pub async fn look_up_schema(
+        &self,
+        caller: &Caller,
+        subject: String,
+        schema: Schema,
+        shown: Shown,
+    ) -> Result<Registered, SchemaError> {
+        let local = self.admit_schema(caller, &subject, &schema)?;
+        compute(local, move |registry| registry.look_up(&subject, schema, shown)).await
+    }
+
+    /// Returns how a schema violates the level of a subject; see [`Registry::incompatibilities`].
+    ///
+    /// # Errors
+    /// [`SchemaError`].
+    pub async fn check_schema(
+        &self,
+        caller: &Caller,
+        subject: String,
+        schema: Schema,
+        version: Option<Version>,
+    ) -> Result<Vec<String>, SchemaError> {
+        let local = self.admit_schema(caller, &subject, &schema)?;
+        compute(local, move |registry| registry.incompatibilities(&subject, schema, version)).await
+    }
+
+    fn admit_schema(
+        &self,
+        caller: &Caller,
+        subject: &str,
+        schema: &Schema,
+    ) -> Result<&Arc<LocalNode>, SchemaError> {
+        let local = self.admit(caller, Operation::Describe, permissions::topic_of(subject))?;
+        schema.check_size()?;
+        permissions::authorize_references(&self.guard, caller, schema)?;
+        Ok(local)
+    }
+
+    /// Changes the registry. The first change creates its topic.
+    ///
+    /// # Errors
+    /// [`SchemaError`]. After [`BrokerError::UnknownOutcome`], the change may have been made.
+    pub async fn change_schemas(
+        &self,
+        caller: &Caller,
+        change: Change,
+    ) -> Result<Outcome, SchemaError> {
+        let local = self.admit_user(caller)?;
+        change.check()?;
+        permissions::authorize(&self.guard, caller, &change)?;
+        self.guard.audit(caller, &permissions::describe(&change))?;
+        let topic = match find_topic(local).await? {
+            Some(topic) => topic,
+            None => {
+                // A backup can be restored only while the topic is missing.
+                let (first, slot) = (change.clone(), reserve(&local.schemas.plans).await?);
+                let plan = slot.run("schema-plan", move || Registry::default().plan(first, ""));
+                let plan = plan.await?;
+                if plan.records.is_empty() {
+                    return Ok(plan.outcome);
+                }
+                create_topic(local).await?
+            }
+        };
+        let call = LeaderCall::Schemas(Box::new(change));
+        match at_leader(local, Some(caller), partition(&topic)?, call, limits::LEADER_WAIT).await? {
+            Answer::Schemas(result) => Ok(result?),
+            _ => Err(BrokerError::UnexpectedAnswer.into()),
+        }
+    }
+}
+
+/// Returns the current state.
+async fn current(local: &Arc<LocalNode>) -> Result<Arc<Registry>, BrokerError> {
+    let Some(topic) = find_topic(local).await? else { return Ok(Arc::default()) };
+    let reading = timeout(limits::SCHEMAS_WAIT, copy::catch_up(local, partition(&topic)?));
+    Ok(reading.await.map_err(|_| BrokerError::Deadline(limits::SCHEMAS_WAIT))??.0)
+}
+
+/// Runs work that parses schemas. The slot is taken first, so that waiting calls hold no state.
+async fn compute<T: Send + 'static>(
+    local: &Arc<LocalNode>,
+    work: impl FnOnce(&Registry) -> Result<T, RegistryError> + Send + 'static,
+) -> Result<T, SchemaError> {
+    let slot = reserve(&local.schemas.checks).await?;
+    let registry = current(local).await?;
+    Ok(slot.run("schema-check", move || work(&registry)).await?)
+}
+
+async fn reserve(slots: &ComputeSlots) -> Result<Slot<'_>, BrokerError> {
+    timeout(limits::SCHEMAS_WAIT, slots.reserve()).await.map_err(|_| BrokerError::Overloaded)
+}
+
+async fn find_topic(local: &LocalNode) -> Result<Option<Arc<Topic>>, BrokerError> {
+    find_fresh(local, |state| state.topic(SCHEMAS_TOPIC).cloned()).await
+}
+
+fn partition(topic: &Topic) -> Result<TopicPartition, BrokerError> {
+    if topic.is_restoring() {
+        return Err(BrokerError::Restoring);
+    }
+    Ok(TopicPartition { topic: topic.id, partition: PartitionId::new(0) })
+}
+
+/// Creates the topic, unless another call has just done so.
+async fn create_topic(local: &LocalNode) -> Result<Arc<Topic>, BrokerError> {
+    let planned = {
+        let state = local.metadata().state();
+        crate::groups::check_founders(local, &state, "schemas")?;
+        let (avoid, now) = (local.nodes_down(&state), local.host.time().now());
+        plan_create_schemas_topic(&state, avoid, now, &mut || local.env.random.next_u64())
+    };
+    if !matches!(planned, Err(PlanError::TopicExists { .. })) {
+        let (index, outcome) = local.writer.propose(&planned?).await?;
+        local.metadata().wait_for(index).await?;
+        match outcome {
+            Created::TopicCreated { topic } => drop(wait_formed(local, topic, index).await),
+            Created::Refused(Refusal::TopicExists { .. }) => {}
+            outcome => return Err(refused(outcome)),
+        }
+    }
+    local.find_topic(SCHEMAS_TOPIC, TopicId::NIL)
+}

@@ -1,0 +1,92 @@
+//! Decides and appends the changes of the registry at the leader of its partition.
+
+use std::sync::Arc;
+
+use duramen_metadata::SCHEMAS_TOPIC;
+use duramen_raft::{Batches, Proposal, RaftGroup, Restored};
+use duramen_record::PlainRecord;
+use duramen_schema::{Change, Outcome, Record, RegistryError};
+use duramen_types::{Offset, Term, TopicPartition};
+use tokio::time::timeout;
+
+use super::copy::catch_up;
+use crate::error::BrokerError;
+use crate::limits;
+use crate::local_node::LocalNode;
+use crate::produce;
+
+/// Executes a change after those that arrived earlier.
+pub(crate) async fn execute(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+    change: Change,
+) -> Result<Result<Outcome, RegistryError>, BrokerError> {
+    let turn = timeout(limits::LEADER_WAIT, local.schemas.turn.lock()).await;
+    let _turn = turn.map_err(|_| BrokerError::Overloaded)?;
+    let changing = timeout(limits::SCHEMAS_WAIT, Box::pin(decide_and_append(local, id, change)));
+    changing.await.map_err(|_| BrokerError::UnknownOutcome)?
+}
+
+async fn decide_and_append(
+    local: &Arc<LocalNode>,
+    id: TopicPartition,
+    change: Change,
+) -> Result<Result<Outcome, RegistryError>, BrokerError> {
+    loop {
+        let found = local.find(SCHEMAS_TOPIC, id.topic, id.partition)?;
+        let group = Arc::clone(&local.led(&found)?.group);
+        let term = group.serving_term().ok_or(BrokerError::NoLeader)?;
+        let slot = local.schemas.plans.reserve().await;
+        let (registry, end) = catch_up(local, id).await?;
+        let (change, cluster) = (change.clone(), local.writer.cluster.to_string());
+        let plan = match slot.run("schema-plan", move || registry.plan(change, &cluster)).await {
+            Ok(plan) => plan,
+            Err(error) => return Ok(Err(error)),
+        };
+        if plan.records.is_empty() || append_at(local, &group, term, end, &plan.records).await? {
+            return Ok(Ok(plan.outcome));
+        }
+    }
+}
+
+/// Commits records as one batch at an offset. Returns `false`, and stores nothing, if the log has
+/// grown: a cancelled change or a leader in between may have added records.
+async fn append_at(
+    local: &LocalNode,
+    group: &RaftGroup,
+    term: Term,
+    offset: Offset,
+    records: &[Record],
+) -> Result<bool, BrokerError> {
+    if !local.host.may_lead_records(group) {
+        return Err(BrokerError::DiskFull);
+    }
+    let batches = build(local, records).await?;
+    group.wait_for_write_lease().await;
+    let (log_end, mut progress) = (group.log_end(), group.progress());
+    let applied = progress.wait_for(|now| now.applied_end >= log_end || now.leader_term > term);
+    let before = *applied.await.map_err(|_| BrokerError::NoLeader)?;
+    if before.high_watermark != offset {
+        return Ok(false);
+    }
+    // This kind of proposal is stored only if it gets the given log index.
+    let proposal = Proposal::Restore(before.applied_end, Box::new(Restored::Batches(batches)));
+    if group.propose(proposal, term).await?.outcome().await?.rejected {
+        return Ok(false);
+    }
+    // Reads must find the records before the change is acknowledged.
+    let is_visible = progress.wait_for(|now| now.high_watermark > offset).await.is_ok();
+    is_visible.then_some(true).ok_or(BrokerError::UnknownOutcome)
+}
+
+async fn build(local: &LocalNode, records: &[Record]) -> Result<Batches, BrokerError> {
+    let plain = records.iter().map(Record::encode).map(|(key, value)| PlainRecord {
+        key: Some(key.into()),
+        value: value.map(Into::into),
+        ..PlainRecord::default()
+    });
+    let payload = produce::build(&plain.collect::<Vec<_>>(), None, local.host.time().now())?;
+    let checked = local.checks.check(&payload, usize::MAX).await?;
+    let (records, max_timestamp) = (checked.records, checked.max_timestamp);
+    Ok(Batches { payload, summaries: checked.summaries, records, max_timestamp })
+}

@@ -1,0 +1,56 @@
+//! Permissions for subjects. A subject has the permissions of its topic, so the producers and
+//! consumers of a topic need no further ACLs.
+
+use duramen_schema::{Change, Deletion, Schema};
+
+use crate::authorize::{Caller, Guard, Operation, Resource};
+use crate::error::BrokerError;
+
+/// Returns the topic `T` for the subjects `T-key` and `T-value`. For other subjects, returns the
+/// topic with the subject's name, which need not exist.
+pub(super) fn topic_of(subject: &str) -> Resource<'_> {
+    let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
+    Resource::Topic(topic.unwrap_or(subject))
+}
+
+/// Authorizes a change. The node that the client called must also audit it.
+pub(crate) fn authorize(
+    guard: &Guard,
+    caller: &Caller,
+    change: &Change,
+) -> Result<(), BrokerError> {
+    let operation = match change {
+        Change::Register(_, schema) => {
+            authorize_references(guard, caller, schema)?;
+            Operation::Write
+        }
+        Change::Delete(..) => Operation::Delete,
+        Change::SetLevel(..) => Operation::AlterConfigs,
+    };
+    guard.authorize_quietly(caller, operation, change.subject().map_or(Resource::Cluster, topic_of))
+}
+
+/// A check of a schema reveals the types in the schemas that it refers to.
+pub(super) fn authorize_references(
+    guard: &Guard,
+    caller: &Caller,
+    schema: &Schema,
+) -> Result<(), BrokerError> {
+    let mut topics = schema.references.iter().map(|it| topic_of(&it.subject));
+    topics.try_for_each(|topic| guard.authorize(caller, Operation::Describe, topic))
+}
+
+/// Describes a change for the audit log.
+pub(super) fn describe(change: &Change) -> String {
+    let subject = change.subject().map_or("all subjects".into(), |it| format!("subject {it:?}"));
+    match change {
+        Change::Register(..) => format!("register a schema in {subject}"),
+        Change::Delete(_, version, how) => {
+            let verb = if *how == Deletion::Soft { "soft-delete" } else { "permanently delete" };
+            let part = version.map(|it| format!("version {it} of ")).unwrap_or_default();
+            format!("{verb} {part}{subject}")
+        }
+        Change::SetLevel(_, Some(level)) => format!("set compatibility {level:?} for {subject}"),
+        Change::SetLevel(_, None) => format!("reset the compatibility for {subject}"),
+    }
+}

@@ -1,0 +1,101 @@
+//! The steps that all requests share, and the router.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::response::IntoResponse as _;
+use duramen_auth::QuotaKind;
+use duramen_broker::{Broker, BrokerError, Caller};
+use duramen_net::Account;
+use http::{Method, Request, Response, StatusCode, Uri};
+use tower_service::Service as _;
+
+use crate::call::{Call, read_body};
+use crate::error::Failure;
+use crate::{limits, origin, registry};
+
+/// The routes of a node.
+#[derive(Clone, Debug)]
+pub struct Api {
+    /// `None` if the registry is off.
+    registry: Option<Router>,
+}
+
+/// The sender of a request.
+#[derive(Debug)]
+pub struct Client {
+    /// The result of its login.
+    pub caller: Result<Caller, BrokerError>,
+    /// Whether its connection uses TLS.
+    pub is_encrypted: bool,
+    /// The memory of its connection.
+    pub account: Account,
+}
+
+impl Api {
+    /// Creates the routes, with or without the schema registry.
+    #[must_use]
+    pub fn new(has_schema_registry: bool) -> Self {
+        Self { registry: has_schema_registry.then(registry::router) }
+    }
+
+    /// Returns the method and the path of every route.
+    pub fn routes() -> impl Iterator<Item = (Method, &'static str)> {
+        registry::routes().into_iter().map(|(method, path, _)| (method, path))
+    }
+
+    /// Whether a path belongs to the API.
+    #[must_use]
+    pub fn serves(&self, path: &str) -> bool {
+        self.registry.is_some() && registry::owns(path)
+    }
+
+    /// Answers a request.
+    pub async fn answer(
+        &self,
+        broker: &Arc<Broker>,
+        client: Client,
+        request: Request<Body>,
+    ) -> Response<Body> {
+        self.try_answer(broker, client, request).await.into_response()
+    }
+
+    async fn try_answer(
+        &self,
+        broker: &Arc<Broker>,
+        client: Client,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Failure> {
+        let mut router = self.registry.clone().ok_or(StatusCode::NOT_FOUND)?;
+        let (head, body) = request.into_parts();
+        origin::check(&head, client.is_encrypted)?;
+        let caller = client.caller?;
+        broker.require_identity(&caller)?;
+        apply_quota(broker, &caller).await?;
+        let (broker, account) = (Arc::clone(broker), client.account);
+        let body = read_body(body, &account).await?;
+        let query = head.uri.query().unwrap_or_default().to_owned();
+        let mut request = Request::new(Body::empty());
+        *request.method_mut() = head.method;
+        // Some clients end their paths with a slash.
+        let path = head.uri.path().trim_end_matches('/').parse::<Uri>();
+        *request.uri_mut() = path.map_err(|_| StatusCode::NOT_FOUND)?;
+        request.extensions_mut().insert(Arc::new(Call { broker, caller, account, query, body }));
+        let Ok(response) = router.call(request).await;
+        Ok(response)
+    }
+}
+
+/// Delays a request for a short debt, and rejects it for a long one without counting it.
+async fn apply_quota(broker: &Broker, caller: &Caller) -> Result<(), BrokerError> {
+    let debt = broker.quota_delay(caller, QuotaKind::Requests);
+    if debt > limits::QUOTA_DELAY_MAX {
+        return Err(BrokerError::Throttled(debt));
+    }
+    broker.charge_quota(caller, QuotaKind::Requests, 1);
+    if !debt.is_zero() {
+        tokio::time::sleep(debt).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,133 @@
+//! The JSON and the parameters of Confluent's API.
+
+use duramen_schema::limits::NUMBER_MAX;
+use duramen_schema::{
+    Level, Reference, Registered, RegistryError, Schema, SchemaId, SchemaType, Shown, Version,
+};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Map, Value, json};
+
+use crate::call::Call;
+use crate::error::Failure;
+use crate::limits::SETTINGS_BYTES_MAX;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SchemaRequest {
+    schema: Option<String>,
+    schema_type: Option<SchemaType>,
+    references: Option<Vec<ReferenceRequest>>,
+    id: Option<i64>,
+    version: Option<i64>,
+    metadata: Option<IgnoredAny>,
+    rule_set: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct ReferenceRequest {
+    name: String,
+    subject: String,
+    version: i64,
+}
+
+/// A schema from a request.
+pub(super) struct SentSchema {
+    pub(super) schema: Schema,
+    /// Whether the client has also sent an id or a version, as tools do that copy a registry.
+    pub(super) has_numbers: bool,
+}
+
+pub(super) fn schema(body: &[u8]) -> Result<SentSchema, Failure> {
+    let request: SchemaRequest = serde_json::from_slice(body).map_err(|error| {
+        Failure::new(if error.is_data() { 42201 } else { 400 }, format!("invalid request: {error}"))
+    })?;
+    // Rules may require encryption, so they must not be dropped silently.
+    if request.metadata.or(request.rule_set).is_some() {
+        return Err(Failure::new(42201, "metadata and ruleSet are not supported"));
+    }
+    let reference = |ReferenceRequest { name, subject, version }| {
+        Ok(Reference { name, subject, version: version_number(version)? })
+    };
+    let references = request.references.into_iter().flatten().map(reference);
+    let schema = Schema {
+        kind: request.schema_type.unwrap_or_default(),
+        text: request.schema.ok_or_else(|| Failure::new(42201, "the schema is missing"))?,
+        references: references.collect::<Result<_, Failure>>()?,
+    };
+    Ok(SentSchema { schema, has_numbers: request.id.max(request.version) > Some(0) })
+}
+
+/// Reads the schema in the body of a request.
+#[cfg(feature = "fuzz")]
+#[must_use]
+pub fn read_schema(body: &[u8]) -> Option<Schema> {
+    schema(body).ok().map(|sent| sent.schema)
+}
+
+/// Reads a request with settings, of which only the level is supported.
+pub(super) fn level(body: &[u8]) -> Result<Level, Failure> {
+    if body.len() > SETTINGS_BYTES_MAX {
+        return Err(http::StatusCode::PAYLOAD_TOO_LARGE.into());
+    }
+    let mut settings: Map<String, Value> = serde_json::from_slice(body)
+        .map_err(|error| Failure::new(400, format!("invalid request: {error}")))?;
+    let name = settings.remove("compatibility").unwrap_or_default();
+    if let Some((key, _)) = settings.iter().find(|(_, value)| !value.is_null()) {
+        return Err(Failure::new(42205, format!("the setting {key:?} is not supported")));
+    }
+    serde_json::from_value(name.as_str().map(str::to_uppercase).into()).map_err(|_| {
+        let levels = "NONE, or BACKWARD, FORWARD or FULL with or without _TRANSITIVE";
+        Failure::new(42203, format!("compatibility must be {levels}"))
+    })
+}
+
+pub(super) fn version(text: &str) -> Result<Version, Failure> {
+    version_number(if text.eq_ignore_ascii_case("latest") { -1 } else { text.parse().unwrap_or(0) })
+}
+
+fn version_number(number: i64) -> Result<Version, Failure> {
+    match u32::try_from(number) {
+        Ok(number @ 1..=NUMBER_MAX) => Ok(Version(number)),
+        _ if number == -1 => Ok(Version::LATEST),
+        _ => Err(Failure::new(42202, format!("a version must be 1 to {NUMBER_MAX}, or latest"))),
+    }
+}
+
+pub(super) fn id(text: &str) -> Result<SchemaId, RegistryError> {
+    text.parse().map(SchemaId).map_err(|_| RegistryError::UnknownSchema)
+}
+
+pub(super) fn shown(call: &Call) -> Shown {
+    match (call.flag("deletedOnly"), call.flag("deleted")) {
+        (true, _) => Shown::Deleted,
+        (false, true) => Shown::All,
+        (false, false) => Shown::Live,
+    }
+}
+
+/// Returns the prefix of the subjects in a list. `:*:` means all contexts, and there is only one.
+pub(super) fn prefix(call: &Call) -> String {
+    let prefix = call.parameter("subjectPrefix").unwrap_or_default();
+    prefix.strip_prefix(":*:").unwrap_or(&prefix).to_owned()
+}
+
+/// Omits the defaults, which old clients do not know.
+pub(super) fn schema_json(schema: &Schema) -> Value {
+    let mut object = json!({"schema": schema.text});
+    if schema.kind != SchemaType::Avro {
+        object["schemaType"] = json!(schema.kind);
+    }
+    if !schema.references.is_empty() {
+        object["references"] = json!(schema.references);
+    }
+    object
+}
+
+pub(super) fn version_json(found: &Registered) -> Value {
+    let mut object = schema_json(&found.schema);
+    object["subject"] = json!(*found.subject);
+    object["version"] = json!(found.version);
+    object["id"] = json!(found.id);
+    object
+}

@@ -1,0 +1,68 @@
+//! Reads and sets compatibility levels, and tests schemas against them.
+
+use axum::Extension;
+use axum::extract::Path;
+use duramen_broker::BrokerError;
+use duramen_schema::{Change, Level, Outcome, Version};
+use serde_json::json;
+
+use super::{Admitted, format};
+use crate::call::{Call, Reply};
+use crate::error::Failure;
+
+/// `None` stands for all subjects without their own level.
+type Scope = Option<Path<String>>;
+
+pub(super) async fn get(Extension(call): Admitted, scope: Scope) -> Reply {
+    let reader = call.broker.schemas(&call.caller).await?;
+    let level = match scope.as_ref().map(|path| path.as_str()) {
+        Some(subject) if !call.flag("defaultToGlobal") => reader.own_level(subject)?,
+        subject => reader.level(subject)?,
+    };
+    call.reply(&json!({"compatibilityLevel": level}))
+}
+
+pub(super) async fn set(Extension(call): Admitted, scope: Scope) -> Reply {
+    let level = format::level(&call.body)?;
+    change(&call, scope, Some(level)).await?;
+    call.reply(&json!({"compatibility": level}))
+}
+
+pub(super) async fn reset(Extension(call): Admitted, scope: Scope) -> Reply {
+    let before = change(&call, scope, None).await?;
+    call.reply(&json!({"compatibilityLevel": before}))
+}
+
+/// Returns the level that applied before.
+async fn change(call: &Call, scope: Scope, level: Option<Level>) -> Result<Level, Failure> {
+    let change = Change::SetLevel(scope.map(|path| path.0), level);
+    match call.broker.change_schemas(&call.caller, change).await? {
+        Outcome::LevelSet(before) => Ok(before),
+        _ => Err(BrokerError::UnexpectedAnswer.into()),
+    }
+}
+
+pub(super) async fn mode(Extension(call): Admitted) -> Reply {
+    call.reply(&json!({"mode": "READWRITE"}))
+}
+
+pub(super) async fn check_subject(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {
+    check(&call, subject, None).await
+}
+
+pub(super) async fn check_version(
+    Extension(call): Admitted,
+    Path((subject, version)): Path<(String, String)>,
+) -> Reply {
+    check(&call, subject, Some(format::version(&version)?)).await
+}
+
+async fn check(call: &Call, subject: String, version: Option<Version>) -> Reply {
+    let schema = format::schema(&call.body)?.schema;
+    let problems = call.broker.check_schema(&call.caller, subject, schema, version).await?;
+    let mut result = json!({"is_compatible": problems.is_empty()});
+    if call.flag("verbose") {
+        result["messages"] = json!(problems);
+    }
+    call.reply(&result)
+}

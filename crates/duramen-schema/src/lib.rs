@@ -1,0 +1,24 @@
+//! The schema registry as a pure state machine: schemas with ids, and subjects with versions.
+//!
+//! ```text
+//!  Change ──Registry::plan──▶ Records ──a compacted topic──▶ Registry::apply
+//! ```
+//!
+//! Planning makes all decisions. A [`Record`] only sets or removes the value of one key, so the
+//! last record of each key is enough to rebuild a [`Registry`]. The caller must append the records
+//! of a plan atomically, and directly after those from which the plan was made.
+
+mod avro;
+mod budget;
+mod error;
+mod format;
+mod level;
+pub mod limits;
+mod registry;
+mod schema;
+
+pub use error::{DecodeError, RegistryError};
+pub use format::Record;
+pub use level::Level;
+pub use registry::{Change, Deletion, Outcome, Plan, Registered, Registry, Shown};
+pub use schema::{Reference, Schema, SchemaId, SchemaType, Version};

@@ -1,0 +1,42 @@
+//! Limits of the registry, each with its reason.
+
+/// Length of a subject: that of the longest topic name with `-value`.
+pub const SUBJECT_NAME_BYTES_MAX: usize = 255;
+
+/// Size of a schema with the names in its references. Confluent's registry has about the same.
+pub const SCHEMA_BYTES_MAX: usize = 1 << 20;
+
+/// Schemas that one schema refers to, directly or indirectly.
+pub const REFERENCES_MAX: usize = 100;
+
+/// Size of those schemas together. A check holds all their types in memory.
+pub const REFERENCED_BYTES_MAX: usize = 4 << 20;
+
+/// Versions of a subject, including soft-deleted ones. One batch must be able to delete them all.
+pub const VERSIONS_MAX: usize = 1_000;
+
+/// Size of the schemas of a subject, so that the writers of one topic cannot fill the registry.
+pub const SUBJECT_BYTES_MAX: usize = 16 << 20;
+
+/// Size of all schemas. A node that serves the registry holds them in memory.
+pub const REGISTRY_BYTES_MAX: usize = 128 << 20;
+
+/// Schemas, versions and compatibility levels together. Lists and deletions scan them.
+pub const KEYS_MAX: usize = 100_000;
+
+/// The highest id and version, because clients use signed 32-bit numbers.
+pub const NUMBER_MAX: u32 = i32::MAX.cast_unsigned();
+
+/// Ids that are skipped after a restore or a recovery. The earlier cluster may have given them to
+/// schemas that were lost, and clients may still know those.
+pub const SKIPPED_IDS: u32 = 1_000_000;
+
+/// Length of a full name in an Avro schema. Names are compared often.
+pub const AVRO_NAME_BYTES_MAX: usize = 512;
+
+/// Work for one request, in steps of about one comparison. This takes a second or two, and is
+/// enough to compare a schema with the largest subject.
+pub const STEPS_MAX: usize = 4 << 20;
+
+/// Incompatibilities that one check reports.
+pub const PROBLEMS_MAX: usize = 10;

@@ -1,0 +1,87 @@
+//! The state of the registry: the last value of each key, and indexes of them.
+
+mod check;
+mod plan;
+mod query;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+pub use self::plan::{Change, Deletion, Outcome, Plan};
+pub use self::query::{Registered, Shown};
+use crate::format::{Counters, Entry, Record, StoredVersion};
+use crate::level::Level;
+use crate::schema::{Schema, SchemaId, Version};
+
+type Versions = BTreeMap<Version, StoredVersion>;
+
+/// All schemas, subjects and levels. Clones share the schemas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Registry {
+    /// Each schema with its fingerprint.
+    schemas: BTreeMap<SchemaId, (Arc<Schema>, Arc<str>)>,
+    /// Every subject has at least one version.
+    subjects: BTreeMap<Arc<str>, Versions>,
+    /// The empty subject stands for all subjects.
+    levels: BTreeMap<Arc<str>, Level>,
+    counters: Counters,
+    ids_by_fingerprint: BTreeMap<Arc<str>, SchemaId>,
+    /// All versions, ordered by their schemas.
+    uses: BTreeSet<(SchemaId, Arc<str>, Version)>,
+    /// The size of all schemas.
+    bytes: usize,
+}
+
+impl Registry {
+    /// Applies the next record of the topic. Compaction may have removed earlier ones, so the state
+    /// is meaningful only at the end of the topic, and only if it [is complete](Self::is_complete).
+    pub fn apply(&mut self, record: Record) {
+        match record.0 {
+            Entry::Schema(id, stored) => {
+                if let Some((old, fingerprint)) = self.schemas.remove(&id) {
+                    self.bytes -= old.bytes();
+                    self.ids_by_fingerprint.remove(&fingerprint);
+                }
+                let Some(stored) = stored else { return };
+                let fingerprint = Arc::<str>::from(stored.fingerprint);
+                self.bytes += stored.schema.bytes();
+                self.ids_by_fingerprint.insert(Arc::clone(&fingerprint), id);
+                self.schemas.insert(id, (Arc::new(stored.schema), fingerprint));
+            }
+            Entry::Version(subject, version, stored) => self.set_version(&subject, version, stored),
+            Entry::Level(subject, Some(level)) => drop(self.levels.insert(subject.into(), level)),
+            Entry::Level(subject, None) => drop(self.levels.remove(subject.as_str())),
+            Entry::Counters(counters) => self.counters = counters,
+        }
+    }
+
+    fn set_version(&mut self, subject: &str, version: Version, stored: Option<StoredVersion>) {
+        let (subject, mut versions) = self
+            .subjects
+            .remove_entry(subject)
+            .unwrap_or_else(|| (subject.into(), Versions::new()));
+        if let Some(old) = versions.remove(&version) {
+            self.uses.remove(&(old.id, Arc::clone(&subject), version));
+        }
+        if let Some(stored) = stored {
+            versions.insert(version, stored);
+            self.uses.insert((stored.id, Arc::clone(&subject), version));
+        }
+        if !versions.is_empty() {
+            self.subjects.insert(subject, versions);
+        }
+    }
+
+    /// Whether the state has exactly the keys that the last writer had. If compaction removed a
+    /// tombstone before it was applied here, the state has too many, and must be built again.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.keys() == self.counters.keys
+    }
+
+    fn keys(&self) -> usize {
+        self.schemas.len() + self.uses.len() + self.levels.len()
+    }
+}

@@ -1,0 +1,145 @@
+//! Validates a schema with its references, and compares it with earlier versions.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::{Registered, Registry, Shown};
+use crate::avro::{self, Types};
+use crate::budget::Budget;
+use crate::error::RegistryError;
+use crate::level::Level;
+use crate::limits::{PROBLEMS_MAX, REFERENCED_BYTES_MAX, REFERENCES_MAX};
+use crate::schema::{Reference, Schema, SchemaId, SchemaType, Version, too_many_references};
+
+/// The schemas that a schema needs. Each follows those that it needs itself.
+#[derive(Default)]
+struct Needed {
+    seen: BTreeSet<SchemaId>,
+    ordered: Vec<Arc<Schema>>,
+}
+
+impl Registry {
+    /// Returns how a schema violates the subject's level. Compares it with one version, or else
+    /// with those that a registration would use.
+    ///
+    /// # Errors
+    /// [`RegistryError`] if the schema is invalid, or if the version does not exist.
+    pub fn incompatibilities(
+        &self,
+        subject: &str,
+        mut schema: Schema,
+        version: Option<Version>,
+    ) -> Result<Vec<String>, RegistryError> {
+        let budget = &mut Budget::new();
+        let earlier = match version {
+            None => self.compared_versions(subject),
+            Some(Version::LATEST) => self.versions(subject, Shown::Live).rev().take(1).collect(),
+            Some(version) => vec![self.version(subject, version, Shown::Live)?],
+        };
+        self.pin_references(&mut schema, Shown::Live)?;
+        schema.fingerprint(budget)?;
+        self.compare(&schema, &earlier, self.level(Some(subject)), budget)
+    }
+
+    /// Returns the versions that a new schema must fit, the latest first.
+    pub(super) fn compared_versions(&self, subject: &str) -> Vec<Registered> {
+        let count = if self.level(Some(subject)).is_transitive() { usize::MAX } else { 1 };
+        self.versions(subject, Shown::Live).rev().take(count).collect()
+    }
+
+    /// Checks the size of a schema and that its references exist, and replaces "latest" in them.
+    pub(super) fn pin_references(
+        &self,
+        schema: &mut Schema,
+        shown: Shown,
+    ) -> Result<(), RegistryError> {
+        schema.check_size()?;
+        for reference in &mut schema.references {
+            reference.version = self.follow(reference, shown)?.version;
+        }
+        Ok(())
+    }
+
+    fn follow(&self, reference: &Reference, shown: Shown) -> Result<Registered, RegistryError> {
+        let Reference { subject, version, .. } = reference;
+        self.version(subject, *version, shown).map_err(|_| {
+            RegistryError::invalid(format_args!("subject {subject:?} has no version {version}"))
+        })
+    }
+
+    /// Validates a schema. Returns its problems with the first of the versions that it does not fit.
+    pub(super) fn compare(
+        &self,
+        schema: &Schema,
+        earlier: &[Registered],
+        level: Level,
+        budget: &mut Budget,
+    ) -> Result<Vec<String>, RegistryError> {
+        let new = self.parse(schema, budget)?;
+        for Registered { version, schema: old, .. } in
+            earlier.iter().filter(|_| level != Level::None)
+        {
+            if old.kind != schema.kind {
+                return Ok(vec![format!("version {version} has another schema type")]);
+            }
+            let Some(new) = &new else { continue };
+            let Some(old) = &self.parse(old, budget)? else { continue };
+            let mut problems = Vec::new();
+            if level.is_backward() {
+                let found = avro::read_problems(new, old, budget)?.into_iter();
+                problems.extend(
+                    found.map(|it| format!("the new schema cannot read version {version}: {it}")),
+                );
+            }
+            if level.is_forward() {
+                let found = avro::read_problems(old, new, budget)?.into_iter();
+                problems.extend(
+                    found.map(|it| format!("version {version} cannot read the new schema: {it}")),
+                );
+            }
+            if !problems.is_empty() {
+                problems.truncate(PROBLEMS_MAX);
+                return Ok(problems);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    /// Resolves the references of a schema. Returns its types if it is an Avro schema.
+    fn parse(&self, schema: &Schema, budget: &mut Budget) -> Result<Option<Types>, RegistryError> {
+        let mut needed = Needed::default();
+        self.collect(schema, &mut needed, budget)?;
+        if needed.ordered.iter().map(|it| it.bytes()).sum::<usize>() > REFERENCED_BYTES_MAX {
+            return Err(RegistryError::invalid(format_args!(
+                "the schemas that it refers to have more than {REFERENCED_BYTES_MAX} bytes"
+            )));
+        }
+        if needed.ordered.iter().any(|it| it.kind != schema.kind) {
+            return Err(RegistryError::invalid("it refers to a schema of another type"));
+        }
+        let texts = needed.ordered.iter().map(|it| it.text.as_str()).chain([schema.text.as_str()]);
+        (schema.kind == SchemaType::Avro).then(|| Types::parse(texts, budget)).transpose()
+    }
+
+    /// Adds the schemas that a schema needs. The limit of their number bounds the recursion.
+    fn collect(
+        &self,
+        schema: &Schema,
+        needed: &mut Needed,
+        budget: &mut Budget,
+    ) -> Result<(), RegistryError> {
+        budget.spend(schema.references.len())?;
+        for reference in &schema.references {
+            let found = self.follow(reference, Shown::All)?;
+            if !needed.seen.insert(found.id) {
+                continue;
+            }
+            if needed.seen.len() > REFERENCES_MAX {
+                return Err(too_many_references());
+            }
+            self.collect(&found.schema, needed, budget)?;
+            needed.ordered.push(found.schema);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,250 @@
+//! Decides a change of the registry, and returns the records that make it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Registered, Registry, Shown};
+use crate::budget::Budget;
+use crate::error::RegistryError;
+use crate::format::{Counters, Entry, Record, StoredSchema, StoredVersion};
+use crate::level::Level;
+use crate::limits::{
+    KEYS_MAX, NUMBER_MAX, REGISTRY_BYTES_MAX, SKIPPED_IDS, SUBJECT_BYTES_MAX,
+    SUBJECT_NAME_BYTES_MAX, VERSIONS_MAX,
+};
+use crate::schema::{Schema, SchemaId, Version};
+
+/// A request to change the registry. Nodes send it to each other, so the order of the variants and
+/// fields is part of a format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Change {
+    /// Adds a schema to a subject, unless the subject has it.
+    Register(String, Schema),
+    /// Deletes one version of a subject, or all of them.
+    Delete(String, Option<Version>, Deletion),
+    /// Sets or removes the level of a subject, or that of all subjects without their own.
+    SetLevel(Option<String>, Option<Level>),
+}
+
+/// How versions are deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Deletion {
+    /// Hides the versions. Their schemas remain readable by id.
+    Soft,
+    /// Removes soft-deleted versions, and the schemas that no other version has.
+    Permanent,
+}
+
+/// The result of a [`Change`] of the same position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Outcome {
+    /// The schema's id.
+    Registered(SchemaId),
+    /// The deleted versions.
+    Deleted(Vec<Version>),
+    /// The level that applied before.
+    LevelSet(Level),
+}
+
+/// A decided change.
+#[derive(Debug)]
+pub struct Plan {
+    /// The records of one batch; empty if nothing changes.
+    pub records: Vec<Record>,
+    /// The result once the records are committed.
+    pub outcome: Outcome,
+}
+
+impl Change {
+    /// Returns the subject that changes; `None` for the level of all subjects.
+    #[must_use]
+    pub fn subject(&self) -> Option<&str> {
+        match self {
+            Self::Register(subject, _) | Self::Delete(subject, ..) => Some(subject),
+            Self::SetLevel(subject, _) => subject.as_deref(),
+        }
+    }
+
+    /// Checks the subject's name and the schema's size.
+    ///
+    /// # Errors
+    /// [`RegistryError`].
+    pub fn check(&self) -> Result<(), RegistryError> {
+        if let Some(subject) = self.subject()
+            && (!(1..=SUBJECT_NAME_BYTES_MAX).contains(&subject.len())
+                || subject.contains(char::is_control))
+        {
+            return Err(RegistryError::InvalidSubject);
+        }
+        if let Self::Register(_, schema) = self { schema.check_size() } else { Ok(()) }
+    }
+}
+
+impl Registry {
+    /// Decides a change in the cluster with this id. This may compute for a second or two.
+    ///
+    /// # Errors
+    /// [`RegistryError`].
+    pub fn plan(&self, change: Change, cluster: &str) -> Result<Plan, RegistryError> {
+        change.check()?;
+        let mut counters = Counters { cluster: cluster.to_owned(), ..self.counters.clone() };
+        if !["", cluster].contains(&self.counters.cluster.as_str()) {
+            counters.last_id.0 = counters.last_id.0.saturating_add(SKIPPED_IDS);
+        }
+        let (mut entries, outcome) = match change {
+            Change::Register(subject, schema) => self.register(subject, schema, &mut counters)?,
+            Change::Delete(subject, version, how) => self.delete(&subject, version, how)?,
+            Change::SetLevel(subject, level) => self.set_level(subject, level)?,
+        };
+        if !entries.is_empty() {
+            counters.keys = self.keys_after(&entries);
+            if counters.keys > KEYS_MAX.max(self.keys()) {
+                return Err(RegistryError::RegistryFull);
+            }
+            entries.push(Entry::Counters(counters));
+        }
+        Ok(Plan { records: entries.into_iter().map(Record).collect(), outcome })
+    }
+
+    /// Returns the number of keys after entries whose keys are all different.
+    fn keys_after(&self, entries: &[Entry]) -> usize {
+        entries.iter().fold(self.keys(), |keys, entry| {
+            let (before, after) = match entry {
+                Entry::Schema(id, new) => (self.schemas.contains_key(id), new.is_some()),
+                Entry::Version(subject, version, new) => {
+                    let versions = self.subjects.get(subject.as_str());
+                    (versions.is_some_and(|it| it.contains_key(version)), new.is_some())
+                }
+                Entry::Level(subject, new) => (self.own_level(subject).is_some(), new.is_some()),
+                Entry::Counters(_) => (false, false),
+            };
+            keys + usize::from(after) - usize::from(before)
+        })
+    }
+
+    fn register(
+        &self,
+        subject: String,
+        mut schema: Schema,
+        counters: &mut Counters,
+    ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
+        let budget = &mut Budget::new();
+        self.pin_references(&mut schema, Shown::Live)?;
+        let fingerprint = schema.fingerprint(budget)?;
+        let known = self.ids_by_fingerprint.get(fingerprint.as_str()).copied();
+        let all: Vec<Registered> = self.versions(&subject, Shown::All).collect();
+        if let Some(same) = all.iter().find(|it| Some(it.id) == known && !it.is_deleted) {
+            return Ok((Vec::new(), Outcome::Registered(same.id)));
+        }
+        let (earlier, level) = (self.compared_versions(&subject), self.level(Some(&subject)));
+        let problems = self.compare(&schema, &earlier, level, budget)?;
+        if !problems.is_empty() {
+            return Err(RegistryError::Incompatible(problems));
+        }
+        let bytes = all.iter().map(|it| it.schema.bytes()).sum::<usize>() + schema.bytes();
+        if all.len() >= VERSIONS_MAX || bytes > SUBJECT_BYTES_MAX {
+            return Err(RegistryError::SubjectFull);
+        }
+        let mut entries = Vec::new();
+        let id = match known {
+            Some(id) => id,
+            None if self.bytes + schema.bytes() > REGISTRY_BYTES_MAX => {
+                return Err(RegistryError::RegistryFull);
+            }
+            None => {
+                counters.last_id = SchemaId(next(counters.last_id.0)?);
+                let stored = StoredSchema { fingerprint, schema };
+                entries.push(Entry::Schema(counters.last_id, Some(stored)));
+                counters.last_id
+            }
+        };
+        let version = Version(next(all.last().map_or(0, |it| it.version.0))?);
+        entries.push(Entry::Version(subject, version, Some(StoredVersion { id, deleted: false })));
+        Ok((entries, Outcome::Registered(id)))
+    }
+
+    fn delete(
+        &self,
+        subject: &str,
+        version: Option<Version>,
+        how: Deletion,
+    ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
+        let targets = self.deletable(subject, version, how)?;
+        let numbers: BTreeSet<Version> = targets.iter().map(|it| it.version).collect();
+        let remains = |it: &Registered| *it.subject != *subject || !numbers.contains(&it.version);
+        // A soft-deleted schema is still served by id, so its references must remain stored.
+        let needs_references =
+            |it: Registered| remains(&it) && (how == Deletion::Permanent || !it.is_deleted);
+        for (id, (schema, _)) in &self.schemas {
+            let mut references = schema.references.iter();
+            if let Some(found) =
+                references.find(|it| it.subject == subject && numbers.contains(&it.version))
+                && self.uses(*id).any(needs_references)
+            {
+                return Err(RegistryError::Referenced(found.version));
+            }
+        }
+        let entry = |it: &Registered| {
+            let kept =
+                (how == Deletion::Soft).then_some(StoredVersion { id: it.id, deleted: true });
+            Entry::Version(subject.to_owned(), it.version, kept)
+        };
+        let mut entries: Vec<Entry> = targets.iter().map(entry).collect();
+        if how == Deletion::Permanent {
+            let ids: BTreeSet<SchemaId> = targets.iter().map(|it| it.id).collect();
+            let unused = ids.into_iter().filter(|id| !self.uses(*id).any(|it| remains(&it)));
+            entries.extend(unused.map(|id| Entry::Schema(id, None)));
+            let is_last = !self.versions(subject, Shown::All).any(|it| remains(&it));
+            if is_last && self.own_level(subject).is_some() {
+                entries.push(Entry::Level(subject.to_owned(), None));
+            }
+        }
+        Ok((entries, Outcome::Deleted(numbers.into_iter().collect())))
+    }
+
+    /// Returns the versions that a deletion affects, if they are in the right state for it.
+    fn deletable(
+        &self,
+        subject: &str,
+        version: Option<Version>,
+        how: Deletion,
+    ) -> Result<Vec<Registered>, RegistryError> {
+        let Some(version) = version else {
+            self.version(subject, Version::LATEST, Shown::All)?;
+            let live: Vec<_> = self.versions(subject, Shown::Live).collect();
+            return match (how, live.is_empty()) {
+                (Deletion::Soft, false) => Ok(live),
+                (Deletion::Soft, true) => Err(RegistryError::SubjectDeleted),
+                (Deletion::Permanent, false) => Err(RegistryError::SubjectNotDeleted),
+                (Deletion::Permanent, true) => Ok(self.versions(subject, Shown::All).collect()),
+            };
+        };
+        let is_latest_live = version == Version::LATEST && how == Deletion::Soft;
+        let shown = if is_latest_live { Shown::Live } else { Shown::All };
+        let found = self.version(subject, version, shown)?;
+        match (how, found.is_deleted) {
+            (Deletion::Soft, true) => Err(RegistryError::VersionDeleted(found.version)),
+            (Deletion::Permanent, false) => Err(RegistryError::VersionNotDeleted(found.version)),
+            _ => Ok(vec![found]),
+        }
+    }
+
+    fn set_level(
+        &self,
+        subject: Option<String>,
+        level: Option<Level>,
+    ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
+        let outcome = Outcome::LevelSet(self.level(subject.as_deref()));
+        let subject = subject.unwrap_or_default();
+        match self.own_level(&subject) {
+            None if level.is_none() && !subject.is_empty() => Err(RegistryError::UnknownSubject),
+            own if own == level => Ok((Vec::new(), outcome)),
+            _ => Ok((vec![Entry::Level(subject, level)], outcome)),
+        }
+    }
+}
+
+fn next(number: u32) -> Result<u32, RegistryError> {
+    if number < NUMBER_MAX { Ok(number + 1) } else { Err(RegistryError::NumbersUsed) }
+}

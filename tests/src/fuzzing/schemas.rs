@@ -1,0 +1,78 @@
+//! Decoders of the schema registry: requests, Avro schemas, and the records of its topic.
+
+use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
+use duramen_schema::{Change, Record, Registry, Schema, Shown, Version};
+use serde_json::json;
+
+use super::queue::verdict;
+
+const AVRO: &str = r#"{"type":"record","name":"R","namespace":"n","aliases":["Q"],"fields":[
+    {"name":"a","type":["null","R"],"default":null,"aliases":["z"],"order":"ascending"},
+    {"name":"b","type":{"type":"enum","name":"E","symbols":["A","B"],"default":"A"},"default":"B"},
+    {"name":"c","type":{"type":"map","values":{"type":"array","items":"long"}},"default":{"k":[1]}},
+    {"name":"d","type":{"type":"fixed","name":"m.F","size":4}}]}"#;
+
+pub(super) const DECODERS: &[Decoder] = &[
+    Decoder {
+        name: "schema-request",
+        run: |bytes| verdict(duramen_http::read_schema(bytes).is_some()),
+        seeds: || {
+            let references = json!([{"name": "n", "subject": "s", "version": -1}]);
+            let request = json!({"schema": "{}", "schemaType": "JSON", "references": references});
+            vec![request.to_string().into_bytes()]
+        },
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
+        name: "schema-avro",
+        run: avro,
+        seeds: || vec![AVRO.into()],
+        seal: None,
+        // A name of one letter can stand for a full name of 512 bytes.
+        memory: MemoryLimit { base: 128 << 10, per_byte: 1 << 10 },
+    },
+    Decoder {
+        name: "schema-record",
+        run: |bytes| round_trip(bytes, decode, encode),
+        seeds: || register(AVRO).unwrap_or_default().iter().map(encode).collect(),
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+];
+
+fn schema(text: &str) -> Schema {
+    Schema { text: text.to_owned(), ..Schema::default() }
+}
+
+fn register(text: &str) -> Option<Vec<Record>> {
+    let plan = Registry::default().plan(Change::Register("s".into(), schema(text)), "cluster");
+    plan.ok().map(|plan| plan.records)
+}
+
+/// An accepted schema must be found again, and must be able to read its own data.
+fn avro(bytes: &[u8]) -> Verdict {
+    let (text, mut registry) = (String::from_utf8_lossy(bytes), Registry::default());
+    let Some(records) = register(&text) else { return Verdict::Refused };
+    records.into_iter().for_each(|record| registry.apply(record));
+    let problems = |text| registry.incompatibilities("s", schema(text), Some(Version::LATEST));
+    drop(problems(AVRO));
+    if !registry.is_complete() || registry.look_up("s", schema(&text), Shown::Live).is_err() {
+        return Verdict::Broken("a registered schema is not found");
+    }
+    match problems(&text) {
+        Ok(found) if !found.is_empty() => Verdict::Broken("a schema does not fit itself"),
+        _ => Verdict::Accepted,
+    }
+}
+
+/// The input is a key, and optionally a line feed and a value.
+fn decode(bytes: &[u8]) -> Option<Record> {
+    let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
+    Record::decode(parts.next()?, parts.next()).ok()
+}
+
+fn encode(record: &Record) -> Vec<u8> {
+    let (key, value) = record.encode();
+    [key].into_iter().chain(value).collect::<Vec<_>>().join(&b'\n')
+}
