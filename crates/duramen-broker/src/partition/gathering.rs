@@ -1,6 +1,7 @@
 //! The requests that are waiting for the next entry of a partition.
 
 use bytes::{Bytes, BytesMut};
+use duramen_raft::BatchSummary;
 
 use super::ProduceItem;
 use crate::limits;
@@ -29,7 +30,11 @@ impl Gathering {
     pub(super) fn add(&mut self, item: ProduceItem) {
         debug_assert!(self.has_room(), "a request was added to a full entry");
         let bytes = self.bytes.saturating_add(item.bytes);
-        let fits = self.items.is_empty() || bytes <= limits::ENTRY_BYTES;
+        // The end of a transaction can make the log reject an entry. Producers without sequence
+        // numbers must not be affected, because their retries would be stored out of order.
+        let fits = self.items.first().is_none_or(|first| {
+            bytes <= limits::ENTRY_BYTES && is_transactional(first) == is_transactional(&item)
+        });
         match self.records.checked_add(item.records) {
             Some(records) if fits => {
                 (self.bytes, self.records) = (bytes, records);
@@ -56,6 +61,11 @@ impl Gathering {
     }
 }
 
+/// Either all batches of a request are transactional, or none.
+fn is_transactional(item: &ProduceItem) -> bool {
+    item.summaries.first().is_some_and(BatchSummary::is_transactional)
+}
+
 /// Takes the batches of an entry as one buffer. A single large request is not copied: usually
 /// nothing else uses its buffer, so that offsets can be stamped in place, and the batches are most
 /// of it.
@@ -75,7 +85,8 @@ pub(super) fn payload(items: &mut [ProduceItem]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use duramen_types::Timestamp;
+    use duramen_record::{BatchView, Marker};
+    use duramen_types::{ProducerEpoch, ProducerId, Timestamp};
     use tokio::sync::oneshot;
 
     use super::*;
@@ -160,5 +171,19 @@ mod tests {
         let (items, records) = gathering.take();
         assert_eq!((items.len(), records), (2, u32::MAX - 1));
         assert_eq!(gathering.take().1, 2);
+    }
+
+    #[test]
+    fn transactional_requests_share_no_entry_with_others() {
+        let marker =
+            Marker { producer: ProducerId::new(1), epoch: ProducerEpoch::ZERO, is_commit: true };
+        let batch = marker.build(Timestamp::EPOCH).unwrap();
+        let summary = || BatchSummary::from(BatchView::parse_front(&batch).unwrap().0.header());
+        let transactional = || ProduceItem { summaries: vec![summary()], ..item(1, 1) };
+        let mut gathering = Gathering::default();
+        [transactional(), transactional(), item(1, 1)].into_iter().for_each(|it| gathering.add(it));
+        assert_eq!(gathering.take().0.len(), 2);
+        gathering.add(transactional());
+        assert_eq!(gathering.take().0.len(), 1);
     }
 }
