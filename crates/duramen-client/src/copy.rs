@@ -167,7 +167,7 @@ impl CopyJob {
         let bounds =
             offsets_of(&self.cluster.list_offsets(&self.target, &asked).await?, partition)?;
         let start = checkpoint.target_offset.max(bounds.log_start_offset);
-        let mut last = None;
+        let (mut last, mut last_end) = (None, start);
         if start < bounds.high_watermark {
             let options = ConsumerOptions::default().partitions([partition]);
             let options =
@@ -177,8 +177,13 @@ impl CopyJob {
                 let header = batch.batch().header();
                 if let Some(own) = header.producer.filter(|stamp| stamp.id == checkpoint.producer) {
                     last = Some((own.epoch, own.base_sequence.advance(header.offset_count())));
+                    last_end = batch.next_offset();
                 }
             }
+        }
+        // Compaction may have removed later batches of this copy.
+        if bounds.compacted_offset > last_end {
+            return Err(self.progress_lost(partition));
         }
         let sequence = match last {
             Some((epoch, sequence)) if epoch == checkpoint.epoch => sequence,

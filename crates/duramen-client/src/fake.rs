@@ -76,6 +76,7 @@ pub(crate) struct FakePartition {
     pub(crate) leader: u64,
     pub(crate) epoch: u64,
     pub(crate) log_start: u64,
+    pub(crate) compacted: u64,
     pub(crate) next: u64,
     pub(crate) batches: Vec<Batch>,
     pub(crate) producers: BTreeMap<u64, ProducerState>,

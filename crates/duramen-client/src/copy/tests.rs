@@ -82,3 +82,10 @@ async fn concurrent_runs_store_each_record_once() {
     assert_eq!(first.or(second).unwrap(), 4);
     assert_eq!(copied(&fake, 0), RANGE);
 }
+
+#[tokio::test(start_paused = true)]
+async fn copy_does_not_resume_if_compaction_may_have_removed_its_last_records() {
+    let fake = failed_copy().await;
+    fake.lock().partition("u", 0).compacted = 3;
+    assert!(matches!(copy(&fake).await, Err(ClientError::CopyProgressLost { .. })));
+}

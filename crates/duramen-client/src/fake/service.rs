@@ -326,6 +326,7 @@ impl LogService for FakeNode {
                 log_start_offset: partition.log_start,
                 high_watermark: partition.next,
                 leader_epoch: partition.epoch,
+                compacted_offset: partition.compacted,
                 ..v1::PartitionOffsets::default()
             }
         });

@@ -40,15 +40,17 @@ pub(super) async fn catch_up(
             let next =
                 target.and_then(|target| target.after(state.producer, batch.batch().header()));
             if let Some(next) = next {
-                seen.insert(partition, next);
+                seen.insert(partition, (next, batch.next_offset().get()));
             }
         }
     }
     for (partition, bounds) in bounds {
         let Some(target) = state.targets.get_mut(&partition.get()) else { continue };
-        let next = seen.get(&partition.get()).copied();
+        let (next, end) = seen.get(&partition.get()).copied().unzip();
         let is_trimmed = target.offset < bounds.log_start_offset.get();
-        if next.is_none() && is_trimmed && !state.is_exact {
+        // Compaction may have removed later batches of this replay.
+        let is_compacted = end.unwrap_or(target.offset) < bounds.compacted_offset.get();
+        if ((next.is_none() && is_trimmed) || is_compacted) && !state.is_exact {
             return Err(undecidable(topic, partition, target.offset));
         }
         target.resume(next, bounds.high_watermark.get());
