@@ -271,7 +271,10 @@ impl GroupConsumer {
             }
             return HandOut::Open(candidates(&core, self.turn));
         }
+        let rest = current.records.next_offset();
         let Some(record) = current.records.next() else {
+            // Compaction may have removed the last records of the batch.
+            part.progress.skip(rest, current.records.next_offset());
             return HandOut::Open(candidates(&core, self.turn));
         };
         let leader_epoch = current.leader_epoch;

@@ -64,3 +64,19 @@ async fn dropped_record_of_a_paused_partition_is_reported_when_it_resumes() {
     consumer.resume("t", P0).unwrap();
     assert_eq!(consumer.next().await.unwrap().unwrap_err().kind(), ErrorKind::Invalid);
 }
+
+#[tokio::test(start_paused = true)]
+async fn removed_records_at_the_end_of_a_batch_are_committed() {
+    let fake = fake(1, &[0]).await;
+    fake.store(0, &["kept", "removed"], Compression::None);
+    let batch = fake.lock().partition("t", 0).batches.pop().unwrap();
+    let is_kept = |record: &duramen_record::RecordView<'_>| record.offset.get() == 10;
+    let kept = duramen_record::retain_records(&batch, &batch.payload(1 << 20).unwrap(), is_kept);
+    let compacted = duramen_record::Batch::parse(kept.unwrap().unwrap()).unwrap();
+    fake.lock().partition("t", 0).batches.push(compacted);
+    let mut consumer = consumer(&fake, GroupOptions::default()).await;
+    take(&mut consumer, 11).await;
+    assert!(is_quiet(&mut consumer, seconds(1)).await);
+    consumer.close().await.unwrap();
+    assert_eq!(fake.with_group(|group| group.committed_offset(0)), Some(12));
+}
