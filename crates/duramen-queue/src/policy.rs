@@ -90,7 +90,8 @@ pub struct Policy {
     pub(crate) filter: Filter,
     ttl_ms: Option<i64>,
     pub(crate) keeps_expired: bool,
-    pub(crate) duplicate_window_ms: Option<i64>,
+    /// For how long a repeated message id is a duplicate; `None` if ids are not compared.
+    pub duplicate_window_ms: Option<i64>,
     /// Records up to this append time may come from a backup, which lacks their original one.
     pub restored_until: Option<Timestamp>,
     pub(crate) in_flight_max: usize,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use duramen_log::LogError;
 use duramen_metadata::CompactionConfig;
-use duramen_queue::Ledgers;
+use duramen_queue::{Ledgers, Policy};
 use duramen_raft::{CompactionError, CompactionPlan, CompactionRules, DiskRoom, RaftGroup};
 use duramen_types::{ErrorKind, Offset, ReplicaId, Term, Timestamp, TopicPartition};
 use futures::StreamExt as _;
@@ -90,8 +90,19 @@ fn next_end(local: &LocalNode, led: &Led, now: Timestamp) -> Option<Offset> {
         return None;
     }
     let CompactionConfig { dirty_ratio, lag_ms_min, lag_ms_max, .. } = led.config;
+    let lag_ms_min = lag_ms_min.max(duplicate_window_ms(local, led.id));
     let rules = CompactionRules { dirty_ratio, lag_ms_min, lag_ms_max, segment_ms: led.segment_ms };
     led.group.next_compaction_end(&rules, now).ok()?
+}
+
+/// Returns the longest duplicate window of a partition's queues. A new leader reads its ids from
+/// the records.
+fn duplicate_window_ms(local: &LocalNode, id: TopicPartition) -> u64 {
+    let state = local.metadata().state();
+    let queues = state.queues().of_topic(id.topic);
+    let windows = queues
+        .filter_map(|(_, it)| Policy::parse(&it.name, &it.settings).ok()?.duplicate_window_ms);
+    windows.max().map_or(0, i64::unsigned_abs)
 }
 
 /// Returns the offset up to which all voters and learners have compacted their logs, if all of them
