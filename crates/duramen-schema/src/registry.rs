@@ -81,6 +81,18 @@ impl Registry {
         self.keys() == self.counters.keys
     }
 
+    /// Accepts an incomplete state that was read from the start, unless this cluster wrote it. A
+    /// recovery can continue with a part of a compacted log, which lacks the counters.
+    pub fn accept_recovered(&mut self, cluster: &str) {
+        if self.is_complete() || self.counters.cluster == cluster {
+            return;
+        }
+        let highest = self.schemas.keys().next_back().copied().unwrap_or_default();
+        let last_id = self.counters.last_id.max(highest);
+        // The next change skips ids, as after every change of the cluster.
+        self.counters = Counters { cluster: "unknown".to_owned(), last_id, keys: self.keys() };
+    }
+
     fn keys(&self) -> usize {
         self.schemas.len() + self.uses.len() + self.levels.len()
     }

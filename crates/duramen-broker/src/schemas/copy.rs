@@ -46,6 +46,7 @@ pub(super) async fn catch_up(
         if !copy.registry.is_complete() {
             *copy = empty();
             Box::pin(copy.read_to_end(local, id)).await?;
+            Arc::make_mut(&mut copy.registry).accept_recovered(&local.writer.cluster.to_string());
         }
         if !copy.registry.is_complete() {
             let reason = "the records of the schema registry are incomplete".to_owned();

@@ -359,3 +359,19 @@ fn full_registry_accepts_only_changes_that_need_no_room() {
     assert_eq!(topic.register("s", protobuf("a")), Ok(NUMBER_MAX));
     assert_eq!(topic.register("s", protobuf("b")), Err(RegistryError::NumbersUsed));
 }
+
+#[test]
+fn recovered_part_of_a_compacted_log_is_served_and_its_ids_are_not_reused() {
+    let mut topic = Topic::default();
+    for number in 0..3 {
+        topic.register("s", protobuf(number)).unwrap();
+    }
+    let mut recovered = Topic::default();
+    for (key, value) in topic.records.iter().filter(|(key, _)| !key.starts_with(b"counters")) {
+        recovered.registry.apply(Record::decode(key, value.as_deref()).unwrap());
+    }
+    assert!(!recovered.registry.is_complete());
+    recovered.registry.accept_recovered("one");
+    assert!(recovered.registry.is_complete());
+    assert_eq!(recovered.register("s", protobuf(3)), Ok(SKIPPED_IDS + 4));
+}
