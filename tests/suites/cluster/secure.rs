@@ -114,7 +114,8 @@ async fn users(shell: &Shell<'_>) -> Outcome {
     let created = shell.json("user create shop --out shop.password").await?;
     assert!(!created.to_string().contains(&secret(&shell.home.join("shop.password"))?));
     // The failure must not replace the password in the file.
-    shell.expect("user create shop --out shop.password", 1, "user rotate").await?;
+    shell.expect("user create shop --out other.password", 1, "user rotate").await?;
+    shell.expect("user create other --out shop.password", 1, "shop.password exists").await?;
     assert_eq!(shell.json(&format!("user whoami {SHOP}")).await?["user"], "shop");
     shell.json("user create robot --no-password").await?;
     shell.json("user key create robot --out robot.key").await?;

@@ -173,6 +173,15 @@ impl OutArgs {
         }
     }
 
+    /// The file may hold the only copy of another user's password.
+    fn reject_existing(&self) -> Result<(), CliError> {
+        let Some(path) = self.out.as_ref().filter(|path| path.is_file()) else { return Ok(()) };
+        Err(CliError::Failed(format!(
+            "{} exists; choose another file, or change a password with `duramen user rotate`",
+            path.display()
+        )))
+    }
+
     /// Stores a secret if there is a file for it. Returns the end of the text output.
     fn deliver(&self, what: &str, secret: &str) -> Result<String, CliError> {
         let Some(path) = &self.out else {
@@ -192,6 +201,7 @@ pub(crate) async fn run(command: UserCommand, context: Context) -> Result<(), Cl
     let connect = async |client: ClientArgs| client.connect(&context).await.map(|it| it.security());
     let (value, text) = match command {
         UserCommand::Create { target: UserArgs { name, client }, admin, no_password, password } => {
+            password.out.reject_existing()?;
             let new = (!no_password).then(|| password.choose(&context)).transpose()?;
             let created = connect(client).await?.create_user(&name, new.as_deref(), admin).await;
             created.map_err(|error| password.keep_unconfirmed(new.as_deref(), error))?;
