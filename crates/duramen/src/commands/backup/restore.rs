@@ -53,6 +53,7 @@ pub(super) async fn run(
         topics.extend(topic.restoring.then_some((saved, topic)));
     }
     if topics.is_empty() {
+        restore.note("all topics of this backup are restored already; nothing was changed");
         return Ok(Summary::of(number, manifest, Some(0)));
     }
     run_jobs(bar, "queues", &manifest.queues, |queue| restore.create_queue(queue)).await?;

@@ -161,7 +161,8 @@ pub(super) const FEW_REPLICAS: Check = Check {
     severity: Severity::Note,
     name: "few-replicas",
     problem: "topics have too few replicas to tolerate a failure",
-    advice: "with three nodes or more: duramen topic alter TOPIC --replicas 3",
+    advice: "run three nodes or more; if a topic asks for fewer replicas: \
+             duramen topic alter TOPIC --replicas 3",
 };
 
 pub(super) const TWO_RACKS: Check = Check {
