@@ -110,7 +110,9 @@ impl RaftHost {
         };
         self.env.tasks.blocking("replica-remove", removing).await?;
         // Remove the vote last, because a log must never be used without it.
-        self.hard_state.forget(id, replica).await
+        self.hard_state.forget(id, replica).await.inspect_err(|error| {
+            self.fail_stop.fail(format!("a vote could not be removed: {error}"));
+        })
     }
 
     /// Lists the partition replicas with a directory on this node, open or not. Accesses the disk.

@@ -185,3 +185,15 @@ fn shutdown_before_a_pending_sync_is_not_a_failure() {
     cluster.start(node);
     cluster.check(&[1, 2, 3]);
 }
+
+#[test]
+fn node_stops_when_the_removal_of_a_vote_cannot_be_synced() {
+    let mut cluster = Cluster::of_three(64);
+    cluster.write(5);
+    let node = cluster.followers(PARTITION)[0];
+    cluster.node(node).disk.inject(Fault::new(DiskCall::Sync).path_contains("hardstate"));
+    let _removal = cluster.spawn(node, move |host| async move {
+        host.remove_replica(PARTITION, super::node::replica(node, 1)).await.is_ok()
+    });
+    cluster.until("the node must stop", |cluster| cluster.node(node).stop_reason().is_some());
+}
