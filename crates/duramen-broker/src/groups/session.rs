@@ -189,6 +189,7 @@ impl GroupSession {
             Granted { partition, since, committed, created_at }
         });
         let granted: Vec<Granted> = granted.collect();
+        self.check_known(&granted)?;
         // The permissions may have changed, or another user may have made the subscription.
         let topics = granted.iter().map(|granted| granted.partition.topic);
         self.local.authorize_topics(&self.caller, Operation::Describe, topics)?;
@@ -208,6 +209,18 @@ impl GroupSession {
             opened_at,
             group_active_at: self.group_active_at,
         })
+    }
+
+    /// Fails if this node's metadata is older than the assignment. A member cannot read a topic
+    /// without its name, so it has to connect again.
+    fn check_known(&self, granted: &[Granted]) -> Result<(), BrokerError> {
+        let state = self.local.metadata().state();
+        let is_known = |id| state.topic_by_id(id).is_some() || state.is_deleted(id);
+        if granted.iter().all(|granted| is_known(granted.partition.topic)) {
+            return Ok(());
+        }
+        let reason = "the coordinator does not know an assigned topic yet".to_owned();
+        Err(BrokerError::MetadataUnavailable { reason })
     }
 
     fn created_at(&self, id: TopicPartition) -> Option<Timestamp> {
