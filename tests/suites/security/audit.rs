@@ -73,9 +73,9 @@ async fn acts_that_need_the_same_permission_are_logged_by_name() {
     let Node { broker, admin, .. } = &start().await;
     broker.pause_balance(admin, true).await.unwrap();
     broker.remove_node(admin, duramen_types::NodeId::new(37)).await.unwrap_err();
-    let group = duramen_group::GroupName::new("audited").unwrap();
+    let group = duramen_group::GroupName::new("rewound").unwrap();
     drop(broker.reset_offsets(admin, &group, Vec::new(), None).await);
-    for act in ["pause the balancer", "remove node 37", r#"offsets of the group \"audited"#] {
+    for act in ["pause the balancer", "remove node 37", r#"offsets of the group \"rewound"#] {
         assert!(count("allowed", act) > 0, "{act}");
     }
 }
