@@ -78,8 +78,13 @@ async fn locate_once(
 ) -> Result<Located, ClientError> {
     terms.cluster.refresh(topic).await?;
     let partition: PartitionId = start.name.partition;
+    let partitions = terms.cluster.partitions(topic);
+    // The refresh of another task has found that the topic does not exist.
+    if partitions == 0 {
+        return Err(ClientError::UnknownTopic { topic: Arc::clone(&topic.name) });
+    }
     // The coordinator can learn of an added partition earlier than the node that has responded.
-    if partition.get() >= terms.cluster.partitions(topic) {
+    if partition.get() >= partitions {
         return Err(ClientError::UnknownPartition { topic: Arc::clone(&topic.name), partition });
     }
     if let Some(offset) = start.committed {
