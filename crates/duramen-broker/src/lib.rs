@@ -40,6 +40,7 @@ mod partition;
 mod peer_calls;
 mod produce;
 mod producer_ids;
+mod publish;
 mod quarantine;
 mod queues;
 mod record;
@@ -88,6 +89,7 @@ pub use node_error::NodeError;
 pub use options::{SecurityOptions, StartOptions};
 pub use partition::Produced;
 pub use produce::{ProducePayload, ProduceRequest, Queued};
+pub use publish::Published;
 pub use queues::{
     Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest, QueueDefinition,
     QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob,

@@ -174,6 +174,15 @@ pub const PROMOTE_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// voters change without waiting, so that the replica can be replaced as well.
 pub const PROMOTE_WAIT: Duration = Duration::from_secs(60);
 
+/// Size of the batches that a node builds for clients. Larger ones would not be stored faster.
+pub const PUBLISH_BATCH_BYTES: usize = 1 << 20;
+
+/// Producer ids that a node keeps for such batches: two for each partition of a large cluster.
+pub const IDLE_PRODUCERS_MAX: usize = 20_000;
+
+/// How long a node reuses such an id. A partition remembers a producer for at least five minutes.
+pub const IDLE_PRODUCER_LIFE: Duration = Duration::from_secs(120);
+
 /// Producer ids that a node allocates at a time.
 pub const PRODUCER_BLOCK: u64 = 1_000;
 

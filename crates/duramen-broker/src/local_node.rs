@@ -32,6 +32,7 @@ use crate::options::StartOptions;
 use crate::partition::PartitionHandle;
 use crate::produce::checks::Checks;
 use crate::producer_ids::ProducerIds;
+use crate::publish::IdleProducers;
 use crate::queues::shared::NodeQueues;
 use crate::replicas::LocalReplicas;
 use crate::schemas::NodeSchemas;
@@ -64,6 +65,7 @@ pub(crate) struct LocalNode {
     pub(crate) options: StartOptions,
     pub(crate) guard: Arc<Guard>,
     pub(crate) producer_ids: ProducerIds,
+    pub(crate) idle_producers: IdleProducers,
     pub(crate) fail_stop: FailStop,
     pub(crate) replicas: LocalReplicas,
     /// The applied metadata index when the files of replaced replicas were last removed.
@@ -148,6 +150,7 @@ impl LocalNode {
             free_space: FreeSpace::default(),
             restore_steps: tokio::sync::Semaphore::new(limits::RESTORE_STEPS_IN_PARALLEL),
             schemas: NodeSchemas::new(&env.tasks),
+            idle_producers: IdleProducers::default(),
             peers: Peers::default(),
             refreshed_at: tokio::sync::Mutex::default(),
             queues: NodeQueues::default(),

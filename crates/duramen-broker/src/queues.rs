@@ -12,7 +12,7 @@ mod request;
 mod settle;
 pub(crate) mod shared;
 mod sources;
-mod view;
+pub(crate) mod view;
 
 pub use self::admin::{QueueDefinition, QueueEdit};
 pub use self::format::Receipt;

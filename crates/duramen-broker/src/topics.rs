@@ -31,6 +31,8 @@ pub struct TopicDescription {
     pub partitions: Vec<PartitionDescription>,
     /// The values of all supported keys; empty if the caller may not see the settings.
     pub config: Vec<ConfigValue>,
+    /// Its labels, with their full keys.
+    pub labels: duramen_metadata::Settings,
     /// The explicit settings that have no effect.
     pub inert_settings: BTreeMap<String, String>,
 }
@@ -315,6 +317,7 @@ pub(crate) fn describe(local: &LocalNode, caller: &Caller, topic: &Arc<Topic>) -
     if !local.guard.allows(caller, Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
         described.config.clear();
         described.inert_settings.clear();
+        described.labels.clear();
     }
     if !local.is_topic_visible(caller, &topic.name) {
         described.partitions.iter_mut().for_each(|partition| partition.offsets = None);
@@ -353,6 +356,12 @@ fn describe_all(local: &LocalNode, topic: &Arc<Topic>) -> TopicDescription {
         replication_factor: topic.replication_factor,
         partitions: partitions.collect(),
         config: config.collect(),
+        labels: topic
+            .settings
+            .iter()
+            .filter(|(key, _)| duramen_types::label::is_label(key))
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect(),
         inert_settings: topic
             .settings
             .iter()

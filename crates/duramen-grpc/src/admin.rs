@@ -249,6 +249,7 @@ mod tests {
             partitions: vec![],
             config: vec![],
             inert_settings: [].into(),
+            labels: [].into(),
         };
         let mut listed: Vec<String> = Vec::new();
         for more in [true, true, false] {

@@ -143,6 +143,9 @@ pub enum ConfigError {
         /// The given value.
         value: Box<str>,
     },
+    /// The labels exceed [`label::BYTES_MAX`](duramen_types::label::BYTES_MAX).
+    #[error("the labels have more than {} bytes", duramen_types::label::BYTES_MAX)]
+    LabelsTooLarge,
     /// The largest batch would not fit into a segment.
     #[error(
         "max.message.bytes {max_message_bytes} is larger than segment.bytes {segment_bytes}: \

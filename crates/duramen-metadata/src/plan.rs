@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use duramen_types::{FeatureLevel, NodeId, PartitionId, ReplicaId, Timestamp, TopicId};
+use duramen_types::{FeatureLevel, NodeId, PartitionId, ReplicaId, Timestamp, TopicId, label};
 
 use crate::command::{Command, NewPartitions, NewTopic, TopicChange};
 use crate::config::{CompactionConfig, ConfigKey, InertKey, Settings, TopicConfig};
@@ -270,7 +270,7 @@ pub fn plan_alter_topic(state: &State, edit: &TopicEdit) -> Result<Command, Plan
     for key in unset {
         // A key that was set by another version can be removed even if this version does not know
         // it.
-        if is_mark(key) || (!topic.settings.contains_key(key) && InertKey::find(key).is_none()) {
+        if is_mark(key) || !(topic.settings.contains_key(key) || is_free_form(key)) {
             ConfigKey::parse(key)?;
         }
     }
@@ -280,6 +280,10 @@ pub fn plan_alter_topic(state: &State, edit: &TopicEdit) -> Result<Command, Plan
     check_settings(state, &after)?;
     let (name, topic, unset) = (name.clone(), topic.id, unset.clone());
     Ok(Command::AlterTopic(TopicChange { name, topic, set, unset, replication_factor }))
+}
+
+fn is_free_form(key: &str) -> bool {
+    label::is_label(key) || InertKey::find(key).is_some()
 }
 
 fn check_replicas(state: &State, topic: &Topic, asked: u32) -> Result<(), PlanError> {
@@ -368,6 +372,11 @@ fn check_name(name: &str) -> Result<(), PlanError> {
 /// Checks that all settings of a topic fit together, and that the cluster supports them.
 fn check_settings(state: &State, settings: &Settings) -> Result<(), PlanError> {
     TopicConfig::of(settings).check()?;
+    match label::bytes(settings) {
+        0 => {}
+        1..=label::BYTES_MAX => state.require(FeatureLevel::SIX)?,
+        _ => return Err(ConfigError::LabelsTooLarge.into()),
+    }
     if let Some(compaction) = CompactionConfig::of(settings) {
         // An earlier version would apply retention, and delete the last values of keys.
         state.require(FeatureLevel::FIVE)?;
@@ -380,6 +389,7 @@ fn canonical_settings(settings: &Settings) -> Result<Settings, ConfigError> {
     let canonical = |(key, value): (&String, &String)| {
         let value = match InertKey::find(key) {
             Some(inert) => inert.canonical(value)?,
+            None if label::is_label(key) => value.clone(),
             None => ConfigKey::parse(key)?.canonical(value)?,
         };
         Ok((key.clone(), value))

@@ -103,7 +103,7 @@ impl Policy {
     /// # Errors
     /// [`QueueError`] for an unknown key or an invalid value.
     pub fn parse(queue: &str, settings: &BTreeMap<String, String>) -> Result<Self, QueueError> {
-        settings.keys().try_for_each(|key| Setting::find(key).map(drop))?;
+        settings.keys().try_for_each(|key| Setting::check_key(key))?;
         let get = Values(settings);
         let dead_letters = get.value("dead.letters", |text| (!text.is_empty()).then_some(text))?;
         let lease = |text| duration(text).filter(|it| LEASES.contains(it));
@@ -187,6 +187,14 @@ impl Policy {
 pub(crate) const LEASES: RangeInclusive<Duration> = limits::LEASE_MIN..=limits::LEASE_MAX;
 
 impl Setting {
+    /// Checks that a key names a setting or a label.
+    ///
+    /// # Errors
+    /// Those of [`Self::find`].
+    pub fn check_key(key: &str) -> Result<(), QueueError> {
+        if duramen_types::label::is_label(key) { Ok(()) } else { Self::find(key).map(drop) }
+    }
+
     /// Finds a setting by its key.
     ///
     /// # Errors

@@ -35,8 +35,10 @@ impl FeatureLevel {
     pub const FOUR: Self = Self(4);
     /// The level that adds compacted topics and transactions.
     pub const FIVE: Self = Self(5);
+    /// The level that adds labels, the history of nodes, and commits with outputs.
+    pub const SIX: Self = Self(6);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::FIVE;
+    pub const NEWEST: Self = Self::SIX;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]

@@ -6,6 +6,7 @@
 
 mod error_kind;
 mod id;
+pub mod label;
 mod level;
 mod name_kind;
 mod number;

@@ -20,6 +20,12 @@ pub(crate) const KAFKA_PORT: u16 = 9092;
 /// Default distance of the port for Kafka clients from any other gRPC port.
 pub(crate) const KAFKA_PORT_STEP: u16 = 3;
 
+/// In a local cluster, the distances of the ports for Pub/Sub, SQS, AMQP and Azure from the gRPC port.
+pub(crate) const PROTOCOL_PORT_STEPS: [u16; 4] = [4, 5, 6, 7];
+
+/// The ports at which these clients expect a local server or an emulator.
+pub(crate) const PROTOCOL_PORTS: [u16; 4] = [8085, 9324, 5672, 10001];
+
 /// Default distance of the peer port from the gRPC port.
 pub(crate) const PEER_PORT_STEP: u16 = 2;
 

@@ -13,6 +13,7 @@ use tokio::process::{Child, Command};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::login::IDENTITY_ENVIRONMENT;
+use crate::server::Protocol;
 use crate::{limits, server};
 
 pub(crate) use local::LocalCluster;
@@ -30,7 +31,21 @@ pub(crate) struct NodePlan {
     pub(crate) http: String,
     pub(crate) peer: String,
     pub(crate) kafka: String,
+    /// The addresses for [`Protocol::ALL`].
+    pub(crate) protocols: [String; 4],
     pub(crate) dir: PathBuf,
+}
+
+impl NodePlan {
+    /// Returns the addresses of all its listeners.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = &String> {
+        [&self.grpc, &self.http, &self.peer, &self.kafka].into_iter().chain(&self.protocols)
+    }
+
+    /// Returns the listeners for clients of other queue systems.
+    pub(crate) fn protocols(&self) -> impl Iterator<Item = (Protocol, &String)> {
+        Protocol::ALL.into_iter().zip(&self.protocols)
+    }
 }
 
 /// A local cluster.
@@ -70,12 +85,14 @@ impl ClusterPlan {
             let http = grpc.checked_add(limits::HTTP_PORT_STEP)?;
             let peer = grpc.checked_add(limits::PEER_PORT_STEP)?;
             let kafka = grpc.checked_add(limits::KAFKA_PORT_STEP)?;
+            grpc.checked_add(limits::DEV_PORT_STEP - 1)?;
             Some(NodePlan {
                 id,
                 grpc: format!("{HOST}:{grpc}"),
                 http: format!("{HOST}:{http}"),
                 peer: format!("{HOST}:{peer}"),
                 kafka: format!("{HOST}:{kafka}"),
+                protocols: limits::PROTOCOL_PORT_STEPS.map(|it| format!("{HOST}:{}", grpc + it)),
                 dir: dir.join(id.to_string()),
             })
         });
@@ -125,10 +142,8 @@ impl ClusterPlan {
     }
 
     async fn is_free(&self, env: &Env) -> bool {
-        let addresses =
-            |node: &NodePlan| [&node.grpc, &node.http, &node.peer, &node.kafka].map(String::clone);
-        for address in self.nodes.iter().flat_map(addresses) {
-            if env.net.listen(&address).await.is_err() {
+        for address in self.nodes.iter().flat_map(NodePlan::addresses) {
+            if env.net.listen(address).await.is_err() {
                 return false;
             }
         }
@@ -147,6 +162,17 @@ impl ClusterPlan {
         }
         for (node, address) in self.nodes.iter_mut().zip(ports) {
             node.kafka = address;
+        }
+    }
+
+    /// Gives the first node the usual ports of other queue systems, where they are free.
+    pub(crate) async fn use_protocol_ports(&mut self, env: &Env) {
+        let addresses = self.nodes.iter_mut().take(1).flat_map(|node| &mut node.protocols);
+        for (address, port) in addresses.zip(limits::PROTOCOL_PORTS) {
+            let usual = format!("{HOST}:{port}");
+            if env.net.listen(&usual).await.is_ok() {
+                *address = usual;
+            }
         }
     }
 
@@ -194,6 +220,7 @@ impl ClusterPlan {
         let mut command = Command::new(program);
         // Variables that configure the user's own server must not affect these nodes.
         let variables = server::ENVIRONMENT.into_iter().chain(server::SECURITY_ENVIRONMENT);
+        let variables = variables.chain(server::PROTOCOL_ENVIRONMENT);
         for variable in variables.chain(server::EXTERNAL_ENVIRONMENT).chain(IDENTITY_ENVIRONMENT) {
             command.env_remove(variable);
         }
@@ -216,6 +243,9 @@ impl ClusterPlan {
             // Only the parent should receive Ctrl-C. It then stops its nodes.
             .process_group(0)
             .kill_on_drop(true);
+        for (protocol, address) in node.protocols() {
+            command.arg(format!("--{}", protocol.flag())).arg(address);
+        }
         if let Some(secure) = &self.secure {
             command.arg("--tls-dir").arg(secure.node_dir(node.id));
         }
@@ -239,6 +269,7 @@ mod tests {
             http: "127.0.0.1:7671".into(),
             peer: "127.0.0.1:7672".into(),
             kafka: "127.0.0.1:7673".into(),
+            protocols: [7674, 7675, 7676, 7677].map(|port| format!("127.0.0.1:{port}")),
             dir: "data/3".into(),
         };
         assert_eq!(plan.nodes[2], third);

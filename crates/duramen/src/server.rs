@@ -9,6 +9,7 @@ mod http;
 mod jwks;
 mod notify;
 mod panics;
+mod protocols;
 mod run;
 mod security;
 mod security_config;
@@ -27,6 +28,8 @@ pub(crate) use config::read as read_config;
 use config::{Layer, ServerConfig};
 pub(crate) use external::EXTERNAL_ENVIRONMENT;
 use external::ExternalLayer;
+use protocols::ProtocolLayer;
+pub(crate) use protocols::{PROTOCOL_ENVIRONMENT, Protocol};
 pub(crate) use security_config::SECURITY_ENVIRONMENT;
 use security_config::SecurityLayer;
 
@@ -129,6 +132,8 @@ pub(crate) struct ServerArgs {
     #[arg(long, hide = true, value_name = "SEED", requires = "exit_with_stdin")]
     faults_from_stdin: Option<u64>,
     #[command(flatten)]
+    protocols: Box<ProtocolLayer>,
+    #[command(flatten)]
     external: Box<ExternalLayer>,
     #[command(flatten)]
     security: Box<SecurityLayer>,
@@ -197,6 +202,7 @@ impl ServerArgs {
             group_retention_days: self.group_retention_days,
             auto_create_topics: self.auto_create_topics,
             default_partitions: self.default_partitions,
+            protocols: *self.protocols,
             external: *self.external,
             security: *self.security,
             stop_wait: self.stop_wait,

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use duramen_group::GroupName;
 use duramen_metadata::{
-    Command, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State, Topic,
-    WEIGHT_MAX,
+    Command, ConfigError, Outcome, PlanError, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal,
+    Settings, State, Topic, WEIGHT_MAX,
 };
 use duramen_queue::{Policy, Setting};
-use duramen_types::QueueId;
+use duramen_types::{FeatureLevel, QueueId, label};
 
 use super::sources::{OpenQueue, Source, authorize_definition};
 use crate::authorize::{Caller, Operation, Resource};
@@ -58,7 +58,7 @@ impl QueueDefinition {
     /// An upper bound of the size in a response.
     fn bytes(&self) -> usize {
         let topics = self.topics.iter().map(|(name, _)| name);
-        let texts = topics.chain(self.settings.values()).chain([&self.name]);
+        let texts = topics.chain(self.settings.iter().flat_map(<[_; 2]>::from)).chain([&self.name]);
         texts.map(|text| text.len() + 128).sum()
     }
 }
@@ -204,7 +204,10 @@ impl Broker {
         let mut unset = edit.unset.clone();
         unset.sort();
         unset.dedup();
-        unset.iter().chain(edit.set.keys()).try_for_each(|key| Setting::find(key).map(drop))?;
+        unset.iter().chain(edit.set.keys()).try_for_each(|key| Setting::check_key(key))?;
+        if unset.iter().map(String::len).sum::<usize>() > 2 * label::BYTES_MAX {
+            return Err(BrokerError::invalid("unset", "has more keys than a queue can have"));
+        }
         let mut topics = Vec::new();
         for (name, weight) in &edit.topics {
             if *weight > WEIGHT_MAX {
@@ -222,6 +225,11 @@ impl Broker {
         edit: &QueueEdit,
     ) -> Result<Policy, BrokerError> {
         let policy = Policy::parse(&queue.name, &queue.settings)?;
+        match label::bytes(&queue.settings) {
+            0 => {}
+            1..=label::BYTES_MAX => self.local()?.metadata().state().require(FeatureLevel::SIX)?,
+            _ => return Err(PlanError::from(ConfigError::LabelsTooLarge).into()),
+        }
         authorize_definition(self.local()?, caller, queue)?;
         let is_affected = edit.set.contains_key("dead.letters") || !edit.topics.is_empty();
         if let Some(name) = policy.dead_letter_topic.as_ref().filter(|_| is_affected) {

@@ -58,7 +58,7 @@ impl Broker {
     }
 
     /// Authorizes an operation on a topic that a queue reads or writes, and finds the topic.
-    pub(super) async fn open_topic(
+    pub(crate) async fn open_topic(
         &self,
         caller: &Caller,
         operation: Operation,

@@ -141,7 +141,7 @@ impl Partition for View {
     }
 }
 
-pub(super) fn destination(topic: &Topic) -> Destination {
+pub(crate) fn destination(topic: &Topic) -> Destination {
     let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
     Destination { topic: topic.id, partitions }
 }

@@ -100,6 +100,7 @@ pub(crate) async fn run(args: DevArgs, mut context: Context) -> Result<(), CliEr
     plan.auto_create_topics = !args.no_auto_create_topics;
     if args.port == limits::DEV_PORT {
         plan.use_kafka_ports(&context.env).await;
+        plan.use_protocol_ports(&context.env).await;
     }
     for node in &plan.nodes {
         check_ports(&context.env, node).await?;
@@ -180,7 +181,7 @@ impl Home {
 
 /// Reports an occupied port immediately, instead of after four failed starts.
 async fn check_ports(env: &Env, node: &NodePlan) -> Result<(), CliError> {
-    for address in [&node.grpc, &node.http, &node.peer, &node.kafka] {
+    for address in node.addresses() {
         env.net.listen(address).await.map_err(|error| {
             CliError::Failed(format!(
                 "could not listen on {address}: {error}; if another cluster is running, use --port"

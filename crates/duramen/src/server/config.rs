@@ -18,6 +18,7 @@ use serde::Deserialize;
 
 use super::address::{OFF, address, advertised, check_reach, ip, is_loopback, missing, port_after};
 use super::external::{ExternalConfig, ExternalLayer};
+use super::protocols::{Protocol, ProtocolLayer};
 use super::security_config::{SecurityConfig, SecurityLayer};
 use crate::connect::split_address;
 use crate::error::CliError;
@@ -102,6 +103,8 @@ pub(crate) struct Layer {
     pub(super) security: SecurityLayer,
     #[serde(skip)]
     pub(super) external: ExternalLayer,
+    #[serde(skip)]
+    pub(super) protocols: ProtocolLayer,
 }
 
 impl Layer {
@@ -157,6 +160,7 @@ impl Layer {
             log: text("DURAMEN_LOG"),
             log_format,
             external: ExternalLayer::from_environment(text),
+            protocols: ProtocolLayer::from_environment(text),
             security: SecurityLayer::from_environment(text)?,
         })
     }
@@ -182,7 +186,8 @@ impl Layer {
         let mut file: toml::Table = text.parse()?;
         let security = SecurityLayer::take_from(&mut file)?;
         let external = ExternalLayer::take_from(&mut file)?;
-        Ok(Self { security, external, ..file.try_into::<Self>()? })
+        let protocols = ProtocolLayer::take_from(&mut file)?;
+        Ok(Self { security, external, protocols, ..file.try_into::<Self>()? })
     }
 
     /// Combines this layer with one of lower priority.
@@ -218,6 +223,7 @@ impl Layer {
             log: self.log.or(below.log),
             log_format: self.log_format.or(below.log_format),
             external: self.external.or(below.external),
+            protocols: self.protocols.or(below.protocols),
             security: self.security.or(below.security),
         }
     }
@@ -273,6 +279,8 @@ pub(crate) struct ServerConfig {
     pub(crate) log: LogOptions,
     pub(super) security: SecurityConfig,
     pub(super) external: ExternalConfig,
+    /// The enabled listeners for clients of other queue systems.
+    pub(super) protocols: Vec<(Protocol, String)>,
 }
 
 impl ServerConfig {
@@ -318,6 +326,7 @@ impl ServerConfig {
         let group_initial_delay = layer.group_initial_delay_ms.map(Duration::from_millis);
         Ok(Self {
             external: ExternalConfig::new(layer.external, kafka_listen.as_deref(), may_expose)?,
+            protocols: layer.protocols.enabled(may_expose)?,
             id,
             dir,
             listen,
@@ -368,7 +377,8 @@ impl ServerConfig {
             self.external.listen.as_ref(),
             self.external.kafka_listen.as_ref(),
         ];
-        for listener in listeners.into_iter().flatten() {
+        let protocols = self.protocols.iter().map(|(_, address)| address);
+        for listener in listeners.into_iter().flatten().chain(protocols) {
             if !split_address(listener).is_some_and(|(host, _)| is_loopback(host)) {
                 return Err(CliError::Usage(format!(
                     "{listener} can be reached from other machines: a server with injected \

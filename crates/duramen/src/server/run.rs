@@ -27,6 +27,7 @@ use super::faults::{Faults, Orders};
 use super::http::{self, OpenedBroker, Pages};
 use super::notify;
 use super::panics;
+use super::protocols::Protocol;
 use super::security::Security;
 use crate::context::Context;
 use crate::error::{CliError, full_text};
@@ -59,6 +60,7 @@ fn announce(config: &ServerConfig) {
         kafka_listen = config.kafka_listen,
         external_listen = config.external.listen,
         kafka_external_listen = config.external.kafka_listen,
+        protocols = ?config.protocols,
         security = ?config.security.mode,
         version = env!("CARGO_PKG_VERSION"),
         "the node is starting"
@@ -88,6 +90,7 @@ pub(super) async fn run(
     let web = listen_if_set(&env, "http-listen", config.http_listen.as_deref()).await?;
     let kafka = listen_if_set(&env, "kafka-listen", config.kafka_listen.as_deref()).await?;
     let (external, kafka_external) = listen_external(&env, &config.external).await?;
+    let protocols = listen_for_protocols(&env, &config).await?;
     let (ending, ended) = watch::channel(false);
     let shutdown = || wait_for_shutdown(ended.clone());
     let (options, opened) = (security.options(&config), OpenedBroker::default());
@@ -112,6 +115,9 @@ pub(super) async fn run(
         };
         serve_kafka(&env, listener, Arc::clone(&broker), options, shutdown())
     });
+    let serve =
+        |(it, listener)| Protocol::serve(it, &env, listener, Arc::clone(&broker), shutdown());
+    let listeners: Vec<_> = protocols.into_iter().map(serve).chain(kafka).collect();
     let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics));
     announce(&config);
     let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
@@ -124,8 +130,8 @@ pub(super) async fn run(
         Ok(_) => {}
         Err(_) => tracing::info!("clients kept their streams open: stopping anyway"),
     }
-    if let Some(kafka) = kafka {
-        drop(tokio::time::timeout_at(deadline, kafka.join()).await);
+    for listener in listeners {
+        drop(tokio::time::timeout_at(deadline, listener.join()).await);
     }
     drop((web, upkeep, reporting, securing, notifying));
     tracing::info!("the node has ended");
@@ -296,6 +302,17 @@ async fn listen_external(
 ) -> Result<(Option<Arc<dyn Listener>>, Option<Arc<dyn Listener>>), CliError> {
     let grpc = listen_if_set(env, "external-listen", config.listen.as_deref()).await?;
     Ok((grpc, listen_if_set(env, "kafka-external-listen", config.kafka_listen.as_deref()).await?))
+}
+
+async fn listen_for_protocols(
+    env: &Env,
+    config: &ServerConfig,
+) -> Result<Vec<(Protocol, Arc<dyn Listener>)>, CliError> {
+    let mut listeners = Vec::new();
+    for (protocol, address) in &config.protocols {
+        listeners.push((*protocol, listen(env, protocol.flag(), address).await?));
+    }
+    Ok(listeners)
 }
 
 /// Starts collecting metrics.

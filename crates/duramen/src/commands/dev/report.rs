@@ -30,10 +30,14 @@ impl Reporter {
         let NodePlan { id, grpc, http, kafka, dir, .. } = node;
         let (dir, url) = (dir.display().to_string(), self.url(node));
         if self.json {
-            event(json!({
+            let mut started = json!({
                 "event": "node", "node": id, "grpc": grpc, "http": http, "kafka": kafka,
                 "schema_registry": url, "pid": pid, "dir": dir,
-            }));
+            });
+            for (protocol, address) in node.protocols() {
+                started[protocol.name()] = json!(address);
+            }
+            event(started);
         } else {
             line(&format!(
                 "node {id}  clients {grpc}  Kafka clients {kafka}  {url}  pid {pid}  {dir}"
@@ -127,6 +131,14 @@ impl Reporter {
         line(&format!("\nKafka clients: bootstrap.servers={kafka}"));
         let urls: Vec<_> = plan.nodes.iter().map(|node| self.url(node)).collect();
         line(&format!("Schema registry: schema.registry.url={}", urls.join(",")));
+        if let Some([pubsub, sqs, amqp, azure]) = plan.nodes.first().map(|node| &node.protocols) {
+            let scheme = self.scheme;
+            let amqp_scheme = if plan.secure.is_some() { "amqps" } else { "amqp" };
+            line(&format!("RabbitMQ clients: {amqp_scheme}://{amqp}"));
+            line(&format!("SQS clients: AWS_ENDPOINT_URL_SQS={scheme}://{sqs}"));
+            line(&format!("Pub/Sub clients: PUBSUB_EMULATOR_HOST={pubsub}"));
+            line(&format!("Azure Storage Queue clients: {scheme}://{azure}/devstoreaccount1"));
+        }
         if let (Some(files), Some(node)) = (&plan.secure, plan.nodes.first()) {
             line(&format!("\n{}", files.examples(node)));
         }
