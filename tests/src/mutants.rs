@@ -20,6 +20,8 @@ pub enum Detector {
     Simulation,
     /// Simulates a whole cluster with a queue.
     QueueSimulation,
+    /// Simulates a whole cluster with transactions and compaction.
+    TransactionSimulation,
     /// Tests power failures and failing calls at every point of a trace of all durable data.
     CrashPoints,
     /// Damages a few hundred files.
@@ -57,13 +59,19 @@ impl Detector {
             | Planted::NewSequenceAtTakeover
             | Planted::ClockInApply
             | Planted::LoseWakeup => Self::QueueSimulation,
+            Planted::IgnoreOpenTransactions
+            | Planted::CheckpointWithoutTransactions
+            | Planted::FinishWithoutMarkers
+            | Planted::CompactOpenTransactions
+            | Planted::CompactByAbortedRecords
+            | Planted::RemoveTombstonesEarly => Self::TransactionSimulation,
         }
     }
 
     /// Returns its name in `cargo xtask` commands.
     const fn name(self) -> &'static str {
         match self {
-            Self::Simulation | Self::QueueSimulation => "sim",
+            Self::Simulation | Self::QueueSimulation | Self::TransactionSimulation => "sim",
             Self::CrashPoints => "crashpoints",
             Self::Corruption => "corrupt",
         }
@@ -75,6 +83,7 @@ impl Detector {
         let words: &[&str] = match self {
             Self::Simulation => &["run", &seed],
             Self::QueueSimulation => &["run", &seed, "--queue"],
+            Self::TransactionSimulation => &["run", &seed, "--transactions"],
             Self::CrashPoints => &["--traces", "1", "--stop", "--seed", &seed],
             Self::Corruption => &["--files", FILES, "--stop", "--seed", &seed],
         };
@@ -86,6 +95,9 @@ impl Detector {
         match self {
             Self::Simulation => format!("cargo xtask sim --seeds 1 --from {seed}"),
             Self::QueueSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --queue"),
+            Self::TransactionSimulation => {
+                format!("cargo xtask sim --seeds 1 --from {seed} --transactions")
+            }
             Self::CrashPoints | Self::Corruption => {
                 format!("cargo xtask {} {}", self.name(), self.arguments(seed).join(" "))
             }

@@ -64,6 +64,7 @@ pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outc
         Load::Records => Plan::draw(seed, kinds),
         Load::Queue => Plan::draw_queue(seed, kinds),
         Load::Group => Plan::draw_group(seed, kinds),
+        Load::Transactions => Plan::draw_transactions(seed, kinds),
     };
     duramen_raft::seed_elections(plan.seed);
     let world = World::new(plan, keep_trace);
@@ -109,7 +110,25 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> (Losses, Vec<Rc<Node>>) 
     }
     let mut injector = Injector::new(world, nodes, network);
     step_through(world, &mut sim, &mut injector);
-    injector.into_losses()
+    let (losses, nodes) = injector.into_losses();
+    if plan.load == Load::Transactions && !world.is_violated() {
+        await_equal_payloads(world, &mut sim, &nodes);
+    }
+    (losses, nodes)
+}
+
+/// Lets the nodes run until all replicas of each partition have been compacted alike.
+fn await_equal_payloads(world: &World, sim: &mut Sim<'_>, nodes: &[Rc<Node>]) {
+    let deadline = sim.elapsed() + world::CONVERGE_WITHIN;
+    while let Some(key) = dumps::different_payloads(world, nodes) {
+        let until = sim.elapsed() + Duration::from_secs(1);
+        while sim.elapsed() < until {
+            if step(sim).is_err() || until > deadline {
+                return world
+                    .violated(format!("the replicas of key {key} have different payloads"));
+            }
+        }
+    }
 }
 
 /// Advances a simulation by one tick. Returns whether all clients have finished.
@@ -152,7 +171,7 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
     let figures = RunFigures {
         virtual_ms: millis(world.now()),
         faults_ms: millis(faults),
-        acknowledged: if world.plan.load == Load::Queue {
+        acknowledged: if matches!(world.plan.load, Load::Queue | Load::Transactions) {
             world.acknowledged.get()
         } else {
             counts.acknowledged

@@ -53,11 +53,23 @@ pub enum Planted {
     ClockInApply,
     /// A message that becomes due does not wake waiting workers.
     LoseWakeup,
+    /// The last stable offset does not stop at open transactions.
+    IgnoreOpenTransactions,
+    /// A checkpoint lacks the open and the aborted transactions.
+    CheckpointWithoutTransactions,
+    /// A coordinator forgets a transaction although a participant lacks its verdict.
+    FinishWithoutMarkers,
+    /// Compaction does not stop at open transactions.
+    CompactOpenTransactions,
+    /// Aborted records supersede earlier records of their keys.
+    CompactByAbortedRecords,
+    /// Tombstones are removed without waiting for the other replicas.
+    RemoveTombstonesEarly,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 29] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -81,6 +93,12 @@ impl Planted {
         Self::NewSequenceAtTakeover,
         Self::ClockInApply,
         Self::LoseWakeup,
+        Self::IgnoreOpenTransactions,
+        Self::CheckpointWithoutTransactions,
+        Self::FinishWithoutMarkers,
+        Self::CompactOpenTransactions,
+        Self::CompactByAbortedRecords,
+        Self::RemoveTombstonesEarly,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -110,6 +128,12 @@ impl Planted {
             Self::NewSequenceAtTakeover => "new-sequence-at-takeover",
             Self::ClockInApply => "clock-in-apply",
             Self::LoseWakeup => "lose-wakeup",
+            Self::IgnoreOpenTransactions => "ignore-open-transactions",
+            Self::CheckpointWithoutTransactions => "checkpoint-without-transactions",
+            Self::FinishWithoutMarkers => "finish-without-markers",
+            Self::CompactOpenTransactions => "compact-open-transactions",
+            Self::CompactByAbortedRecords => "compact-by-aborted-records",
+            Self::RemoveTombstonesEarly => "remove-tombstones-early",
         }
     }
 

@@ -24,6 +24,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use duramen_env::panics::lock;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_log::LogError;
 use duramen_types::{LogIndex, Offset, ReplicaId, Term, Timestamp};
 
@@ -87,6 +88,9 @@ impl RaftGroup {
     /// The offset from which every record must stay, for an open transaction or for a queue.
     fn compactable_end(&self) -> Offset {
         let progress = *self.progress().borrow();
+        if is_planted(Planted::CompactOpenTransactions) {
+            return progress.high_watermark;
+        }
         let needed = self.with_ledgers(|ledgers| ledgers.needed(progress.log_start_offset).record);
         needed.into_iter().fold(progress.last_stable_offset, Offset::min)
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::panics::lock;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, FrameKind};
 use duramen_types::MetadataIndex;
 use futures::{Stream, StreamExt as _};
@@ -105,6 +106,8 @@ impl Machine {
             lock(machine).advanced(MetadataIndex::new(header.index.get()));
         }
         let stable = self.replica.lock_tracker(|it| it.transactions.advance(header.end_offset()));
+        let stable =
+            if is_planted(Planted::IgnoreOpenTransactions) { header.end_offset() } else { stable };
         self.replica.progress.send_modify(|progress| {
             progress.applied_end = header.index.next();
             progress.last_stable_offset = progress.last_stable_offset.max(stable);

@@ -5,6 +5,7 @@
 //! and at shutdown, so that a restart reads at most about one segment.
 
 use bytes::Bytes;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, FrameHeader, FrameKind};
 use duramen_proto::internal as pb;
 use duramen_queue::{DecodeError, Ledgers};
@@ -138,7 +139,9 @@ impl Tracker {
             membership: Some(wire::membership_to_wire(&self.membership)),
             producers: self.producers.to_wire(),
             ledgers: self.ledgers.encode().into(),
-            transactions: match self.transactions.is_unused() {
+            transactions: match self.transactions.is_unused()
+                || is_planted(Planted::CheckpointWithoutTransactions)
+            {
                 true => Bytes::new(),
                 false => format::encode(&self.transactions).into(),
             },

@@ -91,13 +91,17 @@ struct LoadArguments {
     /// Use a consumer group with patterns, static members, resets and recreated topics as the load.
     #[arg(long, conflicts_with_all = ["different_nodes", "queue"])]
     group: bool,
+    /// Use Kafka transactions that write to a plain and to a compacted topic as the load.
+    #[arg(long, conflicts_with_all = ["different_nodes", "queue", "group"])]
+    transactions: bool,
 }
 
 impl LoadArguments {
     const fn chosen(&self) -> Load {
-        match (self.queue, self.group) {
-            (true, _) => Load::Queue,
-            (_, true) => Load::Group,
+        match (self.queue, self.group, self.transactions) {
+            (true, ..) => Load::Queue,
+            (_, true, _) => Load::Group,
+            (.., true) => Load::Transactions,
             _ => Load::Records,
         }
     }

@@ -18,10 +18,37 @@ const METADATA_KEY: u32 = u32::MAX - 1;
 /// Adds the logs of all partitions and of the metadata to the history. No process may have them
 /// open.
 pub(super) fn take(world: &World, nodes: &[Rc<Node>]) {
-    let mut wanted: BTreeMap<u32, Vec<(&Rc<Node>, PathBuf)>> = BTreeMap::new();
+    nodes.iter().for_each(|node| node.disk.kill());
+    for (key, replicas) in directories(world, nodes) {
+        take_key(world, key, &replicas);
+    }
+}
+
+/// Returns a partition whose replicas have different payloads, or cannot be read.
+pub(super) fn different_payloads(world: &World, nodes: &[Rc<Node>]) -> Option<u32> {
+    let payloads = |(node, dir): &(&Rc<Node>, PathBuf)| {
+        let (disk, mut all): (Arc<dyn Disk>, _) = (Arc::new(node.disk.clone()), Vec::new());
+        let report = verify_dir(&disk, dir, &mut |sight| {
+            all.extend(sight.header.is_data().then(|| sight.payload.to_vec()));
+        });
+        report.is_ok().then_some(all)
+    };
+    let mut partitions = directories(world, nodes);
+    partitions.retain(|key, replicas| {
+        let found: Vec<_> = replicas.iter().map(payloads).collect();
+        *key != METADATA_KEY && found.iter().any(|it| it.is_none() || *it != found[0])
+    });
+    partitions.into_keys().next()
+}
+
+/// Returns the replicas of each key.
+fn directories<'a>(
+    world: &World,
+    nodes: &'a [Rc<Node>],
+) -> BTreeMap<u32, Vec<(&'a Rc<Node>, PathBuf)>> {
+    let mut wanted: BTreeMap<_, Vec<_>> = BTreeMap::new();
     let data = Path::new(DATA);
     for node in nodes {
-        node.disk.kill();
         wanted.entry(METADATA_KEY).or_default().push((node, data.join("metadata")));
     }
     let witness = world.witness.borrow();
@@ -35,9 +62,7 @@ pub(super) fn take(world: &World, nodes: &[Rc<Node>]) {
             }
         }
     }
-    for (key, replicas) in wanted {
-        take_key(world, key, &replicas);
-    }
+    wanted
 }
 
 fn take_key(world: &World, key: u32, replicas: &[(&Rc<Node>, PathBuf)]) {

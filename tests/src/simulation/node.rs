@@ -125,7 +125,7 @@ impl Node {
             peer_address: format!("{}:7652", self.name),
             http_address: String::new(),
             external: Default::default(),
-            kafka_address: if plan.has_kafka {
+            kafka_address: if plan.serves_kafka() {
                 format!("{}:9092", self.name)
             } else {
                 String::new()
@@ -166,7 +166,7 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
     let serving =
         duramen_grpc::serve(env, clients, Arc::clone(&broker), std::future::pending::<()>());
     let kafka = async {
-        if !world.plan.has_kafka {
+        if !world.plan.serves_kafka() {
             return std::future::pending().await;
         }
         let listener = Arc::from(env.net.listen("0.0.0.0:9092").await?);

@@ -50,7 +50,7 @@ pub struct RunFigures {
     pub leaders: u64,
     /// Number of truncations requested by Raft.
     pub truncations: u64,
-    /// How often each event happened in a changing group.
+    /// How often each event happened in a changing group, or in transactions.
     pub group: BTreeMap<String, u64>,
 }
 

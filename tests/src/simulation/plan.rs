@@ -11,11 +11,20 @@ use crate::workload::queue::{JOBS, RESULTS};
 /// Minimum simulated time with faults.
 const FAULTS_MIN: Duration = Duration::from_secs(62);
 
-/// Simulated time with faults for [`Load::Group`].
-const GROUP_FAULTS: Duration = Duration::from_secs(25);
+/// Simulated time with faults for [`Load::Group`] and [`Load::Transactions`].
+const SHORT_FAULTS: Duration = Duration::from_secs(25);
 
 /// Retention of a queue's topic. Many messages stay open for longer, and must be carried forward.
 pub(super) const QUEUE_RETENTION_MS: u64 = 3_000;
+
+/// The plain topic of [`Load::Transactions`].
+pub(super) const TRANSFERS: &str = "transfers";
+
+/// Its number of partitions.
+pub(super) const TRANSFER_PARTITIONS: u32 = 2;
+
+/// The compacted topic of [`Load::Transactions`]. It has one partition.
+pub(super) const BALANCES: &str = "balances";
 
 /// What the clients of a run do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +35,8 @@ pub enum Load {
     Queue,
     /// They read few records in a group whose members, topics and offsets change. The run is short.
     Group,
+    /// They write transactions to a plain and to a compacted topic. The run is short.
+    Transactions,
 }
 
 impl Load {
@@ -33,7 +44,7 @@ impl Load {
     pub(super) const fn faults_min(self) -> Duration {
         match self {
             Self::Records | Self::Queue => FAULTS_MIN,
-            Self::Group => GROUP_FAULTS,
+            Self::Group | Self::Transactions => SHORT_FAULTS,
         }
     }
 
@@ -41,7 +52,7 @@ impl Load {
     pub(super) const fn kinds_min(self) -> usize {
         match self {
             Self::Records | Self::Queue => 5,
-            Self::Group => 1,
+            Self::Group | Self::Transactions => 1,
         }
     }
 
@@ -49,7 +60,7 @@ impl Load {
     pub(super) const fn acknowledged_min(self) -> u64 {
         match self {
             Self::Records | Self::Queue => 1_000,
-            Self::Group => 30,
+            Self::Group | Self::Transactions => 30,
         }
     }
 
@@ -59,6 +70,7 @@ impl Load {
             Self::Records => None,
             Self::Queue => Some("--queue"),
             Self::Group => Some("--group"),
+            Self::Transactions => Some("--transactions"),
         }
     }
 }
@@ -73,8 +85,8 @@ pub(super) struct Plan {
     pub(super) consumers: Vec<ConsumerPlan>,
     /// Members of a group that reads the first topic.
     pub(super) members: Vec<MemberPlan>,
-    /// Whether the nodes have a Kafka listener with clients. This depends on the environment
-    /// variable `DURAMEN_SIM_KAFKA`.
+    /// Whether Kafka clients write and read records. This depends on the environment variable
+    /// `DURAMEN_SIM_KAFKA`.
     pub(super) has_kafka: bool,
     pub(super) load: Load,
     /// Whether the clocks of the nodes differ and jump.
@@ -249,10 +261,43 @@ impl Plan {
             load: Load::Group,
             tick_ms: 5,
             isolation: kinds.contains(&isolation.kind).then_some(isolation),
-            faults_for: GROUP_FAULTS,
-            episodes: draw_episodes(seed, kinds, GROUP_FAULTS),
+            faults_for: SHORT_FAULTS,
+            episodes: draw_episodes(seed, kinds, SHORT_FAULTS),
             ..Self::draw(seed, kinds)
         }
+    }
+
+    /// Creates the plan of a seed for transactions and compaction.
+    pub(super) fn draw_transactions(seed: u64, kinds: &[FaultKind]) -> Self {
+        let topic = |name: &str, partitions, settings: &[(&'static str, &str)]| {
+            let sizes = [("max.message.bytes", "60000"), ("segment.bytes", "65536")];
+            let settings = sizes.iter().chain(settings).map(|it| (it.0, it.1.to_owned()));
+            TopicPlan {
+                name: name.to_owned(),
+                partitions,
+                replication: 3,
+                settings: settings.collect(),
+            }
+        };
+        let compaction = [
+            ("cleanup.policy", "compact"),
+            ("max.compaction.lag.ms", Rng::new(seed, 8).pick(&["1", "1", "3000"])),
+            ("delete.retention.ms", "0"),
+        ];
+        Self {
+            topics: vec![
+                topic(TRANSFERS, TRANSFER_PARTITIONS, &[]),
+                topic(BALANCES, 1, &compaction),
+            ],
+            producers: Vec::new(),
+            load: Load::Transactions,
+            ..Self::draw_group(seed, kinds)
+        }
+    }
+
+    /// Whether the nodes have a Kafka listener.
+    pub(super) fn serves_kafka(&self) -> bool {
+        self.has_kafka || self.load == Load::Transactions
     }
 
     /// Returns how a node differs from the others. At most one node has a small disk, because a
@@ -266,7 +311,9 @@ impl Plan {
             ahead_ms: if self.has_wrong_clocks { ahead_ms } else { 0 },
             disk_bytes: has_small_disk.then(|| rng.of(4..=12) << 20),
             // A node of an earlier version cannot join a cluster that was upgraded.
-            starts_old: number <= self.nodes && rng.percent(15) && self.load != Load::Queue,
+            starts_old: number <= self.nodes
+                && rng.percent(15)
+                && matches!(self.load, Load::Records | Load::Group),
         }
     }
 

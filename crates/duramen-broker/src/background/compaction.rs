@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_env::planted::{Planted, is_planted};
 use duramen_log::LogError;
 use duramen_metadata::CompactionConfig;
 use duramen_queue::{Ledgers, Policy};
@@ -115,7 +116,7 @@ async fn clean_everywhere(local: &LocalNode, led: &Led) -> Option<Offset> {
 }
 
 async fn clean_offset(local: &LocalNode, led: &Led, replica: ReplicaId) -> Option<Offset> {
-    if replica == led.group.replica() {
+    if replica == led.group.replica() || is_planted(Planted::RemoveTombstonesEarly) {
         return Some(led.group.clean_offset());
     }
     let node = led.group.node_of(replica).filter(|node| local.host.is_node_up(*node))?;

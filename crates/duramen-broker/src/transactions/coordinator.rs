@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_env::planted::{Planted, is_planted};
 use duramen_group::GroupName;
 use duramen_transaction::{
     Action, Ongoing, Producer, Reply, Session, Transaction, TransactionError, TransactionalId,
@@ -184,6 +185,7 @@ pub(super) async fn finish(
             }
         }
     });
-    in_parallel(sent).await.into_iter().collect::<Result<(), _>>()?;
+    let results = in_parallel(sent).await.into_iter();
+    results.filter(|_| !is_planted(Planted::FinishWithoutMarkers)).collect::<Result<(), _>>()?;
     shard.coordinate(id, Action::Finish(number)).await.map(drop)
 }

@@ -10,6 +10,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, LogError};
 use duramen_record::{BatchHeader, RecordView, remove_records, retain_records, split_batches};
 use duramen_transaction::AbortedRanges;
@@ -81,7 +82,9 @@ impl Filter {
     ) -> Result<(), CompactionError> {
         for batch in split_batches(frame.payload.clone()) {
             let batch = batch?;
-            if self.treatment(batch.header())? != Treatment::ByKey {
+            if self.treatment(batch.header())? != Treatment::ByKey
+                && !is_planted(Planted::CompactByAbortedRecords)
+            {
                 continue;
             }
             let payload = batch.payload(limits::COMPACTION_BATCH_BYTES_MAX)?;

@@ -4,7 +4,7 @@
 
 mod consumer;
 mod member;
-mod transactions;
+pub(super) mod transactions;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,7 +43,7 @@ pub(super) async fn run(world: Rc<World>) {
     world.reached(Phase::Faults).await;
     let members = futures::future::join_all((0..3).map(|number| member::run(&world, number)));
     let (producer, consumer) = (Box::pin(run_producer(&world)), Box::pin(consumer::run(&world)));
-    futures::future::join4(producer, consumer, members, Box::pin(transactions::run(&world))).await;
+    futures::future::join3(producer, consumer, members).await;
     world.producing.set(world.producing.get() - 1);
 }
 

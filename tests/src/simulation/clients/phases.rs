@@ -16,6 +16,7 @@ use super::super::plan::Load;
 use super::super::rng::Rng;
 use super::super::witness::METADATA;
 use super::super::world::{CONVERGE_WITHIN, KeyName, Phase, World};
+use super::kafka::transactions;
 use super::{RETRY, connect, writer};
 use crate::workload::{Reader, Writer};
 
@@ -36,6 +37,16 @@ pub(super) async fn run(world: Rc<World>) {
         return converge(&world, &client).await;
     }
     world.enter(Phase::Faults);
+    if world.plan.load == Load::Transactions {
+        let load = async {
+            world.reached(Phase::Healing).await;
+            extend_load(&world).await;
+            world.enter(Phase::Draining);
+        };
+        futures::future::join(load, Box::pin(transactions::run(&world, &client))).await;
+        wait_for_clients(&world).await;
+        return converge(&world, &client).await;
+    }
     world.reached(Phase::Healing).await;
     serve_again(&world).await;
     world.served_after.set(Some(world.now().saturating_sub(world.healed_at.get())));

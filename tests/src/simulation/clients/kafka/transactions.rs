@@ -1,26 +1,27 @@
 //! Transactional producers of both protocol versions, and a reader with `read_committed`.
 //!
-//! Each transaction writes its number to all partitions of a topic of its own, and commits it as the
-//! offset of its producer's group. Afterwards, all partitions must show the same transactions.
+//! Each transaction writes its number to all partitions of a plain topic, and commits it as the
+//! offset of its producer's group. Afterwards, all partitions must show the same transactions. It
+//! also sets or deletes keys in a compacted topic.
 
+mod balances;
 mod writer;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_client::{Client, ConsumerOptions, End, NewTopic, Start};
+use duramen_client::{Client, ConsumerOptions, End, Start};
 use duramen_record::{BATCH_BYTES_MAX, split_batches};
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 
+use self::balances::Balances;
 use self::writer::Writer;
 use super::consumer::PAUSE;
 use super::{Links, text};
-use crate::simulation::clients::connect;
+use crate::simulation::plan::{TRANSFER_PARTITIONS as PARTITIONS, TRANSFERS as TOPIC};
 use crate::simulation::world::World;
 
-const TOPIC: &str = "transfers";
-const PARTITIONS: u32 = 2;
 const WRITERS: u64 = 3;
 
 /// Whether each transaction was committed, if its producer knows. The number of a transaction modulo
@@ -28,19 +29,10 @@ const WRITERS: u64 = 3;
 type Verdicts = RefCell<BTreeMap<u64, Option<bool>>>;
 
 /// Runs transactions until the load ends, and checks their results.
-pub(super) async fn run(world: &World) {
-    let Some(client) = connect(world, 420).await else { return };
-    let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(3);
-    let topic = topic.config("max.message.bytes", "60000").config("segment.bytes", "65536");
-    while client.admin().describe_topic(TOPIC).await.is_err() {
-        if world.is_load_over() {
-            return;
-        }
-        drop(client.admin().create_topic(topic.clone()).await);
-        tokio::time::sleep(PAUSE).await;
-    }
-    let verdicts = Verdicts::default();
-    let mut writers: Vec<_> = (0..WRITERS).map(|it| Writer::new(world, it, &verdicts)).collect();
+pub(in crate::simulation::clients) async fn run(world: &World, client: &Client) {
+    let (verdicts, balances) = (Verdicts::default(), Balances::default());
+    let mut writers: Vec<_> =
+        (0..WRITERS).map(|it| Writer::new(world, it, &verdicts, &balances)).collect();
     let mut readers: Vec<_> =
         (0..PARTITIONS).map(|partition| Reader { partition, ..Reader::default() }).collect();
     let mut links = Links::new(world, 421);
@@ -52,12 +44,8 @@ pub(super) async fn run(world: &World) {
             tokio::time::sleep(PAUSE).await;
         }
     };
-    futures::future::join(futures::future::join_all(writers.iter_mut().map(Writer::run)), reading)
-        .await;
-    // A cluster with a node of an earlier version has no transactions.
-    if verdicts.borrow().is_empty() {
-        return;
-    }
+    let writing = futures::future::join_all(writers.iter_mut().map(Writer::run));
+    futures::future::join3(writing, reading, balances.watch(world, client, &verdicts)).await;
     let offsets = futures::future::join_all(writers.iter_mut().map(Writer::final_offset)).await;
     for reader in &mut readers {
         while reader.fetch(world, &mut links).await != Some(true) && !world.is_violated() {
@@ -65,13 +53,14 @@ pub(super) async fn run(world: &World) {
         }
     }
     let native = loop {
-        match read_natively(&client).await {
+        match read_natively(client).await {
             None if !world.is_violated() => tokio::time::sleep(PAUSE).await,
             native => break native.unwrap_or_default(),
         }
     };
     if !world.is_violated() {
         judge(world, &verdicts.borrow(), &readers, (&native, &offsets));
+        balances.await_compaction(world, client, &readers[0].numbers).await;
     }
 }
 
@@ -110,11 +99,13 @@ fn judge(
                 .violated(format!("the offset {offset:?} does not belong to transaction {last:?}"));
         }
     }
-    let count = |verdict| verdicts.values().filter(|it| **it == verdict).count();
-    let (committed, aborted, unknown) = (count(Some(true)), count(Some(false)), count(None));
-    world.note(format_args!(
-        "transactions: {committed} committed, {aborted} aborted, {unknown} unknown"
-    ));
+    for verdict in verdicts.values() {
+        world.group.count(match verdict {
+            Some(true) => "committed",
+            Some(false) => "aborted",
+            None => "unknown_verdicts",
+        });
+    }
 }
 
 fn number_in(value: Option<&[u8]>) -> Option<u64> {

@@ -16,9 +16,11 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Request;
 
+use super::balances::{Balances, Write};
 use super::{PARTITIONS, TOPIC, Verdicts, WRITERS};
 use crate::simulation::clients::RETRY;
 use crate::simulation::clients::kafka::{Links, text};
+use crate::simulation::plan::BALANCES;
 use crate::simulation::rng::Rng;
 use crate::simulation::world::World;
 
@@ -32,12 +34,13 @@ const RETRIED: [i16; 9] = [3, 6, 7, 14, 15, 16, 51, 56, 88];
 enum To {
     Transactions,
     Group,
-    Partition(u32),
+    Partition(&'static str, u32),
 }
 
 pub(super) struct Writer<'a> {
     world: &'a World,
     verdicts: &'a Verdicts,
+    balances: &'a Balances,
     links: Links,
     rng: Rng,
     id: String,
@@ -52,10 +55,16 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(world: &'a World, number: u64, verdicts: &'a Verdicts) -> Self {
+    pub(super) fn new(
+        world: &'a World,
+        number: u64,
+        verdicts: &'a Verdicts,
+        balances: &'a Balances,
+    ) -> Self {
         Self {
             world,
             verdicts,
+            balances,
             links: Links::new(world, 430 + number),
             rng: Rng::new(world.plan.seed, 430 + number),
             id: format!("writer-{number}"),
@@ -120,8 +129,9 @@ impl<'a> Writer<'a> {
         if !self.renews {
             self.add_participants().await?;
         }
+        self.write_balance(number).await?;
         for partition in 0..PARTITIONS {
-            self.produce(partition, number).await?;
+            self.produce((TOPIC, partition), None, Some(number)).await?;
             tokio::time::sleep(Duration::from_millis(self.rng.of(0..=50))).await;
         }
         self.sequence += 1;
@@ -151,15 +161,27 @@ impl<'a> Writer<'a> {
         Some(())
     }
 
+    async fn write_balance(&mut self, transaction: u64) -> Option<()> {
+        // The keys change over time, so that most deleted keys stay deleted.
+        let key = self.world.now().as_secs() / 2 + self.rng.of(0..=7);
+        let write = Write { transaction, key, is_tombstone: self.rng.percent(35) };
+        let value = Some(transaction).filter(|_| !write.is_tombstone);
+        let offset = self.produce((BALANCES, 0), Some(key), value).await?;
+        self.balances.acknowledged(offset, write);
+        Some(())
+    }
+
     async fn add_participants(&mut self) -> Option<()> {
-        let topic = AddPartitionsToTxnTopic::default()
-            .with_name(text(TOPIC))
-            .with_partitions((0..PARTITIONS.cast_signed()).collect());
+        let topics = [(TOPIC, PARTITIONS), (BALANCES, 1)].map(|(name, partitions)| {
+            AddPartitionsToTxnTopic::default()
+                .with_name(text(name))
+                .with_partitions((0..partitions.cast_signed()).collect())
+        });
         let request = AddPartitionsToTxnRequest::default()
             .with_v3_and_below_transactional_id(text(&self.id))
             .with_v3_and_below_producer_id(self.producer.0.into())
             .with_v3_and_below_producer_epoch(self.producer.1)
-            .with_v3_and_below_topics(vec![topic]);
+            .with_v3_and_below_topics(topics.into());
         self.call(To::Transactions, &request, 3, |it| {
             it.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
         })
@@ -172,11 +194,19 @@ impl<'a> Writer<'a> {
         self.call(To::Transactions, &request, 3, |it| it.error_code).await.map(drop)
     }
 
-    async fn produce(&mut self, partition: u32, number: u64) -> Option<()> {
+    /// Writes one record, and returns its offset.
+    async fn produce(
+        &mut self,
+        (name, partition): (&'static str, u32),
+        key: Option<u64>,
+        value: Option<u64>,
+    ) -> Option<u64> {
         // The size makes segments roll, so that checkpoints contain open transactions.
-        let value = number.to_be_bytes().repeat(100);
+        let value = value.map(|number| number.to_be_bytes().repeat(200));
+        let key = key.map(|key| key.to_be_bytes().to_vec());
         let mut builder = BatchBuilder::new(Compression::None);
-        let record = RecordRef { key: None, value: Some(&value), timestamp: Timestamp::EPOCH };
+        let record =
+            RecordRef { key: key.as_deref(), value: value.as_deref(), timestamp: Timestamp::EPOCH };
         builder.append(record, std::iter::empty()).ok()?;
         let stamp = ProducerStamp {
             id: ProducerId::new(self.producer.0.cast_unsigned()),
@@ -187,18 +217,21 @@ impl<'a> Writer<'a> {
             .with_index(partition.cast_signed())
             .with_records(builder.finish_transactional(stamp).ok());
         let topic =
-            TopicProduceData::default().with_name(text(TOPIC)).with_partition_data(vec![data]);
+            TopicProduceData::default().with_name(text(name)).with_partition_data(vec![data]);
         let request = ProduceRequest::default()
             .with_transactional_id(Some(text(&self.id)))
             .with_acks(-1)
             .with_timeout_ms(3_000)
             .with_topic_data(vec![topic]);
         let version = if self.renews { 12 } else { 9 };
-        self.call(To::Partition(partition), &request, version, |it| {
-            it.responses[0].partition_responses[0].error_code
-        })
-        .await
-        .map(drop)
+        let answer = self
+            .call(To::Partition(name, partition), &request, version, |it| {
+                it.responses[0].partition_responses[0].error_code
+            })
+            .await?;
+        self.world.acknowledged.set(self.world.acknowledged.get() + 1);
+        self.world.acknowledged_key.set(Some(if name == TOPIC { partition } else { PARTITIONS }));
+        u64::try_from(answer.responses[0].partition_responses[0].base_offset).ok()
     }
 
     async fn stage(&mut self, number: u64) -> Option<()> {
@@ -254,8 +287,8 @@ impl<'a> Writer<'a> {
 
     async fn find(&mut self, to: To) -> Option<String> {
         let (key, kind) = match to {
-            To::Partition(partition) => {
-                return self.links.leader(&self.world.plan, (TOPIC, partition)).await;
+            To::Partition(name, partition) => {
+                return self.links.leader(&self.world.plan, (name, partition)).await;
             }
             To::Transactions => (&self.id, 1),
             To::Group => (&self.group, 0),
