@@ -121,7 +121,7 @@ pub(super) struct Place {
 pub(super) fn of_file(path: &Path, bytes: &[u8], frames: &[Place], is_last: bool) -> Vec<Region> {
     let name = name_of(path);
     let kind = match name {
-        "meta" | "log-start" | "hardstate" | "snapshot" => name_kind(name),
+        "meta" | "log-start" | "hardstate" | "compacted" | "snapshot" => name_kind(name),
         "identity.json" => "identity",
         _ if name.starts_with("checkpoint-") => "checkpoint",
         _ if name.ends_with(".index") => "index",
@@ -137,8 +137,8 @@ pub(super) fn of_file(path: &Path, bytes: &[u8], frames: &[Place], is_last: bool
         "hardstate" => votes(&mut regions, bytes),
         "index" => index(&mut regions, bytes),
         "identity" => regions.add("text", 0..len, Some(Why::Unused)),
-        "snapshot" | "checkpoint" => {
-            let harmless = (kind == "checkpoint").then_some(Why::Derived);
+        "snapshot" | "checkpoint" | "compacted" => {
+            let harmless = (kind != "snapshot").then_some(Why::Derived);
             regions.add("head", 0..36, harmless);
             regions.add("payload", 36..len, harmless);
         }
@@ -152,6 +152,7 @@ fn name_kind(name: &str) -> &'static str {
         "meta" => "meta",
         "log-start" => "log-start",
         "hardstate" => "hardstate",
+        "compacted" => "compacted",
         _ => "snapshot",
     }
 }

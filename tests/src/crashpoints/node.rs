@@ -1,6 +1,6 @@
 //! A trace for a whole node: the metadata group and partitions with one replica each, using the
-//! real Raft implementation. It writes votes, logs, snapshots and checkpoints, and trims, creates
-//! and removes replicas.
+//! real Raft implementation. It writes votes, logs, snapshots and checkpoints, and trims, compacts,
+//! creates and removes replicas.
 
 mod known;
 mod running;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use duramen_env::{CrashMode, Disk as _, Random as _, SeededRandom, SimDisk};
-use duramen_raft::{Applied, Batches, GroupId, Proposal, RaftGroup};
+use duramen_raft::{Applied, Batches, CompactionPlan, GroupId, Proposal, RaftGroup};
 use duramen_record::{BatchBuilder, Compression, RecordRef};
 use duramen_types::{LogIndex, NodeId, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition};
 
@@ -109,7 +109,8 @@ impl NodeTrace {
             }
             _ if !has_first => ("found", self.found_group(running, during, FIRST)),
             0..50 => ("produce", self.produce(running, during)),
-            50..66 => ("command", self.command(running, during)),
+            50..55 => ("compact", self.compact(running, during)),
+            55..66 => ("command", self.command(running, during)),
             66..76 => ("trim", self.trim(running, during)),
             76..80 => ("snapshot", self.snapshot(running)),
             80..84 => ("roll", self.roll(running)),
@@ -187,6 +188,25 @@ impl NodeTrace {
         Ok(())
     }
 
+    /// Commits a plan for all records, and executes it.
+    fn compact(&mut self, running: &Running, during: &mut Known) -> Done {
+        let group = running.group(FIRST)?;
+        let end = group.progress().borrow().high_watermark;
+        for known in [during, &mut self.known] {
+            known.partitions.entry(FIRST).and_modify(|partition| partition.compacted = end);
+        }
+        running.block_on(async {
+            let term = group.serving_term().ok_or("the replica does not serve")?;
+            let plan = CompactionPlan { end, ..CompactionPlan::default() };
+            within(group.commit_compaction(plan, term)).await?.map_err(|it| it.to_string())?;
+            settle().await;
+            let round = group.begin_compaction(true).map_err(|error| error.to_string())?;
+            let Some(mut round) = round else { return Ok(()) };
+            while !round.step().map_err(|error| error.to_string())?.is_last {}
+            Ok(())
+        })
+    }
+
     fn snapshot(&mut self, running: &Running) -> Done {
         let group = running.group(GroupId::Metadata)?;
         let end = group.progress().borrow().applied_end;
@@ -235,9 +255,14 @@ async fn propose(group: &RaftGroup, proposal: Proposal) -> Result<Applied, Strin
     applied
 }
 
+/// Returns the key of a value: its last digit. Values that end with a high digit have no key.
+fn key_of(value: &[u8]) -> Option<&[u8]> {
+    value.last_chunk::<1>().filter(|digit| digit[0] < b'6').map(|digit| &digit[..])
+}
+
 fn batch(value: &[u8]) -> Result<Proposal, String> {
     let mut builder = BatchBuilder::new(Compression::None);
-    let record = RecordRef { value: Some(value), ..RecordRef::default() };
+    let record = RecordRef { key: key_of(value), value: Some(value), ..RecordRef::default() };
     builder.append(record, [].into_iter()).map_err(|error| error.to_string())?;
     let payload = builder.finish(None).map_err(|error| error.to_string())?;
     Batches::parse(payload).map(Proposal::Batches).map_err(|error| error.to_string())

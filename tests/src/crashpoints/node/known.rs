@@ -9,7 +9,7 @@ use duramen_raft::GroupId;
 use duramen_types::{NodeId, Offset, ReplicaId, Term};
 
 use super::running::Running;
-use super::{Replicas, batch, propose};
+use super::{Replicas, batch, key_of, propose};
 use crate::crashpoints::subject::{Expected, Recovered, Violation};
 
 /// The expected content of a partition.
@@ -24,6 +24,8 @@ pub(super) struct Partition {
     pub(super) trimmed: Offset,
     /// The log starts at this offset or earlier, because no further trim was requested.
     pub(super) trim_target: Offset,
+    /// Compaction may have removed superseded records before this offset.
+    pub(super) compacted: Offset,
 }
 
 impl Partition {
@@ -91,6 +93,7 @@ impl Known {
             maybe: Vec::new(),
             trimmed: Offset::ZERO,
             trim_target: Offset::ZERO,
+            compacted: Offset::ZERO,
         };
         self.partitions.insert(id, partition);
     }
@@ -151,9 +154,13 @@ impl Known {
             }
             if let Some(known) = self.partitions.get(id) {
                 let found = running.block_on(running.records(*id)).map_err(Violation::refused)?;
-                let start = running.group(*id).map_err(Violation::refused)?;
-                let start = start.progress().borrow().log_start_offset;
+                let group = running.group(*id).map_err(Violation::refused)?;
+                let start = group.progress().borrow().log_start_offset;
                 known.compare(*id, start, &found)?;
+                let clean = group.clean_offset();
+                if found.iter().any(|record| is_superseded(record, &found, clean)) {
+                    return Err(Violation::changed(format!("{id} is not compacted up to {clean}")));
+                }
                 records.insert(*id, found);
             }
         }
@@ -197,7 +204,9 @@ impl Partition {
             )));
         }
         for (offset, (_, value)) in self.acknowledged.range(start..) {
-            if found.get(offset) != Some(value) {
+            let is_removed = !found.contains_key(offset)
+                && is_superseded((offset, value), found, self.compacted);
+            if found.get(offset) != Some(value) && !is_removed {
                 return Err(Violation::lost(format!("{id}: the record at {offset} was lost")));
             }
         }
@@ -211,13 +220,26 @@ impl Partition {
     }
 }
 
+/// Whether a later record before `end` has the same key.
+fn is_superseded(
+    (offset, value): (&Offset, &Bytes),
+    records: &BTreeMap<Offset, Bytes>,
+    end: Offset,
+) -> bool {
+    let mut later = records.range(offset.next()..).take_while(|(offset, _)| **offset < end);
+    key_of(value).is_some() && later.any(|(_, other)| key_of(other) == key_of(value))
+}
+
 impl Expected for Known {
     fn recover(&self, disk: &SimDisk) -> Result<Recovered, Violation> {
         let (_, found) = self.start(disk)?;
         let mut text = format!("{:?}, {} commands", found.open, found.commands.len());
         for (id, records) in &found.records {
             let mut hasher = std::hash::DefaultHasher::new();
-            let target = self.partitions.get(id).map_or(Offset::ZERO, |known| known.trim_target);
+            let target = self
+                .partitions
+                .get(id)
+                .map_or(Offset::ZERO, |known| known.trim_target.max(known.compacted));
             records.range(target..).for_each(|record| record.hash(&mut hasher));
             text.push_str(&format!(", {:016x}", hasher.finish()));
         }
