@@ -51,4 +51,5 @@ fn damage_is_always_detected_and_never_served() {
     let figures = outcome.figures.to_line();
     assert!(outcome.findings.is_empty(), "{figures}: {:#?}", outcome.findings);
     assert!(outcome.table.len() > 300, "too few regions were damaged: {}", outcome.table.len());
+    assert!(outcome.table.keys().any(|(region, _)| region.contains("compacted")));
 }
