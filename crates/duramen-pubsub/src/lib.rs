@@ -1,13 +1,31 @@
-//! The Google Cloud Pub/Sub listener.
+//! The Google Cloud Pub/Sub listener: serves `google.pubsub.v1` over gRPC.
+//!
+//! A topic is a topic, and a subscription is a queue. Snapshots and the fields without a setting are
+//! labels. Only the flow control of open streams is kept in memory. `docs/pubsub.md` lists the
+//! differences from Google's service.
 
-use std::sync::Arc;
+mod acknowledge;
+mod call;
+mod decode;
+mod error;
+mod filter;
+mod format;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
+mod labels;
+mod limits;
+mod message;
+mod names;
+mod page;
+mod pull;
+mod serve;
+mod settings;
+mod snapshots;
+mod stream;
+mod subscriptions;
+mod time;
+mod topics;
+mod window;
 
-/// Serves clients until `shutdown` completes.
-pub async fn serve(
-    _env: &duramen_env::Env,
-    _listener: Arc<dyn duramen_env::Listener>,
-    _broker: Arc<duramen_broker::Broker>,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    shutdown.await;
-}
+use googleapis_tonic_google_pubsub_v1::google::pubsub::v1;
+pub use serve::serve;

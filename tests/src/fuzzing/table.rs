@@ -20,6 +20,7 @@ pub fn all() -> Vec<Decoder> {
         duramen_broker::fuzz::DECODERS,
         duramen_grpc::fuzz::DECODERS,
         duramen_kafka::fuzz::DECODERS,
+        duramen_pubsub::fuzz::DECODERS,
         duramen_client::fuzz::DECODERS,
         network::DECODERS,
         duramen::fuzz::DECODERS,

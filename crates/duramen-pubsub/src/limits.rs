@@ -1,0 +1,99 @@
+//! Limits of the listener and the reasons for them.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// Largest publish request in bytes: Google's 10 MB, which some clients take for 10 MiB.
+pub(crate) const PUBLISH_BYTES_MAX: usize = 10 << 20;
+
+/// Messages in a publish request, as at Google.
+pub(crate) const PUBLISH_MESSAGES_MAX: usize = 1_000;
+
+/// Attributes of a message, as at Google.
+pub(crate) const ATTRIBUTES_MAX: usize = 100;
+
+/// Length of an attribute's name, as at Google.
+pub(crate) const ATTRIBUTE_NAME_BYTES_MAX: usize = 256;
+
+/// Length of an attribute's value or of an ordering key, as at Google.
+pub(crate) const ATTRIBUTE_VALUE_BYTES_MAX: usize = 1_024;
+
+/// Largest request with ack ids, in bytes. Google accepts 512 KB.
+pub(crate) const ACK_BYTES_MAX: usize = 1 << 20;
+
+/// Ack ids in one request: as many as the broker settles in one call.
+pub(crate) const ACK_IDS_MAX: usize = duramen_queue::limits::CALL_MESSAGES_MAX;
+
+/// Largest other request in bytes: a subscription with the most labels, and room to spare.
+pub(crate) const SMALL_REQUEST_BYTES_MAX: usize = 16 << 10;
+
+/// Memory for a decoded field of a request, without its data.
+pub(crate) const FIELD_BYTES: usize = 128;
+
+/// Length of a filter, as at Google. This also limits the recursion of the parser.
+pub(crate) const FILTER_BYTES_MAX: usize = 256;
+
+/// Labels of a topic, a subscription or a snapshot, as at Google.
+pub(crate) const LABELS_MAX: usize = 64;
+
+/// Length of a label's key or value. Google allows as many characters.
+pub(crate) const LABEL_BYTES_MAX: usize = 63;
+
+/// Length of a project, or of the last part of a name, as at Google.
+pub(crate) const NAME_BYTES_MAX: usize = 255;
+
+/// Items in one page of a list, as at Google.
+pub(crate) const PAGE_ITEMS_MAX: usize = 1_000;
+
+/// Size at which a list is cut, well below the 4 MiB that gRPC clients accept.
+pub(crate) const PAGE_BYTES: usize = 1 << 20;
+
+/// Messages in one response, as at Google.
+pub(crate) const PULL_MESSAGES: usize = 1_000;
+
+/// Bytes of messages in one response. With ack ids and Base64 they still fit into 4 MiB.
+pub(crate) const PULL_BYTES: usize = 2 << 20;
+
+/// How long a pull waits for messages. It is shorter than the default timeout of every client.
+pub(crate) const PULL_WAIT: Duration = Duration::from_secs(10);
+
+/// Unacknowledged messages of one stream: as many as the broker checks in one call.
+pub(crate) const STREAM_OUTSTANDING_MAX: usize = duramen_queue::limits::CALL_MESSAGES_MAX;
+
+/// Unacknowledged messages of all streams of a node. Each takes about 200 bytes.
+pub(crate) const NODE_OUTSTANDING_MAX: usize = 250_000;
+
+/// Unacknowledged messages that a stream may have even if other streams have filled the node.
+pub(crate) const STREAM_OUTSTANDING_RESERVED: usize = 4;
+
+/// Intervals at which a full stream looks for acknowledgements that other nodes have received. The
+/// interval doubles while there are none.
+pub(crate) const CHECK_INTERVALS: RangeInclusive<Duration> =
+    Duration::from_millis(50)..=Duration::from_secs(1);
+
+/// Longest ack deadline in seconds, as at Google.
+pub(crate) const DEADLINE_SECONDS_MAX: u64 = 600;
+
+/// The ack deadline of a subscription that does not specify one, as at Google.
+pub(crate) const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
+
+/// The delays of a retry policy that does not specify them. The second one is also the longest.
+pub(crate) const BACKOFFS: RangeInclusive<Duration> =
+    Duration::from_secs(10)..=Duration::from_secs(600);
+
+/// The valid attempts of a dead-letter policy, as at Google. The first number is the default.
+pub(crate) const ATTEMPTS: RangeInclusive<i32> = 5..=100;
+
+/// The valid retention of a topic or a subscription, as at Google.
+pub(crate) const RETENTIONS: RangeInclusive<Duration> =
+    Duration::from_secs(10 * 60)..=Duration::from_secs(31 * 24 * 60 * 60);
+
+/// The default retention of a subscription, and the longest life of a snapshot, as at Google.
+pub(crate) const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// Longest delay of a call by one quota. A caller with a longer debt is rejected and retries.
+pub(crate) const CALL_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// Length at which the message of a failed call is cut. Escaping may triple it, and gRPC clients
+/// accept 8 KiB of trailers.
+pub(crate) const STATUS_MESSAGE_BYTES: usize = 1_024;

@@ -1,0 +1,273 @@
+//! Converts between the fields of a subscription and the settings of its queue.
+
+use std::time::Duration;
+
+use duramen_broker::QueueDefinition;
+use duramen_metadata::Settings;
+use duramen_queue::{Policy, Setting};
+
+use crate::error::{CallError, is_set, reject_used};
+use crate::labels::{self, Changes, LABELS, RETENTION};
+use crate::names::{self, Project, SUBSCRIPTIONS, TOPICS};
+use crate::{filter, limits, time, v1};
+
+/// The fields that a client can change. `expiration_policy` has no effect.
+pub(crate) const MUTABLE: [&str; 9] = [
+    "ack_deadline_seconds",
+    "dead_letter_policy",
+    "enable_exactly_once_delivery",
+    "expiration_policy",
+    "labels",
+    "message_retention_duration",
+    "push_config",
+    "retain_acked_messages",
+    "retry_policy",
+];
+
+/// The filter as the client wrote it.
+const FILTER: &str = "label.pubsub.filter";
+
+/// Is only reported: topics always retain acknowledged messages.
+const RETAIN_ACKED: &str = "label.pubsub.retain.acked";
+
+/// The `retry` without any policy. The first retries are almost immediate, and the 1,000 attempts
+/// that a queue allows last for about a week.
+const RETRY_WITHOUT_POLICY: &str = "exponential 10ms 10min";
+
+/// The second delay of a retry policy whose first one is 0.
+const BACKOFF_AFTER_ZERO: Duration = Duration::from_millis(100);
+
+/// Returns the settings of a new queue.
+pub(crate) fn initial(wanted: &v1::Subscription) -> Result<Changes, CallError> {
+    let mut all = changes(wanted, &v1::Subscription::default(), &MUTABLE)?;
+    let translated = filter::translate(&wanted.filter)?;
+    all.insert(FILTER, translated.as_ref().map(|_| wanted.filter.clone()));
+    all.insert("filter", translated);
+    all.insert("order", wanted.enable_message_ordering.then(|| "key".to_owned()));
+    Ok(all)
+}
+
+/// Returns the settings that give some fields of a subscription their wanted values.
+pub(crate) fn changes(
+    wanted: &v1::Subscription,
+    current: &v1::Subscription,
+    fields: &[&str],
+) -> Result<Changes, CallError> {
+    reject_unsupported(wanted)?;
+    let mut changes = Changes::new();
+    let field = "ack_deadline_seconds";
+    if fields.contains(&field) {
+        let lease = time::deadline(field, wanted.ack_deadline_seconds)?;
+        changes.insert("lease", Some(time::to_setting(lease.unwrap_or(limits::DEADLINE_DEFAULT))));
+    }
+    if fields.contains(&"labels") {
+        changes.insert(LABELS, labels::encode(&wanted.labels)?);
+    }
+    if fields.contains(&"retain_acked_messages") {
+        changes.insert(RETAIN_ACKED, wanted.retain_acked_messages.then(|| "true".to_owned()));
+    }
+    let field = "message_retention_duration";
+    if fields.contains(&field) {
+        let retention =
+            time::duration_within(field, wanted.message_retention_duration, limits::RETENTIONS)?;
+        changes.extend([RETENTION, "ttl"].map(|key| (key, retention.map(time::to_setting))));
+    }
+    let [sets_dead, sets_retry] =
+        ["dead_letter_policy", "retry_policy"].map(|it| fields.contains(&it));
+    let dead = if sets_dead { wanted } else { current }.dead_letter_policy.as_ref();
+    let dead = dead.filter(|policy| is_set(Some(*policy)));
+    if sets_dead {
+        changes.extend(dead_letters(dead)?);
+    }
+    if sets_retry || (sets_dead && current.retry_policy.is_none()) {
+        let retry = match (wanted.retry_policy.filter(|_| sets_retry), dead) {
+            (Some(policy), _) => retry(policy)?,
+            (None, Some(_)) => "none".to_owned(),
+            (None, None) => RETRY_WITHOUT_POLICY.to_owned(),
+        };
+        changes.insert("retry", Some(retry));
+    }
+    Ok(changes)
+}
+
+fn reject_unsupported(wanted: &v1::Subscription) -> Result<(), CallError> {
+    let is_push = wanted.push_config.as_ref().is_some_and(|push| !push.push_endpoint.is_empty());
+    reject_used(&[
+        ("push_config", is_push),
+        ("bigquery_config", is_set(wanted.bigquery_config.as_ref())),
+        ("bigtable_config", is_set(wanted.bigtable_config.as_ref())),
+        ("cloud_storage_config", is_set(wanted.cloud_storage_config.as_ref())),
+        ("enable_exactly_once_delivery", wanted.enable_exactly_once_delivery),
+        ("detached", wanted.detached),
+        ("message_transforms", !wanted.message_transforms.is_empty()),
+        ("tags", !wanted.tags.is_empty()),
+    ])
+}
+
+fn dead_letters(policy: Option<&v1::DeadLetterPolicy>) -> Result<Changes, CallError> {
+    let Some(policy) = policy else {
+        let reset = ["dead.letters", "dead.retention", "poison"].map(|key| (key, None));
+        return Ok(reset
+            .into_iter()
+            .chain([("max.deliveries", Some("1000".to_owned()))])
+            .collect());
+    };
+    let (_, topic) = names::parse(TOPICS, &policy.dead_letter_topic)?;
+    // The setting trims its value, and these two words have another meaning in it.
+    if matches!(topic.trim(), "keep" | "drop") {
+        return Err(CallError::invalid("dead_letter_topic", "must not be named keep or drop"));
+    }
+    let (min, max) = limits::ATTEMPTS.into_inner();
+    let attempts =
+        if policy.max_delivery_attempts == 0 { min } else { policy.max_delivery_attempts };
+    if !limits::ATTEMPTS.contains(&attempts) {
+        let rule = format_args!("must be between {min} and {max}");
+        return Err(CallError::invalid("max_delivery_attempts", rule));
+    }
+    let attempts = attempts.to_string();
+    let settings = [
+        ("dead.letters", topic),
+        ("max.deliveries", &attempts),
+        ("dead.retention", "7d"),
+        ("poison", "skip"),
+    ];
+    Ok(settings.into_iter().map(|(key, value)| (key, Some(value.to_owned()))).collect())
+}
+
+fn retry(policy: v1::RetryPolicy) -> Result<String, CallError> {
+    let (min, max) = limits::BACKOFFS.into_inner();
+    let last =
+        time::duration_within("maximum_backoff", policy.maximum_backoff, Duration::ZERO..=max)?;
+    let last = last.unwrap_or(max);
+    let first =
+        time::duration_within("minimum_backoff", policy.minimum_backoff, Duration::ZERO..=last)?;
+    let first = first.unwrap_or(min.min(last));
+    if first.as_millis() > 0 {
+        return Ok(format!("exponential {} {}", time::to_setting(first), time::to_setting(last)));
+    }
+    let next =
+        |delay: &Duration| (*delay < last).then(|| (*delay * 2).max(BACKOFF_AFTER_ZERO).min(last));
+    let delays: Vec<_> = std::iter::successors(Some(first), next).map(time::to_setting).collect();
+    Ok(format!("list {}", delays.join(",")))
+}
+
+/// Describes any queue as a subscription. Of several topics, the first one is reported.
+pub(crate) fn describe(
+    project: Project<'_>,
+    queue: &QueueDefinition,
+) -> Result<v1::Subscription, CallError> {
+    let (settings, policy) = (&queue.settings, Policy::parse(&queue.name, &queue.settings)?);
+    let topic = queue.topics.first().map(|(topic, _)| project.path(TOPICS, topic));
+    let retention =
+        [RETENTION, "ttl"].iter().find_map(|key| time::from_setting(settings.get(*key)?));
+    Ok(v1::Subscription {
+        name: project.path(SUBSCRIPTIONS, &queue.name),
+        topic: topic.unwrap_or_else(|| "_deleted-topic_".to_owned()),
+        push_config: Some(v1::PushConfig::default()),
+        ack_deadline_seconds: policy.lease.as_secs().try_into().unwrap_or(i32::MAX),
+        retain_acked_messages: settings.contains_key(RETAIN_ACKED),
+        message_retention_duration: time::duration_to_wire(retention.unwrap_or(limits::WEEK)),
+        labels: labels::of(settings),
+        enable_message_ordering: is_ordered(settings),
+        // A policy without a time means that the subscription never expires.
+        expiration_policy: Some(v1::ExpirationPolicy::default()),
+        filter: describe_filter(settings).to_owned(),
+        dead_letter_policy: policy.dead_letter_topic.map(|topic| v1::DeadLetterPolicy {
+            dead_letter_topic: project.path(TOPICS, &topic),
+            max_delivery_attempts: value(settings, "max.deliveries").parse().unwrap_or(0),
+        }),
+        retry_policy: describe_retry(value(settings, "retry")),
+        state: v1::subscription::State::Active.into(),
+        ..v1::Subscription::default()
+    })
+}
+
+pub(crate) fn is_ordered(settings: &Settings) -> bool {
+    value(settings, "order") == "key"
+}
+
+pub(crate) fn has_dead_letter_topic(settings: &Settings) -> bool {
+    !matches!(value(settings, "dead.letters"), "keep" | "drop")
+}
+
+/// Returns the client's text, unless `duramen queue alter` has replaced the filter.
+fn describe_filter(settings: &Settings) -> &str {
+    let own = Some(value(settings, "filter")).filter(|own| *own != "none").unwrap_or_default();
+    let is_current =
+        |text: &&String| filter::translate(text).is_ok_and(|it| it.as_deref() == Some(own));
+    settings.get(FILTER).filter(is_current).map_or(own, String::as_str)
+}
+
+fn describe_retry(text: &str) -> Option<v1::RetryPolicy> {
+    let mut delays = text.split([' ', ',', ':']).filter_map(time::from_setting);
+    let first = delays.next().filter(|_| text != RETRY_WITHOUT_POLICY)?;
+    Some(v1::RetryPolicy {
+        minimum_backoff: time::duration_to_wire(first),
+        maximum_backoff: time::duration_to_wire(delays.next_back().unwrap_or(first)),
+    })
+}
+
+/// Returns the value of a setting, or its default.
+fn value<'a>(settings: &'a Settings, key: &str) -> &'a str {
+    let default = || Setting::find(key).map_or("", |setting| setting.default);
+    settings.get(key).map_or_else(default, |value| value.trim())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn described(settings: Settings) -> v1::Subscription {
+        let queue = QueueDefinition { name: "s".to_owned(), topics: Vec::new(), settings };
+        describe(Project::parse("projects/p").unwrap(), &queue).unwrap()
+    }
+
+    fn dead_letter_policy(topic: &str, max_delivery_attempts: i32) -> v1::Subscription {
+        let dead_letter_topic = format!("projects/p/topics/{topic}");
+        let policy = v1::DeadLetterPolicy { dead_letter_topic, max_delivery_attempts };
+        v1::Subscription { dead_letter_policy: Some(policy), ..Default::default() }
+    }
+
+    #[test]
+    fn dead_letter_policy_changes_the_delays_only_without_a_retry_policy() {
+        let (plain, dead) = (v1::Subscription::default(), dead_letter_policy("dead", 0));
+        let retrying = v1::Subscription { retry_policy: Some(Default::default()), ..plain.clone() };
+        let retry = |wanted, current| {
+            changes(wanted, current, &["dead_letter_policy"]).unwrap().remove("retry").flatten()
+        };
+        assert_eq!(retry(&dead, &plain).unwrap(), "none");
+        assert_eq!(retry(&plain, &dead).unwrap(), RETRY_WITHOUT_POLICY);
+        assert_eq!(retry(&dead, &retrying), None);
+    }
+
+    #[test]
+    fn dead_letter_topic_cannot_select_the_dropping_of_messages() {
+        for (topic, attempts) in
+            [("drop", 5), ("drop ", 5), ("keep", 5), ("dead", 4), ("dead", 101)]
+        {
+            assert!(initial(&dead_letter_policy(topic, attempts)).is_err(), "{topic} {attempts}");
+        }
+    }
+
+    #[test]
+    fn replaced_filter_is_reported_instead_of_the_original() {
+        let wanted = v1::Subscription { filter: "attributes:a".to_owned(), ..Default::default() };
+        let (mut settings, _) = labels::split(initial(&wanted).unwrap());
+        assert_eq!(described(settings.clone()).filter, "attributes:a");
+        settings.insert("filter".to_owned(), "key exists".to_owned());
+        assert_eq!(described(settings).filter, "key exists");
+    }
+
+    proptest! {
+        #[test]
+        fn retry_policy_is_reported_as_requested(first in prop_oneof![0..2_u64, 0..300_000_u64], more in prop_oneof![0..2_u64, 0..300_000_u64]) {
+            let [minimum_backoff, maximum_backoff] =
+                [first, first + more].map(|it| time::duration_to_wire(Duration::from_millis(it)));
+            let retry_policy = Some(v1::RetryPolicy { minimum_backoff, maximum_backoff });
+            let (settings, _) = labels::split(initial(&v1::Subscription { retry_policy, ..Default::default() }).unwrap());
+            prop_assert_eq!(described(settings).retry_policy, retry_policy);
+        }
+    }
+}

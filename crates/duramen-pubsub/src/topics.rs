@@ -1,0 +1,191 @@
+//! Creates, changes, lists and deletes topics, and publishes messages.
+
+use std::sync::Arc;
+
+use duramen_auth::QuotaKind::ProduceBytes;
+use duramen_broker::{BrokerError, Operation, Resource};
+use duramen_metadata::{Settings, Topic, TopicEdit, TopicRequest};
+use duramen_types::TopicId;
+use prost::Message as _;
+
+use crate::call::Call;
+use crate::error::{CallError, is_set, reject_used};
+use crate::labels::{self, Changes, LABELS, RETENTION};
+use crate::names::{self, Project, TOPICS};
+use crate::page::Page;
+use crate::{limits, message, time, v1};
+
+/// The fields that a client can change.
+const MUTABLE: [&str; 2] = ["labels", "message_retention_duration"];
+
+/// The `max.message.bytes` of a new topic: the largest request, and the headers that are added.
+const MESSAGE_BYTES: usize = limits::PUBLISH_BYTES_MAX + (64 << 10);
+
+pub(crate) async fn publish(
+    call: Call,
+    request: v1::PublishRequest,
+) -> Result<v1::PublishResponse, CallError> {
+    let (_, topic) = names::parse(TOPICS, &request.topic)?;
+    check_count(request.messages.len())?;
+    call.admit_usage(ProduceBytes, request.encoded_len()).await?;
+    let (random, now) = (&call.node.env.random, call.node.env.clock.now());
+    let (high, low) = (random.next_u64(), random.next_u64());
+    let id = |index| format!("{high:016x}{:016x}", low.wrapping_add(index as u64));
+    let message_ids: Vec<_> = (0..request.messages.len()).map(id).collect();
+    let messages = request.messages.into_iter().zip(&message_ids);
+    let records =
+        messages.map(|(it, id)| message::to_record(it, id, now)).collect::<Result<_, _>>()?;
+    call.broker().publish(&call.caller, topic, records).await?;
+    Ok(v1::PublishResponse { message_ids })
+}
+
+fn check_count(messages: usize) -> Result<(), CallError> {
+    let max = limits::PUBLISH_MESSAGES_MAX;
+    if (1..=max).contains(&messages) {
+        return Ok(());
+    }
+    Err(CallError::invalid("messages", format_args!("a request must have 1 to {max}")))
+}
+
+pub(crate) async fn create(call: Call, topic: v1::Topic) -> Result<v1::Topic, CallError> {
+    let (project, name) = names::parse(TOPICS, &topic.name)?;
+    let (mut settings, _) = labels::split(changes(&topic, &MUTABLE)?);
+    settings.insert("max.message.bytes".to_owned(), MESSAGE_BYTES.to_string());
+    let created = describe(project, name, &settings);
+    let request = TopicRequest { name: name.to_owned(), settings, ..TopicRequest::default() };
+    call.broker().create_topic(&call.caller, request, false).await?;
+    Ok(created)
+}
+
+pub(crate) async fn get(call: Call, request: v1::GetTopicRequest) -> Result<v1::Topic, CallError> {
+    let (project, name) = names::parse(TOPICS, &request.topic)?;
+    call.refresh().await?;
+    show(&call, project, name)
+}
+
+pub(crate) async fn update(
+    call: Call,
+    request: v1::UpdateTopicRequest,
+) -> Result<v1::Topic, CallError> {
+    let topic = request.topic.unwrap_or_default();
+    let (project, name) = names::parse(TOPICS, &topic.name)?;
+    let (set, unset) =
+        labels::split(changes(&topic, &masked(request.update_mask.as_ref(), &MUTABLE)?)?);
+    call.refresh().await?;
+    let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
+    let (changed, _) = call.broker().alter_topic(&call.caller, &edit, false).await?;
+    Ok(describe(project, name, &changed.labels))
+}
+
+pub(crate) async fn list(
+    call: Call,
+    request: v1::ListTopicsRequest,
+) -> Result<v1::ListTopicsResponse, CallError> {
+    let project = Project::parse(&request.project)?;
+    call.refresh().await?;
+    let mut all = call.broker().topic_ids(&call.caller)?;
+    all.sort();
+    let mut page = Page::new(request.page_size, &request.page_token);
+    all.iter().for_each(|(name, _)| page.offer(name, || show(&call, project, name).ok()));
+    let (topics, next_page_token) = page.finish();
+    Ok(v1::ListTopicsResponse { topics, next_page_token })
+}
+
+pub(crate) async fn delete(call: Call, request: v1::DeleteTopicRequest) -> Result<(), CallError> {
+    let (_, name) = names::parse(TOPICS, &request.topic)?;
+    call.refresh().await?;
+    call.broker().delete_topic(&call.caller, name, TopicId::NIL).await?;
+    Ok(())
+}
+
+/// Returns a topic as this node knows it.
+pub(crate) fn find(call: &Call, name: &str) -> Result<Arc<Topic>, CallError> {
+    let topic = call.broker().known_topic(&call.caller, name)?;
+    Ok(topic.ok_or_else(|| BrokerError::UnknownTopic { name: name.to_owned() })?)
+}
+
+pub(crate) fn may_see_settings(call: &Call, name: &str) -> bool {
+    call.broker().allows(&call.caller, Operation::DescribeConfigs, Resource::Topic(name))
+}
+
+/// Returns the fields of an update mask, which must all be `mutable`.
+pub(crate) fn masked<'a>(
+    mask: Option<&'a prost_types::FieldMask>,
+    mutable: &[&str],
+) -> Result<Vec<&'a str>, CallError> {
+    let fields: Vec<_> = mask.iter().flat_map(|mask| &mask.paths).map(String::as_str).collect();
+    if fields.is_empty() || !fields.iter().all(|field| mutable.contains(field)) {
+        let rule = format!("expected some of {}, not {fields:?}", mutable.join(", "));
+        return Err(CallError::invalid("update_mask", rule));
+    }
+    Ok(fields)
+}
+
+fn show(call: &Call, project: Project<'_>, name: &str) -> Result<v1::Topic, CallError> {
+    let (topic, hidden) = (find(call, name)?, Settings::new());
+    Ok(describe(
+        project,
+        name,
+        if may_see_settings(call, name) { &topic.settings } else { &hidden },
+    ))
+}
+
+fn describe(project: Project<'_>, name: &str, settings: &Settings) -> v1::Topic {
+    let retention = settings.get(RETENTION).and_then(|text| time::from_setting(text));
+    v1::Topic {
+        name: project.path(TOPICS, name),
+        labels: labels::of(settings),
+        message_retention_duration: retention.and_then(time::duration_to_wire),
+        state: v1::topic::State::Active.into(),
+        ..v1::Topic::default()
+    }
+}
+
+/// Returns the settings for some fields of a topic.
+fn changes(topic: &v1::Topic, fields: &[&str]) -> Result<Changes, CallError> {
+    reject_used(&[
+        ("schema_settings", is_set(topic.schema_settings.as_ref())),
+        ("message_storage_policy", is_set(topic.message_storage_policy.as_ref())),
+        ("ingestion_data_source_settings", is_set(topic.ingestion_data_source_settings.as_ref())),
+        ("kms_key_name", !topic.kms_key_name.is_empty()),
+        ("message_transforms", !topic.message_transforms.is_empty()),
+        ("tags", !topic.tags.is_empty()),
+    ])?;
+    let mut changes = Changes::new();
+    if fields.contains(&"labels") {
+        changes.insert(LABELS, labels::encode(&topic.labels)?);
+    }
+    let field = "message_retention_duration";
+    if fields.contains(&field) {
+        let retention =
+            time::duration_within(field, topic.message_retention_duration, limits::RETENTIONS)?;
+        changes.insert(RETENTION, retention.map(time::to_setting));
+        // The topic also contains the backlog of its subscriptions, which is kept for a week.
+        changes.insert("retention.ms", retention.map(|it| time::to_setting(it.max(limits::WEEK))));
+    }
+    Ok(changes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_of_a_request_are_limited() {
+        let max = limits::PUBLISH_MESSAGES_MAX;
+        assert_eq!(
+            [0, 1, max, max + 1].map(|it| check_count(it).is_ok()),
+            [false, true, true, false]
+        );
+    }
+
+    #[test]
+    fn short_retention_of_a_topic_keeps_the_backlog_of_its_subscriptions() {
+        let retention = |seconds| {
+            let message_retention_duration = Some(prost_types::Duration { seconds, nanos: 0 });
+            let topic = v1::Topic { message_retention_duration, ..Default::default() };
+            changes(&topic, &MUTABLE).unwrap().remove("retention.ms").unwrap().unwrap()
+        };
+        assert_eq!([600, 2_000_000].map(retention), ["604800s", "2000000s"]);
+    }
+}
