@@ -19,6 +19,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   java        Kafka's own client; needs Maven
   go          franz-go, sarama and kafka-go
   node        kafkajs
+  pubsub-node Google's client of Pub/Sub for Node.js
   tools       Kafka's command-line tools and old Java clients; needs Maven
   frameworks  Kafka Streams and Kafka Connect; needs Maven
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
@@ -26,7 +27,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,java,go,node,tools,frameworks,rdkafka,librdkafka";
+const ALL: &str = "python,java,go,node,pubsub-node,tools,frameworks,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
@@ -85,7 +86,9 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "deploy" => (Vec::new(), tool("bash", "run")),
         "java" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),
         "go" => (Vec::new(), tool("go", "test -count=1 -vet=off ./...")),
-        "node" => (vec![tool("npm", "ci --silent --no-audit --no-fund")], tool("node", "--test")),
+        "node" | "pubsub-node" => {
+            (vec![tool("npm", "ci --silent --no-audit --no-fund")], tool("node", "--test"))
+        }
         _ => return None,
     })
 }

@@ -9,11 +9,13 @@ export async function startCluster(nodes) {
   const options = ["dev", "--nodes", `${nodes}`, "--port", "0", "--json"];
   const child = spawn(program, options, { stdio: ["ignore", "pipe", "inherit"] });
   const kafka = [];
+  const pubsub = [];
   const lines = createInterface({ input: child.stdout });
   await new Promise((resolve, reject) => {
     lines.on("line", (line) => {
       const event = JSON.parse(line);
       if (event.event === "node") kafka.push(event.kafka);
+      if (event.event === "node") pubsub.push(event.pubsub);
       if (event.event === "ready") resolve();
     });
     child.on("error", reject);
@@ -23,5 +25,5 @@ export async function startCluster(nodes) {
     child.kill();
     await once(child, "exit");
   };
-  return { kafka, stop };
+  return { kafka, pubsub, stop };
 }
