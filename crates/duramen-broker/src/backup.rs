@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_metadata::Topic;
 use duramen_queue::{ExportedPage, Ledgers, PageError, ReadError};
-use duramen_types::{LedgerId, MetadataIndex, Offset, TopicId};
+use duramen_types::{LedgerId, MetadataIndex, Offset, TopicId, label};
 
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
@@ -49,7 +49,12 @@ impl Broker {
         let page = {
             let state = local.metadata().state();
             let topics = state.topics().filter(|it| it.name.as_str() > after && !it.is_internal());
-            let topics = topics.take(limits::CATALOG_PAGE_TOPICS).cloned().collect();
+            let mut label_bytes = 0;
+            let topics = topics.take(limits::CATALOG_PAGE_TOPICS).take_while(|topic| {
+                label_bytes += label::bytes(&topic.settings);
+                label_bytes <= limits::CATALOG_PAGE_LABEL_BYTES
+            });
+            let topics = topics.cloned().collect();
             CatalogPage { topics, index: state.applied(), producer_id_end: state.producer_id_end() }
         };
         for operation in [Operation::Read, Operation::DescribeConfigs] {

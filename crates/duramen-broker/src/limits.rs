@@ -487,5 +487,8 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Topics in a page of a backup's catalog: less than a megabyte, with all settings.
 pub const CATALOG_PAGE_TOPICS: usize = 250;
 
+/// Size of the labels in such a page. It has room for many topics with the largest labels.
+pub const CATALOG_PAGE_LABEL_BYTES: usize = 1 << 20;
+
 /// Steps of restores that a node executes at the same time. Each holds a request in memory.
 pub const RESTORE_STEPS_IN_PARALLEL: usize = 8;

@@ -240,6 +240,7 @@ const fn refusal_code(refusal: &Refusal) -> ErrorCode {
         | Refusal::NoReplacement
         | Refusal::ReplacementPromoting
         | Refusal::QueueLimit
+        | Refusal::LabelLimit
         | Refusal::LastNode => ErrorCode::InvalidRequest,
     }
 }

@@ -144,7 +144,7 @@ pub enum ConfigError {
         value: Box<str>,
     },
     /// The labels exceed [`label::BYTES_MAX`](duramen_types::label::BYTES_MAX).
-    #[error("the labels have more than {} bytes", duramen_types::label::BYTES_MAX)]
+    #[error("a topic may have {} bytes of labels", duramen_types::label::BYTES_MAX)]
     LabelsTooLarge,
     /// The largest batch would not fit into a segment.
     #[error(

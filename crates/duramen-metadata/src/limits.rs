@@ -72,3 +72,6 @@ pub const QUEUE_TOPICS_MAX: usize = 256;
 
 /// Maximum weight of a queue's topic.
 pub const WEIGHT_MAX: u32 = 100;
+
+/// Size of all labels in a cluster. Every node keeps them in memory, and every snapshot has them.
+pub const LABELS_BYTES_MAX: usize = 64 << 20;

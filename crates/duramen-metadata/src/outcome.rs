@@ -5,7 +5,7 @@ use duramen_types::{
     ClusterId, FeatureLevel, NodeId, PartitionId, ProducerId, QueueId, ReplicaId, TopicId,
 };
 
-use crate::limits::{QUEUE_TOPICS_MAX, QUEUES_MAX};
+use crate::limits::{LABELS_BYTES_MAX, QUEUE_TOPICS_MAX, QUEUES_MAX};
 
 /// The outcome of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -172,6 +172,12 @@ pub enum Refusal {
     /// There would be too many queues, or too many topics in one.
     #[error("a cluster has at most {QUEUES_MAX} queues of at most {QUEUE_TOPICS_MAX} topics each")]
     QueueLimit,
+    /// The labels of a topic, of a queue or of the cluster would be too large.
+    #[error(
+        "labels may have {} bytes per topic or queue, and {LABELS_BYTES_MAX} in a cluster",
+        duramen_types::label::BYTES_MAX
+    )]
+    LabelLimit,
     /// A change of users, API keys, ACLs or quotas is invalid.
     #[error(transparent)]
     Access(AccessError),

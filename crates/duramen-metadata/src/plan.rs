@@ -275,7 +275,9 @@ pub fn plan_alter_topic(state: &State, edit: &TopicEdit) -> Result<Command, Plan
         }
     }
     let mut after = topic.settings.clone();
-    after.retain(|key, _| !unset.contains(key));
+    for key in unset {
+        after.remove(key);
+    }
     after.extend(set.clone());
     check_settings(state, &after)?;
     let (name, topic, unset) = (name.clone(), topic.id, unset.clone());

@@ -1,5 +1,6 @@
 //! The state of the metadata group and the execution of its commands.
 
+mod labels;
 mod partitions;
 mod query;
 mod queues;
@@ -163,6 +164,7 @@ impl State {
             return Err(Refusal::TopicIdUsed);
         }
         self.check_placement(&new.partitions)?;
+        self.changed_settings(&crate::Settings::new(), &new.settings, &[])?;
         let mut topic = Topic::from(new.clone());
         for partition in &mut topic.partitions {
             partition.formed = false;
@@ -199,9 +201,10 @@ impl State {
     }
 
     fn alter(&mut self, change: &TopicChange) -> Result<Outcome, Refusal> {
+        let before = self.named(&change.name, change.topic)?.settings.clone();
+        let settings = self.changed_settings(&before, &change.set, &change.unset)?;
         let topic = self.named(&change.name, change.topic)?;
-        topic.settings.retain(|key, _| !change.unset.contains(key));
-        topic.settings.extend(change.set.clone());
+        topic.settings = settings;
         topic.replication_factor = change.replication_factor.unwrap_or(topic.replication_factor);
         Ok(Outcome::TopicAltered { topic: change.topic })
     }

@@ -16,6 +16,7 @@ use std::fmt;
 /// | 3 | Users, API keys, ACLs and quotas. |
 /// | 4 | Balancing, preferred leaders, external addresses, restored partitions, recovery. |
 /// | 5 | Compacted topics and transactions. |
+/// | 6 | Labels, the history of nodes, and commits with outputs. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use duramen_group::GroupName;
 use duramen_metadata::{
-    Command, ConfigError, Outcome, PlanError, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal,
-    Settings, State, Topic, WEIGHT_MAX,
+    Command, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State, Topic,
+    WEIGHT_MAX,
 };
 use duramen_queue::{Policy, Setting};
 use duramen_types::{FeatureLevel, QueueId, label};
@@ -225,10 +225,8 @@ impl Broker {
         edit: &QueueEdit,
     ) -> Result<Policy, BrokerError> {
         let policy = Policy::parse(&queue.name, &queue.settings)?;
-        match label::bytes(&queue.settings) {
-            0 => {}
-            1..=label::BYTES_MAX => self.local()?.metadata().state().require(FeatureLevel::SIX)?,
-            _ => return Err(PlanError::from(ConfigError::LabelsTooLarge).into()),
+        if label::bytes(&queue.settings) > 0 {
+            self.local()?.metadata().state().require(FeatureLevel::SIX)?;
         }
         authorize_definition(self.local()?, caller, queue)?;
         let is_affected = edit.set.contains_key("dead.letters") || !edit.topics.is_empty();

@@ -101,6 +101,7 @@ fn encode_refusal(refusal: Refusal) -> proto::MetadataRefusal {
         Refusal::QueueExists => (Code::QueueExists, None, 0),
         Refusal::UnknownQueue => (Code::UnknownQueue, None, 0),
         Refusal::QueueLimit => (Code::QueueLimit, None, 0),
+        Refusal::LabelLimit => (Code::LabelLimit, None, 0),
         Refusal::Access(_) => (Code::Access, None, 0),
         Refusal::LastNode => (Code::LastNode, None, 0),
         Refusal::NodeInUse { node } => (Code::NodeInUse, None, node.get()),
@@ -144,6 +145,7 @@ fn decode_refusal(refusal: &proto::MetadataRefusal) -> Result<Refusal, DecodeErr
         Code::QueueExists => Ok(Refusal::QueueExists),
         Code::UnknownQueue => Ok(Refusal::UnknownQueue),
         Code::QueueLimit => Ok(Refusal::QueueLimit),
+        Code::LabelLimit => Ok(Refusal::LabelLimit),
         Code::Access => {
             AccessError::decode(&refusal.access).map(Refusal::Access).map_err(|_| BAD_ACCESS)
         }

@@ -56,8 +56,7 @@ impl State {
         if queue.topics.len() > QUEUE_TOPICS_MAX {
             return Err(Refusal::QueueLimit);
         }
-        queue.settings.retain(|key, _| !change.unset.contains(key));
-        queue.settings.extend(change.set.clone());
+        queue.settings = self.changed_settings(&queue.settings, &change.set, &change.unset)?;
         Ok(queue)
     }
 

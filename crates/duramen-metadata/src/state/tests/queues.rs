@@ -129,3 +129,32 @@ fn queue_with_most_topics_and_highest_weights_survives_a_snapshot() {
     );
     assert_eq!(log.refused(Command::AlterQueue(change(&[(2, 1)]))), Refusal::QueueLimit);
 }
+
+#[test]
+fn labels_are_limited_per_owner_and_per_cluster() {
+    use duramen_types::label;
+    let mut log = with_queue();
+    let labels = |key: &str, bytes: usize| {
+        let key = format!("label.{key}");
+        let value = "x".repeat(bytes - label::OVERHEAD_BYTES - key.len());
+        Settings::from([(key, value)])
+    };
+    let alter = |set| Command::AlterQueue(QueueChange { set, ..change(&[]) });
+    let topic = |set| {
+        let (name, topic, unset) = ("a".into(), topic_id(1), Vec::new());
+        Command::AlterTopic(TopicChange { name, topic, set, unset, replication_factor: None })
+    };
+    for command in [&alter as &dyn Fn(Settings) -> Command, &topic] {
+        assert!(!matches!(log.apply(command(labels("a", label::BYTES_MAX))), Outcome::Refused(_)));
+        assert_eq!(log.refused(command(labels("b", 100))), Refusal::LabelLimit);
+    }
+    let create = |number: usize| {
+        let (name, set) = (number.to_string(), labels("a", label::BYTES_MAX));
+        Command::CreateQueue(QueueChange { name, set, ..change(&[]) })
+    };
+    for number in 2..crate::LABELS_BYTES_MAX / label::BYTES_MAX {
+        assert_eq!(log.apply(create(number)), CHANGED);
+    }
+    assert_eq!(apply(&mut log, create(0)), Outcome::Refused(Refusal::LabelLimit));
+    assert_eq!(log.apply(alter(labels("a", 100))), CHANGED);
+}
