@@ -31,6 +31,10 @@ pub(crate) async fn get(
 ) -> Result<v1::Subscription, CallError> {
     let (project, name) = names::parse(SUBSCRIPTIONS, &request.subscription)?;
     call.refresh().await?;
+    // A client that finds its subscription expects it to receive all later messages.
+    for (_, summary) in call.broker().describe_queue(&call.caller, name).await? {
+        summary?;
+    }
     settings::describe(project, &call.broker().find_queue(&call.caller, name).await?.0)
 }
 

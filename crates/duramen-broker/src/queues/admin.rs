@@ -83,9 +83,17 @@ impl Broker {
             ));
         }
         let change = self.plan(caller, &edit, QueueId::new(self.or_random(request_id))).await?;
-        let queue = local.metadata().state().created_queue(&change)?;
-        self.check_policy(caller, &queue, &edit).await?;
-        self.change(&queue, (!edit.dry_run).then_some(Command::CreateQueue(change))).await
+        let creating = async {
+            let queue = local.metadata().state().created_queue(&change)?;
+            self.check_policy(caller, &queue, &edit).await?;
+            self.change(&queue, (!edit.dry_run).then_some(Command::CreateQueue(change))).await
+        };
+        let created = creating.await;
+        // Clients ignore this error and produce. The queue must have begun before their records.
+        if matches!(created, Err(BrokerError::Refused(Refusal::QueueExists))) {
+            await_ledgers(local, &edit.name).await?;
+        }
+        created
     }
 
     /// Changes a queue and waits until each partition's leader has the change.
@@ -248,16 +256,22 @@ impl Broker {
         let local = self.local()?;
         if let Some(command) = command {
             propose(local, &command).await?;
-            let open = OpenQueue::find(local, None, &planned.name).await?;
-            let mut sources = open.sources();
-            // A restore creates the ledgers of its topics.
-            sources.retain(|it| !local.find_by_id(it.id).is_ok_and(|it| it.topic.is_restoring()));
-            for summary in in_parallel(sources.iter().map(|it| open.summary(it))).await {
-                summary?;
-            }
+            await_ledgers(local, &planned.name).await?;
         }
         Ok(QueueDefinition::of(planned, &local.metadata().state()))
     }
+}
+
+/// Waits until the leader of each partition of a queue has its current definition.
+async fn await_ledgers(local: &Arc<LocalNode>, name: &str) -> Result<(), BrokerError> {
+    let open = OpenQueue::find(local, None, name).await?;
+    let mut sources = open.sources();
+    // A restore creates the ledgers of its topics.
+    sources.retain(|it| !local.find_by_id(it.id).is_ok_and(|it| it.topic.is_restoring()));
+    for summary in in_parallel(sources.iter().map(|it| open.summary(it))).await {
+        summary?;
+    }
+    Ok(())
 }
 
 async fn propose(local: &LocalNode, command: &Command) -> Result<(), BrokerError> {
