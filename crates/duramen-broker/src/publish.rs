@@ -121,6 +121,7 @@ impl Publication<'_> {
                 base_sequence: Sequence::ZERO,
             },
         };
+        let mut loan = Loan { idle: &self.local.idle_producers, id, next: next_epoch(stamp) };
         let bytes_max = self.topic.config().max_message_bytes as usize;
         let mut positions = Vec::with_capacity(records.len());
         while !records.is_empty() {
@@ -135,7 +136,7 @@ impl Publication<'_> {
             stamp.base_sequence = stamp.base_sequence.advance(u32::try_from(count).unwrap_or(0));
             records = &records[count..];
         }
-        self.local.idle_producers.put(id, stamp);
+        loan.next = Some(stamp);
         Ok(positions)
     }
 
@@ -166,7 +167,28 @@ impl Publication<'_> {
     }
 }
 
-/// Producers whose last batch was acknowledged, with their next sequence numbers. Reusing them keeps
+/// Returns a producer when its call ends, even if the call fails or is cancelled.
+struct Loan<'a> {
+    idle: &'a IdleProducers,
+    id: TopicPartition,
+    next: Option<ProducerStamp>,
+}
+
+impl Drop for Loan<'_> {
+    fn drop(&mut self) {
+        if let Some(stamp) = self.next {
+            self.idle.put(self.id, stamp);
+        }
+    }
+}
+
+/// Returns the stamp that is valid whether or not the last batch was stored.
+fn next_epoch(stamp: ProducerStamp) -> Option<ProducerStamp> {
+    let epoch = Some(stamp.epoch.get() + 1).filter(|epoch| *epoch < i16::MAX.cast_unsigned())?;
+    Some(ProducerStamp { epoch: ProducerEpoch::new(epoch), base_sequence: Sequence::ZERO, ..stamp })
+}
+
+/// Producers without a call, with their next sequence numbers. Reusing them keeps
 /// the partitions' tables of producers small.
 #[derive(Debug, Default)]
 pub(crate) struct IdleProducers(Mutex<BTreeMap<(TopicPartition, u64), (ProducerStamp, Instant)>>);
@@ -219,6 +241,9 @@ mod tests {
         };
         idle.put(first, stamp(7));
         assert_eq!([second, first, first].map(|it| idle.take(it)), [None, Some(stamp(7)), None]);
+        drop(Loan { idle: &idle, id: first, next: next_epoch(stamp(7)) });
+        let fenced = idle.take(first).unwrap();
+        assert_eq!((fenced.id.get(), fenced.epoch.get(), fenced.base_sequence.get()), (7, 1, 0));
         (0..=limits::IDLE_PRODUCERS_MAX as u64).for_each(|id| idle.put(first, stamp(id)));
         assert!(lock(&idle.0).len() <= limits::IDLE_PRODUCERS_MAX);
         tokio::time::advance(limits::IDLE_PRODUCER_LIFE).await;
