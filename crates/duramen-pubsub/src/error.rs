@@ -21,6 +21,14 @@ impl CallError {
         Self(Status::new(code, message))
     }
 
+    /// The clients repeat an acknowledgement only after `UNAVAILABLE`.
+    pub(crate) fn for_acknowledgement(self) -> Self {
+        match self.0.code() {
+            Code::ResourceExhausted => Self::new(Code::Unavailable, self.0.message()),
+            _ => self,
+        }
+    }
+
     pub(crate) fn invalid(field: &str, rule: impl Display) -> Self {
         Self::new(Code::InvalidArgument, format_args!("invalid {field}: {rule}"))
     }

@@ -70,10 +70,13 @@ async fn answer(node: Arc<Node>, request: Request<Body>) -> Answer {
     let (call, body) = Call::admit(node, request).await?;
     // Acknowledgements are not delayed, because the deadlines of their messages could pass.
     if matches!(method, "Subscriber/Acknowledge" | "Subscriber/ModifyAckDeadline") {
-        call.admit_urgent()?;
-    } else {
-        call.admit_usage(duramen_auth::QuotaKind::Requests, 1).await?;
+        let acknowledging = async {
+            call.admit_urgent()?;
+            route(call, method, body).await
+        };
+        return acknowledging.await.map_err(CallError::for_acknowledgement);
     }
+    call.admit_usage(duramen_auth::QuotaKind::Requests, 1).await?;
     route(call, method, body).await
 }
 
