@@ -58,6 +58,7 @@ pub(crate) async fn run(
         () = gauges::run(local) => Ok(()),
         () = voters::run(local) => Ok(()),
         () = group_metrics::run(local) => Ok(()),
+        () = crate::history::run(local) => Ok(()),
     }
 }
 

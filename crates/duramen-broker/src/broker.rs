@@ -23,6 +23,7 @@ use crate::background;
 use crate::bootstrap::{self, FormServer};
 use crate::error::BrokerError;
 use crate::files;
+use crate::forward::relay::Relay;
 use crate::identity::{Founder, Phase};
 use crate::local_node::{LocalNode, metadata_log};
 use crate::logins::Logins;
@@ -44,6 +45,7 @@ pub struct Broker {
     pub(crate) guard: Arc<Guard>,
     pub(crate) logins: Logins,
     pub(crate) throttle: Mutex<Throttle>,
+    pub(crate) relay: OnceLock<Arc<dyn Relay>>,
     fail_stop: FailStop,
     status: watch::Sender<String>,
     local: OnceLock<Arc<LocalNode>>,
@@ -76,6 +78,7 @@ impl Broker {
             guard: Guard::new(options.security.mode, Arc::clone(&env.clock)),
             logins: Logins::new(env),
             throttle: Mutex::default(),
+            relay: OnceLock::new(),
             options,
             identity,
             fail_stop: FailStop::new(),
@@ -412,6 +415,9 @@ impl Broker {
             Arc::clone(&self.guard),
             self.fail_stop.clone(),
         );
+        if let Some(relay) = self.relay.get() {
+            local.relay.get_or_init(|| Arc::clone(relay));
+        }
         Ok(Arc::clone(self.local.get_or_init(|| local)))
     }
 }

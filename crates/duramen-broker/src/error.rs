@@ -1,5 +1,7 @@
 //! Errors of the broker. Each listener maps them to its own protocol.
 
+mod code;
+
 use std::time::Duration;
 
 use duramen_auth::{Operation, Resource, ResourceKind};

@@ -5,4 +5,5 @@ pub(crate) mod format;
 pub(crate) mod peers;
 mod permissions;
 mod records;
+pub(crate) mod relay;
 pub(crate) mod send;

@@ -22,6 +22,7 @@ mod free_space;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod groups;
+mod history;
 mod identity;
 mod leader_transfer;
 mod leadership;
@@ -57,6 +58,7 @@ mod shared_identity;
 mod sizes;
 mod stopping;
 mod successors;
+mod topic_state;
 mod topics;
 mod traffic;
 mod transactions;
@@ -69,6 +71,7 @@ pub use broker::Broker;
 pub use cluster::{ClusterDescription, Finalized, NodeDescription};
 pub use diagnosis::{NodeDiagnosis, PartitionReport};
 pub use duramen_metadata::{ExternalAddresses, SCHEMAS_TOPIC};
+pub use duramen_proto::v1::ErrorCode;
 pub use duramen_raft::ProducerState;
 pub use duramen_record::PlainRecord;
 pub use error::BrokerError;
@@ -77,11 +80,13 @@ pub use fetch::{
     FetchLimits, Fetched, Isolation, ListedOffset, PartitionName, Position, Reader, Stability,
 };
 pub use fetch_many::FetchTarget;
+pub use forward::relay::Relay;
 pub use groups::{
     Assignment, Beat, ClassicDescription, ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat,
     ConsumerState, Coordinator, Done, Granted, GroupDescription, GroupList, GroupPartition,
     GroupSession, JoinRequest, Lag, ListedGroup, MemberAction, MemberDescription,
 };
+pub use history::{NodeSample, Samples};
 pub use identity::{Founder, Identity, IdentityError, Phase};
 pub use log_calls::OffsetReader;
 pub use moves::{MoveRequest, ReplacementDescription, ReplacementState};
@@ -100,6 +105,7 @@ pub use routes::{ClusterRoutes, PartitionRoute, TopicRoutes};
 pub use schemas::{SchemaError, SchemaReader};
 pub use security::{Credential, ScramLogin};
 pub use sizes::ReplicaSize;
+pub use topic_state::{FollowerState, PartitionState, ReplicaState, TopicState};
 pub use topics::{ConfigValue, PartitionDescription, TopicDescription};
 pub use traffic::Traffic;
 pub use transactions::{ListedTransaction, Membership, TransactionList};

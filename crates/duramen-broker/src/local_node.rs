@@ -7,7 +7,7 @@ mod permissions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use duramen_env::Env;
 use duramen_env::panics::poisoned;
@@ -25,7 +25,9 @@ use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::files;
 use crate::forward::peers::Peers;
+use crate::forward::relay::Relay;
 use crate::free_space::FreeSpace;
+use crate::history::History;
 use crate::limits;
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::options::StartOptions;
@@ -101,6 +103,8 @@ pub(crate) struct LocalNode {
     pub(crate) checks: Checks,
     pub(crate) restore_steps: tokio::sync::Semaphore,
     pub(crate) free_space: FreeSpace,
+    pub(crate) history: History,
+    pub(crate) relay: OnceLock<Arc<dyn Relay>>,
     pub(crate) schemas: NodeSchemas,
     pub(crate) peers: Peers,
     pub(crate) queues: NodeQueues,
@@ -148,6 +152,8 @@ impl LocalNode {
             balance_descriptions: ComputeSlots::new(env.tasks.clone(), limits::PLANS_IN_PARALLEL),
             checks: Checks::new(env.tasks.clone()),
             free_space: FreeSpace::default(),
+            history: History::default(),
+            relay: OnceLock::new(),
             restore_steps: tokio::sync::Semaphore::new(limits::RESTORE_STEPS_IN_PARALLEL),
             schemas: NodeSchemas::new(&env.tasks),
             idle_producers: IdleProducers::default(),

@@ -5,6 +5,7 @@ use duramen_metadata::{
     plan_reassign,
 };
 use duramen_types::{MetadataIndex, NodeId, PartitionId, TopicId};
+use serde::{Deserialize, Serialize};
 
 use crate::authorize::Caller;
 use crate::broker::Broker;
@@ -31,7 +32,7 @@ pub struct MoveRequest {
 
 /// A change of a partition's replicas as seen by this node. If several replicas change at once,
 /// this is the one that is the furthest behind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplacementDescription {
     /// The node of the old replica; zero if a replica is added.
     pub from: NodeId,
@@ -44,7 +45,7 @@ pub struct ReplacementDescription {
 }
 
 /// The state of a replacement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplacementState {
     /// The new replica has not been created yet.
     Creating,

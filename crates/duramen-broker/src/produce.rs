@@ -3,6 +3,7 @@
 
 pub(crate) mod checks;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId, TopicPartiti
 use tokio::sync::oneshot;
 
 use crate::error::BrokerError;
+use crate::history::Latencies;
 use crate::limits;
 use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::metrics;
@@ -68,6 +70,7 @@ pub struct Queued {
     started: tokio::time::Instant,
     bytes: usize,
     records: u32,
+    latencies: Arc<Latencies>,
 }
 
 impl Queued {
@@ -83,7 +86,9 @@ impl Queued {
         match tokio::time::timeout_at(self.started + self.timeout, self.answer).await {
             Ok(Ok(answer)) => {
                 if answer.is_ok() {
-                    metrics::produced(self.bytes, self.records, self.started.elapsed());
+                    let took = self.started.elapsed();
+                    metrics::produced(self.bytes, self.records, took);
+                    self.latencies.record(took);
                 }
                 answer
             }
@@ -146,7 +151,8 @@ pub(crate) async fn queue(
     handle.queue(item, refused_for)?;
     handle.traffic.add_produced(records, bytes);
     let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
-    Ok(Queued { answer, timeout, started, bytes, records })
+    let latencies = Arc::clone(&local.history.latencies);
+    Ok(Queued { answer, timeout, started, bytes, records, latencies })
 }
 
 /// Applies the default and the limit to a client's timeout.

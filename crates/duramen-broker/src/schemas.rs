@@ -10,6 +10,7 @@ pub(crate) mod leader;
 pub(crate) mod permissions;
 mod reader;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_env::Tasks;
@@ -17,7 +18,8 @@ use duramen_metadata::{
     Outcome as Created, PlanError, Refusal, SCHEMAS_TOPIC, Topic, plan_create_schemas_topic,
 };
 use duramen_schema::{
-    Change, Outcome, Registered, Registry, RegistryError, Schema, Shown, Version,
+    Change, Outcome, Registered, Registry, RegistryError, Schema, SchemaId, Shown, ValueDecoder,
+    Version,
 };
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 use tokio::sync::Mutex;
@@ -111,6 +113,30 @@ impl Broker {
     ) -> Result<Vec<String>, SchemaError> {
         let local = self.admit_schema(caller, &subject, &schema)?;
         compute(local, move |registry| registry.incompatibilities(&subject, schema, version)).await
+    }
+
+    /// Returns the decoder for values with a schema, or `None` if its language has none.
+    ///
+    /// # Errors
+    /// [`SchemaError`], also if the caller may not read the schema or one that it refers to.
+    pub async fn value_decoder(
+        &self,
+        caller: &Caller,
+        id: SchemaId,
+    ) -> Result<Option<ValueDecoder>, SchemaError> {
+        let schema = {
+            let reader = self.schemas(caller).await?;
+            let schema = reader.schema(id)?;
+            let (mut waiting, mut seen) = (schema.references.clone(), BTreeSet::new());
+            while let Some(reference) = waiting.pop() {
+                let found = reader.version(&reference.subject, reference.version, Shown::All)?;
+                if seen.insert(found.id) {
+                    waiting.extend_from_slice(&found.schema.references);
+                }
+            }
+            schema
+        };
+        compute(self.local()?, move |registry| registry.decoder(&schema)).await
     }
 
     fn admit_schema(

@@ -1,16 +1,13 @@
-//! Maps the broker's errors to those of the wire protocol. This is the only place that does so.
+//! Maps the broker's errors to the messages and statuses of gRPC.
 
 use bytes::Bytes;
-use duramen_auth::AccessError;
 use duramen_broker::BrokerError;
 use duramen_group::Refusal as GroupRefusal;
-use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, ReplaceError};
+use duramen_metadata::{Node, PlanError, Refusal};
 use duramen_net::Side;
 use duramen_proto::v1;
 use duramen_proto::v1::ErrorCode;
 use duramen_queue::QueueError;
-use duramen_record::BatchError;
-use duramen_transaction::TransactionError;
 use duramen_types::ErrorKind;
 use prost::Message as _;
 use tonic::metadata::MetadataValue;
@@ -35,8 +32,8 @@ pub(crate) fn node(node: &Node) -> v1::Node {
 /// Converts an error to its wire format, for streams and for the trailer of a failed call.
 pub(crate) fn to_wire(error: &BrokerError) -> v1::Error {
     let mut wire = v1::Error {
-        code: code(error).into(),
-        message: describe(error),
+        code: error.code().into(),
+        message: error.describe(),
         retry_after_ms: u32::try_from(error.retry_after().as_millis()).unwrap_or(u32::MAX),
         throttled: matches!(error, BrokerError::Throttled(_)),
         ..v1::Error::default()
@@ -60,189 +57,9 @@ pub(crate) fn to_wire(error: &BrokerError) -> v1::Error {
     wire
 }
 
-/// Formats an error and its causes in one line.
-fn describe(error: &BrokerError) -> String {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(source) = cause {
-        let next = source.to_string();
-        if !text.ends_with(&next) {
-            text = format!("{text}: {next}");
-        }
-        cause = source.source();
-    }
-    text
-}
-
-fn code(error: &BrokerError) -> ErrorCode {
-    match error {
-        BrokerError::Starting { .. }
-        | BrokerError::NoLeader
-        | BrokerError::Restoring
-        | BrokerError::StreamReplaced
-        | BrokerError::UnissuedProducer { .. }
-        | BrokerError::MetadataUnavailable { .. } => ErrorCode::Unavailable,
-        BrokerError::ShuttingDown => ErrorCode::ShuttingDown,
-        BrokerError::InvalidRequest { .. }
-        | BrokerError::EntryTooLarge { .. }
-        | BrokerError::KeyMissing => ErrorCode::InvalidRequest,
-        BrokerError::UnknownTopic { .. } => ErrorCode::UnknownTopic,
-        BrokerError::TopicReplaced { .. } => ErrorCode::UnknownTopicId,
-        BrokerError::UnknownPartition { .. } => ErrorCode::UnknownPartition,
-        BrokerError::NotLeader { .. } | BrokerError::LeaderEpoch { .. } => ErrorCode::NotLeader,
-        BrokerError::UnknownOutcome => ErrorCode::UnknownOutcome,
-        BrokerError::Deadline(_) => ErrorCode::Deadline,
-        BrokerError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange,
-        BrokerError::Batch(BatchError::UnsupportedCompression { .. }) => {
-            ErrorCode::UnsupportedCompression
-        }
-        BrokerError::Batch(BatchError::TooLargeDecompressed { .. })
-        | BrokerError::TooLarge { .. }
-        | BrokerError::TooManyRecords { .. }
-        | BrokerError::TooManyHeaders { .. }
-        | BrokerError::RecordNotPlain { .. } => ErrorCode::RecordTooLarge,
-        BrokerError::Batch(_) => ErrorCode::CorruptBatch,
-        BrokerError::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequence,
-        BrokerError::ProducerFenced { .. } => ErrorCode::ProducerFenced,
-        BrokerError::UnknownProducer => ErrorCode::UnknownProducer,
-        BrokerError::TooManyProducers
-        | BrokerError::Overloaded
-        | BrokerError::TooManyConnections { .. }
-        | BrokerError::Throttled(_) => ErrorCode::Overloaded,
-        BrokerError::DiskFull => ErrorCode::DiskFull,
-        BrokerError::CorruptReplica { .. } => ErrorCode::CorruptReplica,
-        BrokerError::Storage { .. } | BrokerError::UnexpectedAnswer => ErrorCode::Storage,
-        BrokerError::Plan(plan) => plan_code(plan),
-        BrokerError::Replace(replace) => replace_code(replace),
-        BrokerError::Finalize(FinalizeError::NotFormed) => ErrorCode::Unavailable,
-        BrokerError::Finalize(_) => ErrorCode::InvalidRequest,
-        BrokerError::Remove(_) => ErrorCode::InvalidRequest,
-        BrokerError::Refused(refusal) => refusal_code(refusal),
-        BrokerError::Group(refusal) => group_code(*refusal),
-        // Not expected here: only the Kafka listener serves classic groups.
-        BrokerError::Classic(_) => ErrorCode::UnknownMember,
-        BrokerError::UnknownQueue { .. } => ErrorCode::UnknownQueue,
-        BrokerError::Queue(error) => queue_code(error),
-        BrokerError::Transaction(TransactionError::Busy | TransactionError::Full) => {
-            ErrorCode::Overloaded
-        }
-        BrokerError::Transaction(_) => ErrorCode::InvalidRequest,
-        BrokerError::NoReply(_) => ErrorCode::NoReply,
-        BrokerError::Denied { .. } => ErrorCode::Denied,
-        BrokerError::Unauthenticated { .. } => ErrorCode::Unauthenticated,
-        BrokerError::SecurityDisabled => ErrorCode::SecurityDisabled,
-    }
-}
-
-const fn access_code(error: AccessError) -> ErrorCode {
-    match error {
-        AccessError::UserExists => ErrorCode::UserExists,
-        AccessError::UnknownUser | AccessError::UnknownKey => ErrorCode::UnknownUser,
-        AccessError::SetupDone => ErrorCode::Unauthenticated,
-        AccessError::LastAdministrator
-        | AccessError::InvalidUser
-        | AccessError::InvalidName
-        | AccessError::InvalidQuota
-        | AccessError::Limit => ErrorCode::InvalidRequest,
-        AccessError::Malformed => ErrorCode::Storage,
-    }
-}
-
-const fn queue_code(error: &QueueError) -> ErrorCode {
-    match error {
-        // After `UnknownLedger`, a retry sees the changed queue or learns that it was deleted.
-        QueueError::UnknownLedger | QueueError::Examining(_) => ErrorCode::Unavailable,
-        QueueError::UnknownSetting { .. } => ErrorCode::InvalidConfig,
-        QueueError::JobRunning => ErrorCode::JobRunning,
-        QueueError::Invalid { .. } | QueueError::LedgerFull(_) => ErrorCode::InvalidRequest,
-    }
-}
-
-const fn group_code(refusal: GroupRefusal) -> ErrorCode {
-    match refusal {
-        GroupRefusal::UnknownGroup => ErrorCode::UnknownGroup,
-        GroupRefusal::UnknownMember | GroupRefusal::OtherInstance => ErrorCode::UnknownMember,
-        GroupRefusal::WrongEpoch { .. } => ErrorCode::StaleMemberEpoch,
-        GroupRefusal::NotHeld => ErrorCode::PartitionNotHeld,
-        GroupRefusal::Behind { .. } => ErrorCode::OffsetBehind,
-        GroupRefusal::GroupChanged { .. } => ErrorCode::GroupChanged,
-        GroupRefusal::HasMembers | GroupRefusal::PartitionInUse => ErrorCode::GroupInUse,
-        GroupRefusal::TooMany { .. } => ErrorCode::GroupLimit,
-        GroupRefusal::TooLong { .. } | GroupRefusal::BadTime => ErrorCode::InvalidRequest,
-        // These errors occur only between the coordinator and the shard. Clients should retry.
-        GroupRefusal::StaleMetadata { .. }
-        | GroupRefusal::StaleTarget { .. }
-        | GroupRefusal::NotIdle
-        | GroupRefusal::BadTarget
-        | GroupRefusal::BadResolution => ErrorCode::Unavailable,
-    }
-}
-
 /// Returns the reason why one partition of a group request was rejected.
 pub(crate) fn group_refusal(refusal: GroupRefusal) -> v1::Error {
     to_wire(&BrokerError::Group(refusal))
-}
-
-const fn plan_code(error: &PlanError) -> ErrorCode {
-    match error {
-        PlanError::NotFormed => ErrorCode::Unavailable,
-        PlanError::InvalidName { .. } | PlanError::ReservedName { .. } => {
-            ErrorCode::InvalidTopicName
-        }
-        PlanError::TopicExists { .. } => ErrorCode::TopicExists,
-        PlanError::UnknownTopic { .. } => ErrorCode::UnknownTopic,
-        PlanError::TopicReplaced { .. } => ErrorCode::UnknownTopicId,
-        PlanError::TooManyPartitions { .. }
-        | PlanError::TooFewReplicas { .. }
-        | PlanError::PartitionsExist { .. }
-        | PlanError::Nodes { .. }
-        | PlanError::LevelTooLow { .. } => ErrorCode::InvalidRequest,
-        PlanError::NotEnoughNodes { .. } | PlanError::NodeFull { .. } => ErrorCode::NotEnoughNodes,
-        PlanError::Config(_) => ErrorCode::InvalidConfig,
-    }
-}
-
-const fn replace_code(error: &ReplaceError) -> ErrorCode {
-    match error {
-        ReplaceError::UnknownPartition { .. } => ErrorCode::UnknownPartition,
-        ReplaceError::NoReplica { .. }
-        | ReplaceError::HasReplica { .. }
-        | ReplaceError::UnknownNode { .. }
-        | ReplaceError::Leaving { .. }
-        | ReplaceError::UnderWay { .. }
-        | ReplaceError::OtherCount { .. }
-        | ReplaceError::NoChange
-        | ReplaceError::NoMove { .. } => ErrorCode::InvalidRequest,
-    }
-}
-
-const fn refusal_code(refusal: &Refusal) -> ErrorCode {
-    match refusal {
-        Refusal::TopicExists { .. } => ErrorCode::TopicExists,
-        Refusal::UnknownTopic => ErrorCode::UnknownTopic,
-        Refusal::TopicReplaced { .. } => ErrorCode::UnknownTopicId,
-        Refusal::Access(error) => access_code(*error),
-        Refusal::QueueExists => ErrorCode::QueueExists,
-        Refusal::UnknownQueue => ErrorCode::UnknownQueue,
-        Refusal::NotFormed
-        | Refusal::UnknownNode { .. }
-        | Refusal::ReplacementUnderWay { .. }
-        | Refusal::NodeInUse { .. } => ErrorCode::Unavailable,
-        Refusal::AlreadyFormed { .. }
-        | Refusal::InvalidNode
-        | Refusal::IncarnationInUse { .. }
-        | Refusal::IncarnationRetired
-        | Refusal::TopicIdUsed
-        | Refusal::BadPlacement { .. }
-        | Refusal::ProducersExhausted
-        | Refusal::UnknownReplica { .. }
-        | Refusal::BadReplacement
-        | Refusal::NoReplacement
-        | Refusal::ReplacementPromoting
-        | Refusal::QueueLimit
-        | Refusal::LabelLimit
-        | Refusal::LastNode => ErrorCode::InvalidRequest,
-    }
 }
 
 /// Returns the gRPC status code of an error code.

@@ -8,6 +8,9 @@
 //! field = "key" | "header." NAME
 //! value = a word, or text in single or double quotes
 //! ```
+//!
+//! A search also has the fields `value` and `value.PATH`, and the test `contains`. The filters of
+//! queues are stored, so they must remain valid for older nodes.
 
 use bytes::Bytes;
 use duramen_record::PlainRecord;
@@ -31,9 +34,25 @@ enum Expression {
     Any(Vec<Self>),
     All(Vec<Self>),
     Not(Box<Self>),
-    OneOf(Field, Vec<String>),
-    StartsWith(Field, String),
+    Test(Operand, Test),
 }
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Operand {
+    Field(Field),
+    /// A part of the value, or with an empty path the whole value.
+    Value(String),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Test {
+    OneOf(Vec<String>),
+    StartsWith(String),
+    Contains(String),
+}
+
+/// Returns the part of a record's value at a path, or the whole value for an empty path.
+type ValueAt<'a> = &'a dyn Fn(&str) -> Option<Bytes>;
 
 impl Filter {
     /// Parses a filter. Empty text matches every record.
@@ -41,11 +60,23 @@ impl Filter {
     /// # Errors
     /// [`QueueError::Invalid`], which names the position of the mistake.
     pub fn parse(text: &str) -> Result<Self, QueueError> {
+        Self::parse_as(text, false)
+    }
+
+    /// Parses the filter of a search, which may also examine values.
+    ///
+    /// # Errors
+    /// As [`Self::parse`].
+    pub fn parse_search(text: &str) -> Result<Self, QueueError> {
+        Self::parse_as(text, true)
+    }
+
+    fn parse_as(text: &str, is_search: bool) -> Result<Self, QueueError> {
         if text.len() > limits::SETTING_BYTES_MAX {
             let rule = format!("must have at most {} bytes", limits::SETTING_BYTES_MAX);
             return Err(QueueError::invalid("filter", rule));
         }
-        let mut parser = Parser { rest: text.trim() };
+        let mut parser = Parser { rest: text.trim(), is_search };
         if parser.rest.is_empty() {
             return Ok(Self::default());
         }
@@ -59,7 +90,14 @@ impl Filter {
     /// Whether the record matches.
     #[must_use]
     pub fn matches(&self, record: &PlainRecord) -> bool {
-        self.0.as_ref().is_none_or(|expression| expression.matches(record))
+        self.matches_with(record, &|_| None)
+    }
+
+    /// Whether the record matches a search. `value` returns the part of its value at a path, or the
+    /// whole value for an empty path.
+    #[must_use]
+    pub fn matches_with(&self, record: &PlainRecord, value: ValueAt<'_>) -> bool {
+        self.0.as_ref().is_none_or(|expression| expression.matches(record, value))
     }
 
     pub(crate) const fn matches_all(&self) -> bool {
@@ -77,28 +115,39 @@ impl Field {
 }
 
 impl Expression {
-    fn matches(&self, record: &PlainRecord) -> bool {
+    fn matches(&self, record: &PlainRecord, value: ValueAt<'_>) -> bool {
         match self {
-            Self::Any(terms) => terms.iter().any(|term| term.matches(record)),
-            Self::All(terms) => terms.iter().all(|term| term.matches(record)),
-            Self::Not(term) => !term.matches(record),
-            Self::OneOf(field, values) => {
-                field.of(record).is_some_and(|found| values.iter().any(|value| found == value))
+            Self::Any(terms) => terms.iter().any(|term| term.matches(record, value)),
+            Self::All(terms) => terms.iter().all(|term| term.matches(record, value)),
+            Self::Not(term) => !term.matches(record, value),
+            Self::Test(Operand::Field(field), test) => {
+                field.of(record).is_some_and(|found| test.accepts(found))
             }
-            Self::StartsWith(field, prefix) => {
-                field.of(record).is_some_and(|found| found.starts_with(prefix.as_bytes()))
+            Self::Test(Operand::Value(path), test) => {
+                value(path).is_some_and(|found| test.accepts(&found))
             }
         }
     }
 
-    const fn exists(field: Field) -> Self {
-        Self::StartsWith(field, String::new())
+    const fn exists(field: Operand) -> Self {
+        Self::Test(field, Test::StartsWith(String::new()))
+    }
+}
+
+impl Test {
+    fn accepts(&self, found: &[u8]) -> bool {
+        match self {
+            Self::OneOf(values) => values.iter().any(|value| found == value.as_bytes()),
+            Self::StartsWith(prefix) => found.starts_with(prefix.as_bytes()),
+            Self::Contains(part) => memchr::memmem::find(found, part.as_bytes()).is_some(),
+        }
     }
 }
 
 struct Parser<'a> {
     /// The text that is not parsed yet, without leading spaces.
     rest: &'a str,
+    is_search: bool,
 }
 
 impl<'a> Parser<'a> {
@@ -123,29 +172,41 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn test(&mut self, field: Field) -> Result<Expression, QueueError> {
-        if self.skip("==") {
-            Ok(Expression::OneOf(field, vec![self.value()?]))
+    fn test(&mut self, field: Operand) -> Result<Expression, QueueError> {
+        let test = if self.skip("==") {
+            Test::OneOf(vec![self.value()?])
         } else if self.skip("!=") {
-            Ok(Expression::Not(Box::new(Expression::OneOf(field, vec![self.value()?]))))
+            let equal = Expression::Test(field, Test::OneOf(vec![self.value()?]));
+            return Ok(Expression::Not(Box::new(equal)));
         } else if self.skip("starts_with") {
-            Ok(Expression::StartsWith(field, self.enclosed(Self::value)?))
+            Test::StartsWith(self.enclosed(Self::value)?)
         } else if self.skip("in") {
-            Ok(Expression::OneOf(field, self.enclosed(|parser| parser.list(",", Self::value))?))
+            Test::OneOf(self.enclosed(|parser| parser.list(",", Self::value))?)
         } else if self.skip("exists") {
-            Ok(Expression::exists(field))
+            return Ok(Expression::exists(field));
+        } else if !self.is_search {
+            return Err(self.expected("==, !=, in, starts_with or exists"));
+        } else if self.skip("contains") {
+            Test::Contains(self.enclosed(Self::value)?)
         } else {
-            Err(self.expected("==, !=, in, starts_with or exists"))
-        }
+            return Err(self.expected("==, !=, in, starts_with, contains or exists"));
+        };
+        Ok(Expression::Test(field, test))
     }
 
-    fn field(&mut self) -> Result<Field, QueueError> {
+    fn field(&mut self) -> Result<Operand, QueueError> {
         if self.skip("header.") {
-            self.value().map(Field::Header)
+            self.value().map(|name| Operand::Field(Field::Header(name)))
         } else if self.skip("key") {
-            Ok(Field::Key)
-        } else {
+            Ok(Operand::Field(Field::Key))
+        } else if !self.is_search {
             Err(self.expected("key or header.NAME"))
+        } else if self.skip("value.") {
+            self.value().map(Operand::Value)
+        } else if self.skip("value") {
+            Ok(Operand::Value(String::new()))
+        } else {
+            Err(self.expected("key, header.NAME, value or value.FIELD"))
         }
     }
 

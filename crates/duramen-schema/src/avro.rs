@@ -3,6 +3,7 @@
 //! Named types form a graph that may have cycles and long chains, so types are kept in a table and
 //! refer to each other by index. Only JSON is walked recursively, because its depth is limited.
 
+mod decode;
 mod normal;
 mod parse;
 mod resolve;
@@ -14,6 +15,7 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
+pub(crate) use self::decode::AvroDecoder;
 pub(crate) use self::normal::normalize;
 pub(crate) use self::resolve::read_problems;
 use crate::budget::Budget;
@@ -59,12 +61,13 @@ struct Named {
 #[derive(Debug)]
 enum Shape {
     Record(BTreeMap<String, Field>),
-    Enum { symbols: BTreeSet<String>, has_default: bool },
+    Enum { symbols: BTreeSet<String>, ordered: Vec<String>, has_default: bool },
     Fixed(u64),
 }
 
 #[derive(Debug)]
 struct Field {
+    position: usize,
     aliases: Vec<String>,
     kind: TypeIndex,
     has_default: bool,

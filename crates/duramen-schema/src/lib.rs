@@ -16,9 +16,11 @@ mod level;
 pub mod limits;
 mod registry;
 mod schema;
+mod value;
 
 pub use error::{DecodeError, RegistryError};
 pub use format::Record;
 pub use level::Level;
 pub use registry::{Change, Deletion, Outcome, Plan, Registered, Registry, Shown};
 pub use schema::{Reference, Schema, SchemaId, SchemaType, Version};
+pub use value::{ValueDecoder, framed_value};

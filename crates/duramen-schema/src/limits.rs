@@ -40,3 +40,9 @@ pub const STEPS_MAX: usize = 4 << 20;
 
 /// Incompatibilities that one check reports.
 pub const PROBLEMS_MAX: usize = 10;
+
+/// Nesting of an Avro value that is decoded. The decoder is recursive.
+pub const VALUE_DEPTH_MAX: usize = 100;
+
+/// Size of a decoded value. An empty record or a null needs no input, so the input is no bound.
+pub const DECODED_BYTES_MAX: usize = 8 << 20;

@@ -59,6 +59,10 @@ pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
             let handle = local.replicas.get(id).filter(|it| it.group.replica() == replica);
             Ok(Answer::CleanOffset(handle.map_or(Offset::ZERO, |it| it.group.clean_offset())))
         }
+        Ok(PeerCall::Relay(origin, question)) => match local.relay.get() {
+            Some(relay) => Ok(Answer::Relayed(relay.answer(Caller::from(*origin), question).await)),
+            None => Err(Failure::NotLeader(None)),
+        },
         Err(failure) => Err(failure),
     };
     format::encode(&result)

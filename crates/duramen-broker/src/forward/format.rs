@@ -35,6 +35,8 @@ pub(crate) enum PeerCall {
     AwaitApplied(MetadataIndex),
     /// Asks how far a replica has compacted its log. Needs feature level 5.
     CleanOffset(TopicPartition, ReplicaId),
+    /// A question of a listener for the same listener on the called node. Needs feature level 6.
+    Relay(Box<Origin>, Bytes),
 }
 
 /// A call that only the leader of a partition can execute. The caller has authorized it.
@@ -73,6 +75,7 @@ pub(crate) enum Answer {
     Unstable(Fetched, u64),
     CleanOffset(Offset),
     Schemas(Result<Outcome, RegistryError>),
+    Relayed(Bytes),
 }
 
 /// The errors that the calling node tells apart.
@@ -253,6 +256,13 @@ mod tests {
     fn changes_of_schemas_have_fixed_bytes() {
         check::<LeaderCall>(&[6, 2, 0, 0], "Schemas(SetLevel(None, None))");
         check::<Answer>(&[10, 1, 0], "Schemas(Err(UnknownSubject))");
+    }
+
+    #[test]
+    fn relayed_questions_have_fixed_bytes() {
+        let call = PeerCall::Relay(Box::new(crate::Caller::default().origin()), "x".into());
+        assert!(matches!(encode(&call)[..], [6, .., 1, b'x']));
+        check::<Answer>(&[11, 1, b'x'], "Relayed");
     }
 
     #[test]

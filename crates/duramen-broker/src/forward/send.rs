@@ -115,6 +115,7 @@ pub(crate) async fn send(
         PeerCall::WorkerReplies(_)
         | PeerCall::TopicReplies(..)
         | PeerCall::AwaitApplied(_)
+        | PeerCall::Relay(..)
         | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
     let channel = local.peers.channel(&local.env, node, &address, !wait.is_zero());

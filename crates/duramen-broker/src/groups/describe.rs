@@ -12,7 +12,11 @@ use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 
 use super::bounds::{self, Answers, Bounds, Questions};
 use super::shard::Shard;
+use super::{find, shard_of};
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::limits;
 use crate::local_node::LocalNode;
 
 /// A description of a group.
@@ -82,15 +86,22 @@ pub struct Lag {
     pub millis: u64,
 }
 
+impl Lag {
+    /// Returns the lag of two partitions together.
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self {
+            records: self.records.saturating_add(other.records),
+            millis: self.millis.max(other.millis),
+        }
+    }
+}
+
 impl GroupDescription {
     /// The total number of uncommitted records, and the longest time of all partitions.
     #[must_use]
     pub fn lag(&self) -> Lag {
         let lags = self.partitions.iter().filter_map(|partition| partition.lag);
-        lags.fold(Lag::default(), |sum, lag| Lag {
-            records: sum.records.saturating_add(lag.records),
-            millis: sum.millis.max(lag.millis),
-        })
+        lags.fold(Lag::default(), Lag::plus)
     }
 
     /// Removes everything about the topics that are not visible.
@@ -124,7 +135,54 @@ pub(super) async fn describe(
     name: &GroupName,
 ) -> Result<GroupDescription, BrokerError> {
     let questions = shard.inspect(name, |group, _, _| questions(group)).await?;
-    let answers = bounds::ask(local, &questions).await;
+    describe_with(local, shard, name, bounds::ask(local, &questions).await).await
+}
+
+impl Broker {
+    /// Describes groups with one query for all their partitions. Leaves out the groups that this
+    /// node does not coordinate, that the caller may not describe, or that exceed the limit.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the caller has no identity or the node is not ready.
+    pub async fn describe_groups(
+        &self,
+        caller: &Caller,
+        names: &[GroupName],
+    ) -> Result<Vec<GroupDescription>, BrokerError> {
+        let local = self.admit_user(caller)?;
+        let (mut asked, mut room) = (Vec::new(), limits::LAG_METRICS_MAX);
+        for name in names {
+            tokio::task::coop::consume_budget().await;
+            if local.guard.allows(caller, Operation::Describe, Resource::Group(name.as_str()))
+                && let Ok(shard) =
+                    shard_of(local, name.as_str()).and_then(|it| find(local, it.partition))
+                && let Ok(questions) = shard.inspect(name, |group, _, _| questions(group)).await
+                && let Some(left) = room.checked_sub(questions.len())
+            {
+                room = left;
+                asked.push((shard, name, questions));
+            }
+        }
+        let all = asked.iter().flat_map(|(_, _, questions)| questions).copied().collect();
+        let (answers, mut described) = (bounds::ask(local, &all).await, Vec::new());
+        for (shard, name, questions) in asked {
+            tokio::task::coop::consume_budget().await;
+            let own = questions.iter().filter_map(|it| Some((*it, *answers.get(it)?))).collect();
+            if let Ok(mut group) = describe_with(local, &shard, name, own).await {
+                group.retain_topics(|name| local.is_topic_visible(caller, name));
+                described.push(group);
+            }
+        }
+        Ok(described)
+    }
+}
+
+async fn describe_with(
+    local: &Arc<LocalNode>,
+    shard: &Arc<Shard>,
+    name: &GroupName,
+    answers: Answers,
+) -> Result<GroupDescription, BrokerError> {
     let owned = (Arc::clone(local), Arc::clone(shard), name.clone());
     let described = shard.inspect(name, move |group, state, sessions| {
         let (local, shard, name) = &owned;

@@ -1,27 +1,28 @@
-//! Reports the lag of groups as metrics.
+//! Reports the lag of groups as metrics and to the history.
 
 use std::sync::Arc;
 
 use duramen_group::{Group, GroupName};
 
 use super::bounds::{self, Questions};
-use super::describe::{by_partition, lag, questions};
+use super::describe::{Lag, by_partition, lag, questions};
 use super::shard::Shard;
+use crate::history;
 use crate::limits;
 use crate::local_node::LocalNode;
 use crate::metrics;
 
 /// Runs forever. If a group was deleted or has another coordinator, its gauges expire.
 pub(crate) async fn run(local: &Arc<LocalNode>) {
-    let mut interval = tokio::time::interval(limits::LAG_INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        interval.tick().await;
-        report(local).await;
+        let step = history::next_step(local).await;
+        local.history.record_groups(step, report(local).await);
     }
 }
 
-async fn report(local: &Arc<LocalNode>) {
+/// Returns the lag of each group whose partitions have all answered.
+async fn report(local: &Arc<LocalNode>) -> Vec<(String, Lag)> {
+    let mut totals = Vec::new();
     let asked = select_groups(local);
     // Query the bounds for all groups together, because groups share partitions, and an
     // unresponsive node then causes only one timeout.
@@ -31,12 +32,18 @@ async fn report(local: &Arc<LocalNode>) {
     for (shard, name, questions) in asked {
         let state = shard.state().view(&name);
         let Some(group) = state.group(&name) else { continue };
-        for (partition, bounds) in by_partition(&questions, &answers) {
+        let (answered, mut total) = (by_partition(&questions, &answers), Lag::default());
+        let mut existing = questions.iter().filter(|(it, _)| topics.contains_key(&it.topic));
+        let is_complete = existing.all(|(it, _)| answered.contains_key(it));
+        for (partition, bounds) in answered {
             let Some(topic) = topics.get(&partition.topic) else { continue };
             let lag = lag(&shard, &bounds, group.committed(partition));
             metrics::group_lag(&name, topic, partition.partition, lag.records, lag.millis);
+            total = total.plus(lag);
         }
+        totals.extend(is_complete.then(|| (name.to_string(), total)));
     }
+    totals
 }
 
 /// Returns the groups to report, with the partitions whose bounds are needed.

@@ -71,7 +71,16 @@ pub const REPLACE_STEP: Duration = Duration::from_secs(10);
 /// Replacements that a node works on at the same time.
 pub const REPLACED_IN_PARALLEL: usize = 16;
 
-/// How often the lag of groups is written to the metrics.
+/// The time between two samples of the history, in milliseconds.
+pub const HISTORY_STEP_MS: u32 = 10_000;
+
+/// Samples in a series of the history: one hour.
+pub const HISTORY_STEPS: usize = 360;
+
+/// Groups, and also topics, whose history a node keeps. Each kind needs 3 MB.
+pub const HISTORY_SERIES_MAX: usize = 1_000;
+
+/// How often the state of queues is written to the metrics.
 pub const LAG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which a node starts the dispatchers of partitions that it has begun to lead.

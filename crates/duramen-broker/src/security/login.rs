@@ -151,6 +151,16 @@ impl Broker {
         self.accept_login(remote, identity)
     }
 
+    /// Continues an earlier login on another connection, if its credential is still valid.
+    ///
+    /// # Errors
+    /// As [`Self::login`].
+    pub fn resume_login(&self, remote: &Remote, earlier: &Caller) -> Result<Caller, BrokerError> {
+        self.check_may_log_in(remote)?;
+        self.guard.check_identity(earlier)?;
+        self.accept_login(remote, earlier.identity().clone())
+    }
+
     /// Answers the first message of a SCRAM login.
     ///
     /// # Errors

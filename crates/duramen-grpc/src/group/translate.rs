@@ -306,31 +306,7 @@ fn described_partition(group: &GroupDescription, found: &GroupPartition) -> v1::
 }
 
 fn reason(group: &GroupDescription, found: &Reason) -> v1::Reason {
-    v1::Reason { code: code(found).to_owned(), text: group.say(found) }
-}
-
-const fn code(reason: &Reason) -> &'static str {
-    match reason {
-        Reason::UnknownGroup => "unknown-group",
-        Reason::NoMembers { .. } => "no-members",
-        Reason::NotResolved => "not-resolved",
-        Reason::NothingMatches => "nothing-matches",
-        Reason::NotSubscribed { .. } => "not-subscribed",
-        Reason::UnknownPartition { .. } => "unknown-partition",
-        Reason::TargetDue => "target-due",
-        Reason::WaitsForRevocation { .. } => "waits-for-revocation",
-        Reason::Silent { .. } => "silent",
-        Reason::Away { .. } => "away",
-        Reason::Fenced { .. } => "fenced",
-        Reason::Idle { .. } => "idle",
-        Reason::NeverCommitted { .. } => "never-committed",
-        Reason::Stalled { .. } => "stalled",
-        Reason::OverLimit { .. } => "over-limit",
-        Reason::BelowLogStart { .. } => "below-log-start",
-        Reason::PastEnd { .. } => "past-end",
-        Reason::AtEnd { .. } => "at-end",
-        Reason::Reading { .. } => "reading",
-    }
+    v1::Reason { code: found.code().to_owned(), text: group.say(found) }
 }
 
 #[cfg(test)]

@@ -191,7 +191,8 @@ impl<'a> Parser<'a, '_> {
             let default = field.get("default");
             self.defaults.extend(default.map(|default| (name, kind, default)));
             let aliases = texts(field, "aliases")?.into_iter().map(str::to_owned).collect();
-            let field = Field { aliases, kind, has_default: default.is_some() };
+            let field =
+                Field { position: fields.len(), aliases, kind, has_default: default.is_some() };
             if fields.insert(name.to_owned(), field).is_some() {
                 return Err(RegistryError::invalid(format_args!(
                     "field {name:?} is defined twice"
@@ -215,7 +216,8 @@ fn enumeration(object: &Object) -> Result<Shape, RegistryError> {
     if default.is_some_and(|it| !it.as_str().is_some_and(|it| symbols.contains(it))) {
         return Err(RegistryError::invalid("the default of an enum is not one of its symbols"));
     }
-    Ok(Shape::Enum { symbols, has_default: default.is_some() })
+    let ordered = texts(object, "symbols")?.into_iter().map(str::to_owned).collect();
+    Ok(Shape::Enum { symbols, ordered, has_default: default.is_some() })
 }
 
 fn required<'a>(object: &'a Object, key: &str) -> Result<&'a Value, RegistryError> {

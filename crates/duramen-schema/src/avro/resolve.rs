@@ -117,7 +117,10 @@ impl<'a> Resolver<'a> {
             (Shape::Record(read), Shape::Record(written)) => {
                 self.compare_fields(name, read, written)?;
             }
-            (Shape::Enum { symbols, has_default: false }, Shape::Enum { symbols: written, .. }) => {
+            (
+                Shape::Enum { symbols, has_default: false, .. },
+                Shape::Enum { symbols: written, .. },
+            ) => {
                 self.budget.spend(symbols.len() + written.len())?;
                 if let Some(symbol) = written.difference(symbols).next() {
                     self.report(place, format_args!("enum {name} lacks {symbol} and a default"));

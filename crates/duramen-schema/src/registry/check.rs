@@ -10,6 +10,7 @@ use crate::error::RegistryError;
 use crate::level::Level;
 use crate::limits::{PROBLEMS_MAX, REFERENCED_BYTES_MAX, REFERENCES_MAX};
 use crate::schema::{Reference, Schema, SchemaId, SchemaType, Version, too_many_references};
+use crate::value::ValueDecoder;
 
 /// The schemas that a schema needs. Each follows those that it needs itself.
 #[derive(Default)]
@@ -103,6 +104,17 @@ impl Registry {
             }
         }
         Ok(Vec::new())
+    }
+
+    /// Returns the decoder for values with a schema, or `None` for Protocol Buffers.
+    ///
+    /// # Errors
+    /// [`RegistryError`] if a reference is missing.
+    pub fn decoder(&self, schema: &Schema) -> Result<Option<ValueDecoder>, RegistryError> {
+        Ok(match self.parse(schema, &mut Budget::new())? {
+            Some(types) => Some(ValueDecoder::avro(types)),
+            None => (schema.kind == SchemaType::Json).then(ValueDecoder::json),
+        })
     }
 
     /// Resolves the references of a schema. Returns its types if it is an Avro schema.

@@ -1,0 +1,53 @@
+//! Carries a listener's question to the same listener on another node, together with its caller.
+//!
+//! The broker does not look into questions. The listener that answers calls its own broker with
+//! that caller, so every operation is authorized where it is executed.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_types::{FeatureLevel, NodeId};
+use futures::future::BoxFuture;
+
+use super::format::{Answer, PeerCall};
+use super::send::send;
+use crate::authorize::Caller;
+use crate::broker::Broker;
+use crate::error::BrokerError;
+
+/// Answers the questions of [`Broker::relay`].
+pub trait Relay: fmt::Debug + Send + Sync {
+    /// Returns the encoded answer or error. The future is dropped if the asking node gives up.
+    fn answer(&self, caller: Caller, question: Bytes) -> BoxFuture<'_, Bytes>;
+}
+
+impl Broker {
+    /// Sets the receiver of questions from other nodes. Call this once, before [`Self::run`].
+    pub fn set_relay(&self, relay: Arc<dyn Relay>) {
+        self.relay.get_or_init(|| relay);
+    }
+
+    /// Sends a question to the [`Relay`] of another node, once.
+    ///
+    /// # Errors
+    /// [`BrokerError::NoLeader`] if the node was not reached, and [`BrokerError::UnknownOutcome`]
+    /// if it did not answer.
+    pub async fn relay(
+        &self,
+        caller: &Caller,
+        node: NodeId,
+        question: Bytes,
+    ) -> Result<Bytes, BrokerError> {
+        let local = self.admit_user(caller)?;
+        local.metadata().state().require(FeatureLevel::SIX)?;
+        if !local.host.is_node_up(node) {
+            return Err(BrokerError::NoLeader);
+        }
+        let call = PeerCall::Relay(Box::new(caller.origin()), question);
+        match Box::pin(send(local, node, call)).await? {
+            Answer::Relayed(answer) => Ok(answer),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+}
