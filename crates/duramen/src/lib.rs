@@ -19,7 +19,6 @@ mod limits;
 mod logging;
 mod login;
 mod nodes;
-mod numbers;
 mod output;
 mod partitions;
 mod private_file;
@@ -31,11 +30,11 @@ mod signals;
 mod survey;
 mod table;
 mod threads;
-mod time;
 
 use std::process::ExitCode;
 
 use context::Context;
+use duramen_report::{numbers, time};
 use error::CliError;
 
 /// Runs the command and returns its exit code.

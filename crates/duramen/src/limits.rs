@@ -218,9 +218,6 @@ pub(crate) const SURVEY_CALL: Duration = Duration::from_secs(3);
 /// Groups that are described at once. Each description makes a node ask the partitions' leaders.
 pub(crate) const SURVEY_GROUPS_IN_PARALLEL: usize = 8;
 
-/// The time that `doctor` gives a lagging replica to catch up: a few heartbeats.
-pub(crate) const DOCTOR_RECHECK: Duration = Duration::from_millis(500);
-
 /// The examples per finding, so that a report fits on a screen.
 pub(crate) const DOCTOR_EXAMPLES: usize = 5;
 

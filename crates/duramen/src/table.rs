@@ -1,6 +1,7 @@
 //! Prints tables with plain columns, so that `cut` and `awk` can process them.
 
 use comfy_table::{Table, presets};
+pub(crate) use duramen_report::numbers::list;
 
 use crate::error::CliError;
 use crate::output;
@@ -18,12 +19,6 @@ pub(crate) fn text(header: &[&str], rows: Vec<Vec<String>>) -> String {
         column.set_padding((0, 2));
     }
     table.to_string().lines().flat_map(|row| [row.trim_end(), "\n"]).collect()
-}
-
-/// Formats ids, separated by commas.
-pub(crate) fn list<T: ToString>(ids: impl IntoIterator<Item = T>) -> String {
-    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
-    ids.join(",")
 }
 
 /// Formats a value, or returns a dash.

@@ -4,6 +4,7 @@ mod balance;
 
 use clap::{Args, Subcommand};
 use duramen_client::{ClusterDescription, Finalized, NodeDescription};
+use duramen_report::objects::{ClusterJson, NodeJson};
 use serde::Serialize;
 
 use super::recover;
@@ -84,7 +85,7 @@ async fn finalize(args: FinalizeArgs, context: Context) -> Result<(), CliError> 
 async fn describe(args: DescribeArgs, context: Context) -> Result<(), CliError> {
     let cluster = args.client.connect(&context).await?.admin().describe_cluster().await?;
     if context.json {
-        return output::json(&ClusterJson::new(cluster));
+        return output::json(&cluster_json(cluster));
     }
     let controller = table::or_dash(cluster.controller);
     let ClusterDescription { id, this_node, topics, partitions, leaderless_partitions, .. } =
@@ -148,71 +149,37 @@ fn clock(ahead_ms: i64) -> String {
 }
 
 #[derive(Debug, Serialize)]
-struct ClusterJson {
-    cluster_id: String,
-    this_node: u64,
-    controller: Option<u64>,
-    topics: u32,
-    partitions: u32,
-    leaderless_partitions: u32,
-    level: u32,
-    nodes: Vec<NodeJson>,
-}
-
-#[derive(Debug, Serialize)]
 struct FinalizedJson {
     level: u32,
     previous: u32,
 }
 
-#[derive(Debug, Serialize)]
-struct NodeJson {
-    node: u64,
-    grpc: String,
-    http: String,
-    peer: String,
-    rack: String,
-    version: String,
-    alive: bool,
-    metadata_voter: bool,
-    leaders: u32,
-    replicas: u32,
-    /// The newest feature level that the node supports.
-    level: Option<u32>,
-    leaving: bool,
-    disk_full: bool,
-    /// How far the node's clock is ahead of those of a majority.
-    clock_ahead_ms: Option<i64>,
-}
-
-impl ClusterJson {
-    fn new(cluster: ClusterDescription) -> Self {
-        let nodes = cluster.nodes.into_iter().map(|node| NodeJson {
-            node: node.id.get(),
-            grpc: node.address,
-            http: node.http_address,
-            peer: node.peer_address,
-            rack: node.rack,
-            version: node.version,
-            alive: node.alive,
-            metadata_voter: node.metadata_voter,
-            leaders: node.leaders,
-            replicas: node.replicas,
-            level: node.level,
-            leaving: node.leaving,
-            disk_full: node.disk_full,
-            clock_ahead_ms: node.clock_ahead_ms,
-        });
-        Self {
-            cluster_id: cluster.id.to_string(),
-            this_node: cluster.this_node.get(),
-            controller: cluster.controller.map(|node| node.get()),
-            topics: cluster.topics,
-            partitions: cluster.partitions,
-            leaderless_partitions: cluster.leaderless_partitions,
-            level: cluster.level,
-            nodes: nodes.collect(),
-        }
+fn cluster_json(cluster: ClusterDescription) -> ClusterJson {
+    let nodes = cluster.nodes.into_iter().map(|node| NodeJson {
+        node: node.id.get(),
+        grpc: node.address,
+        http: node.http_address,
+        peer: node.peer_address,
+        rack: node.rack,
+        version: node.version,
+        alive: node.alive,
+        metadata_voter: node.metadata_voter,
+        leaders: node.leaders,
+        replicas: node.replicas,
+        level: node.level,
+        leaving: node.leaving,
+        disk_full: node.disk_full,
+        clock_ahead_ms: node.clock_ahead_ms,
+    });
+    ClusterJson {
+        cluster_id: cluster.id.to_string(),
+        this_node: cluster.this_node.get(),
+        controller: cluster.controller.map(|node| node.get()),
+        topics: cluster.topics,
+        partitions: cluster.partitions,
+        leaderless_partitions: cluster.leaderless_partitions,
+        level: cluster.level,
+        nodes: nodes.collect(),
     }
 }
 

@@ -1,24 +1,17 @@
 //! `duramen doctor`: asks every node and says what to do, most urgent first.
 
-mod checks;
-mod findings;
-mod nodes;
-mod partitions;
-#[cfg(test)]
-mod tests;
-
 use clap::Args;
-use duramen_client::GroupPhase;
 use duramen_net::limits::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
-use duramen_proto::v1::DescribeNodeRequest;
-use serde_json::json;
+use duramen_proto::v1;
+use duramen_report::doctor::{self, NodeReport, PartitionReport};
+use duramen_report::objects::{ClusterJson, NodeJson};
 
-use self::findings::Findings;
+use super::group::describe::group_json;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::numbers::count;
-use crate::survey::{SurveyedGroups, SurveyedNode, Surveyor};
+use crate::survey::{SurveyedNode, Surveyor};
 use crate::{limits, output};
 
 const EXAMPLES: &str = "\
@@ -43,13 +36,10 @@ pub(crate) struct DoctorArgs {
 /// Runs the command.
 pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliError> {
     let mut surveyor = Surveyor::new(&context, &args.client)?;
-    let request = DescribeNodeRequest { probe: true };
+    let request = v1::DescribeNodeRequest { probe: true };
     let (mut nodes, mut earlier) = (surveyor.nodes(request).await?, Vec::new());
-    let mut first = Findings::default();
-    partitions::check(&nodes, &[], &mut first);
-    // Under load a healthy follower may lag for a moment, and a leader may just be changing.
-    if first.needs_attention() && nodes.iter().all(|node| node.error.is_none()) {
-        tokio::time::sleep(limits::DOCTOR_RECHECK).await;
+    if doctor::needs_second_look(&answers(&nodes)) {
+        tokio::time::sleep(doctor::SECOND_LOOK).await;
         earlier = std::mem::replace(&mut nodes, surveyor.nodes(request).await?);
     } else if nodes.iter().any(|node| may_have_just_failed(node, &nodes)) {
         output::note("waiting to see whether the nodes that do not answer are down");
@@ -57,14 +47,18 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
         nodes = surveyor.nodes(request).await?;
     }
     let groups = surveyor.groups(&nodes).await;
-    let findings = diagnose(&nodes, &earlier, &groups);
+    let health: Vec<_> = groups.found.iter().map(|group| group_json(group).into()).collect();
+    let mut findings = doctor::diagnose(&answers(&nodes), &answers(&earlier), &health);
+    if groups.is_incomplete {
+        findings.add_unchecked("some consumer groups could not be described");
+    }
     let healthy = !findings.needs_attention();
     let printed = if context.json {
-        output::json(&json!({ "healthy": healthy, "findings": findings.json() }))
+        output::json(&findings.json(usize::MAX))
     } else {
         output::line(&format!(
             "{}checked {}, {} and {}: {}",
-            findings.text(if args.all { usize::MAX } else { limits::DOCTOR_EXAMPLES }),
+            findings.text(if args.all { usize::MAX } else { limits::DOCTOR_EXAMPLES }, output::printable),
             count(nodes.len() as u64, "node"),
             count(
                 nodes.iter().map(|it| it.partitions().count() as u64).max().unwrap_or(0),
@@ -86,26 +80,66 @@ fn may_have_just_failed(node: &SurveyedNode, nodes: &[SurveyedNode]) -> bool {
         && reports.any(|it| it.unreachable_nodes.contains(&node.id))
 }
 
-/// Derives the findings from the answers. A replica that was in sync `earlier` counts as in sync.
-fn diagnose(nodes: &[SurveyedNode], earlier: &[SurveyedNode], groups: &SurveyedGroups) -> Findings {
-    let mut findings = Findings::default();
-    nodes::check(nodes, &mut findings);
-    partitions::check(nodes, earlier, &mut findings);
-    if groups.is_incomplete {
-        findings.add(checks::NOT_CHECKED, "some consumer groups could not be described");
+/// Converts the answers to the form that the checks share with the HTTP API.
+fn answers(nodes: &[SurveyedNode]) -> Vec<doctor::SurveyedNode> {
+    let view = |view: &v1::DescribeClusterResponse| ClusterJson {
+        controller: Some(view.controller).filter(|node| *node != 0),
+        level: view.level,
+        nodes: view.nodes.iter().map(listed).collect(),
+        ..ClusterJson::default()
+    };
+    let answer = |node: &SurveyedNode| doctor::SurveyedNode {
+        listed: listed(&node.listed),
+        view: node.view.as_ref().map(view),
+        metadata_index: node.view.as_ref().map_or(0, |view| view.metadata_index),
+        report: node.report.clone().map(report),
+        error: node.error.clone(),
+    };
+    nodes.iter().map(answer).collect()
+}
+
+fn listed(listed: &v1::ClusterNode) -> NodeJson {
+    let node = listed.node.clone().unwrap_or_default();
+    NodeJson {
+        node: node.id,
+        grpc: node.address,
+        http: node.http_address,
+        peer: listed.peer_address.clone(),
+        rack: node.rack,
+        version: listed.version.clone(),
+        alive: listed.alive,
+        metadata_voter: listed.metadata_voter,
+        leaders: listed.leaders,
+        replicas: listed.replicas,
+        level: listed.level,
+        leaving: listed.leaving,
+        disk_full: listed.disk_full,
+        clock_ahead_ms: listed.clock_ahead_ms,
     }
-    for group in &groups.found {
-        let (name, lag) = (&group.group, group.lag_records);
-        let of_partitions = group.partitions.iter().flat_map(|partition| &partition.reason);
-        let mut reasons = group.reasons.iter().chain(of_partitions);
-        let stuck = ["stalled", "over-limit", "below-log-start", "past-end"];
-        if group.phase == GroupPhase::Empty {
-            if lag > 0 {
-                findings.add(checks::GROUP_IDLE, format!("{name}: {}", count(lag, "record")));
-            }
-        } else if let Some(reason) = reasons.find(|reason| stuck.contains(&reason.code.as_str())) {
-            findings.add(checks::GROUP_STUCK, format!("{name}: {}", reason.text));
-        }
+}
+
+fn report(report: v1::DescribeNodeResponse) -> NodeReport {
+    let partition = |v1::PartitionReport { id, replicas, in_sync, problem, .. }| PartitionReport {
+        id,
+        replicas,
+        in_sync,
+        problem,
+    };
+    let topics = report.topics.into_iter();
+    NodeReport {
+        has_metadata_leader: report.has_metadata_leader,
+        balance_paused: report.balance_paused,
+        disk_free_bytes: report.disk_free_bytes,
+        disk_reserve_bytes: report.disk_reserve_bytes,
+        disk_growth_bytes_per_day: report.disk_growth_bytes_per_day,
+        unsuitable_file_system: report.unsuitable_file_system,
+        sync_p99_us: report.sync_p99_us,
+        replicas_max: report.replicas_max,
+        certificate_expires_in_ms: report.certificate_expires_in_ms,
+        unreachable_nodes: report.unreachable_nodes,
+        topics: topics
+            .map(|it| (it.name, it.partitions.into_iter().map(partition).collect()))
+            .collect(),
+        has_hidden_topics: report.has_hidden_topics,
     }
-    findings
 }

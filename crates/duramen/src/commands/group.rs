@@ -1,6 +1,6 @@
 //! `duramen group`: inspects consumer groups, resets their offsets and deletes them.
 
-mod describe;
+pub(crate) mod describe;
 mod explain;
 mod list;
 mod offsets;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 use duramen_client::{GroupPhase, NamedPartition};
-use serde::Serialize;
+use duramen_report::objects::PlaceJson;
 
 use crate::confirm::ConfirmArgs;
 use crate::connect::ClientArgs;
@@ -270,17 +270,8 @@ const fn phase(phase: GroupPhase) -> &'static str {
     }
 }
 
-/// A partition as JSON.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct PartitionJson {
-    topic: String,
-    partition: u32,
-}
-
-impl PartitionJson {
-    fn new(named: &NamedPartition) -> Self {
-        Self { topic: topic_text(named), partition: named.partition.get() }
-    }
+fn place_json(named: &NamedPartition) -> PlaceJson {
+    PlaceJson { topic: topic_text(named), partition: named.partition.get() }
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use duramen_client::{
     ReplacementDescription, Term, TopicDescription,
 };
 use duramen_proto::v1;
+use duramen_report::objects::{ConfigJson, PartitionJson, TopicJson};
 use futures::future::join_all;
-use serde::Serialize;
 
 use crate::connect::ClientArgs;
 use crate::context::Context;
@@ -180,7 +180,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
         Err(error) => return Err(error.into()),
     };
     if context.json {
-        return output::json(&TopicJson::new(described));
+        return output::json(&topic_json(described));
     }
     let TopicDescription { name, id, replication_factor, partitions, .. } = described;
     let count = partitions.len();
@@ -190,7 +190,7 @@ async fn create(args: CreateArgs, context: &Context) -> Result<(), CliError> {
 async fn list(args: &ListArgs, context: &Context) -> Result<(), CliError> {
     let topics = args.client.connect(context).await?.admin().list_topics().await?;
     if context.json {
-        return output::json(&topics.into_iter().map(TopicJson::new).collect::<Vec<_>>());
+        return output::json(&topics.into_iter().map(topic_json).collect::<Vec<_>>());
     }
     let rows = topics.into_iter().map(|topic| {
         let leaderless = topic.partitions.iter().filter(|p| p.leader.is_none()).count();
@@ -210,7 +210,7 @@ async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
     let mut topic = admin.describe_topic(&args.name).await?;
     let problems = ask_nodes(context, &admin, &mut topic).await;
     if context.json {
-        return output::json(&TopicJson::with_problems(topic, &problems));
+        return output::json(&json_with_problems(topic, &problems));
     }
     print(&topic, &problems)
 }
@@ -221,13 +221,13 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let grown = partitions::grow((&admin, &args.client), &args.name, args.growth, context).await?;
     let is_all = args.replicas.is_none() && set.is_empty() && args.reset.is_empty();
     if let Some(topic) = grown.filter(|_| is_all) {
-        return if context.json { output::json(&TopicJson::new(topic)) } else { Ok(()) };
+        return if context.json { output::json(&topic_json(topic)) } else { Ok(()) };
     }
     if let Some(replicas) = args.replicas {
         let topic = admin.set_replication_factor(&args.name, replicas).await?;
         if set.is_empty() && args.reset.is_empty() {
             if context.json {
-                return output::json(&TopicJson::new(topic));
+                return output::json(&topic_json(topic));
             }
             output::line(&format!("altered {}: {replicas} replicas per partition", topic.name))?;
             return match resizing(&topic) {
@@ -238,7 +238,7 @@ async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     }
     let topic = admin.alter_topic(&args.name, set, args.reset).await?;
     if context.json {
-        return output::json(&TopicJson::new(topic));
+        return output::json(&topic_json(topic));
     }
     let rows = topic.config.into_iter().filter(|entry| entry.explicit);
     let rows: Vec<Vec<String>> = rows.map(|entry| vec![entry.name, entry.value]).collect();
@@ -354,79 +354,42 @@ fn resizing(topic: &TopicDescription) -> Option<String> {
     })
 }
 
-/// A topic as JSON.
-#[derive(Debug, Serialize)]
-struct TopicJson {
-    name: String,
-    id: String,
-    replication_factor: u32,
-    partitions: Vec<PartitionJson>,
-    config: Vec<ConfigJson>,
+fn topic_json(topic: TopicDescription) -> TopicJson {
+    json_with_problems(topic, &Problems::new())
 }
 
-#[derive(Debug, Serialize)]
-struct PartitionJson {
-    partition: u32,
-    leader: Option<u64>,
-    leader_epoch: u64,
-    replicas: Vec<u64>,
-    in_sync: Vec<u64>,
-    log_start_offset: Option<u64>,
-    high_watermark: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    replacement: Option<moves::ReplacementJson>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    problems: BTreeMap<u64, String>,
-}
-
-#[derive(Debug, Serialize)]
-struct ConfigJson {
-    name: String,
-    value: String,
-    explicit: bool,
-    documentation: String,
-}
-
-impl TopicJson {
-    fn new(topic: TopicDescription) -> Self {
-        Self::with_problems(topic, &Problems::new())
-    }
-
-    fn with_problems(topic: TopicDescription, problems: &Problems) -> Self {
-        let config = topic.config.into_iter().map(|entry| ConfigJson {
-            name: entry.name,
-            value: entry.value,
-            explicit: entry.explicit,
-            documentation: entry.documentation,
-        });
-        Self {
-            name: topic.name,
-            id: topic.id.to_string(),
-            replication_factor: topic.replication_factor,
-            partitions: topic
-                .partitions
-                .iter()
-                .map(|partition| PartitionJson::new(partition, problems))
-                .collect(),
-            config: config.collect(),
-        }
+fn json_with_problems(topic: TopicDescription, problems: &Problems) -> TopicJson {
+    let config = topic.config.into_iter().map(|entry| ConfigJson {
+        name: entry.name,
+        value: entry.value,
+        explicit: entry.explicit,
+        documentation: entry.documentation,
+    });
+    TopicJson {
+        name: topic.name,
+        id: topic.id.to_string(),
+        replication_factor: topic.replication_factor,
+        partitions: topic
+            .partitions
+            .iter()
+            .map(|partition| partition_json(partition, problems))
+            .collect(),
+        config: config.collect(),
     }
 }
 
-impl PartitionJson {
-    fn new(partition: &PartitionDescription, problems: &Problems) -> Self {
-        let own = problems.iter().filter(|(id, _, _)| *id == partition.id);
-        Self {
-            partition: partition.id.get(),
-            leader: partition.leader.map(|node| node.get()),
-            leader_epoch: partition.leader_epoch.get(),
-            replicas: partition.replicas.iter().map(|node| node.get()).collect(),
-            in_sync: partition.in_sync.iter().map(|node| node.get()).collect(),
-            log_start_offset: partition.log_start_offset.map(|offset| offset.get()),
-            high_watermark: partition.high_watermark.map(|offset| offset.get()),
-            replacement: partition.replacement.as_ref().map(moves::ReplacementJson::new),
-            problems: own.map(|(_, node, problem)| (node.get(), problem.clone())).collect(),
-        }
+fn partition_json(partition: &PartitionDescription, problems: &Problems) -> PartitionJson {
+    let own = problems.iter().filter(|(id, _, _)| *id == partition.id);
+    PartitionJson {
+        partition: partition.id.get(),
+        leader: partition.leader.map(|node| node.get()),
+        leader_epoch: partition.leader_epoch.get(),
+        replicas: partition.replicas.iter().map(|node| node.get()).collect(),
+        in_sync: partition.in_sync.iter().map(|node| node.get()).collect(),
+        log_start_offset: partition.log_start_offset.map(|offset| offset.get()),
+        high_watermark: partition.high_watermark.map(|offset| offset.get()),
+        replacement: partition.replacement.as_ref().map(moves::replacement_json),
+        problems: own.map(|(_, node, problem)| (node.get(), problem.clone())).collect(),
     }
 }
 

@@ -1,15 +1,11 @@
 //! Formats a record as a line of JSON. Null and empty values are different, and bytes that are not
 //! UTF-8 are encoded as base64.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
+pub(crate) use duramen_report::objects::text_or_base64;
 use serde::ser::{Serialize, SerializeSeq, Serializer};
 use std::borrow::Cow;
 
 use super::Shown;
-
-/// The encoding of bytes that are not UTF-8.
-const ENCODING: &str = "base64";
 
 /// A record as JSON. The fields are a stable interface.
 #[derive(Debug, serde::Serialize)]
@@ -82,14 +78,6 @@ fn optional(bytes: Option<&[u8]>) -> (Option<Cow<'_, str>>, Option<&'static str>
     match bytes.map(text_or_base64) {
         None => (None, None),
         Some((text, encoding)) => (Some(text), encoding),
-    }
-}
-
-/// Returns bytes as text, with the encoding if they are not UTF-8.
-pub(crate) fn text_or_base64(bytes: &[u8]) -> (Cow<'_, str>, Option<&'static str>) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => (text.into(), None),
-        Err(_) => (BASE64.encode(bytes).into(), Some(ENCODING)),
     }
 }
 

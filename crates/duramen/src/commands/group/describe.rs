@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use duramen_client::{GroupDescription, GroupMember, GroupPartition, GroupReason};
-use serde::Serialize;
+use duramen_report::objects::{GroupJson, GroupPartitionJson, MemberJson, ReasonJson};
 
-use super::{NameArgs, PartitionJson, count, phase};
+use super::{NameArgs, count, phase, place_json};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::partitions::{compact, topic_text};
@@ -21,7 +21,7 @@ const MEMBERS: [&str; 8] =
 pub(super) async fn run(args: &NameArgs, context: &Context) -> Result<(), CliError> {
     let group = args.client.connect(context).await?.groups().describe(&args.group).await?;
     if context.json {
-        return output::json(&GroupJson::new(&group));
+        return output::json(&group_json(&group));
     }
     for line in head(&group) {
         output::line(&line)?;
@@ -44,7 +44,7 @@ pub(super) async fn run(args: &NameArgs, context: &Context) -> Result<(), CliErr
 pub(super) async fn members(args: &NameArgs, context: &Context) -> Result<(), CliError> {
     let group = args.client.connect(context).await?.groups().describe(&args.group).await?;
     if context.json {
-        return output::json(&group.members.iter().map(MemberJson::new).collect::<Vec<_>>());
+        return output::json(&group.members.iter().map(member_json).collect::<Vec<_>>());
     }
     table::print(&MEMBERS, group.members.iter().map(member_row).collect())
 }
@@ -113,128 +113,62 @@ fn span(duration: Duration) -> String {
     humantime::format_duration(whole).to_string().replace(' ', "")
 }
 
-#[derive(Debug, Serialize)]
-struct GroupJson {
-    group: String,
-    phase: &'static str,
-    coordinator: Option<u64>,
-    shard: u32,
-    epoch: u64,
-    fence: u64,
-    lag_records: u64,
-    lag_ms_max: u64,
-    reasons: Vec<ReasonJson>,
-    members: Vec<MemberJson>,
-    partitions: Vec<GroupPartitionJson>,
-}
-
-#[derive(Debug, Serialize)]
-struct GroupPartitionJson {
-    #[serde(flatten)]
-    partition: PartitionJson,
-    member: Option<String>,
-    /// The member that should read the partition. It differs from `member` while the partition is
-    /// being moved.
-    target: Option<String>,
-    committed: Option<u64>,
-    /// Milliseconds since the epoch.
-    committed_at: Option<i64>,
-    log_start_offset: Option<u64>,
-    high_watermark: Option<u64>,
-    lag_records: Option<u64>,
-    lag_ms: Option<u64>,
-    reason: Option<ReasonJson>,
-}
-
-#[derive(Debug, Serialize)]
-struct MemberJson {
-    member: String,
-    instance: Option<String>,
-    client: String,
-    rack: String,
-    topics: Vec<String>,
-    topics_omitted: u32,
-    pattern: Option<String>,
-    epoch: u64,
-    session_ms: u64,
-    away: bool,
-    reads: Vec<PartitionJson>,
-    gives_back: Vec<PartitionJson>,
-    heard_ago_ms: Option<u64>,
-    expires_in_ms: Option<u64>,
-}
-
-/// A reason as JSON.
-#[derive(Debug, Serialize)]
-struct ReasonJson {
-    code: String,
-    text: String,
-}
-
-impl ReasonJson {
-    fn new(reason: &GroupReason) -> Self {
-        Self { code: reason.code.clone(), text: reason.text.clone() }
-    }
+fn reason_json(reason: &GroupReason) -> ReasonJson {
+    ReasonJson { code: reason.code.clone(), text: reason.text.clone() }
 }
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl GroupJson {
-    fn new(group: &GroupDescription) -> Self {
-        Self {
-            group: group.group.clone(),
-            phase: phase(group.phase),
-            coordinator: group.coordinator.map(|node| node.get()),
-            shard: group.shard,
-            epoch: group.epoch,
-            fence: group.fence,
-            lag_records: group.lag_records,
-            lag_ms_max: millis(group.lag_max),
-            reasons: group.reasons.iter().map(ReasonJson::new).collect(),
-            members: group.members.iter().map(MemberJson::new).collect(),
-            partitions: group.partitions.iter().map(GroupPartitionJson::new).collect(),
-        }
+pub(crate) fn group_json(group: &GroupDescription) -> GroupJson {
+    GroupJson {
+        group: group.group.clone(),
+        phase: phase(group.phase).into(),
+        coordinator: group.coordinator.map(|node| node.get()),
+        shard: group.shard,
+        epoch: group.epoch,
+        fence: group.fence,
+        lag_records: group.lag_records,
+        lag_ms_max: millis(group.lag_max),
+        reasons: group.reasons.iter().map(reason_json).collect(),
+        members: group.members.iter().map(member_json).collect(),
+        partitions: group.partitions.iter().map(partition_json).collect(),
     }
 }
 
-impl GroupPartitionJson {
-    fn new(partition: &GroupPartition) -> Self {
-        let committed = partition.committed.as_ref();
-        Self {
-            partition: PartitionJson::new(&partition.partition),
-            member: partition.holder.clone(),
-            target: partition.target.clone(),
-            committed: committed.map(|committed| committed.offset.get()),
-            committed_at: committed.map(|committed| committed.committed_at.as_millis()),
-            log_start_offset: partition.log_start_offset.map(|offset| offset.get()),
-            high_watermark: partition.high_watermark.map(|offset| offset.get()),
-            lag_records: partition.lag_records,
-            lag_ms: partition.lag.map(millis),
-            reason: partition.reason.as_ref().map(ReasonJson::new),
-        }
+fn partition_json(partition: &GroupPartition) -> GroupPartitionJson {
+    let committed = partition.committed.as_ref();
+    GroupPartitionJson {
+        partition: place_json(&partition.partition),
+        member: partition.holder.clone(),
+        target: partition.target.clone(),
+        committed: committed.map(|committed| committed.offset.get()),
+        committed_at: committed.map(|committed| committed.committed_at.as_millis()),
+        log_start_offset: partition.log_start_offset.map(|offset| offset.get()),
+        high_watermark: partition.high_watermark.map(|offset| offset.get()),
+        lag_records: partition.lag_records,
+        lag_ms: partition.lag.map(millis),
+        reason: partition.reason.as_ref().map(reason_json),
     }
 }
 
-impl MemberJson {
-    fn new(member: &GroupMember) -> Self {
-        Self {
-            member: member.member_id.clone(),
-            instance: member.instance_id.clone(),
-            client: member.client.clone(),
-            rack: member.rack.clone(),
-            topics: member.subscription.topics.clone(),
-            topics_omitted: member.topics_omitted,
-            pattern: member.subscription.pattern.clone(),
-            epoch: member.epoch,
-            session_ms: millis(member.session),
-            away: member.away,
-            reads: member.granted.iter().map(PartitionJson::new).collect(),
-            gives_back: member.revoked.iter().map(PartitionJson::new).collect(),
-            heard_ago_ms: member.heard_ago.map(millis),
-            expires_in_ms: member.expires_in.map(millis),
-        }
+fn member_json(member: &GroupMember) -> MemberJson {
+    MemberJson {
+        member: member.member_id.clone(),
+        instance: member.instance_id.clone(),
+        client: member.client.clone(),
+        rack: member.rack.clone(),
+        topics: member.subscription.topics.clone(),
+        topics_omitted: member.topics_omitted,
+        pattern: member.subscription.pattern.clone(),
+        epoch: member.epoch,
+        session_ms: millis(member.session),
+        away: member.away,
+        reads: member.granted.iter().map(place_json).collect(),
+        gives_back: member.revoked.iter().map(place_json).collect(),
+        heard_ago_ms: member.heard_ago.map(millis),
+        expires_in_ms: member.expires_in.map(millis),
     }
 }
 
@@ -349,7 +283,7 @@ pub(super) mod tests {
     #[test]
     fn json_has_the_documented_fields() {
         let group = group(vec![partition(1, reason("reading", "m reads it"))]);
-        let json = serde_json::to_value(GroupJson::new(&group)).unwrap();
+        let json = serde_json::to_value(group_json(&group)).unwrap();
         assert_eq!(
             json["partitions"][0],
             serde_json::json!({

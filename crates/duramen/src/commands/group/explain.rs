@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use duramen_client::{GroupDescription, GroupReason, NamedPartition};
+use duramen_report::advice::{Names, for_group};
+use duramen_report::objects::PlaceJson;
 use serde::Serialize;
 
-use super::{ExplainArgs, PartitionJson, phase};
+use super::{ExplainArgs, phase, place_json};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::output;
@@ -114,86 +116,7 @@ fn hint(group: &GroupDescription, cause: &Cause) -> String {
         let named = group.members.iter().find(|it| cause.reason.text.contains(&it.member_id));
         named.map_or("MEMBER", |member| &member.member_id).to_owned()
     };
-    advice(&cause.reason.code, &Names { name, topic: &topic, place: &place, member: &member })
-}
-
-/// Names for use in suggestions.
-struct Names<'a> {
-    name: &'a str,
-    topic: &'a str,
-    /// The options that select the partition.
-    place: &'a str,
-    /// Finds the member in the reason. This is slow in a large group.
-    member: &'a dyn Fn() -> String,
-}
-
-fn advice(code: &str, Names { name, topic, place, member }: &Names<'_>) -> String {
-    match code {
-        "unknown-group" => {
-            format!(
-                "check the name: duramen group list; start a first member: duramen consume TOPIC \
-                 --group {name}"
-            )
-        }
-        "no-members" => format!("start a consumer: duramen consume {topic} --group {name}"),
-        "not-resolved" => {
-            "wait a moment; if the problem remains, check that all nodes are alive: duramen \
-             cluster describe"
-                .into()
-        }
-        "nothing-matches" => {
-            "check the names: duramen topic list; create the topic, or subscribe to an existing one"
-                .into()
-        }
-        "not-subscribed" => format!(
-            "start a member that reads it, or delete its offsets: duramen group delete {name} \
-             --offsets --topic {topic}"
-        ),
-        "unknown-partition" => format!(
-            "list the existing partitions: duramen topic describe {topic}; delete the offsets of \
-             the others: duramen group delete {name} --offsets {place}"
-        ),
-        "target-due" => "wait a moment; if the problem remains, check the coordinator's log".into(),
-        "waits-for-revocation" => format!(
-            "check why the member does not release it, for example because a record takes long; or \
-             remove the member: duramen group remove {name} {}",
-            member()
-        ),
-        "silent" => format!(
-            "check whether its process runs and can reach the cluster; if it will not return: \
-             duramen group remove {name} {}",
-            member()
-        ),
-        "away" => {
-            format!("restart that instance, or remove it: duramen group remove {name} {}", member())
-        }
-        "fenced" => "restart that consumer, because it has to join again".into(),
-        "idle" => {
-            "no records are lost; stop some members, or read topics with more partitions".into()
-        }
-        "never-committed" => "check the member's log: does it process and commit records?".into(),
-        "stalled" => {
-            "check whether the member's handler hangs at the record with this offset".into()
-        }
-        "over-limit" => "narrow the member's subscription, or use several groups".into(),
-        "below-log-start" => format!(
-            "these records were deleted; members continue at the first retained one, or: duramen \
-             group reset {name} --to-earliest {place}; to retain records longer: duramen topic \
-             alter {topic} --config retention.ms=…"
-        ),
-        "past-end" => format!("duramen group reset {name} --to-latest {place}"),
-        "at-end" => "nothing to do: the group waits for new records".into(),
-        "reading" => format!(
-            "nothing to do; if the lag grows, speed up processing or add members: duramen group \
-             describe {name}"
-        ),
-        "no-leader" => {
-            format!(
-                "find nodes that are down: duramen topic describe {topic}; duramen cluster describe"
-            )
-        }
-        _ => "this version does not know the reason; a newer one may".into(),
-    }
+    for_group(&cause.reason.code, &Names { name, topic: &topic, place: &place, member: &member })
 }
 
 /// Returns the partition that a group's reason is about, if a partition has the same reason.
@@ -221,7 +144,7 @@ struct CauseJson {
     code: String,
     text: String,
     hint: String,
-    partitions: Vec<PartitionJson>,
+    partitions: Vec<PlaceJson>,
 }
 
 impl ExplainJson {
@@ -230,7 +153,7 @@ impl ExplainJson {
             code: cause.reason.code.clone(),
             text: cause.reason.text.clone(),
             hint: hint(group, cause),
-            partitions: cause.partitions.iter().map(PartitionJson::new).collect(),
+            partitions: cause.partitions.iter().map(place_json).collect(),
         });
         Self { group: group.group.clone(), phase: phase(group.phase), causes: causes.collect() }
     }

@@ -2,7 +2,7 @@
 
 use duramen_client::{GroupDescription, NamedPartition, PartitionId};
 
-use super::{DeleteArgs, PartitionJson, RemoveArgs, count};
+use super::{DeleteArgs, RemoveArgs, count, place_json};
 use crate::context::Context;
 use crate::error::{CliError, full_text};
 use crate::output;
@@ -35,7 +35,7 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), C
         output::note(&format!("{}: {}", refused.partition, full_text(&refused.error)));
     }
     if context.json {
-        let json = |all: &[NamedPartition]| all.iter().map(PartitionJson::new).collect::<Vec<_>>();
+        let json = |all: &[NamedPartition]| all.iter().map(place_json).collect::<Vec<_>>();
         output::json(&serde_json::json!({
             "group": args.group, "deleted": json(&deleted), "refused": json(&left),
         }))?;

@@ -4,10 +4,11 @@ use duramen_client::{
     Clamp, ClientError, ExportedOffset, GroupAdmin, Offset, PartitionId, ResetPlan, ResetScope,
     ResetStep, ResetTo, SkipReason,
 };
+use duramen_report::objects::PlaceJson;
 use serde::Serialize;
 
 use super::offsets;
-use super::{HowArgs, ImportArgs, PartitionJson, ResetArgs, count};
+use super::{HowArgs, ImportArgs, ResetArgs, count, place_json};
 use crate::context::Context;
 use crate::error::CliError;
 use crate::partitions::topic_text;
@@ -164,7 +165,7 @@ struct PlanJson {
 #[derive(Debug, Serialize)]
 struct StepJson {
     #[serde(flatten)]
-    partition: PartitionJson,
+    partition: PlaceJson,
     now: Option<u64>,
     then: u64,
     /// The requested offset, if it does not exist. It may be negative.
@@ -176,14 +177,14 @@ struct StepJson {
 #[derive(Debug, Serialize)]
 struct SkippedJson {
     #[serde(flatten)]
-    partition: PartitionJson,
+    partition: PlaceJson,
     reason: &'static str,
 }
 
 impl PlanJson {
     fn new(plan: &ResetPlan, dry_run: bool) -> Self {
         let skipped = plan.skipped.iter().map(|(partition, reason)| SkippedJson {
-            partition: PartitionJson::new(partition),
+            partition: place_json(partition),
             reason: words(*reason),
         });
         Self {
@@ -203,7 +204,7 @@ impl StepJson {
             }
         });
         Self {
-            partition: PartitionJson::new(&step.to.partition),
+            partition: place_json(&step.to.partition),
             now: step.from.map(|offset| offset.get()),
             then: step.to.offset.get(),
             asked_for,

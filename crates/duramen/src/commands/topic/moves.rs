@@ -5,9 +5,9 @@ use duramen_client::{
     Admin, NodeId, PartitionId, ReplacementDescription, ReplacementState, ReplicaMove,
     TopicDescription,
 };
-use serde::Serialize;
+use duramen_report::objects::ReplacementJson;
 
-use super::{TopicJson, ask_nodes};
+use super::{ask_nodes, topic_json};
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
@@ -62,7 +62,7 @@ pub(super) async fn run(args: MoveArgs, context: &Context) -> Result<(), CliErro
         }
     };
     if context.json {
-        return output::json(&TopicJson::new(topic));
+        return output::json(&topic_json(topic));
     }
     let ReplicaMove { topic, partition, from, to } = replica;
     output::line(&format!("{verb} move of {topic} partition {partition} from node {from} to {to}"))
@@ -125,20 +125,9 @@ const fn words(state: ReplacementState) -> &'static str {
     }
 }
 
-/// A replacement as JSON.
-#[derive(Debug, Serialize)]
-pub(super) struct ReplacementJson {
-    from: u64,
-    to: u64,
-    state: &'static str,
-    lag_entries: Option<u64>,
-}
-
-impl ReplacementJson {
-    pub(super) fn new(replacement: &ReplacementDescription) -> Self {
-        let ReplacementDescription { from, to, state, lag_entries } = *replacement;
-        Self { from: from.get(), to: to.get(), state: words(state), lag_entries }
-    }
+pub(super) fn replacement_json(replacement: &ReplacementDescription) -> ReplacementJson {
+    let ReplacementDescription { from, to, state, lag_entries } = *replacement;
+    ReplacementJson { from: from.get(), to: to.get(), state: words(state).into(), lag_entries }
 }
 
 #[cfg(test)]

@@ -7,28 +7,28 @@ const MB: f64 = 1e6;
 
 /// Converts an integer to the nearest float.
 #[expect(clippy::cast_precision_loss, reason = "shown to people; 53 bits are enough for that")]
-pub(crate) const fn float(number: u64) -> f64 {
+pub const fn float(number: u64) -> f64 {
     number as f64
 }
 
 /// Returns a rate per second; zero if no time has passed.
-pub(crate) fn per_second(count: u64, time: Duration) -> f64 {
+pub fn per_second(count: u64, time: Duration) -> f64 {
     let seconds = time.as_secs_f64();
     if seconds > 0.0 { float(count) / seconds } else { 0.0 }
 }
 
 /// Returns megabytes per second.
-pub(crate) fn mb_per_second(bytes: u64, time: Duration) -> f64 {
+pub fn mb_per_second(bytes: u64, time: Duration) -> f64 {
     per_second(bytes, time) / MB
 }
 
 /// Rounds to two decimals, for JSON.
-pub(crate) fn rounded(number: f64) -> f64 {
+pub fn rounded(number: f64) -> f64 {
     (number * 100.0).round() / 100.0
 }
 
 /// Formats an integer with thousands separators.
-pub(crate) fn grouped(number: u64) -> String {
+pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (place, digit) in digits.chars().enumerate() {
@@ -41,15 +41,21 @@ pub(crate) fn grouped(number: u64) -> String {
 }
 
 /// Formats a number with its noun in singular or plural.
-pub(crate) fn count(number: u64, what: &str) -> String {
+pub fn count(number: u64, what: &str) -> String {
     let number_text = grouped(number);
     if number == 1 { format!("{number_text} {what}") } else { format!("{number_text} {what}s") }
 }
 
 /// Formats a rate as an integer with thousands separators.
-pub(crate) fn grouped_rate(rate: f64) -> String {
+pub fn grouped_rate(rate: f64) -> String {
     let whole = format!("{:.0}", rate.max(0.0));
     whole.parse().map_or(whole, grouped)
+}
+
+/// Formats ids, separated by commas.
+pub fn list<T: ToString>(ids: impl IntoIterator<Item = T>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    ids.join(",")
 }
 
 #[cfg(test)]

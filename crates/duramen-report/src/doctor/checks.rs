@@ -1,11 +1,12 @@
 //! The problems that `doctor` looks for.
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 /// How urgent a finding is, most urgent first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Severity {
+pub enum Severity {
     /// Requests fail now.
     Critical,
     /// An operator should act.
@@ -177,6 +178,13 @@ pub(super) const GROUP_IDLE: Check = Check {
     name: "group-idle",
     problem: "groups without members have unread records",
     advice: "start their consumers, or: duramen group delete GROUP",
+};
+
+pub(super) const DEAD_LETTERS: Check = Check {
+    severity: Severity::Note,
+    name: "dead-letters",
+    problem: "queues have dead letters",
+    advice: "duramen dlq list QUEUE",
 };
 
 pub(super) const NOT_CHECKED: Check = Check {

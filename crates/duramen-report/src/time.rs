@@ -8,7 +8,7 @@ use jiff::tz::TimeZone;
 
 /// A point in time on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TimeSpec {
+pub enum TimeSpec {
     /// An absolute time.
     At(Timestamp),
     /// A time relative to now, in the past.
@@ -21,14 +21,14 @@ pub(crate) enum TimeSpec {
     "{text:?} is not a time; use RFC 3339 (2018-02-01T12:00:00Z), a date (2018-02-01, in UTC), \
      milliseconds since 1970, or a time ago such as 15m or 2days"
 )]
-pub(crate) struct TimeError {
+pub struct TimeError {
     text: String,
 }
 
 impl TimeSpec {
     /// Parses RFC 3339, a date or a date and time without a time zone (both in UTC), milliseconds
     /// since 1970, or a duration before now (`15m`, `2h 30m ago`).
-    pub(crate) fn parse(text: &str) -> Result<Self, TimeError> {
+    pub fn parse(text: &str) -> Result<Self, TimeError> {
         let trimmed = text.trim();
         if let Some(at) = parse_instant(trimmed) {
             return Ok(Self::At(at));
@@ -41,7 +41,7 @@ impl TimeSpec {
     }
 
     /// Converts this to an absolute time.
-    pub(crate) fn resolve(self, now: Timestamp) -> Timestamp {
+    pub fn resolve(self, now: Timestamp) -> Timestamp {
         match self {
             Self::At(at) => at,
             Self::Ago(ago) => {
@@ -53,7 +53,7 @@ impl TimeSpec {
 }
 
 /// Parses an absolute time.
-pub(crate) fn parse_instant(text: &str) -> Option<Timestamp> {
+pub fn parse_instant(text: &str) -> Option<Timestamp> {
     if let Ok(millis) = text.parse::<i64>() {
         return Some(Timestamp::from_millis(millis));
     }
@@ -74,7 +74,7 @@ fn from_jiff(instant: jiff::Timestamp) -> Timestamp {
 
 /// Formats a time as RFC 3339 in UTC with milliseconds. Returns the plain number if the year is out
 /// of range.
-pub(crate) fn show(timestamp: Timestamp) -> String {
+pub fn show(timestamp: Timestamp) -> String {
     let millis = timestamp.as_millis();
     match jiff::Timestamp::from_millisecond(millis) {
         Ok(instant) => format!("{instant:.3}"),

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::checks;
-use super::findings::Findings;
-use crate::survey::SurveyedNode;
-use crate::table;
+use super::findings::{Findings, Subject};
+use super::{SurveyedNode, checks};
+use crate::numbers::list;
 
 /// A partition according to all reports. The numbers are node ids.
 struct Partition<'a> {
@@ -17,20 +16,22 @@ struct Partition<'a> {
 pub(super) fn check(nodes: &[SurveyedNode], earlier: &[SurveyedNode], findings: &mut Findings) {
     let racks = Racks::of(nodes);
     if racks.0.len() == 2 {
-        findings.add(checks::TWO_RACKS, table::list(racks.0.keys()));
+        findings.add(checks::TWO_RACKS, list(racks.0.keys()));
     }
     check_metadata(nodes, &racks, findings);
     for node in nodes {
         for (topic, report) in node.partitions().filter(|(_, it)| !it.problem.is_empty()) {
-            let text = format!("{topic}/{} on node {}: {}", report.id, node.id, report.problem);
-            findings.add(checks::REPLICA_OUT, text);
+            let text =
+                format!("{topic}/{} on node {}: {}", report.id, node.listed.node, report.problem);
+            findings.add_for(checks::REPLICA_OUT, Subject::topic(topic, Some(report.id)), text);
         }
     }
     let running: BTreeMap<_, _> =
-        nodes.iter().filter(|node| !node.is_down()).map(|node| (node.id, node)).collect();
+        nodes.iter().filter(|node| !node.is_down()).map(|node| (node.listed.node, node)).collect();
     let is_silent = |id| running.get(id).is_some_and(|node| node.report.is_none());
     let mut small = BTreeSet::new();
     for ((topic, id), Partition { replicas, in_sync }) in merge(nodes, earlier) {
+        let subject = || Subject::topic(topic, Some(id));
         // A running node without a report may be the leader.
         let is_unknown = in_sync.is_empty() && replicas.iter().any(is_silent);
         let good = if is_unknown { replicas } else { in_sync };
@@ -42,14 +43,22 @@ pub(super) fn check(nodes: &[SurveyedNode], earlier: &[SurveyedNode], findings: 
             Some(_) => Some(checks::REPLICA_BEHIND),
         };
         if let Some(check) = check {
-            let all = table::list(replicas);
-            findings.add(check, format!("{topic}/{id}: replicas on nodes {all}; {good} in sync"));
+            let all = list(replicas);
+            findings.add_for(
+                check,
+                subject(),
+                format!("{topic}/{id}: replicas on nodes {all}; {good} in sync"),
+            );
         }
         if replicas.len() < 3 && small.insert(topic) {
-            findings.add(checks::FEW_REPLICAS, topic);
+            findings.add_for(checks::FEW_REPLICAS, Subject::topic(topic, None), topic);
         }
         if let Some(rack) = racks.essential(replicas) {
-            findings.add(checks::RACK_MAJORITY, format!("{topic}/{id}: rack {rack}"));
+            findings.add_for(
+                checks::RACK_MAJORITY,
+                subject(),
+                format!("{topic}/{id}: rack {rack}"),
+            );
         }
     }
 }
@@ -61,7 +70,7 @@ fn merge<'a>(
     earlier: &'a [SurveyedNode],
 ) -> BTreeMap<(&'a str, u32), Partition<'a>> {
     let reporting = nodes.iter().filter(|node| node.report.is_some());
-    let newest = reporting.max_by_key(|node| node.view.as_ref().map(|view| view.metadata_index));
+    let newest = reporting.max_by_key(|node| node.metadata_index);
     let mut all = BTreeMap::new();
     for (topic, report) in newest.into_iter().flat_map(SurveyedNode::partitions) {
         all.insert((topic, report.id), Partition { replicas: &report.replicas, in_sync: &[] });
@@ -79,14 +88,14 @@ fn merge<'a>(
 fn check_metadata(nodes: &[SurveyedNode], racks: &Racks<'_>, findings: &mut Findings) {
     let voters = nodes.iter().filter(|node| node.listed.metadata_voter);
     let running = voters.clone().filter(|node| !node.is_down()).count();
-    let voters: Vec<u64> = voters.map(|node| node.id).collect();
+    let voters: Vec<u64> = voters.map(|node| node.listed.node).collect();
     let majority = voters.len() / 2 + 1;
     let may_have_leader = nodes.iter().any(|node| match (&node.report, &node.view) {
         (Some(report), _) => report.has_metadata_leader,
-        (None, Some(view)) => view.controller != 0,
+        (None, Some(view)) => view.controller.is_some(),
         (None, None) => !node.is_down(),
     });
-    let text = format!("metadata: voters on nodes {}; {running} running", table::list(&voters));
+    let text = format!("metadata: voters on nodes {}; {running} running", list(&voters));
     if running < majority || !may_have_leader {
         findings.add(checks::METADATA_STOPPED, text);
     } else if running == majority && running < voters.len() {
@@ -103,8 +112,8 @@ struct Racks<'a>(BTreeMap<&'a str, Vec<u64>>);
 impl<'a> Racks<'a> {
     fn of(nodes: &'a [SurveyedNode]) -> Self {
         let mut racks = BTreeMap::<_, Vec<_>>::new();
-        for node in nodes.iter().filter(|node| !node.rack.is_empty()) {
-            racks.entry(node.rack.as_str()).or_default().push(node.id);
+        for node in nodes.iter().filter(|node| !node.listed.rack.is_empty()) {
+            racks.entry(node.listed.rack.as_str()).or_default().push(node.listed.node);
         }
         Self(racks)
     }

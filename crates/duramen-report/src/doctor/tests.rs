@@ -1,18 +1,11 @@
 //! Tests the findings for constructed answers.
 
-use std::time::Duration;
-
-use duramen_client::{GroupDescription, GroupPhase, GroupReason};
-use duramen_proto::v1;
-
 use super::*;
-
-type Report = v1::DescribeNodeResponse;
 
 /// Returns four healthy nodes. The first three have the replicas and the votes, and node 1 leads.
 fn healthy(partitions: u32) -> Vec<SurveyedNode> {
-    let listed = |id| v1::ClusterNode {
-        node: Some(v1::Node { id, ..Default::default() }),
+    let listed = |id| NodeJson {
+        node: id,
         alive: true,
         metadata_voter: id <= 3,
         replicas: 100,
@@ -21,13 +14,13 @@ fn healthy(partitions: u32) -> Vec<SurveyedNode> {
         ..Default::default()
     };
     let nodes = (1..=4).map(listed).collect();
-    let view = v1::DescribeClusterResponse { nodes, level: 4, controller: 1, ..Default::default() };
+    let view = ClusterJson { nodes, level: 4, controller: Some(1), ..Default::default() };
     let node = |id| {
         let in_sync = if id == 1 { vec![1, 2, 3] } else { Vec::new() };
-        let first = v1::PartitionReport { replicas: vec![1, 2, 3], in_sync, ..Default::default() };
-        let partitions = (0..partitions).map(|id| v1::PartitionReport { id, ..first.clone() });
-        let report = Some(Report {
-            topics: vec![v1::TopicReport { name: "t".into(), partitions: partitions.collect() }],
+        let first = PartitionReport { replicas: vec![1, 2, 3], in_sync, ..Default::default() };
+        let partitions = (0..partitions).map(|id| PartitionReport { id, ..first.clone() });
+        let report = Some(NodeReport {
+            topics: vec![("t".into(), partitions.collect())],
             has_metadata_leader: true,
             disk_free_bytes: Some(800),
             disk_reserve_bytes: 100,
@@ -37,13 +30,7 @@ fn healthy(partitions: u32) -> Vec<SurveyedNode> {
             certificate_expires_in_ms: Some(14 * 86_400_000),
             ..Default::default()
         });
-        SurveyedNode {
-            id,
-            listed: listed(id),
-            view: Some(view.clone()),
-            report,
-            ..Default::default()
-        }
+        SurveyedNode { listed: listed(id), view: Some(view.clone()), report, ..Default::default() }
     };
     (1..=4).map(node).collect()
 }
@@ -54,20 +41,20 @@ fn stop(node: &mut SurveyedNode) {
 }
 
 fn names(findings: &Findings) -> String {
-    crate::table::list(findings.0.keys().map(|check| check.name))
+    crate::numbers::list(findings.0.keys().map(|check| check.name))
 }
 
 fn found(change: impl FnOnce(&mut [SurveyedNode])) -> String {
     let mut nodes = healthy(1);
     change(&mut nodes);
-    names(&diagnose(&nodes, &[], &SurveyedGroups::default()))
+    names(&diagnose(&nodes, &[], &[]))
 }
 
-fn reported(change: impl FnOnce(&mut Report)) -> String {
+fn reported(change: impl FnOnce(&mut NodeReport)) -> String {
     found(|nodes| change(nodes[0].report.as_mut().unwrap()))
 }
 
-fn viewed(change: impl Fn(&mut v1::DescribeClusterResponse)) -> String {
+fn viewed(change: impl Fn(&mut ClusterJson)) -> String {
     found(|nodes| nodes.iter_mut().flat_map(|node| &mut node.view).for_each(change))
 }
 
@@ -76,7 +63,8 @@ fn each_problem_of_a_node_has_one_finding() {
     assert_eq!(reported(|_| ()), "");
     assert_eq!(reported(|it| it.disk_free_bytes = Some(99)), "disk-full");
     assert_eq!(reported(|it| it.disk_growth_bytes_per_day = 101), "disk-low");
-    let small = |it: &mut Report| (it.disk_reserve_bytes, it.disk_growth_bytes_per_day) = (201, 0);
+    let small =
+        |it: &mut NodeReport| (it.disk_reserve_bytes, it.disk_growth_bytes_per_day) = (201, 0);
     assert_eq!(reported(small), "disk-low");
     assert_eq!(reported(|it| it.sync_p99_us = Some(101_000)), "disk-slow");
     assert_eq!(reported(|it| it.unsuitable_file_system = Some("NFS".into())), "file-system");
@@ -86,7 +74,7 @@ fn each_problem_of_a_node_has_one_finding() {
     assert_eq!(reported(|it| it.unreachable_nodes = vec![2]), "unreachable");
     assert_eq!(reported(|it| it.balance_paused = true), "balance-paused");
     assert_eq!(reported(|it| it.has_hidden_topics = true), "not-checked");
-    assert_eq!(reported(|it| it.topics[0].partitions[0].problem = "bad".into()), "replica-out");
+    assert_eq!(reported(|it| it.topics[0].1[0].problem = "bad".into()), "replica-out");
 }
 
 #[test]
@@ -103,7 +91,7 @@ fn differences_between_nodes_are_found() {
 fn urgency_depends_on_the_remaining_majority() {
     let led = |in_sync, replicas| {
         reported(|report| {
-            let partition = &mut report.topics[0].partitions[0];
+            let partition = &mut report.topics[0].1[0];
             partition.in_sync = (1..=in_sync).collect();
             partition.replicas = (1..=replicas).collect();
         })
@@ -124,8 +112,8 @@ fn urgency_depends_on_the_remaining_majority() {
 
 #[test]
 fn old_leader_and_brief_lag_need_no_attention() {
-    let (mut nodes, groups) = (healthy(1), SurveyedGroups::default());
-    nodes[0].report.as_mut().unwrap().topics[0].partitions[0].in_sync.pop();
+    let (mut nodes, groups) = (healthy(1), []);
+    nodes[0].report.as_mut().unwrap().topics[0].1[0].in_sync.pop();
     assert_eq!(names(&diagnose(&nodes, &healthy(1), &groups)), "");
     nodes[0].report = None;
     let findings = diagnose(&nodes, &[], &groups);
@@ -135,7 +123,9 @@ fn old_leader_and_brief_lag_need_no_attention() {
 #[test]
 fn rack_with_a_majority_is_a_warning_only_if_it_is_avoidable() {
     let placed = |racks: &str| {
-        found(|nodes| nodes.iter_mut().zip(racks.chars()).for_each(|(it, rack)| it.rack.push(rack)))
+        found(|nodes| {
+            nodes.iter_mut().zip(racks.chars()).for_each(|(it, rack)| it.listed.rack.push(rack))
+        })
     };
     assert_eq!(
         ["abca", "aaaa", "aabb", "aabc"].map(placed),
@@ -147,29 +137,19 @@ fn rack_with_a_majority_is_a_warning_only_if_it_is_avoidable() {
 fn thousands_of_partitions_give_a_short_report() {
     let mut nodes = healthy(5_000);
     stop(&mut nodes[2]);
-    let text = diagnose(&nodes, &[], &SurveyedGroups::default()).text(limits::DOCTOR_EXAMPLES);
+    let text = diagnose(&nodes, &[], &[]).text(5, str::to_owned);
     assert!(text.lines().count() < 20 && text.contains("and 4,996 more"), "{text}");
 }
 
 #[test]
 fn only_groups_with_members_can_be_stuck() {
-    let group = |phase, code: &str| {
-        let found = vec![GroupDescription {
-            group: "g".into(),
-            phase,
-            epoch: 1,
-            fence: 1,
-            coordinator: None,
-            shard: 0,
-            members: Vec::new(),
-            partitions: Vec::new(),
-            reasons: vec![GroupReason { code: code.into(), text: String::new() }],
-            lag_records: 1,
-            lag_max: Duration::ZERO,
-        }];
-        names(&diagnose(&healthy(1), &[], &SurveyedGroups { found, is_incomplete: false }))
+    let group = |phase: &str, code: &str| {
+        let reasons = vec![ReasonJson { code: code.into(), text: String::new() }];
+        let group =
+            GroupJson { phase: phase.into(), reasons, lag_records: 1, ..Default::default() };
+        names(&diagnose(&healthy(1), &[], &[group.into()]))
     };
-    assert_eq!(group(GroupPhase::Stable, "reading"), "");
-    assert_eq!(group(GroupPhase::Stable, "stalled"), "group-stuck");
-    assert_eq!(group(GroupPhase::Empty, "below-log-start"), "group-idle");
+    assert_eq!(group("stable", "reading"), "");
+    assert_eq!(group("stable", "stalled"), "group-stuck");
+    assert_eq!(group("empty", "below-log-start"), "group-idle");
 }

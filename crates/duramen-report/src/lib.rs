@@ -1,0 +1,8 @@
+//! What the command and the HTTP API both show, so that they cannot disagree: JSON objects, the
+//! checks of `doctor`, advice, and the notation of times and numbers. Nothing here does I/O.
+
+pub mod advice;
+pub mod doctor;
+pub mod numbers;
+pub mod objects;
+pub mod time;
