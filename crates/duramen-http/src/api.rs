@@ -88,7 +88,7 @@ impl Api {
 }
 
 /// Delays a request for a short debt, and rejects it for a long one without counting it.
-async fn apply_quota(broker: &Broker, caller: &Caller) -> Result<(), BrokerError> {
+pub(crate) async fn apply_quota(broker: &Broker, caller: &Caller) -> Result<(), BrokerError> {
     let debt = broker.quota_delay(caller, QuotaKind::Requests);
     if debt > limits::QUOTA_DELAY_MAX {
         return Err(BrokerError::Throttled(debt));

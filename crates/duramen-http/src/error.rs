@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::call::respond;
 
 /// A message may quote the request, and is cut after this many bytes.
-const MESSAGE_BYTES: usize = 8 << 10;
+pub(crate) const MESSAGE_BYTES: usize = 8 << 10;
 
 /// A request that has failed.
 #[derive(Debug)]
@@ -26,14 +26,18 @@ impl Failure {
     pub(crate) fn new(code: u16, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
+
+    pub(crate) fn into_parts(self) -> (StatusCode, String) {
+        let Self { code, mut message } = self;
+        let status = StatusCode::from_u16(if code < 1_000 { code } else { code / 100 });
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES));
+        (status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), message)
+    }
 }
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
-        let Self { code, message } = self;
-        let status = StatusCode::from_u16(if code < 1_000 { code } else { code / 100 });
-        let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let message = &message[..message.floor_char_boundary(MESSAGE_BYTES)];
+        let (code, (status, message)) = (self.code, self.into_parts());
         let body = json!({"error_code": code, "message": message});
         let mut response = respond(status, body.to_string().into());
         if status == StatusCode::UNAUTHORIZED {

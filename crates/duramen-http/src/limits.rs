@@ -19,3 +19,91 @@ pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Longest delay of a request by its caller's quota. With a longer debt, it is rejected.
 pub const QUOTA_DELAY_MAX: Duration = Duration::from_millis(500);
+
+/// Values in the JSON of a request under `/v1`. The body may have a million, which would need
+/// fifty times its size in memory. This is enough for the reset of the largest topic.
+pub const JSON_VALUES_MAX: usize = 100_000;
+
+/// Memory per such value.
+pub const MEMORY_PER_VALUE: usize = 64;
+
+/// Rows of a list, and records of a read, if the request has no `limit`: a few screens.
+pub const ROWS: usize = 100;
+
+/// Rows of a list. Each row may need the state of many partitions.
+pub const ROWS_MAX: usize = 1_000;
+
+/// Lines of a finding. A lost node can affect every partition.
+pub const FINDING_LINES: usize = 100;
+
+/// Groups that are checked for problems. Their names are sent to every node in one message.
+pub const CHECKED_GROUPS: usize = 5_000;
+
+/// Queues that are checked for dead letters. Each needs a call for each of its partitions.
+pub const CHECKED_QUEUES: usize = 200;
+
+/// Requests that hold the answers of all nodes in memory at the same time. Others wait.
+pub const SURVEYS_IN_PARALLEL: usize = 8;
+
+/// Time for the answer of a node. A node that is known to be down is not asked.
+pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Time for the counts of the queues in a list. A partition without a leader takes much longer.
+pub const QUEUES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time for work at another node, such as a reset or a search by time.
+pub const WORK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for finding a leader or a coordinator. It covers an election.
+pub const LEADER_WAIT: Duration = Duration::from_secs(5);
+
+/// Pause before such a search is repeated.
+pub const LEADER_RETRY: Duration = Duration::from_millis(100);
+
+/// Partitions of one read. Its position must fit an address, and each partition has a buffer.
+pub const READ_PARTITIONS_MAX: usize = 256;
+
+/// The `limit` and the `sample` of a read. A longer read continues at its `position`.
+pub const READ_RECORDS_MAX: usize = 10_000;
+
+/// Size of the formatted records that a read holds for all its partitions.
+pub const READ_BUFFER_BYTES: usize = 2 << 20;
+
+/// Size of a key, a value or all headers in a list of records. Large values freeze browsers.
+pub const PREVIEW_BYTES: usize = 4 << 10;
+
+/// Duration of a search, if the request has no `seconds`.
+pub const SEARCH_SECONDS: u64 = 10;
+
+/// Duration of a search. A longer one continues at its `position`.
+pub const SEARCH_SECONDS_MAX: u64 = 60;
+
+/// Threads that examine records, so that searches leave most of the CPU to producers and consumers.
+pub const SEARCH_THREADS: usize = 2;
+
+/// Size of a value whose fields a filter can examine. Parsing needs up to forty times the memory.
+pub const FILTERED_BYTES_MAX: usize = 1 << 20;
+
+/// Schemas that one read looks up. Any binary value can look like the id of a schema.
+pub const READ_SCHEMAS: usize = 32;
+
+/// Reads and explanations at one node. They leave most HTTP connections to other requests.
+pub const READS_MAX: usize = 256;
+
+/// The same for one user, so that one user cannot keep all others from reading.
+pub const USER_READS_MAX: usize = 64;
+
+/// Time between two bursts of a read that follows a topic. A page cannot show more.
+pub const BURST_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Time after which an idle read reports its progress, so that proxies keep its connection open.
+pub const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Life of a login in a browser: a working day.
+pub const SESSION_LIFE: Duration = Duration::from_secs(12 * 3_600);
+
+/// Such logins at one node. A further one ends the oldest.
+pub const SESSIONS_MAX: usize = 4_096;
+
+/// The same for one user, so that one user cannot end the logins of others.
+pub const USER_SESSIONS_MAX: usize = 32;

@@ -5,7 +5,6 @@
 
 use std::net::IpAddr;
 
-use http::header::{HOST, ORIGIN};
 use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderValue, Method};
@@ -15,22 +14,43 @@ use crate::error::Failure;
 /// Rejects a request that may change something, unless it comes from this node's own origin or not
 /// from a browser.
 pub(crate) fn check(head: &Parts, is_encrypted: bool) -> Result<(), Failure> {
-    let header = |name: &str| head.headers.get(name).map(HeaderValue::as_bytes);
-    let (site, origin) = (header("sec-fetch-site"), header(ORIGIN.as_str()));
-    if matches!(head.method, Method::GET | Method::HEAD) || site.or(origin).is_none() {
-        return Ok(());
-    }
-    let host = header(HOST.as_str()).unwrap_or_default();
-    let scheme: &[u8] = if is_encrypted { b"https://" } else { b"http://" };
-    let is_same = match site {
-        Some(site) => site == b"same-origin",
-        None => origin.and_then(|origin| origin.strip_prefix(scheme)) == Some(host),
-    };
+    let is_browser = ["sec-fetch-site", "origin"].iter().any(|it| head.headers.contains_key(*it));
     // A page can make its own name resolve to this node, but it has no certificate for that name.
-    if is_same && (is_encrypted || is_literal(host)) {
+    let has_own_name = is_encrypted || header(head, "host").is_some_and(is_literal);
+    if matches!(head.method, Method::GET | Method::HEAD)
+        || !is_browser
+        || has_own_name && !is_foreign(head, is_encrypted)
+    {
         return Ok(());
     }
     Err(Failure::new(40301, "pages of other sites must not send this request"))
+}
+
+/// Whether a browser has sent the request for a page with another origin.
+pub(crate) fn is_foreign(head: &Parts, is_encrypted: bool) -> bool {
+    let scheme: &[u8] = if is_encrypted { b"https://" } else { b"http://" };
+    match (header(head, "sec-fetch-site"), header(head, "origin")) {
+        // The user has typed the address.
+        (Some(b"none"), _) => head.method != Method::GET,
+        (Some(site), _) => site != b"same-origin",
+        (None, Some(origin)) => {
+            origin.strip_prefix(scheme) != Some(header(head, "host").unwrap_or_default())
+        }
+        (None, None) => false,
+    }
+}
+
+/// Whether the `Host` header is missing, or is a literal address or one of `names`.
+pub(crate) fn has_known_host(head: &Parts, names: &[String]) -> bool {
+    header(head, "host").is_none_or(|host| {
+        let is_listed =
+            |it: Authority| names.iter().any(|name| name.eq_ignore_ascii_case(it.host()));
+        is_literal(host) || Authority::try_from(host).is_ok_and(is_listed)
+    })
+}
+
+fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a [u8]> {
+    head.headers.get(name).map(HeaderValue::as_bytes)
 }
 
 /// Whether a `Host` header names the machine without the help of DNS.

@@ -3,8 +3,8 @@
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::{
-    acl, backup, bench, certs, cluster, consume, dev, dlq, doctor, dump, group, import, manual,
-    node, produce, profile, queue, quota, replay, top, topic, txn, user, verify,
+    acl, backup, bench, certs, cluster, consume, dev, dlq, doctor, dump, explain, group, import,
+    manual, node, produce, profile, queue, quota, replay, top, topic, txn, user, verify,
 };
 use crate::context::Context;
 use crate::error::CliError;
@@ -99,6 +99,8 @@ pub(crate) enum Command {
     Cluster(cluster::ClusterCommand),
     /// Check the cluster and say what needs attention
     Doctor(doctor::DoctorArgs),
+    /// Say why a consumer group has not received a record
+    Explain(explain::ExplainArgs),
     /// Watch rates, lag, leaders and disks
     Top(top::TopArgs),
     /// Save the servers and credentials of clusters under names
@@ -162,6 +164,7 @@ impl Command {
             Self::Quota(command) => Box::pin(quota::run(command, context)).await,
             Self::Txn(command) => Box::pin(txn::run(command, context)).await,
             Self::Doctor(args) => Box::pin(doctor::run(args, context)).await,
+            Self::Explain(args) => Box::pin(explain::run(args, context)).await,
             Self::Top(args) => Box::pin(top::run(args, context)).await,
             Self::Profile(command) => profile::run(command, &context),
             Self::Certs(command) => certs::run(command, &context),

@@ -10,6 +10,7 @@ pub(crate) mod dev;
 pub(crate) mod dlq;
 pub(crate) mod doctor;
 pub(crate) mod dump;
+pub(crate) mod explain;
 pub(crate) mod group;
 pub(crate) mod import;
 pub(crate) mod manual;

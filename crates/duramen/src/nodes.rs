@@ -221,6 +221,7 @@ impl ClusterPlan {
         // Variables that configure the user's own server must not affect these nodes.
         let variables = server::ENVIRONMENT.into_iter().chain(server::SECURITY_ENVIRONMENT);
         let variables = variables.chain(server::PROTOCOL_ENVIRONMENT);
+        let variables = variables.chain(server::CONSOLE_ENVIRONMENT);
         for variable in variables.chain(server::EXTERNAL_ENVIRONMENT).chain(IDENTITY_ENVIRONMENT) {
             command.env_remove(variable);
         }

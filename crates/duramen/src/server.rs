@@ -2,6 +2,7 @@
 
 mod address;
 mod config;
+mod console;
 mod external;
 mod faults;
 pub(crate) mod health;
@@ -26,6 +27,8 @@ pub(crate) use config::ENVIRONMENT;
 #[cfg(feature = "fuzz")]
 pub(crate) use config::read as read_config;
 use config::{Layer, ServerConfig};
+pub(crate) use console::CONSOLE_ENVIRONMENT;
+use console::ConsoleLayer;
 pub(crate) use external::EXTERNAL_ENVIRONMENT;
 use external::ExternalLayer;
 use protocols::ProtocolLayer;
@@ -66,8 +69,8 @@ pub(crate) struct ServerArgs {
     /// Address for other nodes [default: --listen with its port + 2]
     #[arg(long, value_name = "HOST:PORT")]
     peer_listen: Option<String>,
-    /// Address for metrics, health checks and the schema registry, or "off" [default: --listen with
-    /// its port + 1]
+    /// Address for the console, metrics, health checks and the schema registry, or "off" [default:
+    /// --listen with its port + 1]
     #[arg(long, value_name = "HOST:PORT")]
     http_listen: Option<String>,
     /// Serve the schema registry on the HTTP port [default: true]
@@ -137,6 +140,8 @@ pub(crate) struct ServerArgs {
     external: Box<ExternalLayer>,
     #[command(flatten)]
     security: Box<SecurityLayer>,
+    #[command(flatten)]
+    console: Box<ConsoleLayer>,
 }
 
 /// Runs the command.
@@ -205,6 +210,7 @@ impl ServerArgs {
             protocols: *self.protocols,
             external: *self.external,
             security: *self.security,
+            console: *self.console,
             stop_wait: self.stop_wait,
             log: None,
             log_format: None,

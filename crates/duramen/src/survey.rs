@@ -22,7 +22,6 @@ use crate::limits;
 pub(crate) struct SurveyedNode {
     pub(crate) id: u64,
     pub(crate) address: String,
-    pub(crate) rack: String,
     /// The node's entry in the list from which the survey started.
     pub(crate) listed: v1::ClusterNode,
     /// The cluster as this node sees it.
@@ -101,9 +100,9 @@ impl<'a> Surveyor<'a> {
             .flat_map(|it| &it.node)
             .try_for_each(|node| self.add(&node.address))?;
         let asked = cluster.nodes.iter().filter_map(|listed| {
-            let v1::Node { id, address, rack, .. } = listed.node.clone()?;
+            let v1::Node { id, address, .. } = listed.node.clone()?;
             let listed = listed.clone();
-            let node = SurveyedNode { id, address, rack, listed, ..Default::default() };
+            let node = SurveyedNode { id, address, listed, ..Default::default() };
             Some(self.ask(cluster, node, request))
         });
         join_all(asked).await.into_iter().collect()

@@ -10,8 +10,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// The status without a key, with a wrong one, without permission, and with it.
-const ROUTES: [(&str, [u16; 4]); 6] = [
-    ("/", [401, 401, 403, 200]),
+const ROUTES: [(&str, [u16; 4]); 7] = [
+    ("/", [200; 4]),
+    ("/v1/nodes", [401, 401, 403, 200]),
     ("/metrics", [401, 401, 403, 200]),
     ("/health/live", [200; 4]),
     ("/health/ready", [200; 4]),
@@ -37,7 +38,7 @@ pub(crate) async fn check_routes(address: &str, ca: &[u8], denied: &str, allowed
         connection.read_to_string(&mut response).await?;
         Ok(response)
     };
-    let mut listed = BTreeSet::from(["/", "/subjects", "/unknown"].map(str::to_owned));
+    let mut listed = BTreeSet::from(["/v1/nodes", "/subjects", "/unknown"].map(str::to_owned));
     for (path, statuses) in ROUTES {
         for (key, status) in
             [None, Some("wrong"), Some(denied), Some(allowed)].into_iter().zip(statuses)

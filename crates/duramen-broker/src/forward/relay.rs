@@ -28,6 +28,16 @@ impl Broker {
         self.relay.get_or_init(|| relay);
     }
 
+    /// Returns the id of this node, and those of all nodes.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the caller has no identity or the node is not ready.
+    pub fn node_ids(&self, caller: &Caller) -> Result<(NodeId, Vec<NodeId>), BrokerError> {
+        let local = self.admit_user(caller)?;
+        let all = local.metadata().state().nodes().map(|node| node.id).collect();
+        Ok((local.host.identity().node, all))
+    }
+
     /// Sends a question to the [`Relay`] of another node, once.
     ///
     /// # Errors

@@ -6,7 +6,7 @@ use serde::Serialize;
 /// How urgent a finding is, most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
-pub enum Severity {
+pub(super) enum Severity {
     /// Requests fail now.
     Critical,
     /// An operator should act.

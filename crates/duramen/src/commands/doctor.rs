@@ -58,7 +58,10 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
     } else {
         output::line(&format!(
             "{}checked {}, {} and {}: {}",
-            findings.text(if args.all { usize::MAX } else { limits::DOCTOR_EXAMPLES }, output::printable),
+            findings.text(
+                if args.all { usize::MAX } else { limits::DOCTOR_EXAMPLES },
+                output::printable
+            ),
             count(nodes.len() as u64, "node"),
             count(
                 nodes.iter().map(|it| it.partitions().count() as u64).max().unwrap_or(0),

@@ -17,6 +17,7 @@ use duramen_group::{Assignor, UniformSticky};
 use serde::Deserialize;
 
 use super::address::{OFF, address, advertised, check_reach, ip, is_loopback, missing, port_after};
+use super::console::ConsoleLayer;
 use super::external::{ExternalConfig, ExternalLayer};
 use super::protocols::{Protocol, ProtocolLayer};
 use super::security_config::{SecurityConfig, SecurityLayer};
@@ -102,6 +103,8 @@ pub(crate) struct Layer {
     #[serde(skip)]
     pub(super) security: SecurityLayer,
     #[serde(skip)]
+    pub(super) console: ConsoleLayer,
+    #[serde(skip)]
     pub(super) external: ExternalLayer,
     #[serde(skip)]
     pub(super) protocols: ProtocolLayer,
@@ -159,6 +162,7 @@ impl Layer {
             stop_wait: text("DURAMEN_STOP_WAIT"),
             log: text("DURAMEN_LOG"),
             log_format,
+            console: ConsoleLayer::from_environment(text),
             external: ExternalLayer::from_environment(text),
             protocols: ProtocolLayer::from_environment(text),
             security: SecurityLayer::from_environment(text)?,
@@ -187,7 +191,8 @@ impl Layer {
         let security = SecurityLayer::take_from(&mut file)?;
         let external = ExternalLayer::take_from(&mut file)?;
         let protocols = ProtocolLayer::take_from(&mut file)?;
-        Ok(Self { security, external, protocols, ..file.try_into::<Self>()? })
+        let console = ConsoleLayer::take_from(&mut file)?;
+        Ok(Self { security, console, external, protocols, ..file.try_into::<Self>()? })
     }
 
     /// Combines this layer with one of lower priority.
@@ -222,6 +227,7 @@ impl Layer {
             stop_wait: self.stop_wait.or(below.stop_wait),
             log: self.log.or(below.log),
             log_format: self.log_format.or(below.log_format),
+            console: self.console.or(below.console),
             external: self.external.or(below.external),
             protocols: self.protocols.or(below.protocols),
             security: self.security.or(below.security),
@@ -278,6 +284,7 @@ pub(crate) struct ServerConfig {
     /// The logging options.
     pub(crate) log: LogOptions,
     pub(super) security: SecurityConfig,
+    pub(super) console: duramen_http::ConsoleOptions,
     pub(super) external: ExternalConfig,
     /// The enabled listeners for clients of other queue systems.
     pub(super) protocols: Vec<(Protocol, String)>,
@@ -325,6 +332,7 @@ impl ServerConfig {
         };
         let group_initial_delay = layer.group_initial_delay_ms.map(Duration::from_millis);
         Ok(Self {
+            console: layer.console.options(layer.security.mode(), [&advertise, &advertise_http])?,
             external: ExternalConfig::new(layer.external, kafka_listen.as_deref(), may_expose)?,
             protocols: layer.protocols.enabled(may_expose)?,
             id,

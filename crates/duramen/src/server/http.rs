@@ -1,4 +1,4 @@
-//! The HTTP listener of a node: metrics, health checks, and the API of `duramen-http`.
+//! The HTTP listener of a node: metrics, health checks, and the APIs of `duramen-http`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use duramen_broker::{Broker, BrokerError, Operation, Resource};
 use duramen_env::{Connection, Env, Listener, TaskHandle};
-use duramen_http::{Api, Body, Client};
+use duramen_http::{Api, Body, Client, Console};
 use duramen_net::{Acceptor, Account, Remote, counted_address};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
@@ -25,16 +25,11 @@ use crate::limits;
 /// Delay after a failed accept, which may be caused by a lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
-const ROUTES: [(&str, Page); 4] = [
-    ("/", Page::Index),
-    ("/metrics", Page::Metrics),
-    ("/health/live", Page::Live),
-    ("/health/ready", Page::Ready),
-];
+const ROUTES: [(&str, Page); 3] =
+    [("/metrics", Page::Metrics), ("/health/live", Page::Live), ("/health/ready", Page::Ready)];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Page {
-    Index,
     Metrics,
     Live,
     Ready,
@@ -59,6 +54,7 @@ pub(super) struct Pages {
     pub(super) metrics: PrometheusHandle,
     pub(super) ready: Box<Ready>,
     pub(super) api: Api,
+    pub(super) console: Console,
 }
 
 /// The broker, once it has opened its data directory. Health checks are answered before that.
@@ -154,7 +150,7 @@ impl Session {
         let Ok((connection, remote)) = self.acceptor.accept(connection, peer).await else {
             return;
         };
-        let (session, remote) = (&self, &*remote);
+        let (session, remote) = (&self, &remote);
         let service = service_fn(move |request| async move {
             Ok::<_, Infallible>(session.answer(remote, request).await)
         });
@@ -180,7 +176,7 @@ impl Session {
         }
     }
 
-    async fn answer(&self, remote: &Remote, request: Request<Incoming>) -> Response<Body> {
+    async fn answer(&self, remote: &Arc<Remote>, request: Request<Incoming>) -> Response<Body> {
         let path = request.uri().path();
         let Some(broker) = self.broker.get() else {
             if Page::at(path).is_some_and(Page::is_open) {
@@ -193,11 +189,17 @@ impl Session {
         let (operation, cluster) = (Operation::Describe, Resource::Cluster);
         let is_trusted = caller.as_ref().is_ok_and(|it| broker.allows(it, operation, cluster));
         self.is_trusted.store(is_trusted, Ordering::Relaxed);
-        if self.pages.api.serves(path) {
+        let is_console = Console::serves(path);
+        if is_console || self.pages.api.serves(path) {
             let open = || Account::open(broker.client_memory());
             let account = self.account.clone().unwrap_or_else(open);
             let client = Client { caller, is_encrypted: remote.is_encrypted, account };
-            return Box::pin(self.pages.api.answer(broker, client, request.map(Body::new))).await;
+            let request = request.map(Body::new);
+            if is_console {
+                return Box::pin(self.pages.console.answer(broker, (remote, client), request))
+                    .await;
+            }
+            return Box::pin(self.pages.api.answer(broker, client, request)).await;
         }
         if !Page::at(path).is_some_and(Page::is_open)
             && let Err(error) = caller.and_then(|it| broker.authorize(&it, operation, cluster))
@@ -225,8 +227,7 @@ fn refusal(error: &BrokerError) -> Response<Body> {
 }
 
 fn index() -> String {
-    let others = ROUTES.iter().filter(|(_, page)| *page != Page::Index);
-    others.flat_map(|(path, _)| [*path, "\n"]).collect()
+    ["/"].into_iter().chain(ROUTES.map(|(path, _)| path)).flat_map(|path| [path, "\n"]).collect()
 }
 
 fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Response<Body> {
@@ -234,7 +235,6 @@ fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Resp
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".into());
     }
     match Page::at(path) {
-        Some(Page::Index) => text(StatusCode::OK, index()),
         Some(Page::Metrics) => text(StatusCode::OK, pages.metrics.render()),
         Some(Page::Live) => text(StatusCode::OK, "live\n".into()),
         Some(Page::Ready) => match (pages.ready)() {
@@ -267,7 +267,8 @@ mod tests {
         let recorder = PrometheusBuilder::new().build_recorder();
         let metrics = recorder.handle();
         metrics::with_local_recorder(&recorder, || metrics::counter!("asked_total").increment(3));
-        Pages { metrics, ready: Box::new(move || ready.clone()), api: Api::new(false) }
+        let console = Console::new(&Env::real(), Default::default());
+        Pages { metrics, ready: Box::new(move || ready.clone()), api: Api::new(false), console }
     }
 
     async fn get(pages: &Pages, path: &str) -> (u16, String) {

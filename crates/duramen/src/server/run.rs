@@ -8,7 +8,7 @@ use std::time::Duration;
 use duramen_broker::{Broker, SecurityOptions, StartOptions};
 use duramen_env::{Env, Listener, RealNet, TaskHandle};
 use duramen_grpc::GrpcOptions;
-use duramen_http::Api;
+use duramen_http::{Api, Console};
 use duramen_kafka::KafkaOptions;
 use duramen_net::Acceptor;
 use duramen_types::{FeatureLevel, NodeId};
@@ -94,7 +94,7 @@ pub(super) async fn run(
     let (ending, ended) = watch::channel(false);
     let shutdown = || wait_for_shutdown(ended.clone());
     let (options, opened) = (security.options(&config), OpenedBroker::default());
-    let pages = pages(&config, &opened, &metrics);
+    let pages = pages(&env, &config, &opened, &metrics);
     let web = web.map(|web| serve_http(&env, web, &options.clients, &opened, pages, shutdown()));
     let broker = tokio::select! {
         broker = open(&env, &config, options) => broker?,
@@ -150,10 +150,17 @@ fn serve_kafka(
     env.tasks.critical("kafka-listener", serving)
 }
 
-fn pages(config: &ServerConfig, broker: &OpenedBroker, metrics: &PrometheusHandle) -> Arc<Pages> {
+fn pages(
+    env: &Env,
+    config: &ServerConfig,
+    broker: &OpenedBroker,
+    metrics: &PrometheusHandle,
+) -> Arc<Pages> {
     let node = Arc::clone(broker);
     let ready = Box::new(move || node.get().ok_or("opening the data directory")?.ready());
-    Arc::new(Pages { metrics: metrics.clone(), ready, api: Api::new(config.schema_registry) })
+    let (api, console) =
+        (Api::new(config.schema_registry), Console::new(env, config.console.clone()));
+    Arc::new(Pages { metrics: metrics.clone(), ready, api, console })
 }
 
 fn serve_http(
@@ -270,7 +277,7 @@ async fn open(
     };
     let opening = env.clone();
     let opened = env.tasks.blocking("broker-open", move || Broker::open(&opening, options)).await;
-    opened.map_err(|error| CliError::Failed(full_text(&error)))
+    opened.inspect(Console::answer_other_nodes).map_err(|error| CliError::Failed(full_text(&error)))
 }
 
 async fn listen(

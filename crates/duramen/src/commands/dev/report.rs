@@ -32,7 +32,7 @@ impl Reporter {
         if self.json {
             let mut started = json!({
                 "event": "node", "node": id, "grpc": grpc, "http": http, "kafka": kafka,
-                "schema_registry": url, "pid": pid, "dir": dir,
+                "console": format!("{url}/"), "schema_registry": url, "pid": pid, "dir": dir,
             });
             for (protocol, address) in node.protocols() {
                 started[protocol.name()] = json!(address);
@@ -127,6 +127,7 @@ impl Reporter {
         line("  seq 100 | duramen produce first");
         line("  duramen consume first --print-partition --print-offset");
         line("  duramen cluster describe");
+        plan.nodes.iter().take(1).for_each(|node| line(&format!("\nConsole: {}/", self.url(node))));
         let kafka = plan.kafka_servers().join(",");
         line(&format!("\nKafka clients: bootstrap.servers={kafka}"));
         let urls: Vec<_> = plan.nodes.iter().map(|node| self.url(node)).collect();

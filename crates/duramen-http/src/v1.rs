@@ -1,0 +1,154 @@
+//! The JSON API under `/v1`: its routes, and the steps that they share.
+
+mod access;
+mod context;
+mod error;
+mod explain;
+mod groups;
+mod history;
+mod list;
+mod nodes;
+mod offsets;
+mod openapi;
+mod partitions;
+mod peers;
+mod problems;
+mod produce;
+mod queues;
+mod records;
+mod reset;
+mod route;
+mod session;
+mod topics;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use duramen_broker::Broker;
+use duramen_env::Env;
+use duramen_net::Remote;
+use http::request::Parts;
+use http::{Request, Response, StatusCode};
+use tower_service::Service as _;
+
+use self::context::{Context, Shared};
+pub(crate) use self::error::ApiError;
+#[cfg(feature = "fuzz")]
+pub use self::records::read_search;
+use self::route::{Route, route};
+use crate::api::{Client, apply_quota};
+use crate::call::read_body;
+
+/// The only path that needs no identity.
+const SESSION: &str = "/v1/session";
+
+#[derive(Debug)]
+pub(crate) struct JsonApi {
+    router: Router,
+    shared: Arc<Shared>,
+}
+
+impl JsonApi {
+    pub(crate) fn new(env: &Env) -> Self {
+        let router = routes()
+            .into_iter()
+            .fold(Router::new(), |router, route| route.add_to(router))
+            .fallback(async || ApiError::from(StatusCode::NOT_FOUND))
+            .method_not_allowed_fallback(async || ApiError::from(StatusCode::METHOD_NOT_ALLOWED));
+        Self { router, shared: Arc::new(Shared::new(env)) }
+    }
+
+    pub(crate) fn answer_other_nodes(broker: &Arc<Broker>) {
+        broker.set_relay(Arc::new(peers::Answerer(Arc::downgrade(broker))));
+    }
+
+    pub(crate) async fn answer(
+        &self,
+        broker: &Arc<Broker>,
+        (remote, client): (&Arc<Remote>, Client),
+        head: Parts,
+        body: Body,
+    ) -> Result<Response<Body>, ApiError> {
+        let mut caller = client.caller?;
+        if caller.is_anonymous() {
+            caller = self.shared.sessions.resume(broker, remote, &head.headers)?.unwrap_or(caller);
+        }
+        // Anonymous callers share a quota, so it must not apply to their logins.
+        if head.uri.path() != SESSION {
+            broker.require_identity(&caller)?;
+            apply_quota(broker, &caller).await?;
+        }
+        let context = Context {
+            shared: Arc::clone(&self.shared),
+            broker: Arc::clone(broker),
+            remote: Arc::clone(remote),
+            caller,
+            body: read_body(body, &client.account).await?,
+            account: client.account,
+            headers: head.headers,
+            query: head.uri.query().unwrap_or_default().to_owned(),
+            path: Vec::new(),
+        };
+        let mut request = Request::new(Body::empty());
+        (*request.method_mut(), *request.uri_mut()) = (head.method, head.uri);
+        request.extensions_mut().insert(context);
+        let Ok(response) = self.router.clone().call(request).await;
+        Ok(response)
+    }
+}
+
+#[rustfmt::skip]
+fn routes() -> Vec<Route> {
+    vec![
+        route("GET /v1/openapi.json", openapi::get, "Returns this description"),
+        route("GET /v1/session", session::get, "Returns the caller"),
+        route("POST /v1/session", session::log_in, "Logs in, and sets a cookie for this node"),
+        route("DELETE /v1/session", session::log_out, "Ends the login of the cookie"),
+        route("GET /v1/problems", problems::get, "Checks the cluster, as `duramen doctor` does"),
+        route("GET /v1/history", history::nodes, "Returns the last hour of each node"),
+        route("GET /v1/cluster", nodes::cluster, "Describes the cluster"),
+        route("GET /v1/nodes", nodes::list, "Lists the nodes with their own reports"),
+        route("DELETE /v1/nodes/{node}", nodes::remove, "Starts the removal of a node"),
+        route("POST /v1/nodes/{node}/keep", nodes::keep, "Cancels the removal of a node"),
+        route("POST /v1/nodes/{node}/hand-over", nodes::hand_over, "Moves a node's leaderships to others"),
+        route("GET /v1/topics", topics::list, "Lists the topics"),
+        route("POST /v1/topics", topics::create, "Creates a topic"),
+        route("GET /v1/topics/{topic}", topics::get, "Describes a topic"),
+        route("PATCH /v1/topics/{topic}", topics::alter, "Changes settings, then adds partitions"),
+        route("DELETE /v1/topics/{topic}", topics::delete, "Deletes a topic and its records"),
+        route("GET /v1/topics/{topic}/history", history::topic, "Returns the rates of the last hour"),
+        route("GET /v1/topics/{topic}/records", records::read, "Reads, searches or follows records"),
+        route("POST /v1/topics/{topic}/records", produce::raw, "Stores the body as the value of a record"),
+        route("POST /v1/topics/{topic}/produce", produce::json, "Stores records"),
+        route("GET /v1/topics/{topic}/partitions/{partition}/records/{offset}", records::one, "Returns a whole record"),
+        route("GET /v1/topics/{topic}/partitions/{partition}/records/{offset}/value", records::value, "Returns the bytes of a value"),
+        route("POST /v1/topics/{topic}/partitions/{partition}/move", partitions::move_replica, "Moves a replica"),
+        route("POST /v1/topics/{topic}/partitions/{partition}/leader", partitions::move_leader, "Moves the leadership"),
+        route("GET /v1/partitions", partitions::list, "Lists partitions with the state of their replicas"),
+        route("GET /v1/groups", groups::list, "Lists the consumer groups"),
+        route("GET /v1/groups/{group}", groups::get, "Describes a group"),
+        route("DELETE /v1/groups/{group}", groups::delete, "Deletes a group without members"),
+        route("GET /v1/groups/{group}/history", history::group, "Returns the lag of the last hour"),
+        route("POST /v1/groups/{group}/reset", reset::post, "Plans or applies a reset of offsets"),
+        route("DELETE /v1/groups/{group}/members/{member}", groups::remove_member, "Removes a member"),
+        route("GET /v1/explain", explain::get, "Says why a group has not received a record"),
+        route("GET /v1/queues", queues::list, "Lists the queues"),
+        route("GET /v1/queues/{queue}", queues::get, "Describes a queue"),
+        route("GET /v1/queues/{queue}/messages", queues::messages::peek, "Shows messages without leasing them"),
+        route("GET /v1/queues/{queue}/messages/{topic}/{partition}/{offset}", queues::messages::one, "Shows a whole message"),
+        route("GET /v1/queues/{queue}/explain", queues::messages::explain, "Says why a message is not delivered"),
+        route("POST /v1/queues/{queue}/redrive", queues::jobs::redrive, "Starts to deliver dead letters again"),
+        route("POST /v1/queues/{queue}/drop", queues::jobs::drop, "Starts to remove dead letters"),
+        route("DELETE /v1/queues/{queue}/job", queues::jobs::stop, "Stops a redrive or a drop"),
+        route("GET /v1/users", access::users, "Lists the users"),
+        route("POST /v1/users", access::create_user, "Creates a user"),
+        route("DELETE /v1/users/{user}", access::delete_user, "Deletes a user"),
+        route("PUT /v1/users/{user}/password", access::set_password, "Replaces a password"),
+        route("POST /v1/users/{user}/keys", access::create_key, "Creates an API key"),
+        route("DELETE /v1/keys/{key}", access::delete_key, "Deletes an API key"),
+        route("GET /v1/acls", access::acls, "Lists the permissions"),
+        route("POST /v1/acls", access::add_acls, "Adds permissions"),
+        route("POST /v1/acls/remove", access::remove_acls, "Removes exactly these permissions"),
+    ]
+}

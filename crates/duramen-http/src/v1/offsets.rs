@@ -1,0 +1,146 @@
+//! Finds the offsets of a topic's partitions, with one question for each node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_broker::{Broker, BrokerError, Caller, ErrorCode, Isolation, Position};
+use duramen_metadata::Topic;
+use duramen_types::{PartitionId, TopicId};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::nodes::count;
+use super::partitions::partition_name;
+use super::peers::Question;
+use super::route::Reply;
+use super::{ApiError, Context};
+use crate::limits;
+
+/// Asks for a position in those of the partitions that a node leads.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Locate {
+    topic: String,
+    id: TopicId,
+    partitions: Vec<u32>,
+    position: Position,
+}
+
+/// `log_start` ≤ `end` ≤ `high_watermark`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Located {
+    pub(super) offset: u64,
+    /// The time of that record, if it was found by its time.
+    pub(super) timestamp: Option<i64>,
+    pub(super) log_start: u64,
+    /// The first offset of the oldest open transaction, or else the high watermark.
+    pub(super) end: u64,
+    pub(super) high_watermark: u64,
+    /// Compaction may have removed records before this offset.
+    pub(super) compacted: u64,
+}
+
+pub(super) type Offsets = BTreeMap<u32, Located>;
+
+impl Context {
+    pub(super) fn topic(&self, name: &str) -> Reply<Arc<Topic>> {
+        let unknown = || BrokerError::UnknownTopic { name: name.to_owned() }.into();
+        self.broker.known_topic(&self.caller, name)?.ok_or_else(unknown)
+    }
+
+    /// Returns the position in the partitions whose leaders answer.
+    pub(super) async fn locate_now(
+        &self,
+        topic: &Topic,
+        partitions: &[u32],
+        position: Position,
+    ) -> Reply<Offsets> {
+        let (id, partitions) = (topic.id, partitions.to_vec());
+        let survey =
+            self.ask_all(&Locate { topic: topic.name.clone(), id, partitions, position }).await?;
+        // Before an upgrade is finalized, no other node can be asked.
+        if let Some((_, error)) =
+            survey.failures.iter().find(|it| it.1.is(ErrorCode::InvalidRequest))
+        {
+            return Err(error.clone());
+        }
+        Ok(survey.answers.into_iter().flat_map(|(_, found)| found).collect())
+    }
+
+    /// Returns the position in all the partitions. Waits for a limited time for their leaders.
+    pub(super) async fn locate(
+        &self,
+        topic: &Topic,
+        partitions: &[u32],
+        position: Position,
+    ) -> Reply<Offsets> {
+        let (mut found, mut open) = (Offsets::new(), partitions.to_vec());
+        let deadline = Instant::now() + limits::LEADER_WAIT;
+        loop {
+            found.append(&mut self.locate_now(topic, &open, position).await?);
+            open.retain(|partition| !found.contains_key(partition));
+            let Some(first) = open.first() else { return Ok(found) };
+            if Instant::now() >= deadline {
+                let text = format!("{}/{first} currently has no leader", topic.name);
+                return Err(ApiError::new(ErrorCode::Unavailable, text));
+            }
+            sleep(limits::LEADER_RETRY).await;
+        }
+    }
+}
+
+/// Returns one partition if it exists, or else all partitions.
+pub(super) fn select(topic: &Topic, partition: Option<u32>) -> Reply<Vec<u32>> {
+    let (all, partitions) = (0..count(topic.partitions.len()), topic.partitions.len());
+    match partition {
+        Some(id) if all.contains(&id) => Ok(vec![id]),
+        Some(id) => {
+            let (name, partition) = (topic.name.clone(), PartitionId::new(id));
+            Err(BrokerError::UnknownPartition { name, partition, partitions }.into())
+        }
+        None => Ok(all.collect()),
+    }
+}
+
+impl Question for Locate {
+    const NAME: &str = "locate";
+    type Answer = Offsets;
+
+    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Offsets> {
+        let mut found = Offsets::new();
+        for &partition in &self.partitions {
+            let locating = async {
+                let name = partition_name(&self.topic, self.id, partition);
+                let reader = broker.offset_reader(caller, &name).await?;
+                let at = reader.locate(self.position).await?;
+                let all =
+                    reader.with_isolation(Isolation::Uncommitted).locate(Position::First).await?;
+                Ok(Located {
+                    offset: at.offset.get(),
+                    timestamp: at.timestamp.map(|time| time.as_millis()),
+                    log_start: at.log_start_offset.get(),
+                    end: at.high_watermark.get(),
+                    high_watermark: all.high_watermark.get(),
+                    compacted: at.compacted_offset.get(),
+                })
+            };
+            match locating.await {
+                Ok(located) => drop(found.insert(partition, located)),
+                Err(
+                    BrokerError::NotLeader { .. }
+                    | BrokerError::NoLeader
+                    | BrokerError::CorruptReplica { .. },
+                ) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(found)
+    }
+
+    fn timeout(&self) -> Duration {
+        match self.position {
+            Position::Timestamp(_) => limits::WORK_TIMEOUT,
+            _ => limits::SURVEY_TIMEOUT,
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Finds the current problems of the cluster, with the checks of `duramen doctor`.
+
+use duramen_broker::{Broker, Caller, Operation, Resource};
+use duramen_report::doctor::{self, FindingsJson, NodeReport, PartitionReport, SurveyedNode};
+use duramen_report::objects::ClusterJson;
+use duramen_types::MetadataIndex;
+use serde::{Deserialize, Serialize};
+
+use super::nodes::{cluster_json, ids};
+use super::peers::Question;
+use super::route::{Nothing, Reply};
+use super::{Context, groups, queues};
+use crate::limits;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Diagnose {}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Diagnosis {
+    view: ClusterJson,
+    metadata_index: u64,
+    report: NodeReport,
+}
+
+pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<FindingsJson> {
+    context.broker.authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
+    let _turn = context.start_survey().await;
+    let surveying = async {
+        let first = survey(&context).await?;
+        if !doctor::needs_second_look(&first) {
+            return Reply::Ok((first, Vec::new()));
+        }
+        tokio::time::sleep(doctor::SECOND_LOOK).await;
+        Ok((survey(&context).await?, first))
+    };
+    let mut queues = queues::definitions(&context)?;
+    let has_all_queues = queues.len() <= limits::CHECKED_QUEUES;
+    queues.truncate(limits::CHECKED_QUEUES);
+    let (nodes, groups, queues) = tokio::join!(
+        Box::pin(surveying),
+        Box::pin(groups::all_health(&context)),
+        Box::pin(queues::rows(&context, queues))
+    );
+    let ((nodes, earlier), (groups, has_all_groups)) = (nodes?, groups?);
+    let mut findings = doctor::diagnose(&nodes, &earlier, &groups);
+    for queue in queues.iter().filter(|queue| queue.dead > 0) {
+        findings.add_dead_letters(&queue.name, queue.dead);
+    }
+    if !has_all_groups {
+        findings.add_unchecked("some consumer groups could not be described");
+    }
+    if !has_all_queues || queues.iter().any(|queue| !queue.is_complete) {
+        findings.add_unchecked("some queues were not checked for dead letters");
+    }
+    Ok(findings.json(limits::FINDING_LINES))
+}
+
+async fn survey(context: &Context) -> Reply<Vec<SurveyedNode>> {
+    let mut survey = context.ask_all(&Diagnose {}).await?;
+    let listed = survey.answers.first().map(|(_, own)| own.view.nodes.clone()).unwrap_or_default();
+    let nodes = listed.into_iter().map(|listed| {
+        let Some(at) = survey.answers.iter().position(|(id, _)| *id == listed.node) else {
+            let failure = survey.failures.iter().find(|(id, _)| *id == listed.node);
+            let error = failure.map_or("no answer", |(_, error)| &error.body.text).to_owned();
+            return SurveyedNode { listed, error: Some(error), ..SurveyedNode::default() };
+        };
+        let Diagnosis { view, metadata_index, report } = survey.answers.swap_remove(at).1;
+        SurveyedNode { listed, view: Some(view), metadata_index, report: Some(report), error: None }
+    });
+    Ok(nodes.collect())
+}
+
+impl Question for Diagnose {
+    const NAME: &str = "diagnose";
+    type Answer = Diagnosis;
+
+    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Diagnosis> {
+        let own = broker.describe_node(caller, true).await?;
+        let cluster = broker.describe_cluster(caller, MetadataIndex::ZERO).await?;
+        let partition = |it: duramen_broker::PartitionReport| PartitionReport {
+            id: it.id.get(),
+            replicas: ids(&it.replicas),
+            in_sync: ids(&it.in_sync),
+            problem: it.problem.unwrap_or_default(),
+        };
+        let topics = own.topics.into_iter();
+        let report = NodeReport {
+            has_metadata_leader: own.has_metadata_leader,
+            balance_paused: own.balance_paused,
+            disk_free_bytes: own.disk_free_bytes,
+            disk_reserve_bytes: own.disk_reserve_bytes,
+            disk_growth_bytes_per_day: own.disk_growth_bytes_per_day,
+            unsuitable_file_system: own.unsuitable_file_system.map(str::to_owned),
+            sync_p99_us: own.sync_p99.and_then(|time| time.as_micros().try_into().ok()),
+            replicas_max: own.replicas_max,
+            certificate_expires_in_ms: own.certificate_expires_in_ms,
+            unreachable_nodes: ids(&own.unreachable_nodes),
+            topics: topics
+                .map(|(name, all)| (name, all.into_iter().map(partition).collect()))
+                .collect(),
+            has_hidden_topics: own.has_hidden_topics,
+        };
+        Ok(Diagnosis {
+            metadata_index: cluster.metadata_index.get(),
+            view: cluster_json(cluster),
+            report,
+        })
+    }
+}

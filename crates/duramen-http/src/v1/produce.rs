@@ -1,0 +1,157 @@
+//! Stores records.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use duramen_auth::QuotaKind;
+use duramen_broker::{Operation, PlainRecord, ProducePayload, ProduceRequest, Resource};
+use duramen_types::{MetadataIndex, PartitionId, TopicId};
+use schemars::JsonSchema;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+
+use super::offsets::select;
+use super::route::{Nothing, Raw, Reply};
+use super::{ApiError, Context};
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct RawQuery {
+    key: Option<String>,
+    /// By default, the key selects the partition.
+    partition: Option<u32>,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewRecords {
+    records: Vec<NewRecord>,
+}
+
+/// A record. One that was read whole can be sent again, and gets a new time.
+#[derive(Debug, Deserialize, JsonSchema)]
+struct NewRecord {
+    key: Option<String>,
+    /// `base64`, or absent for text.
+    key_encoding: Option<String>,
+    value: Option<String>,
+    value_encoding: Option<String>,
+    /// Each has a name, a value, and optionally the value's encoding.
+    #[serde(default)]
+    headers: Vec<Vec<Option<String>>>,
+    /// By default, the key selects the partition.
+    partition: Option<u32>,
+    /// A record that was cut is rejected.
+    #[serde(default)]
+    truncated: bool,
+    #[serde(flatten)]
+    #[schemars(skip)]
+    others: BTreeMap<String, IgnoredAny>,
+}
+
+/// The fields of a record that was read, which a new record does not take over.
+const IGNORED: [&str; 5] = ["topic", "offset", "timestamp", "value_bytes", "decoded"];
+
+/// The places of the records, in the order of the request.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Stored {
+    records: Vec<StoredRecord>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct StoredRecord {
+    topic: String,
+    partition: u32,
+    offset: u64,
+}
+
+pub(super) async fn raw(context: Context, query: RawQuery, Raw(value): Raw) -> Reply<Stored> {
+    let record =
+        PlainRecord { key: query.key.map(Bytes::from), value: Some(value), ..Default::default() };
+    store(&context, vec![(query.partition, record)]).await
+}
+
+pub(super) async fn json(context: Context, _: Nothing, body: NewRecords) -> Reply<Stored> {
+    let records =
+        body.records.into_iter().map(|record| Ok((record.partition, record.into_plain()?)));
+    store(&context, records.collect::<Reply<_>>()?).await
+}
+
+impl NewRecord {
+    fn into_plain(self) -> Reply<PlainRecord> {
+        if let Some(name) = self.others.keys().find(|name| !IGNORED.contains(&name.as_str())) {
+            return Err(ApiError::invalid(format_args!("a record has the unknown field {name:?}")));
+        }
+        if self.truncated {
+            return Err(ApiError::invalid("a record was cut").with_hint("read it with full=true"));
+        }
+        let header = |parts: Vec<Option<String>>| {
+            let mut parts = parts.into_iter();
+            match (parts.next().flatten(), parts.next(), parts.next().flatten(), parts.next()) {
+                (Some(name), Some(value), encoding, None) => Ok((name, decode(value, encoding)?)),
+                _ => Err(ApiError::invalid("a header must be a list of a name and a value")),
+            }
+        };
+        Ok(PlainRecord {
+            key: decode(self.key, self.key_encoding)?,
+            value: decode(self.value, self.value_encoding)?,
+            headers: self.headers.into_iter().map(header).collect::<Reply<_>>()?,
+            ..PlainRecord::default()
+        })
+    }
+}
+
+fn decode(text: Option<String>, encoding: Option<String>) -> Reply<Option<Bytes>> {
+    let decode = |text: String| match encoding.as_deref() {
+        None => Ok(text.into()),
+        Some("base64") => BASE64
+            .decode(text)
+            .map(Bytes::from)
+            .map_err(|error| ApiError::invalid(format_args!("invalid base64: {error}"))),
+        Some(_) => Err(ApiError::invalid("the only encoding is base64")),
+    };
+    text.map(decode).transpose()
+}
+
+async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> Reply<Stored> {
+    let (broker, caller, topic): (_, _, String) =
+        (&context.broker, &context.caller, context.path("topic")?);
+    broker.authorize(caller, Operation::Write, Resource::Topic(&topic))?;
+    let mut parts = BTreeMap::<_, (Vec<usize>, Vec<PlainRecord>)>::new();
+    for (index, (partition, record)) in records.into_iter().enumerate() {
+        let part = parts.entry(partition).or_default();
+        part.0.push(index);
+        part.1.push(record);
+    }
+    if let Some((highest @ Some(_), _)) = parts.last_key_value() {
+        select(&*context.topic(&topic)?, *highest)?;
+    }
+    context.admit_bytes(QuotaKind::ProduceBytes, context.body.len()).await?;
+    let mut places = BTreeMap::new();
+    for (partition, (indexes, records)) in parts {
+        let Some(partition) = partition else {
+            let published = Box::pin(broker.publish(caller, &topic, records)).await?.into_iter();
+            places.extend(
+                indexes.into_iter().zip(published.map(|it| (it.partition.get(), it.offset.get()))),
+            );
+            continue;
+        };
+        let request = ProduceRequest {
+            topic: topic.clone(),
+            topic_id: TopicId::NIL,
+            partition: PartitionId::new(partition),
+            payload: ProducePayload::Records { records, producer: None },
+            transactional_id: None,
+            timeout: Duration::ZERO,
+            refused_for: Duration::ZERO,
+            metadata_index: MetadataIndex::ZERO,
+        };
+        let first = Box::pin(broker.produce_anywhere(caller, request)).await?.base_offset.get();
+        places.extend(indexes.into_iter().zip((first..).map(|offset| (partition, offset))));
+    }
+    let stored = |(partition, offset)| StoredRecord { topic: topic.clone(), partition, offset };
+    Ok(Stored { records: places.into_values().map(stored).collect() })
+}

@@ -1,0 +1,187 @@
+//! Lists and describes queues.
+
+pub(super) mod jobs;
+pub(super) mod messages;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use duramen_broker::{BrokerError, QueueDefinition, Source};
+use duramen_queue::{SETTINGS, Summary};
+use duramen_report::objects::ConfigJson;
+use duramen_types::Timestamp;
+use futures::{StreamExt as _, stream};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::{Instant, timeout_at};
+
+use self::jobs::JobJson;
+use super::Context;
+use super::list::{ListQuery, Page};
+use super::route::{Nothing, Reply};
+use crate::limits;
+
+/// Each queue asks many of its partitions at the same time.
+const QUEUES_IN_PARALLEL: usize = 16;
+
+type Summaries = [(Source, Result<Summary, BrokerError>)];
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct QueueList {
+    queues: Vec<QueueRow>,
+    #[serde(flatten)]
+    page: Page,
+}
+
+/// The sums over the partitions of a queue.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct QueueRow {
+    pub(super) name: String,
+    topics: Vec<QueueTopic>,
+    backlog: u64,
+    ready: u64,
+    leased: u64,
+    waiting: u64,
+    pub(super) dead: u64,
+    parked: u64,
+    /// The append time of the next message to deliver.
+    oldest: Option<i64>,
+    workers: usize,
+    /// Whether all partitions have answered.
+    pub(super) is_complete: bool,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct QueueTopic {
+    topic: String,
+    weight: u32,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct QueueJson {
+    name: String,
+    topics: Vec<QueueTopic>,
+    settings: Vec<ConfigJson>,
+    partitions: Vec<QueuePartition>,
+    /// The running redrive or drop, or else the latest one.
+    job: Option<JobJson>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(untagged)]
+enum QueuePartition {
+    Known {
+        topic: String,
+        partition: u32,
+        backlog: u64,
+        ready: u64,
+        leased: u64,
+        waiting: u64,
+        dead: u64,
+        parked: u64,
+        ended: BTreeMap<&'static str, u64>,
+        oldest: Option<i64>,
+        workers: Vec<String>,
+        outbox_bytes: u64,
+    },
+    Failed {
+        topic: String,
+        partition: u32,
+        error: String,
+    },
+}
+
+pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<QueueList> {
+    let _turn = context.start_survey().await;
+    let (queues, page) = query.page(definitions(&context)?, |queue| &queue.name)?;
+    Ok(QueueList { queues: rows(&context, queues).await, page })
+}
+
+pub(super) fn definitions(context: &Context) -> Reply<Vec<QueueDefinition>> {
+    let mut all: Vec<QueueDefinition> = Vec::new();
+    loop {
+        let after = all.last().map_or("", |queue| &queue.name);
+        let (page, has_more) = context.broker.list_queues(&context.caller, after)?;
+        all.extend(page);
+        if !has_more {
+            return Ok(all);
+        }
+    }
+}
+
+pub(super) async fn rows(context: &Context, queues: Vec<QueueDefinition>) -> Vec<QueueRow> {
+    let deadline = Instant::now() + limits::QUEUES_TIMEOUT;
+    let described = queues.into_iter().enumerate().map(|(index, queue)| async move {
+        let describing = Box::pin(context.broker.describe_queue(&context.caller, &queue.name));
+        let summaries = timeout_at(deadline, describing).await.ok().and_then(Result::ok);
+        (index, row(queue, summaries.as_deref()))
+    });
+    // A queue that does not answer must not delay the later ones.
+    let described =
+        stream::iter(described.collect::<Vec<_>>()).buffer_unordered(QUEUES_IN_PARALLEL);
+    described.collect::<BTreeMap<_, _>>().await.into_values().collect()
+}
+
+fn row(queue: QueueDefinition, summaries: Option<&Summaries>) -> QueueRow {
+    let known = || summaries.into_iter().flatten().flat_map(|(_, summary)| summary);
+    let sum = |count: fn(&Summary) -> u64| known().map(count).fold(0, u64::saturating_add);
+    QueueRow {
+        name: queue.name,
+        topics: topics(queue.topics),
+        backlog: sum(|it| it.backlog),
+        ready: sum(|it| it.ready),
+        leased: sum(|it| it.leased),
+        waiting: sum(|it| it.waiting),
+        dead: sum(|it| it.dead),
+        parked: sum(|it| it.parked),
+        oldest: known().filter_map(|it| it.oldest).min().map(Timestamp::as_millis),
+        workers: known().flat_map(|it| &it.workers).collect::<BTreeSet<_>>().len(),
+        is_complete: summaries.is_some_and(|all| all.len() == known().count()),
+    }
+}
+
+fn topics(topics: Vec<(String, u32)>) -> Vec<QueueTopic> {
+    topics.into_iter().map(|(topic, weight)| QueueTopic { topic, weight }).collect()
+}
+
+pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<QueueJson> {
+    let name: String = context.path("queue")?;
+    let (mut queue, _) = context.broker.find_queue(&context.caller, &name).await?;
+    let summaries = context.broker.describe_queue(&context.caller, &name).await?;
+    let settings = SETTINGS.map(|setting| {
+        let value = queue.settings.remove(setting.name);
+        ConfigJson {
+            name: setting.name.to_owned(),
+            explicit: value.is_some(),
+            value: value.unwrap_or_else(|| setting.default.to_owned()),
+            documentation: setting.expected.to_owned(),
+        }
+    });
+    Ok(QueueJson {
+        name,
+        topics: topics(queue.topics),
+        settings: settings.into(),
+        job: JobJson::latest(&summaries),
+        partitions: summaries.into_iter().map(partition).collect(),
+    })
+}
+
+fn partition((source, summary): (Source, Result<Summary, BrokerError>)) -> QueuePartition {
+    let (topic, partition) = (source.topic.to_string(), source.id.partition.get());
+    match summary {
+        Ok(found) => QueuePartition::Known {
+            topic,
+            partition,
+            backlog: found.backlog,
+            ready: found.ready,
+            leased: found.leased,
+            waiting: found.waiting,
+            dead: found.dead,
+            parked: found.parked,
+            ended: found.ended.iter().filter(|it| it.1 > 0).map(|it| (it.0.name(), it.1)).collect(),
+            oldest: found.oldest.map(Timestamp::as_millis),
+            workers: found.workers,
+            outbox_bytes: found.outbox_bytes,
+        },
+        Err(error) => QueuePartition::Failed { topic, partition, error: error.describe() },
+    }
+}

@@ -1,0 +1,168 @@
+//! Formats records as JSON, and decodes the values that have a schema in the registry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use duramen_broker::PlainRecord;
+use duramen_net::Charge;
+use duramen_schema::{SchemaId, SchemaType, ValueDecoder, framed_value};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::sync::Mutex;
+
+use crate::limits;
+use crate::v1::Context;
+
+/// The size of a header in JSON without its name and its value.
+const HEADER_BYTES: usize = 16;
+
+/// How much of a record is shown.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::v1) enum Size {
+    Preview,
+    Whole,
+}
+
+/// A record. Keys and values are text, so that a client does not round the numbers in them.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(in crate::v1) struct RecordJson {
+    topic: String,
+    partition: u32,
+    pub(in crate::v1) offset: u64,
+    timestamp: i64,
+    key: Option<String>,
+    /// `base64` if the key is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_encoding: Option<&'static str>,
+    /// Each has a name and a value, and `base64` if the value is not UTF-8.
+    headers: Vec<Vec<Option<String>>>,
+    value: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_encoding: Option<&'static str>,
+    /// The size of the whole value.
+    value_bytes: Option<usize>,
+    /// Whether any part was cut.
+    truncated: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    decoded: Option<Decoded>,
+}
+
+/// A value that has a schema in the registry.
+#[derive(Debug, Serialize, JsonSchema)]
+pub(super) struct Decoded {
+    schema_id: u32,
+    /// `AVRO` or `JSON`.
+    format: &'static str,
+    /// The value as JSON.
+    pub(super) text: String,
+}
+
+/// The schemas that were looked up, with their decoders if they have one.
+#[derive(Clone, Debug, Default)]
+pub(in crate::v1) struct Known(BTreeMap<SchemaId, Option<Arc<(ValueDecoder, Charge)>>>);
+
+/// The schemas of one request.
+#[derive(Debug, Default)]
+pub(in crate::v1) struct Decoders(Mutex<Known>);
+
+impl Decoders {
+    /// Looks up the schemas of records. A value stays undecoded if that fails.
+    pub(in crate::v1) async fn load(&self, context: &Context, records: &[PlainRecord]) -> Known {
+        let mut known = self.0.lock().await;
+        for record in records {
+            if let Some((id, _)) = record.value.as_deref().and_then(framed_value)
+                && id.0 > 0
+                && known.0.len() < limits::READ_SCHEMAS
+                && !known.0.contains_key(&id)
+            {
+                let decoder = Box::pin(context.broker.value_decoder(&context.caller, id)).await;
+                let charged = decoder.ok().flatten().and_then(|decoder| {
+                    let charge = context.account.take_now(decoder.memory_bytes())?;
+                    Some(Arc::new((decoder, charge)))
+                });
+                known.0.insert(id, charged);
+            }
+        }
+        known.clone()
+    }
+}
+
+impl Known {
+    pub(super) fn decode(&self, value: &[u8]) -> Option<Decoded> {
+        let (id, payload) = framed_value(value)?;
+        let (decoder, _) = &**self.0.get(&id)?.as_ref()?;
+        let format = if decoder.kind() == SchemaType::Avro { "AVRO" } else { "JSON" };
+        Some(Decoded { schema_id: id.0, format, text: decoder.decode(payload)? })
+    }
+}
+
+/// Cuts the parts of one record.
+struct Cutter {
+    bytes_max: usize,
+    has_cut: bool,
+}
+
+impl Cutter {
+    fn text(&mut self, text: &str) -> String {
+        self.has_cut |= text.len() > self.bytes_max;
+        text[..text.floor_char_boundary(self.bytes_max)].to_owned()
+    }
+
+    /// The encoding depends on all the bytes, so a preview has that of the whole record.
+    fn bytes(&mut self, bytes: Option<&[u8]>) -> (Option<String>, Option<&'static str>) {
+        let Some(bytes) = bytes else { return (None, None) };
+        if let Ok(text) = str::from_utf8(bytes) {
+            return (Some(self.text(text)), None);
+        }
+        self.has_cut |= bytes.len() > self.bytes_max;
+        (Some(BASE64.encode(&bytes[..bytes.len().min(self.bytes_max)])), Some("base64"))
+    }
+}
+
+impl RecordJson {
+    pub(in crate::v1) fn new(
+        (topic, partition): (&str, u32),
+        record: &PlainRecord,
+        known: &Known,
+        size: Size,
+    ) -> Self {
+        let bytes_max = match size {
+            Size::Preview => limits::PREVIEW_BYTES,
+            Size::Whole => usize::MAX,
+        };
+        let mut cutter = Cutter { bytes_max, has_cut: false };
+        let (key, key_encoding) = cutter.bytes(record.key.as_deref());
+        let (value, value_encoding) = cutter.bytes(record.value.as_deref());
+        let decoded = record.value.as_deref().and_then(|value| known.decode(value));
+        let decoded = decoded.map(|it| Decoded { text: cutter.text(&it.text), ..it });
+        let mut headers = Vec::new();
+        for (name, value) in &record.headers {
+            if cutter.bytes_max == 0 {
+                cutter.has_cut = true;
+                break;
+            }
+            let (name, (value, encoding)) = (cutter.text(name), cutter.bytes(value.as_deref()));
+            let bytes = HEADER_BYTES + name.len() + value.as_ref().map_or(0, String::len);
+            cutter.bytes_max = cutter.bytes_max.saturating_sub(bytes);
+            headers.push(
+                [Some(name), value].into_iter().chain(encoding.map(|it| Some(it.into()))).collect(),
+            );
+        }
+        Self {
+            topic: topic.to_owned(),
+            partition,
+            offset: record.offset.get(),
+            timestamp: record.timestamp.as_millis(),
+            key,
+            key_encoding,
+            headers,
+            value,
+            value_encoding,
+            value_bytes: record.value.as_ref().map(bytes::Bytes::len),
+            truncated: cutter.has_cut,
+            decoded,
+        }
+    }
+}

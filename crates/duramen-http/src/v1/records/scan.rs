@@ -1,0 +1,77 @@
+//! Fetches records from any node, and examines them outside the async threads.
+
+use duramen_auth::QuotaKind;
+use duramen_broker::{BrokerError, FetchLimits, PlainRecord, PlainRecords, Position};
+use duramen_env::Tasks;
+use duramen_metadata::Topic;
+use duramen_types::Offset;
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::limits;
+use crate::v1::Context;
+use crate::v1::partitions::partition_name;
+
+/// The size of a fetch that looks for few of its records.
+pub(in crate::v1) const SEARCH_FETCH_BYTES: usize = 1 << 20;
+
+/// The right to examine records. It also bounds the memory of decompressed records.
+pub(in crate::v1) struct Thread {
+    tasks: Tasks,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Thread {
+    pub(in crate::v1) async fn reserve(context: &Context) -> Self {
+        // The semaphore is never closed.
+        let permit = context.shared.search_threads.clone().acquire_owned().await.ok();
+        Self { tasks: context.shared.env.tasks.clone(), permit }
+    }
+
+    /// The work continues if the request is cancelled, so the permit moves with it.
+    pub(in crate::v1) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let Self { tasks, permit } = self;
+        tasks.compute("http-records", move || (work(), permit).0).await
+    }
+}
+
+/// Returns the records of about `bytes` from an offset, without waiting for new ones. The fetched
+/// bytes count against the caller's quota, whether or not their records are sent.
+pub(in crate::v1) async fn fetch(
+    context: &Context,
+    (topic, partition): (&Topic, u32),
+    offset: u64,
+    bytes: usize,
+) -> Result<(PlainRecords, Thread), BrokerError> {
+    let Context { broker, caller, account, .. } = context;
+    let debt = broker.quota_delay(caller, QuotaKind::FetchBytes);
+    if debt > limits::QUOTA_DELAY_MAX {
+        return Err(BrokerError::Throttled(debt));
+    }
+    if !debt.is_zero() {
+        tokio::time::sleep(debt).await;
+    }
+    let name = partition_name(&topic.name, topic.id, partition);
+    let wanted = FetchLimits { bytes_max: bytes as u64, ..FetchLimits::default() };
+    let start = (&name, Position::Offset(Offset::new(offset)));
+    let fetched = Box::pin(broker.fetch_anywhere(caller, start, wanted, account)).await?;
+    let size = fetched.batches.iter().map(|batch| batch.len() as u64).sum();
+    broker.charge_quota(caller, QuotaKind::FetchBytes, size);
+    let thread = Thread::reserve(context).await;
+    Ok((broker.plain_records(&fetched).await?, thread))
+}
+
+/// Returns the record at an offset. Compaction and transactions leave offsets without one.
+pub(in crate::v1) async fn record_at(
+    context: &Context,
+    topic: &Topic,
+    partition: u32,
+    offset: u64,
+) -> Result<Option<PlainRecord>, BrokerError> {
+    let (plain, _thread) = fetch(context, (topic, partition), offset, 1).await?;
+    let mut found = plain.records.into_iter().next().filter(|it| it.offset.get() == offset);
+    found.iter_mut().for_each(PlainRecord::copy_out);
+    Ok(found)
+}

@@ -1,0 +1,248 @@
+//! Resets the offsets of a group. A plan names every old and new offset, so that a later request
+//! can apply exactly what its sender has seen.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use duramen_broker::limits::COMMIT_OFFSETS_MAX;
+use duramen_broker::{Broker, BrokerError, Caller, ErrorCode, Position};
+use duramen_group::{MemberEpoch, OffsetCommit, Refusal};
+use duramen_report::objects::GroupJson;
+use duramen_types::{Offset, PartitionId, TopicId};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::groups::{self, group_name};
+use super::offsets::{Located, select};
+use super::peers::Question;
+use super::route::{DryRun, Reply};
+use super::{ApiError, Context};
+use crate::limits;
+
+/// How often a reset without a preview is planned, if the group changes in the meantime.
+const ATTEMPTS: usize = 5;
+
+/// Either `to`, or the `plan` that a dry run has returned.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Reset {
+    to: Option<Target>,
+    /// By default, all partitions that the group reads or has offsets for.
+    topic: Option<String>,
+    partition: Option<u32>,
+    /// It is rejected with `GROUP_CHANGED` if the members or an old offset have changed.
+    plan: Option<Plan>,
+    /// Applies the plan even if the group has changed.
+    #[serde(default)]
+    force: bool,
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+enum Target {
+    Earliest,
+    Latest,
+    Offset(u64),
+    Time(String),
+    Shift(i64),
+}
+
+/// The changes of a reset.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(super) struct Plan {
+    group: String,
+    applied: bool,
+    /// Changes with the members and with each reset. Null if the group does not exist.
+    fence: Option<u64>,
+    members: usize,
+    partitions: Vec<Step>,
+    skipped: Vec<Skipped>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+struct Step {
+    topic: String,
+    partition: u32,
+    now: Option<u64>,
+    then: u64,
+    /// The requested offset, if it does not exist. It may be negative.
+    asked_for: Option<i64>,
+    log_start_offset: u64,
+    high_watermark: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+struct Skipped {
+    topic: String,
+    partition: u32,
+    reason: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Apply {
+    plan: Plan,
+    force: bool,
+}
+
+pub(super) async fn post(context: Context, query: DryRun, mut body: Reset) -> Reply<Plan> {
+    let (name, force): (String, _) = (context.path("group")?, body.force);
+    let given = body.plan.take();
+    let to = match (given, &body.to, &body.topic, body.partition) {
+        (Some(plan), None, None, None) if plan.group == name && !query.dry_run => {
+            return apply(&context, Apply { plan, force }).await;
+        }
+        (None, Some(to), Some(_), _) | (None, Some(to), None, None) => to,
+        _ => {
+            let text = "send either to, optionally with topic and partition, or this group's plan";
+            return Err(ApiError::invalid(text));
+        }
+    };
+    let mut attempts = 1..ATTEMPTS;
+    loop {
+        let plan = Box::pin(plan(&context, &name, to, &body)).await?;
+        if query.dry_run {
+            return Ok(plan);
+        }
+        match apply(&context, Apply { plan, force }).await {
+            Err(error) if error.is(ErrorCode::GroupChanged) && attempts.next().is_some() => {}
+            applied => return applied,
+        }
+    }
+}
+
+async fn apply(context: &Context, question: Apply) -> Reply<Plan> {
+    if !(1..=COMMIT_OFFSETS_MAX).contains(&question.plan.partitions.len()) {
+        let text = format!("a reset must change 1 to {COMMIT_OFFSETS_MAX} offsets");
+        return Err(ApiError::invalid(text).with_hint("name a topic"));
+    }
+    context.ask_coordinator(&group_name(&question.plan.group)?, &question).await?;
+    Ok(Plan { applied: true, ..question.plan })
+}
+
+async fn plan(context: &Context, name: &str, to: &Target, scope: &Reset) -> Reply<Plan> {
+    let group = groups::describe(context, name).await?;
+    let mut plan = Plan {
+        group: name.to_owned(),
+        applied: false,
+        fence: group.as_ref().map(|group| group.fence),
+        members: group.as_ref().map_or(0, |group| group.members.len()),
+        partitions: Vec::new(),
+        skipped: Vec::new(),
+    };
+    let position = match to {
+        Target::Latest => Position::Last(0),
+        Target::Time(time) => Position::Timestamp(context.time(time)?),
+        Target::Earliest | Target::Offset(_) | Target::Shift(_) => Position::First,
+    };
+    for (name, committed) in committed(context, group, scope)? {
+        let topic = context.broker.known_topic(&context.caller, &name)?;
+        let mut located = BTreeMap::new();
+        if let Some(topic) = topic {
+            let existing =
+                committed.keys().copied().filter(|it| (*it as usize) < topic.partitions.len());
+            located = context.locate(&topic, &existing.collect::<Vec<_>>(), position).await?;
+        }
+        for (partition, now) in committed {
+            let found = located.get(&partition).ok_or("the partition no longer exists");
+            match found.and_then(|found| step((&name, partition), now, to, found)) {
+                Ok(step) => plan.partitions.push(step),
+                Err(reason) => {
+                    plan.skipped.push(Skipped {
+                        topic: name.clone(),
+                        partition,
+                        reason: reason.into(),
+                    });
+                }
+            }
+        }
+    }
+    Ok(plan)
+}
+
+type Committed = BTreeMap<String, BTreeMap<u32, Option<u64>>>;
+
+/// Returns the partitions of a reset by topic, with their committed offsets.
+fn committed(context: &Context, group: Option<GroupJson>, scope: &Reset) -> Reply<Committed> {
+    let (is_known, mut all) = (group.is_some(), Committed::new());
+    for found in group.into_iter().flat_map(|group| group.partitions) {
+        all.entry(found.partition.topic)
+            .or_default()
+            .insert(found.partition.partition, found.committed);
+    }
+    match &scope.topic {
+        Some(topic) => {
+            let known = all.remove(topic).unwrap_or_default();
+            let selected = select(&*context.topic(topic)?, scope.partition)?.into_iter();
+            let offsets = selected.map(|id| (id, known.get(&id).copied().flatten())).collect();
+            Ok([(topic.clone(), offsets)].into())
+        }
+        None if is_known => Ok(all),
+        None => Err(BrokerError::Group(Refusal::UnknownGroup).into()),
+    }
+}
+
+fn step(
+    (topic, partition): (&str, u32),
+    now: Option<u64>,
+    to: &Target,
+    found: &Located,
+) -> Result<Step, &'static str> {
+    let asked = match *to {
+        Target::Offset(offset) => i128::from(offset),
+        Target::Shift(by) => {
+            i128::from(now.ok_or("there is no committed offset to move")?) + i128::from(by)
+        }
+        Target::Earliest | Target::Latest | Target::Time(_) => found.offset.into(),
+    };
+    let then = u64::try_from(asked.min(found.end.into())).unwrap_or(0).max(found.log_start);
+    Ok(Step {
+        topic: topic.to_owned(),
+        partition,
+        now,
+        then,
+        asked_for: (asked != then.into()).then(|| asked.try_into().unwrap_or(i64::MAX)),
+        log_start_offset: found.log_start,
+        high_watermark: found.end,
+    })
+}
+
+impl Question for Apply {
+    const NAME: &str = "reset";
+    type Answer = ();
+
+    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<()> {
+        let (plan, name) = (&self.plan, group_name(&self.plan.group)?);
+        let commit = |step: &Step| {
+            let partition = PartitionId::new(step.partition);
+            let partition = broker.group_partition(caller, &step.topic, TopicId::NIL, partition)?;
+            let (offset, metadata) = (Offset::new(step.then), "".into());
+            Ok(OffsetCommit { partition, offset, leader_epoch: None, metadata })
+        };
+        let commits =
+            plan.partitions.iter().map(commit).collect::<Result<Vec<_>, BrokerError>>()?;
+        if !self.force {
+            let group = match broker.describe_group(caller, &name).await {
+                Err(BrokerError::Group(Refusal::UnknownGroup)) => None,
+                described => Some(described?.0),
+            };
+            let partitions = group.iter().flat_map(|group| &group.partitions);
+            let now: BTreeMap<_, _> = partitions
+                .filter_map(|it| Some((it.partition, it.committed.as_ref()?.offset.get())))
+                .collect();
+            let mut steps = commits.iter().zip(&plan.partitions);
+            if group.map(|group| group.fence.get()) != plan.fence
+                || steps.any(|(commit, step)| now.get(&commit.partition) != step.now.as_ref())
+            {
+                let text = "the members or the offsets of the group have changed since the plan";
+                return Err(ApiError::new(ErrorCode::GroupChanged, text));
+            }
+        }
+        let fence = plan.fence.filter(|_| !self.force).map(MemberEpoch::new);
+        broker.reset_offsets(caller, &name, commits, fence).await?;
+        Ok(())
+    }
+
+    fn timeout(&self) -> Duration {
+        limits::WORK_TIMEOUT
+    }
+}
