@@ -24,8 +24,8 @@ pub const QUOTA_DELAY_MAX: Duration = Duration::from_millis(500);
 /// fifty times its size in memory. This is enough for the reset of the largest topic.
 pub const JSON_VALUES_MAX: usize = 100_000;
 
-/// Memory per such value.
-pub const MEMORY_PER_VALUE: usize = 64;
+/// Memory per such value. The largest request must fit the memory of one connection.
+pub const MEMORY_PER_VALUE: usize = 60;
 
 /// Rows of a list, and records of a read, if the request has no `limit`: a few screens.
 pub const ROWS: usize = 100;

@@ -86,6 +86,7 @@ impl JsonApi {
             caller,
             body: read_body(body, &client.account).await?,
             account: client.account,
+            method: head.method.clone(),
             headers: head.headers,
             query: head.uri.query().unwrap_or_default().to_owned(),
             path: Vec::new(),

@@ -1,4 +1,5 @@
-//! Decoders of the schema registry: requests, Avro schemas, and the records of its topic.
+//! Decoders of the schema registry: requests, Avro schemas and values, and the records of its topic.
+//! Also the searches of the JSON API, which shares its crate.
 
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
 use duramen_schema::{Change, Record, Registry, Schema, Shown, Version};
@@ -33,6 +34,23 @@ pub(super) const DECODERS: &[Decoder] = &[
         memory: MemoryLimit { base: 128 << 10, per_byte: 1 << 10 },
     },
     Decoder {
+        name: "schema-value",
+        run: value,
+        seeds: || vec![b"\x00\x02\x02\x02k\x02\x02\x00\x00abcd".into()],
+        seal: None,
+        // A byte can stand for a field with its name.
+        memory: MemoryLimit { base: 128 << 10, per_byte: 1 << 10 },
+    },
+    Decoder {
+        name: "http-search",
+        run: |bytes| verdict(duramen_http::read_search(bytes)),
+        seeds: || {
+            vec!["partition=0,2-4&position=0:7&filter=value.a.0.b+contains+1||!key+exists".into()]
+        },
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
         name: "schema-record",
         run: |bytes| round_trip(bytes, decode, encode),
         seeds: || register(AVRO).unwrap_or_default().iter().map(encode).collect(),
@@ -63,6 +81,18 @@ fn avro(bytes: &[u8]) -> Verdict {
     match problems(&text) {
         Ok(found) if !found.is_empty() => Verdict::Broken("a schema does not fit itself"),
         _ => Verdict::Accepted,
+    }
+}
+
+/// A decoded value must be JSON.
+fn value(bytes: &[u8]) -> Verdict {
+    let Ok(Some(decoder)) = Registry::default().decoder(&schema(AVRO)) else {
+        return Verdict::Broken("the schema has no decoder");
+    };
+    match decoder.decode(bytes).map(|text| serde_json::from_str::<serde_json::Value>(&text)) {
+        Some(Ok(_)) => Verdict::Accepted,
+        Some(Err(_)) => Verdict::Broken("a decoded value is not JSON"),
+        None => Verdict::Refused,
     }
 }
 

@@ -12,7 +12,7 @@ use duramen_env::panics::lock;
 use duramen_net::{Account, Remote};
 use duramen_report::time::TimeSpec;
 use duramen_types::Timestamp;
-use http::HeaderMap;
+use http::{HeaderMap, Method};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::ApiError;
@@ -36,6 +36,7 @@ pub(super) struct Context {
     pub(super) remote: Arc<Remote>,
     pub(super) caller: Caller,
     pub(super) account: Account,
+    pub(super) method: Method,
     pub(super) headers: HeaderMap,
     /// The names and values of the parameters in the path.
     pub(super) path: Vec<(String, String)>,

@@ -1,6 +1,6 @@
 //! Finds the current problems of the cluster, with the checks of `duramen doctor`.
 
-use duramen_broker::{Broker, Caller, Operation, Resource};
+use duramen_broker::{Broker, Caller, ErrorCode, Operation, Resource};
 use duramen_report::doctor::{self, FindingsJson, NodeReport, PartitionReport, SurveyedNode};
 use duramen_report::objects::ClusterJson;
 use duramen_types::MetadataIndex;
@@ -61,8 +61,12 @@ async fn survey(context: &Context) -> Reply<Vec<SurveyedNode>> {
     let nodes = listed.into_iter().map(|listed| {
         let Some(at) = survey.answers.iter().position(|(id, _)| *id == listed.node) else {
             let failure = survey.failures.iter().find(|(id, _)| *id == listed.node);
-            let error = failure.map_or("no answer", |(_, error)| &error.body.text).to_owned();
-            return SurveyedNode { listed, error: Some(error), ..SurveyedNode::default() };
+            // Before an upgrade is finalized, no other node can be asked.
+            let is_old =
+                listed.alive && failure.is_some_and(|it| it.1.is(ErrorCode::InvalidRequest));
+            let error = failure.map_or("no answer", |(_, error)| &error.body.text);
+            let error = (!is_old).then(|| error.to_owned());
+            return SurveyedNode { listed, error, ..SurveyedNode::default() };
         };
         let Diagnosis { view, metadata_index, report } = survey.answers.swap_remove(at).1;
         SurveyedNode { listed, view: Some(view), metadata_index, report: Some(report), error: None }

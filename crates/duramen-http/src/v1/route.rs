@@ -85,15 +85,17 @@ where
     F: Future<Output = Reply<O>> + Send + 'static,
 {
     let (method, path) = line.split_once(' ').expect("a route has a method and a path");
-    let handler: Handler = Arc::new(move |context| {
+    let handler: Handler = Arc::new(move |mut context: Context| {
         Box::pin(async move {
             let query = serde_urlencoded::from_str(&context.query)
                 .map_err(|error| ApiError::invalid(format_args!("invalid query: {error}")))?;
-            let memory = context.account.charge(I::memory(&context.body)?);
+            // The charge of the body already covers its parsed forms up to this size.
+            let covered = context.body.len() * (limits::MEMORY_PER_BYTE - 1);
+            let memory = context.account.charge(I::memory(&context.body)?.saturating_sub(covered));
             let memory = memory.ok_or_else(ApiError::no_memory)?;
             let input = I::read(&context.body)?;
             let output = Box::pin(handler(context.clone(), query, input)).await?;
-            drop(memory);
+            drop((memory, std::mem::take(&mut context.body)));
             output.respond(&context)
         })
     });
@@ -189,7 +191,11 @@ impl<T: Serialize + JsonSchema> Output for T {
 
 /// Charges a response to the connection until it is sent.
 fn respond(context: &Context, kind: &'static str, bytes: Bytes) -> Reply<Response<Body>> {
-    let charge = context.account.take_now(bytes.len()).ok_or_else(ApiError::no_memory)?;
+    let charge = context.account.take_now(bytes.len());
+    // An error would tell the client that its change was not made.
+    if charge.is_none() && context.method.is_safe() {
+        return Err(ApiError::no_memory());
+    }
     let mut response = Response::new(Body::from(charged(bytes, charge)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     Ok(response)

@@ -27,6 +27,7 @@ pub(super) struct Sessions(Mutex<VecDeque<Login>>);
 struct Login {
     /// The hash of the token.
     hash: Digest,
+    user: String,
     caller: Caller,
     started: Instant,
 }
@@ -83,14 +84,19 @@ impl Sessions {
 
     fn add(&self, hash: Digest, caller: Caller) {
         let mut logins = lock(&self.0);
-        let own = (0..logins.len()).filter(|at| logins[*at].caller.name() == caller.name());
+        let own = (0..logins.len()).filter(|at| logins[*at].user == caller.name());
         if let Some(oldest) = own.rev().nth(limits::USER_SESSIONS_MAX - 1) {
             logins.remove(oldest);
         }
         if logins.len() >= limits::SESSIONS_MAX {
             logins.pop_front();
         }
-        logins.push_back(Login { hash, caller, started: Instant::now() });
+        logins.push_back(Login {
+            hash,
+            user: caller.name().to_owned(),
+            caller,
+            started: Instant::now(),
+        });
     }
 
     fn remove(&self, hash: Option<Digest>) {
@@ -182,12 +188,22 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn logins_of_a_user_are_limited_and_expire() {
+    async fn logins_are_limited_and_expire() {
         let (sessions, hash) =
             (Sessions::default(), |number: usize| Digest::of(&number.to_le_bytes()));
         (0..=limits::USER_SESSIONS_MAX).for_each(|it| sessions.add(hash(it), Caller::default()));
         assert_eq!([0, 1].map(|it| sessions.find(hash(it)).is_some()), [false, true]);
         tokio::time::advance(limits::SESSION_LIFE).await;
         assert!(sessions.find(hash(1)).is_none());
+        let caller = Caller::default();
+        let login = |it| Login {
+            hash: hash(it),
+            user: it.to_string(),
+            caller: caller.clone(),
+            started: Instant::now(),
+        };
+        *lock(&sessions.0) = (0..limits::SESSIONS_MAX).map(login).collect();
+        sessions.add(hash(usize::MAX), caller);
+        assert_eq!([0, 1].map(|it| sessions.find(hash(it)).is_some()), [false, true]);
     }
 }

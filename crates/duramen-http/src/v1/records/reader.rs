@@ -14,6 +14,7 @@ use bytes::Bytes;
 use duramen_broker::{BrokerError, PlainRecords, Position};
 use duramen_metadata::Topic;
 use duramen_net::charged;
+use duramen_net::limits::UNCOUNTED_BYTES;
 use duramen_report::objects::ErrorJson;
 use duramen_types::ErrorKind;
 use futures::{StreamExt as _, stream};
@@ -35,7 +36,7 @@ use crate::v1::{ApiError, Context};
 /// Output after which the reader waits for its client.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Fetches of one read at the same time. They must fit the memory of one connection.
+/// Fetches of one read at the same time. Each may hold a megabyte.
 const FETCHES_IN_PARALLEL: usize = 4;
 
 /// When a read ends, and what it leaves out.
@@ -386,7 +387,9 @@ impl Source {
             }
         }
         text.shrink_to_fit();
-        let charge = self.context.account.take_now(text.len()).ok_or(BrokerError::Overloaded)?;
+        // A read has many buffers, so the small ones count too.
+        let counted = if text.is_empty() { 0 } else { text.len().max(UNCOUNTED_BYTES + 1) };
+        let charge = self.context.account.take_now(counted).ok_or(BrokerError::Overloaded)?;
         let text = charged(text.into(), charge);
         let lines = matches.into_iter().map(|(offset, time, at)| Match {
             offset,

@@ -4,6 +4,7 @@ use duramen_auth::QuotaKind;
 use duramen_broker::{BrokerError, FetchLimits, PlainRecord, PlainRecords, Position};
 use duramen_env::Tasks;
 use duramen_metadata::Topic;
+use duramen_net::Account;
 use duramen_types::Offset;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -45,7 +46,7 @@ pub(in crate::v1) async fn fetch(
     offset: u64,
     bytes: usize,
 ) -> Result<(PlainRecords, Thread), BrokerError> {
-    let Context { broker, caller, account, .. } = context;
+    let Context { broker, caller, .. } = context;
     let debt = broker.quota_delay(caller, QuotaKind::FetchBytes);
     if debt > limits::QUOTA_DELAY_MAX {
         return Err(BrokerError::Throttled(debt));
@@ -56,7 +57,11 @@ pub(in crate::v1) async fn fetch(
     let name = partition_name(&topic.name, topic.id, partition);
     let wanted = FetchLimits { bytes_max: bytes as u64, ..FetchLimits::default() };
     let start = (&name, Position::Offset(Offset::new(offset)));
-    let fetched = Box::pin(broker.fetch_anywhere(caller, start, wanted, account)).await?;
+    // With the connection's account, a large batch would wait for the memory of its own read.
+    let account = Account::open(broker.client_memory());
+    let fetching = Box::pin(broker.fetch_anywhere(caller, start, wanted, &account));
+    let fetched = tokio::time::timeout(limits::WORK_TIMEOUT, fetching).await;
+    let fetched = fetched.map_err(|_| BrokerError::Deadline(limits::WORK_TIMEOUT))??;
     let size = fetched.batches.iter().map(|batch| batch.len() as u64).sum();
     broker.charge_quota(caller, QuotaKind::FetchBytes, size);
     let thread = Thread::reserve(context).await;
