@@ -1,5 +1,7 @@
 //! Explains why a group or partition makes no progress, as far as its state and the sessions tell.
 
+mod code;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -160,32 +162,6 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// Returns the name of the reason for scripts.
-    #[must_use]
-    pub const fn code(&self) -> &'static str {
-        match self {
-            Self::UnknownGroup => "unknown-group",
-            Self::NoMembers { .. } => "no-members",
-            Self::NotResolved => "not-resolved",
-            Self::NothingMatches => "nothing-matches",
-            Self::NotSubscribed { .. } => "not-subscribed",
-            Self::UnknownPartition { .. } => "unknown-partition",
-            Self::TargetDue => "target-due",
-            Self::WaitsForRevocation { .. } => "waits-for-revocation",
-            Self::Silent { .. } => "silent",
-            Self::Away { .. } => "away",
-            Self::Fenced { .. } => "fenced",
-            Self::Idle { .. } => "idle",
-            Self::NeverCommitted { .. } => "never-committed",
-            Self::Stalled { .. } => "stalled",
-            Self::OverLimit { .. } => "over-limit",
-            Self::BelowLogStart { .. } => "below-log-start",
-            Self::PastEnd { .. } => "past-end",
-            Self::AtEnd { .. } => "at-end",
-            Self::Reading { .. } => "reading",
-        }
-    }
-
     /// Returns the partition that the reason is about, if it is about only one.
     #[must_use]
     pub const fn partition(&self) -> Option<TopicPartition> {

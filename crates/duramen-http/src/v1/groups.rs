@@ -186,7 +186,12 @@ impl Question for Health {
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Self::Answer> {
         let names: Vec<_> = self.0.iter().filter_map(|name| GroupName::new(name)).collect();
-        let groups = broker.describe_groups(caller, &names).await?;
+        let mut groups = broker.describe_groups(caller, &names).await?;
+        // If a leader has not answered, the lag would be too low.
+        groups.retain(|group| {
+            let mut unknown = group.partitions.iter().filter(|it| it.lag.is_none());
+            !unknown.any(|it| group.names.contains_key(&it.partition.topic))
+        });
         Ok(groups.iter().map(|group| group_json(group, None).into()).collect())
     }
 }

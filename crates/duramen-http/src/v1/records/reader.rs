@@ -292,6 +292,8 @@ impl Reader {
                 Err(error) if self.stop.follows && error.kind() == ErrorKind::Retry => {
                     cursor.end = cursor.next
                 }
+                // The time limit of the read ends the wait for an election.
+                Err(BrokerError::NoLeader) => delay = limits::LEADER_RETRY,
                 Err(error) => return Err(error.into()),
             }
         }
