@@ -14,7 +14,7 @@ use crate::key::{ApiKey, KeyId};
 use crate::limits::{ACLS_MAX, KEYS_MAX, QUOTAS_MAX, SETUP_TOKENS_MAX, USERS_MAX};
 use crate::quota::{QuotaEntity, QuotaKind, Quotas};
 use crate::scram::{Mechanism, Verifier};
-use crate::secret::Digest;
+use crate::secret::{Digest, Secret};
 
 /// A stored user. A name from a certificate or a JWT needs no stored user.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,6 +170,13 @@ impl Access {
     #[must_use]
     pub fn signing_secret(&self, id: KeyId) -> Option<Digest> {
         Some(self.cluster_secret?.sign(id.to_string().as_bytes()))
+    }
+
+    /// Returns the identity and the whole text of a key that signs requests.
+    #[must_use]
+    pub fn signing_key(&self, id: KeyId) -> Option<(Identity, Secret)> {
+        let key = id.key(self.signing_secret(id)?);
+        Some((self.identify_key(key.expose())?, key))
     }
 
     /// Returns a user's verifier. An unknown user gets one that matches nothing and has the same

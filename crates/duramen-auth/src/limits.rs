@@ -56,3 +56,6 @@ pub const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// The number of keys of an issuer. A JWT that names no key is checked against all of them.
 pub const TOKEN_KEYS_MAX: usize = 64;
+
+/// Distance between the time in a signature and the node's time, as in SQS and Azure Storage.
+pub const SIGNATURE_SKEW_MAX: Duration = Duration::from_secs(15 * 60);

@@ -97,13 +97,13 @@ pub use produce::{ProducePayload, ProduceRequest, Queued};
 pub use publish::Published;
 pub use queues::{
     Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest, QueueDefinition,
-    QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob,
+    QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob, hashed_id, random_id,
 };
 pub use record::PlainRecords;
 pub use restore::RestoreStep;
 pub use routes::{ClusterRoutes, PartitionRoute, TopicRoutes};
 pub use schemas::{SchemaError, SchemaReader};
-pub use security::{Credential, ScramLogin};
+pub use security::{Credential, ScramLogin, SignedLogin};
 pub use sizes::ReplicaSize;
 pub use topic_state::{FollowerState, PartitionState, ReplicaState, TopicState};
 pub use topics::{ConfigValue, PartitionDescription, TopicDescription};

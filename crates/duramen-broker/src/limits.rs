@@ -322,6 +322,9 @@ pub const FORWARD_RETRY: Duration = Duration::from_millis(25);
 /// How long a leader may take for a call, beyond the wait that the call asks for.
 pub const LEADER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Longest delay of a request by its caller's quota. With a longer debt, it is rejected.
+pub const QUOTA_DELAY_MAX: Duration = Duration::from_millis(500);
+
 /// A long wait is split into calls of this length, so that it notices new leaders and partitions.
 pub const WAIT_SLICE: Duration = Duration::from_secs(1);
 

@@ -2,6 +2,7 @@
 
 mod admin;
 mod login;
+mod signed;
 
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use duramen_env::panics::lock;
 use duramen_net::Acceptor;
 
 pub use self::login::{Credential, ScramLogin};
+pub use self::signed::SignedLogin;
 use crate::authorize::{Caller, Event};
 use crate::broker::Broker;
 use crate::error::BrokerError;

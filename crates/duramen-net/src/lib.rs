@@ -12,6 +12,8 @@ mod filtered;
 mod flag;
 pub mod grpc;
 #[cfg(feature = "server")]
+pub mod http1;
+#[cfg(feature = "server")]
 mod incoming;
 pub mod limits;
 #[cfg(feature = "server")]

@@ -121,3 +121,21 @@ pub const TLS_FILE_BYTES_MAX: usize = 4 << 20;
 /// The number of unfinished handshakes on the peer listener. Each holds a file that a replica may
 /// need.
 pub const PEER_HANDSHAKES_MAX: usize = 128;
+
+/// Time for the next request's head on an HTTP/1 connection. Clients keep idle ones for a minute.
+pub const HTTP1_HEAD_TIMEOUT: Duration = Duration::from_secs(75);
+
+/// Time for receiving a body, so that a stalled client does not hold memory.
+pub const HTTP1_BODY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for a whole request: more than the longest poll, or a write that waits for a leader.
+pub const HTTP1_ANSWER_TIMEOUT: Duration = Duration::from_secs(55);
+
+/// Size of a connection's read buffer, which also limits the head of a request.
+pub const HTTP1_BUFFER_BYTES: usize = 32 << 10;
+
+/// Memory per byte of a body: the body in a growing buffer, its parsed form, and its batch.
+pub const HTTP1_MEMORY_PER_BYTE: usize = 4;
+
+/// Size of a `Host` header that responses repeat: the longest name in DNS, and a port.
+pub const HOST_BYTES_MAX: usize = 260;

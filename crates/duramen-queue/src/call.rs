@@ -163,7 +163,8 @@ pub enum Outcome<D> {
     },
     /// The worker did not start on the message. This does not count as a failure.
     Release,
-    /// Restarts the lease, with a new length or the previous one.
+    /// Restarts the lease, with a new length or the previous one. With zero, the lease expires at
+    /// once; unlike after a retry, the worker can then still finish the message.
     Extend(Option<Duration>),
 }
 
@@ -258,7 +259,7 @@ impl Call {
                 let bytes = settlements.iter().map(|it| it.outcome.bytes()).sum();
                 at_most("settlements", bytes, limits::SETTLE_BYTES_MAX, "bytes")?;
                 settlements.iter().try_for_each(|settlement| match settlement.outcome {
-                    Outcome::Extend(lease) => check_lease(lease),
+                    Outcome::Extend(lease) => check_lease(lease.filter(|it| !it.is_zero())),
                     _ => Ok(()),
                 })
             }

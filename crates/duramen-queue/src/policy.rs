@@ -78,7 +78,8 @@ pub struct Policy {
     pub start: Start,
     /// The lease, unless a worker chooses another one.
     pub lease: Duration,
-    pub(crate) failures_max: u16,
+    /// The failures after which a message becomes a dead letter.
+    pub failures_max: u16,
     /// The delay after each failure in milliseconds. The last one is repeated.
     retry_ms: Vec<i64>,
     pub(crate) drops_dead_letters: bool,
@@ -88,7 +89,8 @@ pub struct Policy {
     order: Option<Field>,
     parks: bool,
     pub(crate) filter: Filter,
-    ttl_ms: Option<i64>,
+    /// The time to live of all messages, if they have one.
+    pub ttl_ms: Option<i64>,
     pub(crate) keeps_expired: bool,
     /// For how long a repeated message id is a duplicate; `None` if ids are not compared.
     pub duplicate_window_ms: Option<i64>,

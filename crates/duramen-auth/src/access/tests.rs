@@ -90,6 +90,17 @@ fn oldest_setup_token_expires_at_the_limit() {
 }
 
 #[test]
+fn only_keys_from_the_cluster_secret_can_sign() {
+    let derived = KeyId(1).key(state([prepare("a")]).signing_secret(KeyId(1)).unwrap());
+    let random = KeyId(2).key(Digest([7; 32]));
+    let keys = [key(1, derived.expose()), key(2, random.expose())];
+    let access = state([prepare("a"), create("ada", false, None)].into_iter().chain(keys));
+    let (identity, text) = access.signing_key(KeyId(1)).unwrap();
+    assert_eq!((identity.name.as_str(), text.expose()), ("ada", derived.expose()));
+    assert!([2, 3].into_iter().all(|id| access.signing_key(KeyId(id)).is_none()));
+}
+
+#[test]
 fn decoys_and_signing_secrets_depend_on_the_first_cluster_secret() {
     let [first, same, other] =
         [["a", "a"], ["a", "b"], ["b", "a"]].map(|it| state(it.map(prepare)));

@@ -155,6 +155,28 @@ impl Broker {
         Ok((page, false))
     }
 
+    /// Like [`Self::list_queues`], but returns up to `count` of the queues that `is_listed` selects.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub fn select_queues(
+        &self,
+        caller: &Caller,
+        after: &str,
+        count: usize,
+        is_listed: impl Fn(&Queue) -> bool,
+    ) -> Result<(Vec<Arc<Queue>>, bool), BrokerError> {
+        let local = self.admit_user(caller)?;
+        let state = local.metadata().state();
+        let mut selected = state.queues().iter().filter(|queue| {
+            queue.name.as_str() > after
+                && is_listed(queue)
+                && local.guard.allows(caller, Operation::Describe, Resource::Queue(&queue.name))
+        });
+        let page = selected.by_ref().take(count).cloned().collect();
+        Ok((page, selected.next().is_some()))
+    }
+
     /// Returns a queue's definition and its partitions.
     ///
     /// # Errors

@@ -212,7 +212,7 @@ impl Broker {
         BrokerError::Unauthenticated { reason }
     }
 
-    fn check_may_log_in(&self, remote: &Remote) -> Result<(), BrokerError> {
+    pub(super) fn check_may_log_in(&self, remote: &Remote) -> Result<(), BrokerError> {
         if !remote.is_encrypted {
             return Err(self.reject_login(remote, "", "credentials are accepted only over TLS"));
         }
@@ -278,7 +278,11 @@ impl Broker {
     }
 
     /// Counts the connection for its user, and lifts the limits of unauthenticated connections.
-    fn accept_login(&self, remote: &Remote, identity: Identity) -> Result<Caller, BrokerError> {
+    pub(super) fn accept_login(
+        &self,
+        remote: &Remote,
+        identity: Identity,
+    ) -> Result<Caller, BrokerError> {
         let session = remote.attached::<Mutex<Session>>();
         let users = &mut lock(&session).users;
         if !users.contains_key(&identity.name) && !matches!(identity.proof, Proof::Node(_)) {

@@ -128,6 +128,9 @@ fn settlement(wire: v1::Settlement) -> Result<(Receipt, Outcome<OutputTopic>), B
         v1::Outcome::Retry => Outcome::Retry { delay: duration, error: wire.error },
         v1::Outcome::Reject => Outcome::Reject { error: wire.error },
         v1::Outcome::Release => Outcome::Release,
+        v1::Outcome::Extend if wire.duration_ms == Some(0) => {
+            return Err(invalid("duration_ms", "must be between 1 second and 12 hours"));
+        }
         v1::Outcome::Extend => Outcome::Extend(duration),
     };
     Ok((receipt, outcome))

@@ -78,6 +78,15 @@ fn only_done_is_accepted_after_the_lease_has_expired() {
 }
 
 #[test]
+fn extension_by_zero_expires_the_lease() {
+    let mut queue = Harness::new("retry=none", &["a", "b"]);
+    queue.take(2);
+    queue.settle(&[0, 1], Outcome::Extend(Some(ms(0))));
+    assert_eq!(queue.answer(queue.held[&0].id, Outcome::DONE), Settled::Accepted);
+    assert_eq!(queue.take(2), [1]);
+}
+
+#[test]
 fn extension_and_leader_change_restart_a_lease() {
     let mut queue = Harness::new("retry=none; lease=10s", &["a"]);
     queue.take_with(Take { lease: Some(ms(2_000)), ..request("bob", 1, 0) });

@@ -1,0 +1,115 @@
+//! Queues that are created and deleted together with the topic of the same name, for protocols that
+//! have no topics.
+
+use duramen_metadata::{PlanError, Refusal, Settings, TopicRequest};
+
+use super::admin::QueueEdit;
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::refresh::find_fresh;
+
+/// The label of a topic that was created for its queue.
+const OWNER: &str = "label.created-for-queue";
+
+/// Retention never deletes the backlog, and a message of 1 MiB fits with its headers.
+const TOPIC_SETTINGS: [(&str, &str); 2] =
+    [("retention.hold.bytes", "unlimited"), ("max.message.bytes", "2MiB")];
+
+/// A message returns as soon as its lease ends, and as often as possible.
+const QUEUE_SETTINGS: [(&str, &str); 3] =
+    [("retry", "none"), ("max.deliveries", "1000"), ("max.in.flight", "100000")];
+
+impl Broker {
+    /// Creates a queue that reads the topic with its name, and that topic if it is missing. Returns
+    /// `false` if the queue existed before. In both cases, the queue receives all later records.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn create_queue_with_topic(
+        &self,
+        caller: &Caller,
+        name: &str,
+        settings: Settings,
+    ) -> Result<bool, BrokerError> {
+        let local = self.admit(caller, Operation::Create, Resource::Queue(name))?;
+        let exists = || local.metadata().state().queues().get(name).is_some();
+        if exists() || local.metadata().state().topic(name).is_some() {
+            // Another node may have deleted them a moment ago.
+            find_fresh(local, |_| None::<()>).await?;
+        }
+        if !exists() {
+            let mut set = to_settings(QUEUE_SETTINGS);
+            set.extend(settings);
+            let mut edit = QueueEdit { name: name.to_owned(), set, ..QueueEdit::default() };
+            // A rejected call must not leave a topic behind.
+            self.admit(caller, Operation::Read, Resource::Topic(name))?;
+            let checked = self.create_queue(caller, QueueEdit { dry_run: true, ..edit.clone() }, 0);
+            if is_new(checked.await)? {
+                if self.create_own_topic(caller, name).await? {
+                    edit.set.insert("start".to_owned(), "earliest".to_owned());
+                }
+                edit.topics.push((name.to_owned(), 1));
+                if is_new(self.create_queue(caller, edit, 0).await)? {
+                    return Ok(true);
+                }
+            }
+        }
+        // The call that has created the queue may still wait for its ledgers.
+        self.describe_queue(caller, name).await?.into_iter().try_for_each(|it| it.1.map(drop))?;
+        Ok(false)
+    }
+
+    async fn create_own_topic(&self, caller: &Caller, name: &str) -> Result<bool, BrokerError> {
+        if self.local()?.metadata().state().topic(name).is_some() {
+            return Ok(false);
+        }
+        let mut settings = to_settings(TOPIC_SETTINGS);
+        settings.insert(OWNER.to_owned(), name.to_owned());
+        let request = TopicRequest { name: name.to_owned(), settings, ..TopicRequest::default() };
+        is_new(self.create_topic(caller, request, false).await)
+    }
+
+    /// Deletes a queue. Also deletes the topic that [`Self::create_queue_with_topic`] has created for
+    /// it, unless another queue reads that topic.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn delete_queue_with_topic(
+        &self,
+        caller: &Caller,
+        name: &str,
+    ) -> Result<(), BrokerError> {
+        let local = self.admit(caller, Operation::Delete, Resource::Queue(name))?;
+        // Another node may have added a reader a moment ago.
+        find_fresh(local, |_| None::<()>).await?;
+        let own = {
+            let state = local.metadata().state();
+            let readers = |id| state.queues().of_topic(id).map(|(_, queue)| queue.name.as_str());
+            let is_own = |settings: &Settings| settings.get(OWNER).is_some_and(|it| it == name);
+            let topic = state.topic(name).filter(|topic| is_own(&topic.settings));
+            topic.map(|topic| topic.id).filter(|id| readers(*id).eq([name]))
+        };
+        // The queue is deleted last, so that an interrupted call can be repeated.
+        if let Some(topic) = own {
+            self.delete_topic(caller, name, topic).await?;
+        }
+        self.delete_queue(caller, name).await
+    }
+}
+
+fn to_settings<const N: usize>(pairs: [(&str, &str); N]) -> Settings {
+    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+}
+
+/// Returns `false` if a creation has failed because the name is in use.
+fn is_new<T>(created: Result<T, BrokerError>) -> Result<bool, BrokerError> {
+    match created {
+        Ok(_) => Ok(true),
+        Err(
+            BrokerError::Refused(Refusal::QueueExists | Refusal::TopicExists { .. })
+            | BrokerError::Plan(PlanError::TopicExists { .. }),
+        ) => Ok(false),
+        Err(error) => Err(error),
+    }
+}

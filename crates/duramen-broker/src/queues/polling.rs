@@ -1,0 +1,116 @@
+//! Receives messages for protocols whose clients poll, and hide messages for a time of their choice.
+
+use std::time::Duration;
+
+use duramen_auth::{Digest, QuotaKind};
+use duramen_net::Account;
+use duramen_queue::limits::LEASE_MIN;
+use duramen_queue::{Outcome, Take, headers};
+use duramen_record::PlainRecord;
+
+use super::receive::{ReceiveRequest, Received};
+use super::sources::Source;
+use crate::authorize::{Caller, Operation};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+
+/// The longest `message-id` that is shown as an id, as in AMQP.
+const MESSAGE_ID_BYTES: usize = 255;
+
+impl Broker {
+    /// Like [`Self::receive`], but fills the response from several partitions, applies the quota,
+    /// and ends early if the node stops. A lease of zero expires before the call returns.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if the caller loses its permission while it waits.
+    pub async fn poll_queue(
+        &self,
+        caller: &Caller,
+        name: &str,
+        take: Take,
+        account: &Account,
+    ) -> Result<Vec<Received>, BrokerError> {
+        self.pass_quota(caller, QuotaKind::FetchBytes, 0).await?;
+        let stays_visible = take.lease == Some(Duration::ZERO);
+        let take = Take { lease: take.lease.map(|lease| lease.max(LEASE_MIN)), ..take };
+        let all = tokio::select! {
+            biased;
+            error = self.withdrawn(caller) => return Err(error),
+            all = Box::pin(self.collect(caller, name, take, account)) => all?,
+            () = self.stopping() => Vec::new(),
+        };
+        let (mut bytes, mut expiries) = (0, Vec::new());
+        for part in &all {
+            for delivery in &part.taken.deliveries {
+                bytes += delivery.record.memory_bytes() as u64;
+                if stays_visible {
+                    let expiry = Outcome::Extend(Some(Duration::ZERO));
+                    expiries.push((part.receipt(delivery.id), expiry));
+                }
+            }
+        }
+        self.charge_quota(caller, QuotaKind::FetchBytes, bytes);
+        if !expiries.is_empty() {
+            self.settle(caller, name, expiries).await?;
+        }
+        Ok(all)
+    }
+
+    async fn collect(
+        &self,
+        caller: &Caller,
+        name: &str,
+        take: Take,
+        account: &Account,
+    ) -> Result<Vec<Received>, BrokerError> {
+        let has_one_source =
+            self.open_queue(caller, Operation::Read, name).await?.sources().len() == 1;
+        let mut request = ReceiveRequest { take, preferred: None, partitions: None };
+        let mut all = Vec::new();
+        loop {
+            let received = match self.receive(caller, name, &request, account).await {
+                Ok(Some(received)) => received,
+                Err(error) if all.is_empty() => return Err(error),
+                Ok(None) | Err(_) => return Ok(all),
+            };
+            let Take { messages_max, wait, .. } = &mut request.take;
+            *messages_max = messages_max.saturating_sub(received.taken.deliveries.len());
+            *wait = Duration::ZERO;
+            let may_have_more = received.taken.is_suspect || !has_one_source;
+            // With a charge, the next call could wait for memory that this call holds.
+            let is_last = *messages_max == 0 || !may_have_more || received.charge.bytes() > 0;
+            all.push(received);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+}
+
+impl Source {
+    /// Returns a record's `message-id`. If that is no short text, derives a UUID from its position.
+    #[must_use]
+    pub fn shown_id(&self, record: &PlainRecord) -> String {
+        let own = record.header(headers::MESSAGE_ID).and_then(|id| str::from_utf8(id).ok());
+        let own = own.filter(|id| (1..=MESSAGE_ID_BYTES).contains(&id.len()));
+        own.filter(|id| !id.contains(char::is_control)).map_or_else(
+            || hashed_id(&format!("{}/{}/{}", self.id.topic, self.id.partition, record.offset)),
+            str::to_owned,
+        )
+    }
+}
+
+/// Returns a UUID that depends only on a text.
+#[must_use]
+pub fn hashed_id(text: &str) -> String {
+    let hash = Digest::of(text.as_bytes()).0;
+    uuid::Builder::from_custom_bytes(std::array::from_fn(|at| hash[at])).into_uuid().to_string()
+}
+
+/// Returns a random UUID.
+#[must_use]
+pub fn random_id(random: &dyn duramen_env::Random) -> String {
+    let mut bytes = [0; 16];
+    random.fill(&mut bytes);
+    uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
+}

@@ -1,0 +1,332 @@
+//! An HTTP/1.1 server for protocols with one complete response for each request.
+//!
+//! It limits the connections, the time for each step of a request, and the memory of both bodies.
+
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_env::{Connection, Listener, Tasks};
+use http::header::{CONNECTION, ORIGIN, X_CONTENT_TYPE_OPTIONS};
+use http::request::Parts;
+use http::{HeaderValue, Response, StatusCode};
+use http_body::Body as _;
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::sync::watch;
+
+use crate::acceptor::Acceptor;
+use crate::incoming::Accepted;
+use crate::limits;
+use crate::memory::{Account, ClientMemory, charged};
+use crate::remote::Remote;
+
+/// The protocol of a listener.
+pub trait Handler: Send + Sync + 'static {
+    /// Reserves a connection until the result is dropped. With `None`, the connection is closed.
+    fn take_place(&self) -> Option<Arc<()>>;
+
+    /// Answers a request. The future is dropped if the client disconnects.
+    fn answer(self: &Arc<Self>, request: Request) -> impl Future<Output = Response<Bytes>> + Send;
+
+    /// Returns an error in the protocol's format.
+    fn reject(&self, error: RequestError) -> Response<Bytes>;
+}
+
+/// Why the server has rejected a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RequestError {
+    /// The body exceeds this number of bytes.
+    #[error("the body of the request has more than {0} bytes")]
+    TooLarge(usize),
+    /// The body has ended early or was too slow.
+    #[error("the body of the request did not arrive completely")]
+    Incomplete,
+    /// There is no memory for the request or its response.
+    #[error("the memory for clients is in use: try again")]
+    NoMemory,
+    /// The handler has not answered in time.
+    #[error("the request took too long, and its outcome is unknown")]
+    TimedOut,
+    /// A web page could otherwise use a listener without security through its visitor's browser.
+    #[error("requests from web browsers are not supported")]
+    FromBrowser,
+}
+
+impl RequestError {
+    /// Returns the status of the response.
+    #[must_use]
+    pub const fn status(self) -> StatusCode {
+        match self {
+            Self::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Incomplete => StatusCode::REQUEST_TIMEOUT,
+            Self::NoMemory | Self::TimedOut => StatusCode::SERVICE_UNAVAILABLE,
+            Self::FromBrowser => StatusCode::FORBIDDEN,
+        }
+    }
+}
+
+/// A request whose body has not been read yet.
+#[derive(Debug)]
+pub struct Request {
+    /// The method, the target and the headers.
+    pub head: Parts,
+    /// The other end of the connection.
+    pub remote: Arc<Remote>,
+    /// The memory of the connection.
+    pub account: Account,
+    body: Incoming,
+}
+
+impl Request {
+    /// Returns the first value of a header, if it is UTF-8.
+    #[must_use]
+    pub fn header(&self, name: &str) -> Option<&str> {
+        header(&self.head, name)
+    }
+
+    /// Returns the scheme and the authority by which the client has reached the listener.
+    #[must_use]
+    pub fn base_url(&self) -> String {
+        let scheme = if self.remote.is_encrypted { "https" } else { "http" };
+        let host = self.header("host").filter(|host| host.len() <= limits::HOST_BYTES_MAX);
+        format!("{scheme}://{}", host.unwrap_or("localhost"))
+    }
+
+    /// Reads the body. It is charged with its copies until the result is dropped.
+    ///
+    /// # Errors
+    /// [`RequestError`].
+    pub async fn read_body(&mut self, bytes_max: usize) -> Result<Bytes, RequestError> {
+        let reading = async {
+            let (mut bytes, mut charge) = (Vec::new(), self.account.empty());
+            while let Some(frame) = poll_fn(|it| Pin::new(&mut self.body).poll_frame(it)).await {
+                let frame = frame.map_err(|_| RequestError::Incomplete)?;
+                let Some(data) = frame.data_ref() else { continue };
+                let size = bytes.len() + data.len();
+                if size > bytes_max {
+                    return Err(RequestError::TooLarge(bytes_max));
+                }
+                if !charge.cover(size.saturating_mul(limits::HTTP1_MEMORY_PER_BYTE)) {
+                    return Err(RequestError::NoMemory);
+                }
+                bytes.extend_from_slice(data);
+            }
+            Ok(charged(bytes.into(), charge))
+        };
+        let read = tokio::time::timeout(limits::HTTP1_BODY_TIMEOUT, reading).await;
+        read.map_err(|_| RequestError::Incomplete)?
+    }
+}
+
+/// Returns the first value of a header, if it is UTF-8.
+#[must_use]
+pub fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    str::from_utf8(head.headers.get(name)?.as_bytes()).ok()
+}
+
+/// Makes the server close the connection after this response.
+pub fn close_after(response: &mut Response<Bytes>) {
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+}
+
+/// Serves a listener. Returns when `shutdown` has completed and all requests are answered.
+pub async fn serve<H: Handler>(
+    tasks: &Tasks,
+    listener: Arc<dyn Listener>,
+    acceptor: Acceptor,
+    memory: Arc<ClientMemory>,
+    handler: Arc<H>,
+    shutdown: impl Future<Output = ()> + Send,
+) {
+    // Notifies all connections of the shutdown, even if this future is dropped.
+    let (stopping, _) = watch::channel(());
+    tokio::pin!(shutdown);
+    loop {
+        let accepted = tokio::select! {
+            () = &mut shutdown => break,
+            accepted = listener.accept() => accepted,
+        };
+        let (connection, peer) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, "could not accept a connection");
+                tokio::time::sleep(limits::ACCEPT_RETRY_WAIT).await;
+                continue;
+            }
+        };
+        let Some(place) = handler.take_place() else {
+            tracing::debug!(%peer, "rejected a connection: the node has too many of them");
+            continue;
+        };
+        let (acceptor, handler) = (acceptor.clone(), Arc::clone(&handler));
+        let (account, mut stopping) = (Account::open(&memory), stopping.subscribe());
+        tasks.connection("http1-connection", async move {
+            let connection = Box::new(Accepted::new(connection, place));
+            let admitted = tokio::select! {
+                admitted = acceptor.accept(connection, peer) => admitted,
+                _ = stopping.changed() => return,
+            };
+            if let Ok((connection, remote)) = admitted {
+                Session { handler, remote, account }.serve(connection, stopping).await;
+            }
+        });
+    }
+    drop(listener);
+    stopping.send_replace(());
+    stopping.closed().await;
+}
+
+/// Answers the requests of one connection.
+struct Session<H> {
+    handler: Arc<H>,
+    remote: Arc<Remote>,
+    account: Account,
+}
+
+impl<H: Handler> Session<H> {
+    async fn serve(&self, connection: Connection, mut stopping: watch::Receiver<()>) {
+        let service = service_fn(|request| Box::pin(self.answer(request)));
+        let serving = hyper::server::conn::http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(limits::HTTP1_HEAD_TIMEOUT)
+            .max_buf_size(limits::HTTP1_BUFFER_BYTES)
+            .writev(true)
+            .serve_connection(TokioIo::new(connection), service);
+        tokio::pin!(serving);
+        let mut is_stopping = false;
+        loop {
+            tokio::select! {
+                ended = &mut serving => {
+                    if let Err(error) = ended {
+                        tracing::debug!(%error, "a connection ended");
+                    }
+                    return;
+                }
+                () = self.account.must_close() => return,
+                _ = stopping.changed(), if !is_stopping => {
+                    is_stopping = true;
+                    serving.as_mut().graceful_shutdown();
+                }
+            }
+        }
+    }
+
+    async fn answer(
+        &self,
+        request: http::Request<Incoming>,
+    ) -> Result<Response<Full<Bytes>>, Infallible> {
+        let mut response = self.try_answer(request).await.unwrap_or_else(|error| {
+            let mut response = self.handler.reject(error);
+            close_after(&mut response);
+            response
+        });
+        response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        Ok(response.map(Full::new))
+    }
+
+    async fn try_answer(
+        &self,
+        request: http::Request<Incoming>,
+    ) -> Result<Response<Bytes>, RequestError> {
+        let (head, body) = request.into_parts();
+        if head.headers.contains_key(ORIGIN) || head.headers.contains_key("sec-fetch-site") {
+            return Err(RequestError::FromBrowser);
+        }
+        let (remote, account) = (Arc::clone(&self.remote), self.account.clone());
+        let answering = self.handler.answer(Request { head, remote, account, body });
+        let answered = tokio::time::timeout(limits::HTTP1_ANSWER_TIMEOUT, answering).await;
+        let response = answered.map_err(|_| RequestError::TimedOut)?;
+        let charge = self.account.take_now(response.body().len()).ok_or(RequestError::NoMemory)?;
+        Ok(response.map(|body| charged(body, charge)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::time::Instant;
+
+    use super::*;
+
+    const BODY_BYTES: usize = 100_000;
+
+    /// Answers with its base URL and the size of the body. The path `/never` gets no answer.
+    struct Measure;
+
+    impl Handler for Measure {
+        fn take_place(&self) -> Option<Arc<()>> {
+            Some(Arc::default())
+        }
+
+        async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {
+            if request.head.uri == "/never" {
+                std::future::pending::<()>().await;
+            }
+            match request.read_body(BODY_BYTES).await {
+                Ok(body) => Response::new(format!("{} {}", request.base_url(), body.len()).into()),
+                Err(error) => self.reject(error),
+            }
+        }
+
+        fn reject(&self, error: RequestError) -> Response<Bytes> {
+            Response::new(format!("{error:?}").into())
+        }
+    }
+
+    /// Returns the body of the response, and the time until the server has closed the connection.
+    async fn exchange(request: &str, memory: usize) -> (String, std::time::Duration) {
+        let (server, mut client) = tokio::io::duplex(1 << 20);
+        client.write_all(request.as_bytes()).await.unwrap();
+        let remote = Arc::new(Remote::plaintext([127, 0, 0, 1].into()));
+        let account = Account::open(&ClientMemory::new(memory));
+        let (session, started) =
+            (Session { handler: Arc::new(Measure), remote, account }, Instant::now());
+        let (_running, stopping) = watch::channel(());
+        session.serve(Box::new(server), stopping).await;
+        let mut response = String::new();
+        client.read_to_string(&mut response).await.unwrap();
+        (response.rsplit("\r\n").next().unwrap().to_owned(), started.elapsed())
+    }
+
+    fn post(header: &str, announced: usize, sent: usize) -> String {
+        let body = "x".repeat(sent);
+        format!("POST / HTTP/1.1\r\n{header}\r\ncontent-length: {announced}\r\n\r\n{body}")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn http1_request_is_limited_in_size_and_memory() {
+        let (host, most) = ("h".repeat(limits::HOST_BYTES_MAX), BODY_BYTES);
+        let cases = [
+            (
+                post(&format!("host: {host}"), most, most),
+                usize::MAX,
+                &*format!("http://{host} 100000"),
+            ),
+            (post(&format!("host: {host}h"), 1, 1), usize::MAX, "http://localhost 1"),
+            (post("host: h", most + 1, most + 1), usize::MAX, "TooLarge(100000)"),
+            (post("host: h", most, most), most, "NoMemory"),
+            (post("origin: http://evil", 1, 1), usize::MAX, "FromBrowser"),
+        ];
+        for (request, memory, expected) in cases {
+            assert_eq!(exchange(&request, memory).await.0, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn every_step_of_an_http1_request_has_a_deadline() {
+        let cases = [
+            ("POST / HT".to_owned(), "", limits::HTTP1_HEAD_TIMEOUT),
+            (post("host: h", 2, 1), "Incomplete", limits::HTTP1_BODY_TIMEOUT),
+            ("GET /never HTTP/1.1\r\n\r\n".to_owned(), "TimedOut", limits::HTTP1_ANSWER_TIMEOUT),
+            (post("host: h", 1, 1), "http://h 1", limits::HTTP1_HEAD_TIMEOUT),
+        ];
+        for (request, body, closed_after) in cases {
+            assert_eq!(exchange(&request, usize::MAX).await, (body.to_owned(), closed_after));
+        }
+    }
+}
