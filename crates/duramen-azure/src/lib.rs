@@ -1,13 +1,20 @@
-//! The Azure Storage Queue listener.
+//! The listener for clients of Azure Storage Queue, in its REST protocol.
+//!
+//! An Azure queue is the queue with its name, and putting a message stores a record in the topic
+//! with that name. `docs/azure.md` lists the differences from the original service.
 
-use std::sync::Arc;
+mod call;
+mod error;
+mod format;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
+pub mod limits;
+mod message;
+mod messages;
+mod queues;
+mod server;
+mod signature;
+mod target;
+mod update;
 
-/// Serves clients until `shutdown` completes.
-pub async fn serve(
-    _env: &duramen_env::Env,
-    _listener: Arc<dyn duramen_env::Listener>,
-    _broker: Arc<duramen_broker::Broker>,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    shutdown.await;
-}
+pub use server::serve;

@@ -1,13 +1,21 @@
-//! The Amazon SQS listener.
+//! The listener for clients of Amazon SQS, in its JSON protocol.
+//!
+//! An SQS queue is the queue with its name, and sending stores a record in the topic with that name.
+//! Attributes for which queues have no setting are labels. `docs/sqs.md` lists the differences.
 
-use std::sync::Arc;
+mod attributes;
+mod call;
+mod error;
+mod format;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
+pub mod limits;
+mod message;
+mod moves;
+mod queues;
+mod receive;
+mod send;
+mod server;
+mod signature;
 
-/// Serves clients until `shutdown` completes.
-pub async fn serve(
-    _env: &duramen_env::Env,
-    _listener: Arc<dyn duramen_env::Listener>,
-    _broker: Arc<duramen_broker::Broker>,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    shutdown.await;
-}
+pub use server::serve;

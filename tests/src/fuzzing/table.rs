@@ -22,6 +22,8 @@ pub fn all() -> Vec<Decoder> {
         duramen_kafka::fuzz::DECODERS,
         duramen_pubsub::fuzz::DECODERS,
         duramen_client::fuzz::DECODERS,
+        duramen_sqs::fuzz::DECODERS,
+        duramen_azure::fuzz::DECODERS,
         network::DECODERS,
         duramen::fuzz::DECODERS,
     ];

@@ -1,0 +1,54 @@
+//! The context of an admitted request. The modules of the actions add its methods.
+
+use std::sync::Arc;
+
+use duramen_broker::{Broker, Caller, QueueEdit};
+use duramen_env::Env;
+use duramen_metadata::Settings;
+use duramen_net::Account;
+
+use crate::attributes::Queue;
+use crate::error::{Code, Failure};
+
+#[derive(Clone)]
+pub(crate) struct Call {
+    pub(crate) env: Env,
+    pub(crate) broker: Arc<Broker>,
+    pub(crate) caller: Caller,
+    pub(crate) account: Account,
+    /// The start of the URLs of queues.
+    pub(crate) base_url: String,
+    pub(crate) region: String,
+}
+
+impl Call {
+    pub(crate) async fn open(&self, name: &str) -> Result<Queue, Failure> {
+        let (definition, sources) = self.broker.find_queue(&self.caller, name).await?;
+        Queue::new(definition.name, definition.settings, sources)
+    }
+
+    /// Opens a queue that receives what is stored in the topic with its name.
+    pub(crate) async fn open_for_sending(&self, name: &str) -> Result<Queue, Failure> {
+        let queue = self.open(name).await?;
+        if !queue.sources.iter().any(|source| *source.topic == *name) {
+            let reason = format!("queue {name:?} does not read the topic with its name");
+            return Err(Code::UnsupportedOperation.because(reason));
+        }
+        Ok(queue)
+    }
+
+    pub(crate) async fn alter(
+        &self,
+        name: &str,
+        set: Settings,
+        unset: Vec<String>,
+    ) -> Result<(), Failure> {
+        let edit = QueueEdit { name: name.to_owned(), set, unset, ..QueueEdit::default() };
+        self.broker.alter_queue(&self.caller, edit).await?;
+        Ok(())
+    }
+
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.env.clock.now().as_millis()
+    }
+}

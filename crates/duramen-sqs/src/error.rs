@@ -1,0 +1,161 @@
+//! The errors of SQS, and how those of the broker map to them.
+
+use std::fmt::Display;
+
+use bytes::Bytes;
+use duramen_broker::BrokerError;
+use duramen_metadata::Refusal;
+use duramen_net::http1::RequestError;
+use duramen_queue::QueueError;
+use duramen_types::ErrorKind;
+use http::{HeaderValue, Response, StatusCode};
+use serde_json::{Value, json};
+
+use crate::{format, limits};
+
+/// The kind of an error. The names of the variants are those that SQS sends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Code {
+    AccessDenied,
+    BatchEntryIdsNotDistinct,
+    BatchRequestTooLong,
+    EmptyBatchRequest,
+    InternalFailure,
+    InvalidAction,
+    InvalidAttributeName,
+    InvalidAttributeValue,
+    InvalidBatchEntryId,
+    InvalidMessageContents,
+    InvalidParameterValue,
+    InvalidSecurity,
+    MessageNotInflight,
+    MissingParameter,
+    QueueDoesNotExist,
+    QueueNameExists,
+    ReceiptHandleIsInvalid,
+    RequestThrottled,
+    ResourceNotFoundException,
+    ServiceUnavailable,
+    TooManyEntriesInBatchRequest,
+    UnsupportedOperation,
+}
+
+impl Code {
+    pub(crate) fn because(self, reason: impl Display) -> Failure {
+        let mut message = reason.to_string();
+        message.truncate(message.floor_char_boundary(limits::ERROR_BYTES_MAX));
+        Failure { code: self, message }
+    }
+
+    const fn status(self) -> StatusCode {
+        match self {
+            Self::AccessDenied | Self::InvalidSecurity | Self::RequestThrottled => {
+                StatusCode::FORBIDDEN
+            }
+            Self::ResourceNotFoundException => StatusCode::NOT_FOUND,
+            Self::InternalFailure => StatusCode::INTERNAL_SERVER_ERROR,
+            Self::ServiceUnavailable => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::BAD_REQUEST,
+        }
+    }
+
+    /// Returns the name in the older Query protocol, which the SDKs still report as the code.
+    fn query_name(self) -> String {
+        match self {
+            Self::QueueDoesNotExist => "AWS.SimpleQueueService.NonExistentQueue".to_owned(),
+            Self::QueueNameExists => "QueueAlreadyExists".to_owned(),
+            Self::BatchEntryIdsNotDistinct
+            | Self::BatchRequestTooLong
+            | Self::EmptyBatchRequest
+            | Self::InvalidBatchEntryId
+            | Self::MessageNotInflight
+            | Self::TooManyEntriesInBatchRequest
+            | Self::UnsupportedOperation => format!("AWS.SimpleQueueService.{self:?}"),
+            _ => format!("{self:?}"),
+        }
+    }
+}
+
+/// The failure of a request, or of one entry in a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Failure {
+    pub(crate) code: Code,
+    pub(crate) message: String,
+}
+
+pub(crate) fn invalid(reason: impl Display) -> Failure {
+    Code::InvalidParameterValue.because(reason)
+}
+
+impl Failure {
+    pub(crate) fn response(&self) -> Response<Bytes> {
+        let kind = format!("com.amazonaws.sqs#{:?}", self.code);
+        let mut response = format::response(&json!({ "__type": kind, "message": self.message }));
+        *response.status_mut() = self.code.status();
+        let side = if self.code.status().is_client_error() { "Sender" } else { "Receiver" };
+        if let Ok(name) = HeaderValue::try_from(format!("{};{side}", self.code.query_name())) {
+            response.headers_mut().insert("x-amzn-query-error", name);
+        }
+        response
+    }
+
+    pub(crate) fn entry(&self, id: &str) -> Value {
+        let (code, is_own) = (self.code.query_name(), self.code.status().is_client_error());
+        json!({ "Id": id, "SenderFault": is_own, "Code": code, "Message": self.message })
+    }
+}
+
+impl From<BrokerError> for Failure {
+    fn from(error: BrokerError) -> Self {
+        let code = match &error {
+            BrokerError::UnknownQueue { .. }
+            | BrokerError::UnknownTopic { .. }
+            | BrokerError::Refused(Refusal::UnknownQueue)
+            | BrokerError::Queue(QueueError::UnknownLedger) => Code::QueueDoesNotExist,
+            BrokerError::Denied { .. } => Code::AccessDenied,
+            BrokerError::Unauthenticated { .. } => Code::InvalidSecurity,
+            BrokerError::Throttled(_) | BrokerError::TooManyConnections { .. } => {
+                Code::RequestThrottled
+            }
+            _ => match error.kind() {
+                ErrorKind::Invalid => Code::InvalidParameterValue,
+                ErrorKind::Retry | ErrorKind::Fenced => Code::ServiceUnavailable,
+                ErrorKind::Corrupt | ErrorKind::Fatal => Code::InternalFailure,
+            },
+        };
+        code.because(error)
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        let code = match error {
+            RequestError::TooLarge(_) => Code::InvalidParameterValue,
+            RequestError::FromBrowser => Code::AccessDenied,
+            RequestError::Incomplete | RequestError::NoMemory | RequestError::TimedOut => {
+                Code::ServiceUnavailable
+            }
+        };
+        code.because(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_text_is_shortened() {
+        let failure = invalid("é".repeat(limits::ERROR_BYTES_MAX));
+        assert_eq!(failure.message.len(), limits::ERROR_BYTES_MAX);
+    }
+
+    #[test]
+    fn temporary_errors_have_a_status_that_clients_retry() {
+        for error in [BrokerError::NoLeader, BrokerError::UnknownOutcome, BrokerError::DiskFull] {
+            let response = Failure::from(error).response();
+            assert_eq!(response.status(), 503);
+            assert_eq!(response.headers()["x-amzn-query-error"], "ServiceUnavailable;Receiver");
+        }
+    }
+}

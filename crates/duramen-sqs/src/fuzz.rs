@@ -1,0 +1,59 @@
+//! The decoders of this listener, for the fuzzer.
+
+use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
+use serde_json::json;
+
+use crate::attributes::to_settings;
+use crate::format::Parameters;
+use crate::message::Attributes;
+use crate::signature::Signature;
+
+/// All decoders.
+pub const DECODERS: &[Decoder] = &[
+    Decoder {
+        name: "sqs-request",
+        run: |bytes| request(bytes).map_or(Verdict::Refused, |()| Verdict::Accepted),
+        seeds: || {
+            let request = json!({
+                "QueueUrl": "http://host/0/a%20b",
+                "Attributes": {
+                    "DelaySeconds": "1",
+                    "RedrivePolicy": r#"{"deadLetterTargetArn":"arn:aws:sqs:r:0:d"}"#,
+                },
+                "MessageAttributes": { "a": { "DataType": "Binary.x", "BinaryValue": "AA==" } },
+                "Entries": [{ "Id": "a", "MessageBody": "b", "DelaySeconds": 1 }],
+            });
+            vec![request.to_string().into_bytes()]
+        },
+        seal: None,
+        // The base covers the most entries that a request can have.
+        memory: MemoryLimit { base: 2 << 20, per_byte: 16 },
+    },
+    Decoder {
+        name: "sqs-signature",
+        run: |bytes| signature(bytes).map_or(Verdict::Refused, |_| Verdict::Accepted),
+        seeds: || {
+            vec![
+                b"20260131T120000Z AWS4-HMAC-SHA256 Credential=id/20260131/r/sqs/aws4_request, \
+                  SignedHeaders=host;x-amz-target, Signature=00ff"
+                    .to_vec(),
+            ]
+        },
+        seal: None,
+        memory: MemoryLimit::FIELDS,
+    },
+];
+
+fn request(bytes: &[u8]) -> Option<()> {
+    let mut request = Parameters::parse(bytes).ok()?;
+    request.queue().ok()?;
+    request.take_entries().ok()?;
+    to_settings(&request.attributes, true).ok()?;
+    Attributes::parse(request.message_attributes).ok().map(drop)
+}
+
+fn signature(bytes: &[u8]) -> Option<bool> {
+    let (time, authorization) = str::from_utf8(bytes).ok()?.split_once(' ')?;
+    let head = http::Request::new(()).into_parts().0;
+    Some(Signature::parse(authorization, time)?.verify("secret", &head, b""))
+}

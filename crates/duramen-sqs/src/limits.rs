@@ -1,0 +1,48 @@
+//! Limits of the SQS listener, each with its reason.
+
+use std::time::Duration;
+
+/// Size of a message with its attributes, and of all messages in a batch, as in SQS.
+pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Size of a request: the largest batch, even if JSON escapes each byte with six characters.
+pub const BODY_BYTES_MAX: usize = 6 * MESSAGE_BYTES_MAX + (64 << 10);
+
+/// Values in a request. A parsed one is much larger than its text. A full batch has about 500.
+pub const JSON_VALUES_MAX: usize = 1_000;
+
+/// Messages that one request sends, receives or settles, as in SQS.
+pub const BATCH_ENTRIES_MAX: usize = 10;
+
+/// Attributes of a sent message, as in SQS.
+pub const ATTRIBUTES_MAX: usize = 10;
+
+/// Headers of a record from another protocol that are shown as attributes.
+pub const SHOWN_ATTRIBUTES_MAX: usize = 256;
+
+/// Length of an attribute's name and of its type, as in SQS.
+pub const ATTRIBUTE_NAME_BYTES_MAX: usize = 256;
+
+/// Length of a group id or a deduplication id, as in SQS.
+pub const ID_BYTES_MAX: usize = 128;
+
+/// Length of a new queue's name and of the id of a batch's entry, as in SQS.
+pub const NAME_BYTES_MAX: usize = 80;
+
+/// Queues in one response, as in SQS.
+pub const LISTED_QUEUES_MAX: usize = 1_000;
+
+/// Length of an error's text, which may quote the request.
+pub const ERROR_BYTES_MAX: usize = 1_000;
+
+/// Move tasks that one node runs at the same time. Each holds one batch in memory.
+pub const MOVE_TASKS_MAX: usize = 16;
+
+/// Messages that a move task settles with one call.
+pub const MOVE_BATCH_MESSAGES: usize = 500;
+
+/// How often a move task stores its progress. Each time changes the cluster's metadata.
+pub const MOVE_SAVE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A move task that has stored no progress for this long has lost its node.
+pub const MOVE_SILENCE_MAX: Duration = Duration::from_secs(30);

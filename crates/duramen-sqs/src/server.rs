@@ -1,0 +1,156 @@
+//! The steps that all requests share: the login, the quota and the choice of the action.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_auth::QuotaKind;
+use duramen_broker::{Broker, Caller, random_id};
+use duramen_env::{Env, Listener};
+use duramen_net::http1::{self, Handler, Request, RequestError};
+use http::{HeaderValue, Method, Response};
+use serde_json::Value;
+
+use crate::call::Call;
+use crate::error::{Code, Failure};
+use crate::format::{self, Parameters};
+use crate::limits;
+use crate::moves::MoveTasks;
+use crate::receive::{deletion, extension};
+use crate::signature::{ALGORITHM, Signature};
+
+/// The region in ARNs if the request names none.
+const REGION: &str = "us-east-1";
+
+/// Serves clients until `shutdown` completes.
+pub async fn serve(
+    env: &Env,
+    listener: Arc<dyn Listener>,
+    broker: Arc<Broker>,
+    shutdown: impl Future<Output = ()> + Send,
+) {
+    let (acceptor, memory) = (broker.acceptor().clone(), Arc::clone(broker.client_memory()));
+    let server = Arc::new(Server { env: env.clone(), broker, moves: MoveTasks::default() });
+    http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
+}
+
+struct Server {
+    env: Env,
+    broker: Arc<Broker>,
+    moves: MoveTasks,
+}
+
+impl Handler for Server {
+    fn take_place(&self) -> Option<Arc<()>> {
+        self.broker.take_place()
+    }
+
+    async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {
+        let signature = Signature::of(&request.head);
+        let mut response = match self.log_in(&mut request, signature.as_ref()).await {
+            Ok((caller, body)) => {
+                let call = Call {
+                    env: self.env.clone(),
+                    broker: Arc::clone(&self.broker),
+                    caller,
+                    account: request.account.clone(),
+                    base_url: request.base_url(),
+                    region: signature.map_or_else(|| REGION.to_owned(), |it| it.region),
+                };
+                let result = self.execute(&call, &request, &body).await;
+                result.map_or_else(|failure| failure.response(), |body| format::response(&body))
+            }
+            Err(failure) => {
+                let mut response = failure.response();
+                http1::close_after(&mut response);
+                response
+            }
+        };
+        if let Ok(id) = HeaderValue::try_from(random_id(&*self.env.random)) {
+            response.headers_mut().insert("x-amzn-requestid", id);
+        }
+        response
+    }
+
+    fn reject(&self, error: RequestError) -> Response<Bytes> {
+        Failure::from(error).response()
+    }
+}
+
+impl Server {
+    /// Returns the caller and the body. After an error, the connection must be closed.
+    async fn log_in(
+        &self,
+        request: &mut Request,
+        signature: Option<&Signature>,
+    ) -> Result<(Caller, Bytes), Failure> {
+        let (broker, remote) = (&self.broker, Arc::clone(&request.remote));
+        // The SDKs cannot omit credentials, so those on a connection without TLS are ignored.
+        let authorization = request.header("authorization").filter(|_| remote.is_encrypted);
+        if !authorization.is_some_and(|it| it.starts_with(ALGORITHM)) {
+            let caller =
+                broker.login_with_header(&remote, authorization.map(str::as_bytes)).await?;
+            broker.require_identity(&caller)?;
+            return Ok((caller, request.read_body(limits::BODY_BYTES_MAX).await?));
+        }
+        let signature = signature.ok_or_else(|| {
+            let reason = "the signature must be for sqs, and cover Host and X-Amz-Target";
+            broker.reject_login(&remote, "", reason)
+        })?;
+        let login = broker.start_signed_login(&remote, &signature.key_id, signature.signed_at)?;
+        // The signature covers the body, which may be larger than what strangers may send.
+        remote.mark_authenticated();
+        let body = request.read_body(limits::BODY_BYTES_MAX).await?;
+        let caller = broker.finish_signed_login(&remote, login, |key| {
+            signature.verify(key.expose(), &request.head, &body)
+        })?;
+        Ok((caller, body))
+    }
+
+    async fn execute(&self, call: &Call, request: &Request, body: &[u8]) -> Result<Value, Failure> {
+        self.broker.pass_quota(&call.caller, QuotaKind::Requests, 1).await?;
+        let action = request.header("x-amz-target").and_then(|it| it.strip_prefix("AmazonSQS."));
+        let Some(action) = action.filter(|_| request.head.method == Method::POST) else {
+            return Err(Code::InvalidAction.because(
+                "only the JSON protocol of SQS is supported: use an SDK from 2024 or later",
+            ));
+        };
+        if matches!(action, "AddPermission" | "RemovePermission") {
+            return Err(Code::UnsupportedOperation.because("use `duramen acl` for permissions"));
+        }
+        let it = Parameters::parse(body)?;
+        match action {
+            "SendMessage" => call.send_message(it).await,
+            "SendMessageBatch" => call.send_batch(it).await,
+            "ReceiveMessage" => call.receive(&it).await,
+            "DeleteMessage" => call.settle_message(&it, deletion).await,
+            "DeleteMessageBatch" => call.settle_batch(it, deletion).await,
+            "ChangeMessageVisibility" => call.settle_message(&it, extension).await,
+            "ChangeMessageVisibilityBatch" => call.settle_batch(it, extension).await,
+            _ => Box::pin(self.administer(call, action, it)).await,
+        }
+    }
+
+    async fn administer(
+        &self,
+        call: &Call,
+        action: &str,
+        it: Parameters,
+    ) -> Result<Value, Failure> {
+        match action {
+            "CreateQueue" => call.create_queue(&it).await,
+            "DeleteQueue" => call.delete_queue(&it).await,
+            "PurgeQueue" => call.purge_queue(&it).await,
+            "GetQueueUrl" => call.queue_url(&it).await,
+            "ListQueues" => call.list_queues(&it),
+            "ListDeadLetterSourceQueues" => call.list_sources(&it).await,
+            "GetQueueAttributes" => call.queue_attributes(&it).await,
+            "SetQueueAttributes" => call.set_attributes(&it).await,
+            "TagQueue" | "UntagQueue" => call.change_tags(&it).await,
+            "ListQueueTags" => call.list_tags(&it).await,
+            "StartMessageMoveTask" => self.moves.start(call, &it).await,
+            "ListMessageMoveTasks" => call.list_moves(&it).await,
+            "CancelMessageMoveTask" => call.cancel_move(&it).await,
+            _ => Err(Code::InvalidAction.because(format!("the action {action:?} is unknown"))),
+        }
+    }
+}
