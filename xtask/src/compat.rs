@@ -20,6 +20,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   go          franz-go, sarama and kafka-go
   node        kafkajs
   pubsub-node Google's client of Pub/Sub for Node.js
+  sqs-azure   the clients of Amazon SQS and Azure Storage Queue for Node
   tools       Kafka's command-line tools and old Java clients; needs Maven
   frameworks  Kafka Streams and Kafka Connect; needs Maven
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
@@ -27,7 +28,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,java,go,node,pubsub-node,tools,frameworks,rdkafka,librdkafka";
+const ALL: &str = "python,java,go,node,pubsub-node,sqs-azure,tools,frameworks,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
@@ -86,7 +87,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "deploy" => (Vec::new(), tool("bash", "run")),
         "java" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),
         "go" => (Vec::new(), tool("go", "test -count=1 -vet=off ./...")),
-        "node" | "pubsub-node" => {
+        "node" | "pubsub-node" | "sqs-azure" => {
             (vec![tool("npm", "ci --silent --no-audit --no-fund")], tool("node", "--test"))
         }
         _ => return None,

@@ -4,19 +4,17 @@ import { once } from "node:events";
 import { createInterface } from "node:readline";
 
 /** Starts a cluster. The environment variable DURAMEN names the program. */
-export async function startCluster(nodes) {
+export async function startCluster(count, ...more) {
   const program = process.env.DURAMEN ?? "duramen";
-  const options = ["dev", "--nodes", `${nodes}`, "--port", "0", "--json"];
+  const options = ["dev", "--nodes", `${count}`, "--port", "0", "--json", ...more];
   const child = spawn(program, options, { stdio: ["ignore", "pipe", "inherit"] });
-  const kafka = [];
-  const pubsub = [];
+  const nodes = [];
   const lines = createInterface({ input: child.stdout });
-  await new Promise((resolve, reject) => {
+  const ready = await new Promise((resolve, reject) => {
     lines.on("line", (line) => {
       const event = JSON.parse(line);
-      if (event.event === "node") kafka.push(event.kafka);
-      if (event.event === "node") pubsub.push(event.pubsub);
-      if (event.event === "ready") resolve();
+      if (event.event === "node") nodes.push(event);
+      if (event.event === "ready") resolve(event);
     });
     child.on("error", reject);
     child.on("exit", () => reject(new Error(`${program} ended before the cluster was ready`)));
@@ -25,5 +23,5 @@ export async function startCluster(nodes) {
     child.kill();
     await once(child, "exit");
   };
-  return { kafka, pubsub, stop };
+  return { kafka: nodes.map((node) => node.kafka), nodes, ready, stop };
 }

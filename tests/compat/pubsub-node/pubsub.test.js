@@ -6,7 +6,7 @@ import { startCluster } from "../node/cluster.js";
 
 const OPTIONS = { timeout: 120_000 };
 const cluster = await startCluster(3);
-process.env.PUBSUB_EMULATOR_HOST = cluster.pubsub[0];
+process.env.PUBSUB_EMULATOR_HOST = cluster.nodes[0].pubsub;
 process.env.METADATA_SERVER_DETECTION = "none";
 const pubsub = new PubSub({ projectId: "test" });
 after(async () => {
