@@ -23,6 +23,7 @@ mod free_space;
 pub mod fuzz;
 mod groups;
 mod history;
+mod housekeeping;
 mod identity;
 mod leader_transfer;
 mod leadership;

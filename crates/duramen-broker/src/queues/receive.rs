@@ -98,6 +98,31 @@ impl Broker {
             }
         }
     }
+
+    /// Waits for up to a second until a queue has a deliverable message. Unlike [`Self::receive`],
+    /// this leases nothing, so the caller can cancel it without delaying a message.
+    ///
+    /// # Errors
+    /// [`BrokerError`]. Partitions without a leader are skipped if any other one answers.
+    pub async fn wait_for_message(&self, caller: &Caller, name: &str) -> Result<bool, BrokerError> {
+        let open = self.open_queue(caller, Operation::Read, name).await?;
+        let mut sources = open.sources();
+        let first = open.local.env.random.below(sources.len() as u64);
+        sources.rotate_left(usize::try_from(first).unwrap_or(0));
+        let watch = |it: &Source| {
+            open.call_within((it.id, it.ledger), Call::Watch(limits::WAIT_SLICE), Duration::ZERO)
+        };
+        let mut watches: futures::stream::FuturesUnordered<_> =
+            sources.iter().take(limits::PARTITIONS_WATCHED).map(watch).collect();
+        let mut result = Err(BrokerError::NoLeader);
+        while let Some(reply) = watches.next().await {
+            if matches!(reply, Ok(Reply::Available(true))) {
+                return Ok(true);
+            }
+            result = result.or(reply.map(|_| false));
+        }
+        result
+    }
 }
 
 struct Search<'a> {
