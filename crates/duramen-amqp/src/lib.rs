@@ -1,13 +1,41 @@
-//! The AMQP 0-9-1 listener.
+//! The AMQP 0-9-1 listener, for the clients of RabbitMQ.
+//!
+//! An AMQP queue is a Duramen queue with a topic of its own. The node that receives a message
+//! routes it, and stores it in the topic of each matching queue. An exchange is a queue without
+//! topics, whose labels are the bindings.
+//!
+//! - `format` encodes frames, `message` converts between messages and records, and `labels` and
+//!   `binding` define what is stored in the metadata.
+//! - `serve` accepts connections. `handshake` opens one, `connection` runs it, `reader` passes its
+//!   commands to a task for each `channel`, and `outbox` collects its output.
+//! - `queues`, `exchanges`, `publish`, `consumer` and `settle` execute the commands.
+//! - `usage` counts consumers and deletes temporary queues. `dead_letters` reroutes messages.
 
-use std::sync::Arc;
+mod arguments;
+mod binding;
+mod channel;
+mod client;
+mod connection;
+mod consumer;
+mod dead_letters;
+mod deliveries;
+mod error;
+mod exchanges;
+mod format;
+#[cfg(feature = "fuzz")]
+pub mod fuzz;
+mod handshake;
+mod intake;
+mod labels;
+mod limits;
+mod message;
+mod node;
+mod outbox;
+mod publish;
+mod queues;
+mod reader;
+mod serve;
+mod settle;
+mod usage;
 
-/// Serves clients until `shutdown` completes.
-pub async fn serve(
-    _env: &duramen_env::Env,
-    _listener: Arc<dyn duramen_env::Listener>,
-    _broker: Arc<duramen_broker::Broker>,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    shutdown.await;
-}
+pub use serve::serve;

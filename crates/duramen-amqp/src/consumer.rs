@@ -1,0 +1,364 @@
+//! Delivers messages: `basic.consume` and `basic.get`.
+//!
+//! A consumer waits without leasing anything, and then takes what is ready. Cancelling it therefore
+//! neither delays a message nor marks one as redelivered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
+use amq_protocol::protocol::queue;
+use amq_protocol::types::{AMQPValue, ShortString};
+use duramen_auth::QuotaKind;
+use duramen_broker::{Caller, Operation, ReceiveRequest, Received, Source};
+use duramen_env::TaskHandle;
+use duramen_net::{Account, Charge};
+use duramen_queue::{Outcome, Take};
+use futures::FutureExt as _;
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::channel::Channel;
+use crate::client::Client;
+use crate::deliveries::{ConsumerId, Deliveries, Lease};
+use crate::error::{Code, Failure};
+use crate::format::{Content, short};
+use crate::labels::{DELIVERY_LIMIT, Declared};
+use crate::message::Message;
+use crate::node::{Node, with_retries};
+use crate::queues::DIRECT_REPLY_TO;
+use crate::{arguments, limits};
+
+/// A running consumer.
+#[derive(Debug)]
+pub(crate) struct Consumer {
+    id: ConsumerId,
+    queue: Declared,
+    stop: watch::Sender<bool>,
+    task: TaskHandle<()>,
+}
+
+/// A consumer that has ended by itself. Without an error, its queue was deleted.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    id: ConsumerId,
+    result: Result<(), Failure>,
+}
+
+/// A leased message.
+#[derive(Debug)]
+pub(crate) struct Leased {
+    pub(crate) lease: Lease,
+    pub(crate) message: Message,
+}
+
+/// The messages that one call has leased and that may be delivered.
+#[derive(Debug)]
+pub(crate) struct Taken {
+    pub(crate) messages: Vec<Leased>,
+    pub(crate) charge: Charge,
+}
+
+impl Channel {
+    pub(crate) async fn consume(&mut self, consume: basic::Consume) -> Result<(), Failure> {
+        let (client, node) = (Arc::clone(&self.client), Arc::clone(&self.client.node));
+        arguments::check_consumer(&consume.arguments)?;
+        let tag = match short(consume.consumer_tag.as_str()) {
+            given if given.is_empty() => short(&node.random_name("amq.ctag-")),
+            given => given,
+        };
+        if self.consumers.contains_key(tag.as_str()) {
+            return Err(Code::NotAllowed.because(format!("attempt to reuse consumer tag '{tag}'")));
+        }
+        let permit = Arc::clone(&client.consumers).try_acquire_owned().map_err(|_| {
+            let most = limits::CONSUMERS_MAX;
+            Code::PreconditionFailed.because(format!("a connection may have {most} consumers"))
+        })?;
+        let name = match consume.queue.as_str() {
+            DIRECT_REPLY_TO => self.declare_reply_queue(&consume).await?,
+            name => name.to_owned(),
+        };
+        let queue = client.open_queue(Operation::Read, &name).await?;
+        let counted = node.add_consumer(&queue, consume.exclusive).await?;
+        node.expire_messages(&client.caller, &queue);
+        if !consume.nowait {
+            self.send(Basic::ConsumeOk(basic::ConsumeOk { consumer_tag: tag.clone() }));
+        }
+        let (id, (stop, stopped)) = (node.env.random.next_u64(), watch::channel(false));
+        let mut feed = Feed {
+            deliveries: Arc::clone(&self.deliveries),
+            id,
+            tag: tag.clone(),
+            queue: queue.clone(),
+            needs_ack: !consume.no_ack,
+            stopped,
+        };
+        let ended = self.ended.clone();
+        let task = node.env.tasks.request("amqp-consumer", async move {
+            let result = Box::pin(feed.run()).await;
+            Box::pin(counted.remove()).await;
+            if feed.stopping().now_or_never().is_none() {
+                tokio::select! {
+                    _ = ended.send(Ended { id, result }) => {}
+                    () = feed.stopping() => {}
+                }
+            }
+            drop(permit);
+        });
+        self.consumers.insert(tag.into(), Consumer { id, queue, stop, task });
+        Ok(())
+    }
+
+    /// Creates the temporary queue that stands behind `amq.rabbitmq.reply-to`.
+    async fn declare_reply_queue(&mut self, consume: &basic::Consume) -> Result<String, Failure> {
+        if !consume.no_ack || self.reply_queue.is_some() {
+            let reason = "a channel has one reply consumer, which cannot acknowledge";
+            return Err(Code::PreconditionFailed.because(reason));
+        }
+        let declare = queue::Declare { exclusive: true, auto_delete: true, ..Default::default() };
+        let declared = self.client.declare_queue(&declare).await?;
+        Ok(self.reply_queue.insert(declared.queue.into()).clone())
+    }
+
+    /// Stops a consumer. Its unacknowledged messages stay with the channel.
+    pub(crate) async fn cancel(&mut self, tag: &str) {
+        if let Some(consumer) = self.consumers.remove(tag) {
+            self.reply_queue.take_if(|name| name == consumer.queue.name());
+            consumer.stop().await;
+        }
+    }
+
+    pub(crate) async fn stop_consumers(&mut self) {
+        join_all(std::mem::take(&mut self.consumers).into_values().map(Consumer::stop)).await;
+    }
+
+    pub(crate) fn consumer_ended(&mut self, ended: Ended) -> Result<(), Failure> {
+        ended.result?;
+        let tag =
+            self.consumers.iter().find(|(_, it)| it.id == ended.id).map(|(tag, _)| short(tag));
+        let Some(consumer_tag) = tag else { return Ok(()) };
+        if let Some(consumer) = self.consumers.remove(consumer_tag.as_str()) {
+            self.reply_queue.take_if(|name| name == consumer.queue.name());
+        }
+        if self.client.accepts_cancel {
+            self.send(Basic::Cancel(basic::Cancel { consumer_tag, nowait: true }));
+        }
+        Ok(())
+    }
+
+    /// Sends the next message of a queue. Returns `false` if there is none.
+    pub(crate) async fn get(&self, name: &str, no_ack: bool) -> Result<bool, Failure> {
+        let Client { node, caller, account, .. } = &*self.client;
+        let queue = self.client.open_queue(Operation::Read, name).await?;
+        if self.deliveries.state.borrow().room() == 0 {
+            let reason = format!("the channel holds {} messages", limits::UNACKNOWLEDGED_MAX);
+            return Err(Code::PreconditionFailed.because(reason));
+        }
+        node.note_use(&queue).await?;
+        self.client.wait_for_quota(QuotaKind::FetchBytes).await;
+        let taken = loop {
+            match with_retries(|| node.take(caller, &queue, (1, None), account)).await? {
+                None => return Ok(false),
+                Some(taken) if taken.messages.is_empty() => {}
+                Some(taken) => break taken,
+            }
+        };
+        // The count is only a hint.
+        let message_count = node.count_messages(caller, &queue).await.map_or(0, |it| it.ready);
+        let method = |message: &Message, delivery_tag, redelivered| {
+            let (exchange, routing_key) = (short(&message.exchange), short(&message.routing_key));
+            Basic::GetOk(basic::GetOk {
+                delivery_tag,
+                redelivered,
+                exchange,
+                routing_key,
+                message_count,
+            })
+        };
+        self.deliveries.deliver(taken, (!no_ack).then_some(None), method).await?;
+        Ok(true)
+    }
+}
+
+impl Consumer {
+    async fn stop(self) {
+        self.stop.send_replace(true);
+        drop(self.task.finished().await);
+    }
+}
+
+/// The task of a consumer.
+struct Feed {
+    deliveries: Arc<Deliveries>,
+    id: ConsumerId,
+    tag: ShortString,
+    queue: Declared,
+    needs_ack: bool,
+    stopped: watch::Receiver<bool>,
+}
+
+impl Feed {
+    /// Returns when the consumer is stopped or its queue is deleted.
+    async fn run(&mut self) -> Result<(), Failure> {
+        let client = Arc::clone(&self.deliveries.client);
+        let mut has_more = true;
+        while self.stopping().now_or_never().is_none() {
+            let Some(queue) = client.node.current(&self.queue)? else { break };
+            self.queue = queue;
+            let result = match has_more {
+                true => self.deliver().await,
+                false => tokio::select! {
+                    biased;
+                    () = self.stopping() => break,
+                    found = client.node.broker.wait_for_message(&client.caller, self.queue.name()) => {
+                        found.map_err(Failure::from)
+                    }
+                },
+            };
+            match result {
+                Ok(found) => has_more = found,
+                Err(failure) if failure.is_temporary || failure.code == Code::NotFound => {
+                    sleep(limits::RETRY_PAUSE).await;
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    async fn stopping(&self) {
+        let mut stopped = self.stopped.clone();
+        tokio::select! {
+            _ = stopped.wait_for(|stop| *stop) => {}
+            () = self.deliveries.client.closing() => {}
+        }
+    }
+
+    /// Waits for credit and sends the ready messages. Returns whether the queue may have more.
+    async fn deliver(&self) -> Result<bool, Failure> {
+        let client = &self.deliveries.client;
+        let Client { node, caller, account, .. } = &**client;
+        let reserving = async {
+            let credit = self.needs_ack.then(|| self.deliveries.reserve(self.id));
+            let credit = futures::future::OptionFuture::from(credit).await;
+            client.outbox.room().await;
+            client.wait_for_quota(QuotaKind::FetchBytes).await;
+            credit
+        };
+        let credit = tokio::select! {
+            biased;
+            () = self.stopping() => return Ok(false),
+            credit = reserving => credit,
+        };
+        let count = credit.as_ref().map_or(limits::BATCH_MESSAGES, |credit| credit.messages);
+        let Some(taken) = node.take(caller, &self.queue, (count, None), account).await? else {
+            return Ok(false);
+        };
+        if self.stopping().now_or_never().is_some() {
+            let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
+            return node.settle(caller, releases.collect()).await.map(|()| false);
+        }
+        let has_more = taken.messages.len() == count;
+        let method = |message: &Message, delivery_tag, redelivered| {
+            let (exchange, routing_key) = (short(&message.exchange), short(&message.routing_key));
+            let consumer_tag = self.tag.clone();
+            Basic::Deliver(basic::Deliver {
+                consumer_tag,
+                delivery_tag,
+                redelivered,
+                exchange,
+                routing_key,
+            })
+        };
+        self.deliveries.deliver(taken, self.needs_ack.then_some(Some(self.id)), method).await?;
+        Ok(has_more)
+    }
+}
+
+impl Deliveries {
+    /// Sends messages. They end at once unless they have a `holder`, which may be a consumer.
+    async fn deliver(
+        &self,
+        taken: Taken,
+        holder: Option<Option<ConsumerId>>,
+        method: impl Fn(&Message, u64, bool) -> Basic,
+    ) -> Result<(), Failure> {
+        let (mut settlements, mut bytes) = (Vec::new(), 0);
+        for Leased { lease, message } in taken.messages {
+            let properties = match message.encode_properties() {
+                Ok(properties) => properties,
+                // Only a producer of another protocol can store such properties.
+                Err(failure) => {
+                    settlements.push((lease, Outcome::Reject { error: failure.to_string() }));
+                    continue;
+                }
+            };
+            let redelivered = lease.receipt.delivery.number > 1;
+            let held = holder.map(|consumer| (lease.clone(), consumer));
+            settlements.extend(held.is_none().then_some((lease, Outcome::DONE)));
+            let content = Content { properties: &properties, body: &message.body };
+            self.send(held, |tag| method(&message, tag, redelivered), content);
+            bytes += properties.len() + message.body.len();
+        }
+        self.client.outbox.keep(taken.charge);
+        self.client.charge_quota(QuotaKind::FetchBytes, bytes);
+        self.client.node.settle(&self.client.caller, settlements).await
+    }
+}
+
+impl Node {
+    /// Leases up to `count` ready messages, from one partition if `only` names it. Returns `None`
+    /// if there are none. Expired messages and those beyond their delivery limit are dead-lettered.
+    pub(crate) async fn take(
+        self: &Arc<Self>,
+        caller: &Caller,
+        queue: &Declared,
+        (count, only): (usize, Option<&Source>),
+        account: &Account,
+    ) -> Result<Option<Taken>, Failure> {
+        // Another client may have declared an exclusive queue with the same name.
+        self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
+        let request = ready_messages(caller, count, only);
+        let receiving = Box::pin(self.broker.receive(caller, queue.name(), &request, account));
+        let Some(received) = receiving.await? else { return Ok(None) };
+        let (mut messages, mut dead) = (Vec::new(), Vec::new());
+        for delivery in &received.taken.deliveries {
+            let Received { source, .. } = &received;
+            let (topic, receipt) = (Arc::clone(&source.topic), received.receipt(delivery.id));
+            let lease = Lease { queue: queue.clone(), topic, receipt };
+            let mut message = lease.message(&delivery.record);
+            match self.cause_of_death(queue, delivery, &message) {
+                Some(cause) => dead.push((Leased { lease, message }, cause)),
+                None => {
+                    if queue.has(DELIVERY_LIMIT) && delivery.attempt > 1 {
+                        let failures = AMQPValue::LongLongInt(i64::from(delivery.attempt) - 1);
+                        message.set_header("x-delivery-count", failures);
+                    }
+                    messages.push(Leased { lease, message });
+                }
+            }
+        }
+        if let Err(failure) = Box::pin(self.end_dead_letters(caller, queue, dead)).await {
+            let releases = messages.into_iter().map(|it| (it.lease, Outcome::Release));
+            return self.settle(caller, releases.collect()).await.and(Err(failure));
+        }
+        Ok(Some(Taken { messages, charge: received.charge }))
+    }
+}
+
+/// Returns a request that does not wait.
+pub(crate) fn ready_messages(
+    caller: &Caller,
+    count: usize,
+    only: Option<&Source>,
+) -> ReceiveRequest {
+    let take = Take {
+        worker: format!("amqp {}", caller.address()),
+        messages_max: count,
+        bytes_max: limits::OUTPUT_BYTES,
+        wait: Duration::ZERO,
+        lease: Some(limits::LEASE),
+    };
+    ReceiveRequest { take, preferred: None, partitions: only.map(|source| [source.id].into()) }
+}

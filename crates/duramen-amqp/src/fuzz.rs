@@ -1,0 +1,83 @@
+//! The decoders of this crate, for the fuzzer.
+
+use amq_protocol::protocol::{AMQPClass, BasicProperties, queue};
+use amq_protocol::types::{AMQPValue, FieldTable};
+use bytes::Bytes;
+use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
+
+use crate::arguments;
+use crate::binding::{Binding, ExchangeType};
+use crate::format::{
+    Head, decode_method, decode_properties, encode_properties, put_method, table, text_value,
+};
+use crate::message::Message;
+
+/// The decoders.
+pub const DECODERS: &[Decoder] = &[
+    decoder("amqp-method", method, || {
+        let declare = queue::Declare { arguments: sample(), ..Default::default() };
+        let mut frame = Vec::new();
+        put_method(&mut frame, 1, &AMQPClass::Queue(queue::AMQPMethod::Declare(declare)));
+        vec![frame]
+    }),
+    decoder("amqp-properties", properties, || {
+        let all = BasicProperties::default().with_headers(sample()).with_message_id("m".into());
+        encode_properties(&all.with_priority(3)).into_iter().collect()
+    }),
+    decoder("amqp-binding", binding, || {
+        let label = Binding::label(("7f", "jobs"), "a.#.*", &sample());
+        label.into_iter().map(|(_, value)| value.into_bytes()).collect()
+    }),
+];
+
+const fn decoder(
+    name: &'static str,
+    run: fn(&[u8]) -> Verdict,
+    seeds: fn() -> Vec<Vec<u8>>,
+) -> Decoder {
+    Decoder { name, run, seeds, seal: None, memory: MemoryLimit::MESSAGES }
+}
+
+fn sample() -> FieldTable {
+    let inner = AMQPValue::FieldTable(table([("flag", AMQPValue::Boolean(true))]));
+    table([
+        ("x-message-ttl", AMQPValue::LongInt(5)),
+        ("text", text_value("value")),
+        ("list", AMQPValue::FieldArray(vec![inner, AMQPValue::Void].into())),
+    ])
+}
+
+fn method(frame: &[u8]) -> Verdict {
+    let Some((head, rest)) = frame.split_first_chunk() else { return Verdict::Refused };
+    let payload = Head::decode(*head).ok().and_then(|head| rest.get(..head.size));
+    match payload.map(decode_method) {
+        Some(Ok(AMQPClass::Queue(queue::AMQPMethod::Declare(declare)))) => {
+            arguments::of_queue(&declare.arguments).map_or(Verdict::Refused, |_| Verdict::Accepted)
+        }
+        Some(Ok(_)) => Verdict::Accepted,
+        Some(Err(_)) | None => Verdict::Refused,
+    }
+}
+
+fn properties(bytes: &[u8]) -> Verdict {
+    let Ok(all) = decode_properties(bytes) else { return Verdict::Refused };
+    let message = Message::new("jobs", &all, Bytes::new());
+    let (Ok(sent), Ok(record)) = (message.encode_properties(), message.to_record()) else {
+        return Verdict::Refused;
+    };
+    if Message::from_record(&record, "jobs", String::new).encode_properties() == Ok(sent) {
+        Verdict::Accepted
+    } else {
+        Verdict::Broken("the properties change when they are stored")
+    }
+}
+
+fn binding(bytes: &[u8]) -> Verdict {
+    let Some(binding) = str::from_utf8(bytes).ok().and_then(Binding::parse) else {
+        return Verdict::Refused;
+    };
+    for kind in [ExchangeType::Topic, ExchangeType::Headers] {
+        binding.matches(kind, &["a.b.c"], &Message::default());
+    }
+    Verdict::Accepted
+}

@@ -1,0 +1,146 @@
+//! Opens a connection: the protocol's version, the login, the limits and the virtual host.
+
+use std::time::Duration;
+
+use amq_protocol::protocol::AMQPClass;
+use amq_protocol::protocol::connection::{AMQPMethod as Method, OpenOk, Start, StartOk, Tune};
+use amq_protocol::types::{AMQPValue, FieldTable};
+use duramen_auth::Mode;
+use duramen_broker::{Broker, Caller, Credential};
+use duramen_net::Remote;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+use crate::error::{Code, Failure};
+use crate::format::{
+    Head, Kind, PROTOCOL_HEADER, decode_method, lost, put_method, table, text_value,
+};
+use crate::limits;
+
+/// The result of a handshake.
+#[derive(Debug)]
+pub(crate) struct Agreement {
+    pub(crate) caller: Caller,
+    pub(crate) frame_bytes: u32,
+    pub(crate) heartbeat: Option<Duration>,
+    pub(crate) accepts_cancel: bool,
+}
+
+/// Returns `None` if the client speaks another protocol. It is then told the supported version.
+pub(crate) async fn run(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    broker: &Broker,
+    remote: &Remote,
+) -> Result<Option<Agreement>, Failure> {
+    let mut header = [0; PROTOCOL_HEADER.len()];
+    stream.read_exact(&mut header).await.map_err(lost)?;
+    if header != PROTOCOL_HEADER {
+        return write(stream, &PROTOCOL_HEADER).await.map(|()| None);
+    }
+    send(stream, start(remote)).await?;
+    let Method::StartOk(login) = receive(stream).await? else { return Err(out_of_order()) };
+    // A node that has not caught up may not know all users and bindings.
+    broker.ready().map_err(|reason| Code::ConnectionForced.because(reason))?;
+    let caller = Box::pin(log_in(broker, remote, &login)).await?;
+    let (channel_max, frame_max) = (limits::CHANNELS_MAX, limits::FRAME_BYTES_MAX);
+    let tune = Tune { channel_max, frame_max, heartbeat: limits::HEARTBEAT_SECONDS };
+    send(stream, Method::Tune(tune)).await?;
+    let Method::TuneOk(tuned) = receive(stream).await? else { return Err(out_of_order()) };
+    let Method::Open(open) = receive(stream).await? else { return Err(out_of_order()) };
+    let frame_bytes = match tuned.frame_max {
+        0 => frame_max,
+        1..limits::FRAME_BYTES_MIN => {
+            return Err(Code::NotAllowed.because("frame_max is too small"));
+        }
+        chosen => chosen.min(frame_max),
+    };
+    if !matches!(open.virtual_host.as_str(), "/" | "") {
+        return Err(Code::NotAllowed.because("Duramen has only the virtual host '/'"));
+    }
+    send(stream, Method::OpenOk(OpenOk {})).await?;
+    let heartbeat = (tuned.heartbeat > 0).then(|| Duration::from_secs(tuned.heartbeat.into()));
+    let accepts_cancel = has_capability(&login.client_properties, "consumer_cancel_notify");
+    Ok(Some(Agreement { caller, frame_bytes, heartbeat, accepts_cancel }))
+}
+
+fn start(remote: &Remote) -> Method {
+    let capabilities = [
+        "publisher_confirms",
+        "exchange_exchange_bindings",
+        "basic.nack",
+        "consumer_cancel_notify",
+        "authentication_failure_close",
+        "per_consumer_qos",
+        "direct_reply_to",
+    ];
+    let capabilities = table(capabilities.map(|name| (name, AMQPValue::Boolean(true))));
+    Method::Start(Start {
+        version_major: 0,
+        version_minor: 9,
+        server_properties: table([
+            ("product", text_value("Duramen")),
+            ("version", text_value(env!("CARGO_PKG_VERSION"))),
+            ("capabilities", AMQPValue::FieldTable(capabilities)),
+        ]),
+        mechanisms: if remote.certificate.is_some() { "PLAIN EXTERNAL" } else { "PLAIN" }.into(),
+        locales: "en_US".into(),
+    })
+}
+
+fn has_capability(properties: &FieldTable, name: &str) -> bool {
+    matches!(properties.inner().get("capabilities"), Some(AMQPValue::FieldTable(all))
+        if all.inner().get(name) == Some(&AMQPValue::Boolean(true)))
+}
+
+async fn log_in(broker: &Broker, remote: &Remote, login: &StartOk) -> Result<Caller, Failure> {
+    // AMQP has no anonymous login, so these clients send a password that nothing can check.
+    if broker.security_mode() == Mode::Off || !remote.is_encrypted {
+        let caller = Caller::anonymous(remote.address);
+        return Ok(broker.require_identity(&caller).map(|()| caller)?);
+    }
+    let fields = str::from_utf8(login.response.as_bytes()).map(|it| it.splitn(4, '\0'));
+    let fields: Vec<_> = fields.into_iter().flatten().collect();
+    let caller = match (login.mechanism.as_str(), fields.as_slice()) {
+        ("EXTERNAL", _) => broker.login_with_certificate(remote)?,
+        ("PLAIN", &["", "", token]) => broker.login(remote, Credential::Bearer(token)).await?,
+        ("PLAIN", &[acts_as, user, password]) if acts_as.is_empty() || acts_as == user => {
+            broker.login(remote, Credential::Password(user, password)).await?
+        }
+        _ => return Err(broker.reject_login(remote, "", "the SASL message is invalid").into()),
+    };
+    broker.require_identity(&caller)?;
+    Ok(caller)
+}
+
+async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> Result<Method, Failure> {
+    loop {
+        let (head, mut payload) = (Head::read(stream).await?, Vec::new());
+        if head.channel != 0 || !matches!(head.kind, Kind::Method | Kind::Heartbeat) {
+            return Err(out_of_order());
+        }
+        head.read_payload(stream, &mut payload).await?;
+        if head.kind == Kind::Method {
+            let AMQPClass::Connection(method) = decode_method(&payload)? else {
+                return Err(out_of_order());
+            };
+            return Ok(method);
+        }
+    }
+}
+
+pub(crate) async fn send(
+    stream: &mut (impl AsyncWrite + Unpin),
+    it: Method,
+) -> Result<(), Failure> {
+    let mut frame = Vec::new();
+    put_method(&mut frame, 0, &AMQPClass::Connection(it));
+    write(stream, &frame).await
+}
+
+async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), Failure> {
+    stream.write_all(bytes).await.map_err(lost)?;
+    stream.flush().await.map_err(lost)
+}
+
+fn out_of_order() -> Failure {
+    Code::CommandInvalid.because("the methods of the handshake are out of order")
+}

@@ -1,0 +1,110 @@
+//! Limits of the AMQP listener, each with its reason.
+
+use std::time::Duration;
+
+/// Size of a frame, as in RabbitMQ. The properties of a message must fit into one.
+pub(crate) const FRAME_BYTES_MAX: u32 = 128 << 10;
+
+/// The smallest frame size that a client may choose, by the specification.
+pub(crate) const FRAME_BYTES_MIN: u32 = 4 << 10;
+
+/// Size of a method with its arguments. It has room for a login with a token.
+pub(crate) const METHOD_BYTES_MAX: usize = 16 << 10;
+
+/// Size of a message's body. With its headers, it stays below the size that a queue delivers.
+pub(crate) const BODY_BYTES_MAX: usize = 8 << 20;
+
+/// `max.message.bytes` of a queue's topic: the largest body, and room for headers.
+pub(crate) const TOPIC_MESSAGE_BYTES: usize = BODY_BYTES_MAX + (1 << 20);
+
+/// Memory of the incomplete messages of a connection. Several channels can send at the same time.
+pub(crate) const INCOMPLETE_BYTES_MAX: usize = 32 << 20;
+
+/// Memory of the commands that wait for their channels. Above it, the connection is not read.
+pub(crate) const QUEUED_BYTES: usize = 4 << 20;
+
+/// Memory of a command apart from its bytes.
+pub(crate) const COMMAND_BYTES: usize = 256;
+
+/// Memory per byte of encoded properties, once they are the headers of a record.
+pub(crate) const PROPERTY_BYTES_FACTOR: usize = 16;
+
+/// Unsent output above which a connection produces no more.
+pub(crate) const OUTPUT_BYTES: usize = 256 << 10;
+
+/// Channels of a connection, as in RabbitMQ.
+pub(crate) const CHANNELS_MAX: u16 = 2_047;
+
+/// Consumers of a connection. Each has a task, and a waiting call at the leader of its queue.
+pub(crate) const CONSUMERS_MAX: usize = 2_047;
+
+/// Unacknowledged messages of a channel: the largest prefetch count.
+pub(crate) const UNACKNOWLEDGED_MAX: usize = 65_535;
+
+/// Comparisons of a routing key with a binding for one message. The slowest takes about 40 µs.
+pub(crate) const ROUTING_STEPS_MAX: usize = 5_000;
+
+/// After routing one message for this long, a channel lets other tasks run.
+pub(crate) const ROUTING_SLICE: Duration = Duration::from_micros(100);
+
+/// For how long a refresh of the metadata proves that a node learns of all new bindings. A stream
+/// of unroutable messages causes one refresh in this time.
+pub(crate) const FRESH_FOR: Duration = Duration::from_secs(1);
+
+/// Routing keys in the headers `CC` and `BCC`. Each is compared with every binding.
+pub(crate) const COPY_KEYS_MAX: usize = 16;
+
+/// Commands that a channel executes together, and messages that a consumer takes at once.
+pub(crate) const BATCH_MESSAGES: usize = 1_000;
+
+/// Size of the copies of a batch that are being stored, unless a single copy is larger.
+pub(crate) const STORING_BYTES: usize = 8 << 20;
+
+/// Topics that store the copies of a batch at the same time.
+pub(crate) const TOPICS_IN_PARALLEL: usize = 32;
+
+/// The weights of a priority queue's topics, from the lowest priority. Each topic is a Raft group,
+/// and no weight may exceed 100.
+pub(crate) const PRIORITY_WEIGHTS: [u32; 3] = [1, 10, 100];
+
+/// The heartbeat interval that the node proposes, as in RabbitMQ.
+pub(crate) const HEARTBEAT_SECONDS: u16 = 60;
+
+/// The lease of a delivery. If a node dies, the messages of its clients return after this time.
+pub(crate) const LEASE: Duration = Duration::from_secs(20);
+
+/// How often a channel extends its leases. Two attempts in a row may fail.
+pub(crate) const LEASE_RENEWAL: Duration = Duration::from_secs(5);
+
+/// Replaces a time to live of 0. A waiting consumer needs this long to lease the message.
+pub(crate) const TTL_OF_ZERO_MS: u64 = 100;
+
+/// How often a queue with a dead-letter exchange is searched for expired messages.
+pub(crate) const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a node searches for temporary queues that are no longer used.
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a node must be unreachable until its clients count as gone.
+pub(crate) const NODE_GONE_AFTER: Duration = Duration::from_secs(10);
+
+/// Locks that order the updates of consumer counts. Queues share them.
+pub(crate) const USAGE_LOCKS: usize = 64;
+
+/// How long a call is repeated after temporary errors. An election takes a few seconds.
+pub(crate) const RETRY_TIME: Duration = Duration::from_secs(30);
+
+/// The pause before a call is repeated.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause before a connection asks for memory again.
+pub(crate) const MEMORY_PAUSE: Duration = Duration::from_millis(5);
+
+/// How long a client may take to send one message, or to accept more output.
+pub(crate) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long the channels of a closed connection may take to finish their commands.
+pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(120);
+
+/// How long a client has to read the reason for the end of its connection.
+pub(crate) const CLOSE_LINGER: Duration = Duration::from_secs(1);

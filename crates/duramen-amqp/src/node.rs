@@ -1,0 +1,124 @@
+//! What all connections of a node share, and how they read and change the metadata.
+
+use std::sync::{Arc, Mutex};
+
+use duramen_broker::{Broker, Caller, QueueEdit};
+use duramen_env::Env;
+use duramen_env::panics::lock;
+use duramen_metadata::Settings;
+use tokio::time::{Instant, sleep};
+
+use crate::dead_letters::Expirers;
+use crate::error::Failure;
+use crate::labels::Declared;
+use crate::limits;
+use crate::usage::Usage;
+
+#[derive(Debug)]
+pub(crate) struct Node {
+    pub(crate) env: Env,
+    pub(crate) broker: Arc<Broker>,
+    /// The node's identity. It reads labels and cleans up, and never stores a client's message
+    /// while permissions are enforced.
+    pub(crate) own: Caller,
+    pub(crate) usage: Usage,
+    pub(crate) expirers: Expirers,
+    refreshed_at: Mutex<Option<Instant>>,
+}
+
+impl Node {
+    pub(crate) fn new(env: &Env, broker: Arc<Broker>) -> Arc<Self> {
+        let (own, usage, expirers) = (broker.own_caller(), Usage::default(), Expirers::default());
+        Arc::new(Self {
+            env: env.clone(),
+            broker,
+            own,
+            usage,
+            expirers,
+            refreshed_at: Mutex::default(),
+        })
+    }
+
+    /// Looks for a Duramen queue in this node's copy of the metadata.
+    pub(crate) fn known(&self, name: &str) -> Result<Option<Declared>, Failure> {
+        Ok(self.broker.known_queue(&self.own, name)?.map(Declared))
+    }
+
+    pub(crate) fn all_known(&self) -> Result<impl Iterator<Item = Declared> + use<>, Failure> {
+        Ok(self.broker.known_queues(&self.own)?.into_iter().map(Declared))
+    }
+
+    /// Looks for an AMQP queue.
+    pub(crate) fn known_queue(&self, name: &str) -> Result<Option<Declared>, Failure> {
+        Ok(self.known(name)?.filter(|it| !it.is_exchange() && !it.is_half_deleted()))
+    }
+
+    /// Returns the newest state of a queue, unless it was deleted.
+    pub(crate) fn current(&self, queue: &Declared) -> Result<Option<Declared>, Failure> {
+        Ok(self.known(queue.name())?.filter(|it| it.id() == queue.id()))
+    }
+
+    /// Looks something up. If it is missing, brings the metadata up to date and looks again.
+    pub(crate) async fn find<T>(
+        &self,
+        look: impl Fn() -> Result<Option<T>, Failure>,
+    ) -> Result<Option<T>, Failure> {
+        if let Some(found) = look()? {
+            return Ok(Some(found));
+        }
+        self.refresh().await?;
+        look()
+    }
+
+    pub(crate) async fn refresh(&self) -> Result<(), Failure> {
+        let started = Instant::now();
+        with_retries(|| self.broker.refresh_metadata()).await?;
+        *lock(&self.refreshed_at) = Some(started);
+        Ok(())
+    }
+
+    /// Whether this node has been part of a majority a moment ago.
+    pub(crate) fn is_fresh(&self) -> bool {
+        lock(&self.refreshed_at).is_some_and(|time| time.elapsed() < limits::FRESH_FOR)
+    }
+
+    /// Changes labels, and waits until the other nodes know the change.
+    pub(crate) async fn relabel(
+        &self,
+        caller: &Caller,
+        queue: &Declared,
+        set: Settings,
+        unset: Vec<String>,
+    ) -> Result<(), Failure> {
+        self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
+        let edit = QueueEdit { name: queue.name().to_owned(), set, unset, ..QueueEdit::default() };
+        Box::pin(self.broker.alter_queue(caller, edit)).await?;
+        self.broker.spread_metadata().await;
+        Ok(())
+    }
+
+    /// Returns a name that cannot be guessed.
+    pub(crate) fn random_name(&self, prefix: &str) -> String {
+        let random = &self.env.random;
+        format!("{prefix}{:016x}{:016x}", random.next_u64(), random.next_u64())
+    }
+
+    /// Returns a value for `label.amqp.id`. It is short, because every binding repeats it.
+    pub(crate) fn random_id(&self) -> String {
+        format!("{:08x}", self.env.random.next_u64() >> 32)
+    }
+}
+
+/// Repeats an idempotent call for a limited time while it fails for a temporary reason.
+pub(crate) async fn with_retries<T, E: Into<Failure>, F: Future<Output = Result<T, E>>>(
+    call: impl Fn() -> F,
+) -> Result<T, Failure> {
+    let deadline = Instant::now() + limits::RETRY_TIME;
+    loop {
+        match Box::pin(call()).await.map_err(Into::into) {
+            Err(failure) if failure.is_temporary && Instant::now() < deadline => {}
+            result => return result,
+        }
+        sleep(limits::RETRY_PAUSE).await;
+    }
+}

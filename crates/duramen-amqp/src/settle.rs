@@ -1,0 +1,146 @@
+//! Records the answers of a client, and keeps the leases of the messages that it has not answered.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use duramen_broker::{Caller, OutputTopic};
+use duramen_queue::Outcome;
+use duramen_queue::limits::CALL_MESSAGES_MAX;
+use futures::StreamExt as _;
+
+use crate::deliveries::{Deliveries, Lease};
+use crate::error::{Failure, ignore_missing};
+use crate::labels::{DEAD_EXCHANGE, DELIVERY_LIMIT, Declared};
+use crate::limits;
+use crate::node::{Node, with_retries};
+
+/// What a client has decided about a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Done,
+    Requeue,
+    Reject,
+}
+
+impl Verdict {
+    pub(crate) const fn refused(requeue: bool) -> Self {
+        if requeue { Self::Requeue } else { Self::Reject }
+    }
+
+    pub(crate) fn outcome(self, queue: &Declared) -> Outcome<OutputTopic> {
+        match self {
+            Self::Done => Outcome::DONE,
+            Self::Reject => Outcome::Reject { error: String::new() },
+            // As in a classic queue of RabbitMQ, a message can be requeued any number of times.
+            Self::Requeue if queue.is_from_amqp() && !queue.has(DELIVERY_LIMIT) => Outcome::Release,
+            Self::Requeue => Outcome::Retry { delay: None, error: String::new() },
+        }
+    }
+}
+
+/// A `basic.ack`, `basic.nack` or `basic.reject`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Answer {
+    pub(crate) tag: u64,
+    pub(crate) multiple: bool,
+    pub(crate) verdict: Verdict,
+}
+
+/// A leased message, and what becomes of it.
+pub(crate) type Settlement = (Lease, Outcome<OutputTopic>);
+
+impl Deliveries {
+    /// Records answers, up to the first one with an unknown tag.
+    pub(crate) async fn settle(&self, answers: Vec<Answer>) -> Result<(), Failure> {
+        let (mut answered, mut checked) = (Vec::new(), Ok(()));
+        self.state.send_modify(|state| {
+            checked = answers.iter().try_for_each(|Answer { tag, multiple, verdict }| {
+                for (tag, lease) in state.answer(*tag, *multiple)? {
+                    // A requeued message keeps its credit, or the next message would overtake it.
+                    if *verdict == Verdict::Done {
+                        state.finish(tag);
+                    }
+                    answered.push((tag, lease, *verdict));
+                }
+                Ok(())
+            });
+        });
+        let (node, caller) = (&self.client.node, &self.client.caller);
+        let (mut tags, mut settlements, mut moved) = (Vec::new(), Vec::new(), Ok(()));
+        for (tag, lease, verdict) in answered {
+            let mut outcome = verdict.outcome(&lease.queue);
+            if verdict == Verdict::Reject && lease.queue.has(DEAD_EXCHANGE) {
+                if moved.is_ok() {
+                    moved = Box::pin(node.dead_letter_rejected(caller, &lease)).await;
+                }
+                if moved.is_err() {
+                    // The error closes the channel, which requeues the message.
+                    continue;
+                }
+                outcome = Outcome::DONE;
+            }
+            tags.push(tag);
+            settlements.push((lease, outcome));
+        }
+        node.settle(caller, settlements).await?;
+        self.state.send_modify(|state| tags.into_iter().for_each(|tag| state.finish(tag)));
+        moved.and(checked)
+    }
+
+    /// Returns the messages of a closed channel to their queues.
+    pub(crate) async fn requeue_all(&self) {
+        let leases = self.state.send_replace(Default::default()).leases();
+        let requeue = |lease: Lease| {
+            let outcome = Verdict::Requeue.outcome(&lease.queue);
+            (lease, outcome)
+        };
+        // The client may have lost its permission. After an error, the leases expire.
+        let node = &self.client.node;
+        if let Err(error) = node.settle(&node.own, leases.into_iter().map(requeue).collect()).await
+        {
+            tracing::debug!(%error, "could not requeue the messages of an AMQP channel");
+        }
+    }
+
+    /// Extends the leases until the task is dropped.
+    pub(crate) async fn renew(self: Arc<Self>) {
+        let (node, caller) = (&self.client.node, &self.client.caller);
+        let mut ticks = tokio::time::interval(limits::LEASE_RENEWAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let leases = self.state.borrow().leases();
+            let extensions = leases.into_iter().map(|it| (it, Outcome::Extend(None))).collect();
+            // A queue without a leader must not delay the next extension in the other queues.
+            let extending = node.settle(caller, extensions);
+            drop(tokio::time::timeout(limits::LEASE_RENEWAL, extending).await);
+        }
+    }
+}
+
+impl Node {
+    /// Records outcomes. Messages of deleted queues and lost leases are skipped.
+    pub(crate) async fn settle(
+        &self,
+        caller: &Caller,
+        all: Vec<Settlement>,
+    ) -> Result<(), Failure> {
+        let mut by_queue = BTreeMap::new();
+        for (Lease { queue, receipt, .. }, outcome) in all {
+            let (_, settlements) = by_queue.entry(queue.id()).or_insert((queue, Vec::new()));
+            settlements.push((receipt, outcome));
+        }
+        let calls = by_queue.into_values().map(|(queue, settlements)| async move {
+            for part in settlements.chunks(CALL_MESSAGES_MAX) {
+                if self.current(&queue)?.is_some() {
+                    let settle = || self.broker.settle(caller, queue.name(), part.to_vec());
+                    ignore_missing(with_retries(settle).await)?;
+                }
+            }
+            Ok(())
+        });
+        let calls = futures::stream::iter(calls.collect::<Vec<_>>());
+        let results: Vec<_> = calls.buffer_unordered(limits::TOPICS_IN_PARALLEL).collect().await;
+        results.into_iter().collect()
+    }
+}
