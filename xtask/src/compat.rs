@@ -17,6 +17,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   python      kcat and three clients for Python, faults, imports and security;
               needs kcat, curl, openssl, and grpcurl or Go
   java        Kafka's own client; needs Maven
+  spring      Spring AMQP; needs Maven
   go          franz-go, sarama and kafka-go
   node        kafkajs
   pubsub-node Google's client of Pub/Sub for Node.js
@@ -29,6 +30,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               needs root on Debian, helm or micromamba, and a static program";
 
 const ALL: &str = "python,java,go,node,pubsub-node,sqs-azure,tools,frameworks,rdkafka,librdkafka";
+const ALL: &str = "python,java,spring,go,node,tools,frameworks,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
@@ -85,7 +87,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
         "deploy" => (Vec::new(), tool("bash", "run")),
-        "java" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),
+        "java" | "spring" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),
         "go" => (Vec::new(), tool("go", "test -count=1 -vet=off ./...")),
         "node" | "pubsub-node" | "sqs-azure" => {
             (vec![tool("npm", "ci --silent --no-audit --no-fund")], tool("node", "--test"))
