@@ -1,5 +1,6 @@
 //! A transactional producer that commits, aborts, and sometimes crashes or exceeds its timeout.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef};
@@ -30,7 +31,7 @@ const ATTEMPTS: usize = 20;
 const RETRIED: [i16; 9] = [3, 6, 7, 14, 15, 16, 51, 56, 88];
 
 /// The receiver of a request.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum To {
     Transactions,
     Group,
@@ -42,6 +43,8 @@ pub(super) struct Writer<'a> {
     verdicts: &'a Verdicts,
     balances: &'a Balances,
     links: Links,
+    /// The nodes that have accepted the last request to each receiver.
+    addresses: BTreeMap<To, String>,
     rng: Rng,
     id: String,
     group: String,
@@ -66,6 +69,7 @@ impl<'a> Writer<'a> {
             verdicts,
             balances,
             links: Links::new(world, 430 + number),
+            addresses: BTreeMap::new(),
             rng: Rng::new(world.plan.seed, 430 + number),
             id: format!("writer-{number}"),
             group: format!("offsets-{number}"),
@@ -132,7 +136,7 @@ impl<'a> Writer<'a> {
         self.write_balance(number).await?;
         for partition in 0..PARTITIONS {
             self.produce((TOPIC, partition), None, Some(number)).await?;
-            tokio::time::sleep(Duration::from_millis(self.rng.of(0..=50))).await;
+            tokio::time::sleep(Duration::from_millis(self.rng.of(0..=150))).await;
         }
         self.sequence += 1;
         self.stage(number).await?;
@@ -264,7 +268,10 @@ impl<'a> Writer<'a> {
         for _ in 0..ATTEMPTS {
             if let Some(address) = self.find(to).await {
                 match self.links.call(&address, request, version).await {
-                    Ok(answer) if code(&answer) == 0 => return Some(answer),
+                    Ok(answer) if code(&answer) == 0 => {
+                        self.addresses.insert(to, address);
+                        return Some(answer);
+                    }
                     Ok(answer) => {
                         self.world.note(format_args!(
                             "{} got error {} for call {}",
@@ -286,6 +293,9 @@ impl<'a> Writer<'a> {
     }
 
     async fn find(&mut self, to: To) -> Option<String> {
+        if let Some(address) = self.addresses.remove(&to) {
+            return Some(address);
+        }
         let (key, kind) = match to {
             To::Partition(name, partition) => {
                 return self.links.leader(&self.world.plan, (name, partition)).await;
