@@ -14,8 +14,8 @@ usage: cargo xtask compat [SUITE[,SUITE...] [ARGUMENT...]]
 Runs all suites by default. Arguments are passed to the suite's test runner. The environment
 variable DURAMEN names the program to test; without it, an optimized one is built.
 
-  python      kcat and three clients for Python, faults, imports and security;
-              needs kcat, curl, openssl, and grpcurl or Go
+  python      kcat and three clients for Python, faults, imports, security and the console;
+              needs kcat, curl, openssl, and grpcurl or Go; the console needs Chromium and npm
   java        Kafka's own client; needs Maven
   spring      Spring AMQP; needs Maven
   go          franz-go, sarama and kafka-go
@@ -26,6 +26,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   frameworks  Kafka Streams and Kafka Connect; needs Maven
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
   librdkafka  the tests of librdkafka; needs a C++ compiler
+  screenshots takes the pictures in docs/console; runs only if named; needs Chromium
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
@@ -86,6 +87,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
+        "screenshots" => python("-m console.screenshots"),
         "deploy" => (Vec::new(), tool("bash", "run")),
         "java" | "spring" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),
         "go" => (Vec::new(), tool("go", "test -count=1 -vet=off ./...")),

@@ -1,0 +1,32 @@
+// The list of consumer groups.
+
+import { snippet } from "../dialog.js";
+import { addList } from "../list.js";
+import { badge, count, duration, empty, route, rowLink } from "../view.js";
+
+/** @typedef {import("../types").GroupRow} GroupRow */
+
+/** @param {import("../page.js").Page} page */
+export function show(page) {
+  page.head("Groups");
+  const path = addList(page, {
+    noun: "groups",
+    whenEmpty: () => empty("There are no consumer groups yet", "A group appears when its first consumer joins.", snippet("duramen consume TOPIC --group GROUP")),
+    columns: /** @type {import("../view.js").Column<GroupRow>[]} */ ([
+      ["Group", ({ group }) => rowLink(route(["groups", group]), group)],
+      ["State", stateOf],
+      ["Members", ({ members }) => count(members), "number minor"],
+      ["Lag in records", (group) => count(group.lag_records), "number"],
+      ["Lag in time", (group) => duration(group.lag_ms_max), "number"],
+      ["Why", ({ problem }) => problem?.text ?? "–", "fill minor"],
+    ]),
+  });
+  page.equivalent = () => ({ commands: [["group", "list"]], requests: [{ path: path() }] });
+}
+
+/** @param {GroupRow} group */
+function stateOf({ phase, problem, lag_records: lag }) {
+  if (phase === "empty") return badge(lag ? "warning" : "neutral", "no members");
+  if (problem) return badge("warning", problem.code.replaceAll("-", " "));
+  return phase === "stable" ? badge("good", "stable") : badge("note", phase);
+}

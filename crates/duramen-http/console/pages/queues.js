@@ -1,0 +1,27 @@
+// The list of queues.
+
+import { snippet } from "../dialog.js";
+import { html } from "../html.js";
+import { addList } from "../list.js";
+import { age, badge, count, empty, route, rowLink } from "../view.js";
+
+/** @param {import("../page.js").Page} page */
+export function show(page) {
+  page.head("Queues");
+  const path = addList(page, {
+    noun: "queues",
+    whenEmpty: () => empty("There are no queues yet", "A queue shares the records of topics among workers, with retries and dead letters.", snippet("duramen queue create NAME")),
+    columns: /** @type {import("../view.js").Column<import("../types").QueueRow>[]} */ ([
+      ["Queue", (queue) => html`${rowLink(route(["queues", queue.name]), queue.name)} ${!queue.is_complete && badge("warning", "counts incomplete")}`],
+      ["Topics", ({ topics }) => topics.map(({ topic }) => topic).join(", "), "clip minor"],
+      ["Workers", ({ workers }) => count(workers), "number minor"],
+      ["Backlog", ({ backlog }) => count(backlog), "number"],
+      ["Ready", ({ ready }) => count(ready), "number minor"],
+      ["Leased", ({ leased }) => count(leased), "number minor"],
+      ["Waiting", ({ waiting }) => count(waiting), "number minor"],
+      ["Dead letters", ({ dead }) => (dead ? badge("critical", count(dead)) : count(dead)), "number"],
+      ["Oldest", ({ oldest }) => age(oldest), "number minor"],
+    ]),
+  });
+  page.equivalent = () => ({ commands: [["queue", "list"]], requests: [{ path: path() }] });
+}

@@ -1,0 +1,1 @@
+"""Tests of the web console in Chromium, and the command that takes its screenshots."""
