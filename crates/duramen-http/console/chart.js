@@ -16,7 +16,9 @@ const HEIGHT = 150;
 const MARGIN = { left: 56, right: 10, top: 8, bottom: 22 };
 /** The style sheet has this many colors for lines. */
 const COLORS = 6;
-const TIME_STEPS_MS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400].map((s) => s * 1000);
+const TIME_STEPS_MS = [
+  1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400,
+].map((s) => s * 1000);
 
 /** Returns round values from 0 to at least `most`. @param {number} most @param {boolean} [isDuration] */
 export function ticks(most, isDuration) {
@@ -91,14 +93,17 @@ class TimeChart extends HTMLElement {
       html`<li><i class="swatch ${`line-${index % COLORS}`}"></i>${one.name} <b>${this.#show(valueAt(one, at))}</b></li>`;
     const hasValues = series.some(({ points }) => points.some(([, value]) => value != null));
     const empty = html`<p class="no-samples">No samples yet. Nodes take one every 10 seconds.</p>`;
-    render(this, html`
+    render(
+      this,
+      html`
       <div class="chart-head">
         <h3>${title}</h3>
         <span class="muted">${this.#cursor == null ? "" : clock(this.#cursor, true)}</span>
         <button class="quiet small" aria-label="${title} as a ${this.#isTable ? "chart" : "table"}" @click=${toggle}>${this.#isTable ? "Chart" : "Table"}</button>
       </div>
       ${!hasValues ? empty : this.#isTable ? this.#table() : this.#plot()}
-      <ul class="legend" aria-live=${this.#cursor == null ? "off" : "polite"}>${hasValues && series.map(entry)}</ul>`);
+      <ul class="legend" aria-live=${this.#cursor == null ? "off" : "polite"}>${hasValues && series.map(entry)}</ul>`,
+    );
   };
 
   /** @param {number | null} value */
@@ -133,7 +138,9 @@ class TimeChart extends HTMLElement {
     const line = (/** @type {Series} */ one, /** @type {number} */ index) => {
       const parts = runs(one.points);
       // The final `h0` makes a single sample visible as a dot.
-      const paths = parts.map((run) => `M${run.map(([at, value]) => `${x(at).toFixed(1)} ${y(value).toFixed(1)}`).join("L")}h0`);
+      const paths = parts.map(
+        (run) => `M${run.map(([at, value]) => `${x(at).toFixed(1)} ${y(value).toFixed(1)}`).join("L")}h0`,
+      );
       const area = parts.map((run, at) => `${paths[at]}V${bottom}H${x(run[0][0])}Z`).join("");
       const selected = this.#cursor == null ? null : valueAt(one, this.#cursor);
       return svg`<g class=${`line-${index % COLORS}`}>${series.length === 1 && svg`<path class="area" d=${area} />`}<path class="line" d=${paths.join("")} />
@@ -146,8 +153,10 @@ class TimeChart extends HTMLElement {
     return html`<div class="plot" tabindex="0" role="img" aria-label="${title}. The arrow keys select a time."
         @pointermove=${point} @pointerleave=${() => this.#select(null)} @blur=${() => this.#select(null)} @keydown=${this.#step}>
       <svg width=${width} height=${HEIGHT}>
-        ${levels.map((level) => svg`<path class="grid" d=${`M${MARGIN.left} ${Math.round(y(level)) + 0.5}H${right}`} />
-          <text x=${MARGIN.left - 8} y=${y(level) + 4} text-anchor="end">${level ? format(level) : 0}</text>`)}
+        ${levels.map(
+          (level) => svg`<path class="grid" d=${`M${MARGIN.left} ${Math.round(y(level)) + 0.5}H${right}`} />
+          <text x=${MARGIN.left - 8} y=${y(level) + 4} text-anchor="end">${level ? format(level) : 0}</text>`,
+        )}
         ${minutes.map((at) => svg`<text x=${x(at)} y=${HEIGHT - 5} text-anchor="middle">${clock(at)}</text>`)}
         ${series.map(line)}
         ${this.#cursor != null && svg`<path class="cursor" d=${`M${x(this.#cursor)} ${MARGIN.top}V${bottom}`} />`}
@@ -174,7 +183,8 @@ class TimeChart extends HTMLElement {
 customElements.define("time-chart", TimeChart);
 
 /** Returns a grid of charts. @param {Chart[]} all */
-export const charts = (all) => html`<div class="charts">${all.map((one) => html`<time-chart .chart=${one}></time-chart>`)}</div>`;
+export const charts = (all) =>
+  html`<div class="charts">${all.map((one) => html`<time-chart .chart=${one}></time-chart>`)}</div>`;
 
 /** Converts a column of the API's history to a series. @param {string} name @param {import("./types").History} history @param {(number | null)[]} values @returns {Series} */
 export function toSeries(name, { start, step_ms: stepMs }, values) {

@@ -67,12 +67,17 @@ export function ask({ title, body, action, run, isDestructive, typed, kind }) {
   });
   const compare = (/** @type {{target: HTMLInputElement}} */ { target }) =>
     find(dialog, "[type=submit]").toggleAttribute("disabled", target.value !== typed);
-  const dialog = openDialog(title, html`<form @submit=${submit}>${body}
+  const dialog = openDialog(
+    title,
+    html`<form @submit=${submit}>${body}
     ${typed != null && field(html`Type <code>${typed}</code> to confirm`, html`<input name="confirmation" autocomplete="off" @input=${compare}>`)}
     <div class="outcome"></div>
     <div class="buttons"><button type="button" class="cancel" @click=${() => dialog.close()}>Cancel</button>
-      <button type="submit" class=${isDestructive ? "danger" : "primary"} disabled=${typed != null}>${action}</button></div></form>`, kind);
-  if (!dialog.querySelector("input, select, textarea")) find(dialog, isDestructive ? ".cancel" : "[type=submit]").focus();
+      <button type="submit" class=${isDestructive ? "danger" : "primary"} disabled=${typed != null}>${action}</button></div></form>`,
+    kind,
+  );
+  if (!dialog.querySelector("input, select, textarea"))
+    find(dialog, isDestructive ? ".cancel" : "[type=submit]").focus();
   return dialog;
 }
 
@@ -98,10 +103,24 @@ export function select(name, choices, chosen) {
 }
 
 /** @param {string} name @param {Content} label @param {boolean} [checked] */
-export const checkbox = (name, label, checked) => html`<label class="check"><input type="checkbox" name=${name} checked=${checked}>${label}</label>`;
+export const checkbox = (name, label, checked) =>
+  html`<label class="check"><input type="checkbox" name=${name} checked=${checked}>${label}</label>`;
 
 /** @type {Record<string, number>} */
-const UNITS_MS = { s: 1000, sec: 1000, second: 1000, m: 60_000, min: 60_000, minute: 60_000, h: 3_600_000, hour: 3_600_000, d: 86_400_000, day: 86_400_000, w: 604_800_000, week: 604_800_000 };
+const UNITS_MS = {
+  s: 1000,
+  sec: 1000,
+  second: 1000,
+  m: 60_000,
+  min: 60_000,
+  minute: 60_000,
+  h: 3_600_000,
+  hour: 3_600_000,
+  d: 86_400_000,
+  day: 86_400_000,
+  w: 604_800_000,
+  week: 604_800_000,
+};
 
 /**
  * Converts a time to milliseconds since 1970, or NaN. A time without a zone is in the selected one.
@@ -109,11 +128,13 @@ const UNITS_MS = { s: 1000, sec: 1000, second: 1000, m: 60_000, min: 60_000, min
  */
 export function parseTime(typed, now = Date.now()) {
   const text = typed.trim().toLowerCase();
-  if (text === "today" || text === "yesterday") return parseTime(fullTime(text === "today" ? now : now - UNITS_MS.day).slice(0, 10));
+  if (text === "today" || text === "yesterday")
+    return parseTime(fullTime(text === "today" ? now : now - UNITS_MS.day).slice(0, 10));
   if (/^\d{12,14}$/.test(text)) return Number(text);
   const ago = /^(\d{1,6}) ?([a-z]+)( ago)?$/.exec(text);
   if (ago) return now - Number(ago[1]) * UNITS_MS[ago[2].replace(/(?<=...)s$/, "")];
-  const [, date, clock, offset] = /^(\d{4}-\d\d-\d\d)(?:[t ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(z|[+-]\d\d:\d\d)?)?$/.exec(text) ?? [];
+  const [, date, clock, offset] =
+    /^(\d{4}-\d\d-\d\d)(?:[t ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(z|[+-]\d\d:\d\d)?)?$/.exec(text) ?? [];
   // The browser would turn February 30 into a day in March.
   if (!date || new Date(date).getUTCDate() !== Number(date.slice(8))) return NaN;
   return Date.parse(`${date}T${clock ?? "00:00"}${offset?.toUpperCase() ?? (zone.isLocal ? "" : "Z")}`);
@@ -121,13 +142,18 @@ export function parseTime(typed, now = Date.now()) {
 
 /** Returns a field for a time, which shows how it understands its text. @param {string} label @param {string} name @param {string} value */
 export function timeField(label, name, value) {
-  const examples = "Such as 15m, yesterday or 2026-01-31 12:00";
-  const meaning = (/** @type {string} */ text) => (Number.isNaN(parseTime(text)) ? examples : `${fullTime(parseTime(text))} ${zone.name}`);
+  const examples = "15m, yesterday, 2026-01-31 12:00";
+  const meaning = (/** @type {string} */ text) =>
+    html`<b>${Number.isNaN(parseTime(text)) ? "Not a time" : `${fullTime(parseTime(text))} ${zone.name}`}</b>Or ${examples}`;
   const check = (/** @type {{target: HTMLInputElement}} */ { target }) => {
-    target.setCustomValidity(Number.isNaN(parseTime(target.value)) ? examples : "");
+    target.setCustomValidity(Number.isNaN(parseTime(target.value)) ? `Enter a time, such as ${examples}.` : "");
     render(/** @type {Element} */ (target.nextElementSibling), meaning(target.value));
   };
-  return field(label, html`<input name=${name} value=${value} required autocomplete="off" @input=${check}>`, meaning(value));
+  return field(
+    label,
+    html`<input name=${name} value=${value} required autocomplete="off" @input=${check}>`,
+    meaning(value),
+  );
 }
 
 /** Shows only the parts of a form whose `data-when="NAME=A,B"` matches, and disables the others. @param {HTMLFormElement} form */
@@ -148,15 +174,19 @@ export const formIn = (parent) => /** @type {HTMLFormElement} */ (find(parent, "
 
 /** Parses lines of the form NAME=VALUE. @param {string} text @returns {[string, string][]} */
 export function parsePairs(text) {
-  return text.split(/\r?\n/).filter((line) => line.trim()).map((line) => {
-    const at = line.indexOf("=");
-    if (at < 1) throw new Error(`"${line}" must have the form NAME=VALUE`);
-    return [line.slice(0, at).trim(), line.slice(at + 1)];
-  });
+  return text
+    .split(/\r?\n/)
+    .filter((line) => line.trim())
+    .map((line) => {
+      const at = line.indexOf("=");
+      if (at < 1) throw new Error(`"${line}" must have the form NAME=VALUE`);
+      return [line.slice(0, at).trim(), line.slice(at + 1)];
+    });
 }
 
 /** Quotes a word for a POSIX shell, if necessary. @param {string | number} word */
-export const quote = (word) => (/^[\w@%+=:,./-]+$/.test(String(word)) ? String(word) : `'${String(word).replaceAll("'", "'\\''")}'`);
+export const quote = (word) =>
+  /^[\w@%+=:,./-]+$/.test(String(word)) ? String(word) : `'${String(word).replaceAll("'", "'\\''")}'`;
 
 /** @typedef {string | number | false | null | undefined} Word */
 
@@ -176,7 +206,10 @@ export function curlLine({ path, method, body }) {
 export function copyButton(text, label = "Copy") {
   // Pages without TLS have no access to the clipboard, except on localhost.
   const copy = async (/** @type {{currentTarget: HTMLElement}} */ { currentTarget: button }) => {
-    await navigator.clipboard.writeText(text()).then(() => render(button, "Copied"), () => render(button, "Not copied"));
+    await navigator.clipboard.writeText(text()).then(
+      () => render(button, "Copied"),
+      () => render(button, "Not copied"),
+    );
     setTimeout(() => render(button, label), 1500);
   };
   return isSecureContext && html`<button type="button" class="small" @click=${copy}>${label}</button>`;

@@ -56,7 +56,8 @@ function bind(element, values) {
     const name = attribute.slice(PREFIX.length);
     const pieces = (element.getAttribute(attribute) ?? "").split(MARKER);
     const isWhole = pieces.length === 3 && pieces[0] + pieces[2] === "";
-    const fill = (/** @type {string} */ piece, /** @type {number} */ at) => (at % 2 ? values[Number(piece)] || "" : piece);
+    const fill = (/** @type {string} */ piece, /** @type {number} */ at) =>
+      at % 2 ? values[Number(piece)] || "" : piece;
     const value = isWhole ? values[Number(pieces[1])] : pieces.map(fill).join("");
     element.removeAttribute(attribute);
     if (/^[@.]/.test(name)) {

@@ -13,12 +13,16 @@ const REFRESH_MS = 2000;
 export const TYPING_MS = 200;
 
 /** @param {string} range @param {(() => void) | false} previous @param {(() => void) | false} next */
-export const footer = (range, previous, next) => html`<div class="table-foot"><span class="grow">${range}</span>${
-  (previous || next) && html`<button type="button" class="small" disabled=${!previous} @click=${previous || null}>Previous</button>
-    <button type="button" class="small" disabled=${!next} @click=${next || null}>Next</button>`}</div>`;
+export const footer = (range, previous, next) =>
+  html`<div class="table-foot"><span class="grow">${range}</span>${
+    (previous || next) &&
+    html`<button type="button" class="small" disabled=${!previous} @click=${previous || null}>Previous</button>
+    <button type="button" class="small" disabled=${!next} @click=${next || null}>Next</button>`
+  }</div>`;
 
 /** @param {number} first @param {number} shown @param {number} [total] */
-const range = (first, shown, total) => `${count(first + 1)}–${count(first + shown)}${total == null ? "" : ` of ${count(total)}`}`;
+const range = (first, shown, total) =>
+  `${count(first + 1)}–${count(first + shown)}${total == null ? "" : ` of ${count(total)}`}`;
 
 /** Shows a part of rows that are already loaded. */
 export class Pager {
@@ -37,7 +41,10 @@ export class Pager {
       this.first = Math.max(0, this.first + step);
       this.redraw();
     };
-    const [previous, next] = [this.first > 0 && move(-PAGE_ROWS), this.first + PAGE_ROWS < rows.length && move(PAGE_ROWS)];
+    const [previous, next] = [
+      this.first > 0 && move(-PAGE_ROWS),
+      this.first + PAGE_ROWS < rows.length && move(PAGE_ROWS),
+    ];
     return html`${table(label, shown, columns)}${(previous || next) && footer(range(this.first, shown.length, rows.length), previous, next)}`;
   }
 }
@@ -60,7 +67,10 @@ export class Pager {
 /** Adds a list that the node searches and divides into pages. Returns a function for its current address. @template Row @param {import("./page.js").Page} page @param {List<Row>} list */
 export function addList(page, list) {
   const { noun, columns, whenEmpty, label = noun, names = [noun], parameters, tools, pauseMs = REFRESH_MS } = list;
-  const { search = { label: `Search ${noun}`, parameter: "search" }, whenNoMatch = () => empty(`Nothing matches “${text()}”`) } = list;
+  const {
+    search = { label: `Search ${noun}`, parameter: "search" },
+    whenNoMatch = () => empty(`Nothing matches “${text()}”`),
+  } = list;
   /** The cursor and the first row of each page that the user has passed. @type {{after: string, first: number}[]} */
   let trail = [];
   let timer = 0;
@@ -79,15 +89,21 @@ export function addList(page, list) {
   };
   page.add(html`<div class="row"><input type="search" class="grow" aria-label=${search.label} placeholder=${search.label} value=${text()}
     autocomplete="off" spellcheck="false" @input=${type} @change=${search.onEnter ? type : null}>${tools}</div>`);
-  const live = page.live(() => page.get(path()), (answer) => {
-    const rows = answer[noun];
-    const first = trail.at(-1)?.first ?? 0;
-    const previous = trail.length > 0 && (() => turn(trail.slice(0, -1)));
-    const next = answer.next != null && (() => turn([...trail, { after: answer.next, first: first + rows.length }]));
-    const nothing = () => (previous || next ? empty("This page has no rows") : text() ? whenNoMatch() : whenEmpty());
-    return html`<div class="region">${missing(answer)}</div>${rows.length ? table(label, rows, columns) : nothing()}${
-      (rows.length > 0 || previous || next) && footer(rows.length ? range(first, rows.length, answer.total) : "", previous, next)}`;
-  }, pauseMs);
+  const live = page.live(
+    () => page.get(path()),
+    (answer) => {
+      const rows = answer[noun];
+      const first = trail.at(-1)?.first ?? 0;
+      const previous = trail.length > 0 && (() => turn(trail.slice(0, -1)));
+      const next = answer.next != null && (() => turn([...trail, { after: answer.next, first: first + rows.length }]));
+      const nothing = () => (previous || next ? empty("This page has no rows") : text() ? whenNoMatch() : whenEmpty());
+      return html`<div class="region">${missing(answer)}</div>${rows.length ? table(label, rows, columns) : nothing()}${
+        (rows.length > 0 || previous || next) &&
+        footer(rows.length ? range(first, rows.length, answer.total) : "", previous, next)
+      }`;
+    },
+    pauseMs,
+  );
   return path;
 }
 
@@ -95,7 +111,11 @@ export function addList(page, list) {
 function missing({ nodes_missing: nodes = [], is_complete: isComplete = true }) {
   if (nodes.length === 0 && isComplete) return null;
   const title = nodes.length ? `No answer from node ${nodes.join(", ")}` : "Some nodes did not answer";
-  return notice("warning", title, html`${isComplete ? "Some figures" : "Some rows"} may be missing. <a href="#/nodes">Show the nodes</a>`);
+  return notice(
+    "warning",
+    title,
+    html`${isComplete ? "Some figures" : "Some rows"} may be missing. <a href="#/nodes">Show the nodes</a>`,
+  );
 }
 
 /** @param {[string, string, boolean][]} all The label, the address, and whether the tab is selected. */
@@ -103,12 +123,13 @@ export const tabs = (all) =>
   html`<nav class="tabs" aria-label="Views">${all.map(([label, target, isSelected]) => html`<a href=${target} aria-current=${isSelected && "page"}>${label}</a>`)}</nav>`;
 
 /** Shows the settings of a topic or a queue. @param {import("./types").Setting[]} settings @param {(setting: import("./types").Setting) => void} [edit] */
-export const settingsTable = (settings, edit) => table("Settings", settings, [
-  ["Setting", ({ name }) => html`<code>${name}</code>`],
-  ["Value", ({ value, explicit }) => html`<code>${value}</code> ${explicit && badge("note", "changed")}`],
-  ["Meaning", ({ documentation }) => html`<span class="muted">${documentation}</span>`, "wrap minor"],
-  ["Actions", (setting) => edit && button("Edit", () => edit(setting), "small"), "actions"],
-]);
+export const settingsTable = (settings, edit) =>
+  table("Settings", settings, [
+    ["Setting", ({ name }) => html`<code>${name}</code>`],
+    ["Value", ({ value, explicit }) => html`<code>${value}</code> ${explicit && badge("note", "changed")}`],
+    ["Meaning", ({ documentation }) => html`<span class="muted">${documentation}</span>`, "wrap minor"],
+    ["Actions", (setting) => edit && button("Edit", () => edit(setting), "small"), "actions"],
+  ]);
 
 /** Shows the replicas of a partition by their nodes. @param {{node: number, in_sync: boolean | null}[]} replicas */
 export const replicaChips = (replicas) =>
@@ -121,7 +142,11 @@ export function suggestNames(page, kind) {
   const load = async (/** @type {string} */ search) => {
     // The field works without suggestions, so a failure is not shown.
     const answer = await page.get(api([kind], { search, limit: 20 })).catch(() => ({ [kind]: [] }));
-    list.replaceChildren(...answer[kind].map((/** @type {{name?: string, group?: string}} */ { name, group }) => new Option("", name ?? group)));
+    list.replaceChildren(
+      ...answer[kind].map(
+        (/** @type {{name?: string, group?: string}} */ { name, group }) => new Option("", name ?? group),
+      ),
+    );
   };
   page.root.addEventListener("input", ({ target }) => {
     if (!(target instanceof HTMLInputElement) || target.list !== list) return;

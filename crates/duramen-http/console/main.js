@@ -47,11 +47,20 @@ async function showPage() {
     drawSidebar();
     const known = SECTIONS.some(([name]) => name === section) && (names.length ? DETAILS[section] : section);
     const module = session.needs_login || section === "login" ? "login" : known;
-    if (!module) return render(root, html`<h1>Not found</h1>${empty("There is no such page", null, linkButton("Go to the overview", "#/"))}`);
+    if (!module)
+      return render(
+        root,
+        html`<h1>Not found</h1>${empty("There is no such page", null, linkButton("Go to the overview", "#/"))}`,
+      );
     const { show } = await import(`./pages/${module}.js`);
     if (!signal.aborted) await show(new Page(root, query, session, signal), ...names.map(decodeURIComponent));
   } catch (error) {
-    root.append(html`${!root.querySelector("h1") && html`<h1>Duramen</h1>`}${failure(error, button("Try again", () => location.reload()))}`);
+    root.append(
+      html`${!root.querySelector("h1") && html`<h1>Duramen</h1>`}${failure(
+        error,
+        button("Try again", () => location.reload()),
+      )}`,
+    );
   }
 }
 
@@ -63,7 +72,9 @@ function drawSidebar() {
   const account = session?.user
     ? button([icon("leave"), `Log out ${session.user}`], logOut, "quiet")
     : button([icon("users"), "Log in"], () => location.assign("#/login"), "quiet");
-  render(find(document, "#sidebar"), html`
+  render(
+    find(document, "#sidebar"),
+    html`
     ${button("Skip to the content", () => main.focus(), "skip")}
     <a class="brand" href="#/"><svg viewBox="0 0 32 32" aria-hidden="true"><circle cx="16" cy="16" r="14" /><circle cx="15" cy="16.8" r="9" />
       <circle class="core" cx="14.3" cy="17.4" r="4.5" /></svg>Duramen</a>
@@ -72,7 +83,8 @@ function drawSidebar() {
       <button class="quiet" title="Switch between UTC and your local time" @click=${() => zone.toggle()}>${icon("clock")}${zone.isLocal ? "Local time" : "Times in UTC"}</button>
       ${button([icon("keys"), "Shortcuts"], showShortcuts, "quiet shortcuts")}
       ${session && session.security !== "off" && account}
-    </div>`);
+    </div>`,
+  );
 }
 
 function reloadSession() {
@@ -91,7 +103,10 @@ async function showShortcuts() {
     ...SECTIONS.map(([, title, key]) => [`g ${key}`, `Go to ${title}`]),
     ["?", "Show this list"],
   ];
-  openDialog("Keyboard shortcuts", html`<dl class="facts">${keys.map(([key, text]) => html`<dt><kbd>${key}</kbd></dt><dd>${text}</dd>`)}</dl>`);
+  openDialog(
+    "Keyboard shortcuts",
+    html`<dl class="facts">${keys.map(([key, text]) => html`<dt><kbd>${key}</kbd></dt><dd>${text}</dd>`)}</dl>`,
+  );
 }
 
 /** Moves the focus to another row. @param {number} step */
@@ -103,7 +118,10 @@ function moveFocus(step) {
 
 /** @type {Record<string, () => unknown>} */
 const SHORTCUTS = {
-  "/": () => /** @type {HTMLElement | null} */ (main.querySelector("[type=search]") ?? main.querySelector("[name=key], input"))?.focus(),
+  "/": () =>
+    /** @type {HTMLElement | null} */ (
+      main.querySelector("[type=search]") ?? main.querySelector("[name=key], input")
+    )?.focus(),
   j: () => moveFocus(1),
   k: () => moveFocus(-1),
   "?": showShortcuts,

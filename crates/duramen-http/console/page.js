@@ -33,14 +33,18 @@ export const api = (names, parameters) => `v1/${address(names, parameters)}`;
 export async function respond({ path, method, body }, signal) {
   const content = body && { body: JSON.stringify(body), headers: { "content-type": "application/json" } };
   const response = await fetch(path, { method, signal, cache: "no-store", ...content }).catch(() => {
-    const hint = method ? "The change may have been made. Check before you repeat it." : "Every other node serves the same console.";
+    const hint = method
+      ? "The change may have been made. Check before you repeat it."
+      : "Every other node serves the same console.";
     throw new ApiError({ error: "NO_CONNECTION", text: "This node does not answer.", hint });
   });
   if (response.ok) return response;
   if (response.status === 401 && path !== api(["session"])) dispatchEvent(new Event("sessionchange"));
   // The error pages of a proxy are not JSON.
   const problem = await response.json().catch(() => null);
-  throw new ApiError(problem?.text ? problem : { error: "HTTP", text: `The request failed with status ${response.status}.` });
+  throw new ApiError(
+    problem?.text ? problem : { error: "HTTP", text: `The request failed with status ${response.status}.` },
+  );
 }
 
 /** Sends a request and returns its JSON. @param {string} method @param {string} path @param {object} [body] */
@@ -106,14 +110,23 @@ export class Page {
       clearTimeout(timer);
       if (this.signal.aborted || (document.hidden && last)) return;
       const started = ++round;
-      const outcome = await load().then((data) => ({ data }), (error) => ({ error }));
+      const outcome = await load().then(
+        (data) => ({ data }),
+        (error) => ({ error }),
+      );
       if (started !== round || this.signal.aborted) return;
-      const isOutage = "error" in outcome && ["NO_CONNECTION", "HTTP", "UNAVAILABLE", "OVERLOADED", undefined].includes(outcome.error.code);
+      const isOutage =
+        "error" in outcome &&
+        ["NO_CONNECTION", "HTTP", "UNAVAILABLE", "OVERLOADED", undefined].includes(outcome.error.code);
       if ("data" in outcome) last = { data: outcome.data, at: Date.now() };
       else if (!isOutage) last = null;
       // A refusal is not repeated automatically, because each one is written to the audit log.
       if (last || isOutage) timer = setTimeout(refresh, pauseMs);
-      render(status, "error" in outcome && (last ? stale(outcome.error, last.at) : failure(outcome.error, button("Try again", refresh))));
+      render(
+        status,
+        "error" in outcome &&
+          (last ? stale(outcome.error, last.at) : failure(outcome.error, button("Try again", refresh))),
+      );
       redraw();
     };
     render(region, loading());
@@ -125,4 +138,5 @@ export class Page {
 }
 
 /** @param {ApiError} error @param {number} at */
-const stale = (error, at) => html`<div role="alert">${notice("warning", html`This data is from ${time(at)}`, `${error.message} ${error.hint ?? ""}`)}</div>`;
+const stale = (error, at) =>
+  html`<div role="alert">${notice("warning", html`This data is from ${time(at)}`, `${error.message} ${error.hint ?? ""}`)}</div>`;

@@ -13,7 +13,7 @@ export const TAIL_RECORDS = 100;
 export async function* jsonLines(response) {
   const chunks = /** @type {ReadableStream} */ (response.body).pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
-  for (let chunk; !(chunk = await chunks.read()).done; ) {
+  for (let chunk; !(chunk = await chunks.read()).done;) {
     const lines = (rest + chunk.value).split("\n");
     rest = lines.pop() ?? "";
     yield lines.filter(Boolean).map((line) => JSON.parse(line));
@@ -58,12 +58,17 @@ export class Reader {
     this.#request.abort();
     const { signal } = (this.#request = new AbortController());
     const from = this.#position ? { position: this.#position } : this.start;
-    const path = api(["topics", this.topic, "records"], { ...from, ...this.parameters, sample: this.isTail && TAIL_RECORDS });
+    const path = api(["topics", this.topic, "records"], {
+      ...from,
+      ...this.parameters,
+      sample: this.isTail && TAIL_RECORDS,
+    });
     this.#enter("reading");
     try {
       await this.#receive(await respond({ path }, signal), signal);
     } catch (error) {
-      if (!signal.aborted) this.#enter("error", error instanceof ApiError ? error : new Error("the connection to the node was lost"));
+      if (!signal.aborted)
+        this.#enter("error", error instanceof ApiError ? error : new Error("the connection to the node was lost"));
     }
   }
 
@@ -87,7 +92,11 @@ export class Reader {
         }
         const { examined, matched, skipped, remaining, position } = "end" in line ? line.end : line.progress;
         this.records = [...this.records, ...pending.splice(0)].slice(this.isTail ? -TAIL_RECORDS : -RECORDS_MAX);
-        this.totals = { examined: before.examined + examined, matched: before.matched + matched, skipped: before.skipped + skipped };
+        this.totals = {
+          examined: before.examined + examined,
+          matched: before.matched + matched,
+          skipped: before.skipped + skipped,
+        };
         [this.remaining, this.#position] = [remaining, position];
         if ("end" in line) return this.#enter(line.end.reason, line.end.error && new ApiError(line.end.error));
         this.changed();

@@ -38,7 +38,7 @@ function endOfString(text, start) {
 function tokens(text) {
   const next = /["{}[\],:]|[^\s"{}[\],:]+/g;
   const all = [];
-  for (let found; (found = next.exec(text)); ) {
+  for (let found; (found = next.exec(text));) {
     if (found[0] === '"') next.lastIndex = endOfString(text, found.index);
     all.push(text.slice(found.index, next.lastIndex));
   }
@@ -51,8 +51,8 @@ export function indent(text) {
   const newline = () => `\n${"  ".repeat(Math.min(depth, DEPTH_MAX))}`;
   const [opens, closes] = [new Set(["{", "["]), new Set(["}", "]"])];
   const pieces = tokens(text).map((token, at, all) => {
-    if (opens.has(token) && !closes.has(all[at + 1])) return depth++, token + newline();
-    if (closes.has(token) && !opens.has(all[at - 1])) return depth--, newline() + token;
+    if (opens.has(token) && !closes.has(all[at + 1])) return (depth++, token + newline());
+    if (closes.has(token) && !opens.has(all[at - 1])) return (depth--, newline() + token);
     return token === "," ? token + newline() : token === ":" ? ": " : token;
   });
   return pieces.join("");
@@ -70,7 +70,9 @@ export function highlight(text) {
 /** Replaces invisible characters by marked escapes. @param {string} text */
 export function visible(text) {
   const escape = (/** @type {string} */ character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
-  return text.split(HIDDEN).map((piece, at) => (at % 2 ? html`<span class="escape">${piece.replace(/./gs, escape)}</span>` : piece));
+  return text
+    .split(HIDDEN)
+    .map((piece, at) => (at % 2 ? html`<span class="escape">${piece.replace(/./gs, escape)}</span>` : piece));
 }
 
 /** @param {Uint8Array} bytes */

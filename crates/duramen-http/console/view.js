@@ -31,10 +31,19 @@ export const bytesPerSecond = (/** @type {Figure} */ value) => (value == null ? 
 export function duration(ms) {
   if (ms == null || ms < 59_950) return scaled(ms, [" ms", " s"]);
   const seconds = Math.round(ms / 1000);
-  const parts = [[seconds / 86_400, "d"], [(seconds / 3600) % 24, "h"], [(seconds / 60) % 60, "min"], [seconds % 60, "s"]];
+  const parts = [
+    [seconds / 86_400, "d"],
+    [(seconds / 3600) % 24, "h"],
+    [(seconds / 60) % 60, "min"],
+    [seconds % 60, "s"],
+  ];
   const whole = parts.map(([value, unit]) => ({ value: Math.floor(Number(value)), unit }));
   const first = whole.findIndex(({ value }) => value > 0);
-  return whole.slice(first, first + 2).filter(({ value }) => value > 0).map(({ value, unit }) => `${value} ${unit}`).join(" ");
+  return whole
+    .slice(first, first + 2)
+    .filter(({ value }) => value > 0)
+    .map(({ value, unit }) => `${value} ${unit}`)
+    .join(" ");
 }
 
 /** Formats how long ago a time was. @param {Figure} ms */
@@ -60,7 +69,12 @@ export const zone = {
 export function fullTime(ms, isPrecise) {
   const shifted = new Date(ms - (zone.isLocal ? new Date(ms).getTimezoneOffset() * 60_000 : 0));
   const year = shifted.getUTCFullYear();
-  return year >= 0 && year <= 9999 ? shifted.toISOString().replace("T", " ").slice(0, isPrecise ? 23 : 19) : String(ms);
+  return year >= 0 && year <= 9999
+    ? shifted
+        .toISOString()
+        .replace("T", " ")
+        .slice(0, isPrecise ? 23 : 19)
+    : String(ms);
 }
 
 /** @param {number} ms @param {boolean} [hasSeconds] */
@@ -93,7 +107,8 @@ const ICONS = {
   overview: "M1.5 8.5h3l2-5.5l3 10l2-4.5h3",
   topics: "M8 2l6 3l-6 3l-6-3zM2 8l6 3l6-3M2 11l6 3l6-3",
   messages: "M2 3.5h12v9H2zM2 4.5l6 4.5l6-4.5",
-  groups: "M6 2.5a2.5 2.5 0 1 0 0 5a2.5 2.5 0 0 0 0-5M1.5 13.5c0-5 9-5 9 0M11 3c2 .5 2 3.5 0 4M12.5 10c1.5 .6 2 2 2 3.5",
+  groups:
+    "M6 2.5a2.5 2.5 0 1 0 0 5a2.5 2.5 0 0 0 0-5M1.5 13.5c0-5 9-5 9 0M11 3c2 .5 2 3.5 0 4M12.5 10c1.5 .6 2 2 2 3.5",
   queues: "M2 4v8M5.5 4v8M9 8h5.5M12 5.5L14.5 8L12 10.5",
   nodes: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4.5 4.75h.1M4.5 11.25h.1",
   partitions: "M2.5 2.5h4v4h-4zM9.5 2.5h4v4h-4zM2.5 9.5h4v4h-4zM9.5 9.5h4v4h-4z",
@@ -110,7 +125,8 @@ const ICONS = {
 };
 
 /** @param {string} name */
-export const icon = (name) => html`<svg class="icon" viewBox="0 0 16 16" aria-hidden="true"><path d=${ICONS[name]} /></svg>`;
+export const icon = (name) =>
+  html`<svg class="icon" viewBox="0 0 16 16" aria-hidden="true"><path d=${ICONS[name]} /></svg>`;
 
 /** @param {Tone} tone @param {Content} text */
 export const badge = (tone, text) => html`<span class="badge ${tone}">${text}</span>`;
@@ -120,7 +136,8 @@ export const notice = (tone, title, text, action) =>
   html`<div class="notice ${tone}">${icon(tone)}<div><strong>${title}</strong>${text && html`<p>${text}</p>`}</div>${action}</div>`;
 
 /** Turns a message of the API into a sentence. @param {string} text */
-export const sentence = (text) => text.replace(/^[a-z]+(?=[ ,;]|$)/, (word) => word[0].toUpperCase() + word.slice(1)).replace(/[^.?]$/, "$&.");
+export const sentence = (text) =>
+  text.replace(/^[a-z]+(?=[ ,;]|$)/, (word) => word[0].toUpperCase() + word.slice(1)).replace(/[^.?]$/, "$&.");
 
 /** Shows an error with its hint. @param {unknown} error @param {Content} [action] */
 export function failure(error, action) {
@@ -129,19 +146,22 @@ export function failure(error, action) {
 }
 
 /** @param {string} title @param {Content} [text] @param {Content} [action] */
-export const empty = (title, text, action) => html`<div class="card empty"><strong>${title}</strong><p>${text}</p>${action}</div>`;
+export const empty = (title, text, action) =>
+  html`<div class="card empty"><strong>${title}</strong><p>${text}</p>${action}</div>`;
 
 export const loading = () => html`<div class="loading">Loading…</div>`;
 
 /** @param {string} title @param {Content} content @param {Content} [aside] */
-export const section = (title, content, aside) => html`<section><div class="section-head"><h2>${title}</h2>${aside}</div>${content}</section>`;
+export const section = (title, content, aside) =>
+  html`<section><div class="section-head"><h2>${title}</h2>${aside}</div>${content}</section>`;
 
 /** Shows a row of figures. @param {[string, Content, (Tone | false)?][]} all */
 export const stats = (all) =>
   html`<dl class="stats">${all.map(([name, value, tone]) => html`<div class=${tone}><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
 
 /** Shows names with their values. @param {([Content, Content] | false)[]} all */
-export const facts = (all) => html`<dl class="facts">${all.map((fact) => fact && html`<dt>${fact[0]}</dt><dd>${fact[1]}</dd>`)}</dl>`;
+export const facts = (all) =>
+  html`<dl class="facts">${all.map((fact) => fact && html`<dt>${fact[0]}</dt><dd>${fact[1]}</dd>`)}</dl>`;
 
 /**
  * A heading, the content of a cell, and the classes of both. Phones hide the class "minor".
@@ -152,7 +172,8 @@ export const facts = (all) => html`<dl class="facts">${all.map((fact) => fact &&
 export function table(label, rows, columns) {
   const heading = (/** @type {Column<Row>} */ [name, , kind]) =>
     html`<th scope="col" class=${kind}>${kind?.includes("actions") ? html`<span class="unseen">${name}</span>` : name}</th>`;
-  const line = (/** @type {Row} */ row) => html`<tr>${columns.map(([, cell, kind]) => html`<td class=${kind}>${cell(row)}</td>`)}</tr>`;
+  const line = (/** @type {Row} */ row) =>
+    html`<tr>${columns.map(([, cell, kind]) => html`<td class=${kind}>${cell(row)}</td>`)}</tr>`;
   return html`<div class="scroll" tabindex="0" role="group" aria-label=${label}><table aria-label=${label}>
     <thead><tr>${columns.map(heading)}</tr></thead><tbody>${rows.map(line)}</tbody></table></div>`;
 }
@@ -171,4 +192,5 @@ export function toast(text) {
 }
 
 /** Adds up figures. The sum is unknown if all of them are. @param {Figure[]} all */
-export const sum = (all) => all.reduce((/** @type {number | null} */ total, one) => (one == null ? total : (total ?? 0) + one), null);
+export const sum = (all) =>
+  all.reduce((/** @type {number | null} */ total, one) => (one == null ? total : (total ?? 0) + one), null);

@@ -12,7 +12,7 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.support.select import Select
 
 FLAGS = """--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking
-    --disable-component-update --disable-sync --disable-dev-shm-usage --hide-scrollbars --no-proxy-server"""
+    --disable-component-update --disable-sync --disable-dev-shm-usage --hide-scrollbars --no-proxy-server --disable-lcd-text"""
 # The page may replace an element between two calls of the driver.
 TRANSIENT = (
     exceptions.NoSuchElementException,

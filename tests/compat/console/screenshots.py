@@ -43,7 +43,7 @@ class Camera:
             page.run("return new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))")
             image = Image.open(io.BytesIO(page.driver.get_screenshot_as_png())).convert("RGB")
             # A palette makes the files three times smaller.
-            image.quantize(256, Image.Quantize.MAXCOVERAGE, dither=Image.Dither.NONE).save(self.directory / f"{name}-{theme}.png", optimize=True)
+            image.quantize(256, Image.Quantize.MEDIANCUT, dither=Image.Dither.NONE).save(self.directory / f"{name}-{theme}.png", optimize=True)
         print(name, flush=True)
 
 

@@ -74,10 +74,16 @@ async function runUnitTests(load) {
       equal(durations, ["0.25 ms", "1.5 s", "1 min", "1 h 1 min", "1 d 1 h"]);
     },
     "a timestamp outside of the calendar remains a number"() {
-      equal([0, 9e18].map((ms) => view.fullTime(ms, true)), ["1970-01-01 00:00:00.000", "9000000000000000000"]);
+      equal(
+        [0, 9e18].map((ms) => view.fullTime(ms, true)),
+        ["1970-01-01 00:00:00.000", "9000000000000000000"],
+      );
     },
     "names are encoded in addresses"() {
-      equal(view.route(["groups", "a/b?#"], { key: "x&y", zero: 0, none: "" }), "#/groups/a%2Fb%3F%23?key=x%26y&zero=0");
+      equal(
+        view.route(["groups", "a/b?#"], { key: "x&y", zero: 0, none: "" }),
+        "#/groups/a%2Fb%3F%23?key=x%26y&zero=0",
+      );
     },
     "times are parsed as ages, words and dates"() {
       const now = Date.parse("2026-03-02T10:30:00Z");
@@ -90,22 +96,51 @@ async function runUnitTests(load) {
         "2026-01-31T12:00:00+02:00": "2026-01-31T10:00Z",
         1772447400000: "2026-03-02T10:30Z",
       };
-      for (const [text, expected] of Object.entries(cases)) equal([text, parseTime(text, now)], [text, Date.parse(expected)]);
-      const invalid = ["", "15", "5ms", "5 parsecs", "2026-02-30", "1constructor", "9".repeat(20), `${"9".repeat(20)}d`];
-      equal(invalid.filter((text) => !Number.isNaN(parseTime(text, now))), []);
+      for (const [text, expected] of Object.entries(cases))
+        equal([text, parseTime(text, now)], [text, Date.parse(expected)]);
+      const invalid = [
+        "",
+        "15",
+        "5ms",
+        "5 parsecs",
+        "2026-02-30",
+        "1constructor",
+        "9".repeat(20),
+        `${"9".repeat(20)}d`,
+      ];
+      equal(
+        invalid.filter((text) => !Number.isNaN(parseTime(text, now))),
+        [],
+      );
     },
     "commands are quoted for the shell"() {
       equal(commandLine(["group", false, ["a b", "it's", 0], "$(x)"]), "duramen group 'a b' 'it'\\''s' 0 '$(x)'");
     },
     "pairs are split at the first equals sign"() {
-      equal(parsePairs("a=b=c\n\nd="), [["a", "b=c"], ["d", ""]]);
+      equal(parsePairs("a=b=c\n\nd="), [
+        ["a", "b=c"],
+        ["d", ""],
+      ]);
     },
     "axes end at a round value"() {
-      equal([ticks(0), ticks(730), ticks(100_000, true)], [[0, 1], [0, 200, 400, 600, 800], [0, 30_000, 60_000, 90_000, 120_000]]);
+      equal(
+        [ticks(0), ticks(730), ticks(100_000, true)],
+        [
+          [0, 1],
+          [0, 200, 400, 600, 800],
+          [0, 30_000, 60_000, 90_000, 120_000],
+        ],
+      );
     },
     "missing samples interrupt a line"() {
       const { points } = toSeries("", { start: 0, step_ms: 10_000 }, [null, 1, 0, null, 3, null]);
-      equal(runs(points), [[[10_000, 1], [20_000, 0]], [[40_000, 3]]]);
+      equal(runs(points), [
+        [
+          [10_000, 1],
+          [20_000, 0],
+        ],
+        [[40_000, 3]],
+      ]);
     },
     "partitions are shown as ranges"() {
       const partitions = [5, 0, 1, 2].map((partition) => ({ topic: "a", partition }));
@@ -117,7 +152,10 @@ async function runUnitTests(load) {
         for (const byte of bytes) stream.enqueue(new Uint8Array([byte]));
         stream.close();
       };
-      equal((await Array.fromAsync(jsonLines(new Response(new ReadableStream({ start }))))).flat(), [{ a: "é" }, { b: 2 }]);
+      equal((await Array.fromAsync(jsonLines(new Response(new ReadableStream({ start }))))).flat(), [
+        { a: "é" },
+        { b: 2 },
+      ]);
     },
   };
 

@@ -1,6 +1,17 @@
 // Explains why a group has not received a record.
 
-import { field, formIn, input, numberInput, parseTime, select, showChosenParts, snippet, submits, timeField } from "../dialog.js";
+import {
+  field,
+  formIn,
+  input,
+  numberInput,
+  parseTime,
+  select,
+  showChosenParts,
+  snippet,
+  submits,
+  timeField,
+} from "../dialog.js";
 import { html, render } from "../html.js";
 import { suggestNames } from "../list.js";
 import { api, respond } from "../page.js";
@@ -25,7 +36,10 @@ export function show(page) {
   const explain = async () => {
     const started = ++round;
     render(answer, loading());
-    const content = await respond({ path: api(["explain"], question()) }, page.signal).then((it) => it.json()).then((it) => draw(it, query.group)).catch(failure);
+    const content = await respond({ path: api(["explain"], question()) }, page.signal)
+      .then((it) => it.json())
+      .then((it) => draw(it, query.group))
+      .catch(failure);
     if (started === round) render(answer, content);
   };
   const submit = submits((fields) => {
@@ -36,12 +50,27 @@ export function show(page) {
   page.equivalent = () => {
     const { topic = "TOPIC", group = "GROUP", ...rest } = question();
     const options = Object.entries(rest).flatMap(([name, value]) => (value ? [`--${name}`, value] : []));
-    return { commands: [["explain", topic, "--group", group, options]], requests: [{ path: api(["explain"], { topic, group, ...rest }) }] };
+    return {
+      commands: [["explain", topic, "--group", group, options]],
+      requests: [{ path: api(["explain"], { topic, group, ...rest }) }],
+    };
   };
   page.add(html`<form class="card fields" @submit=${submit}>
     ${field("Topic", input("topic", query.topic, { required: true, list: "topics" }))}
     ${field("Group", input("group", query.group, { required: true, list: "groups" }))}
-    ${field("Record", select("by", [["", "Oldest unread"], ["key", "With a key"], ["offset", "At an offset"], ["time", "At a time"]], query.by))}
+    ${field(
+      "Record",
+      select(
+        "by",
+        [
+          ["", "Oldest unread"],
+          ["key", "With a key"],
+          ["offset", "At an offset"],
+          ["time", "At a time"],
+        ],
+        query.by,
+      ),
+    )}
     <fieldset data-when="by=key">${field("Key", input("key", query.key, { required: true }))}</fieldset>
     <fieldset data-when="by=offset">${field("Partition", numberInput("partition", query.partition ?? 0))}${field("Offset", numberInput("offset", query.offset ?? ""))}</fieldset>
     <fieldset data-when="by=time">${timeField("Time", "time", query.time ?? "15m")}</fieldset>
@@ -51,18 +80,34 @@ export function show(page) {
   suggestNames(page, "topics");
   suggestNames(page, "groups");
   if (query.topic && query.group) return explain();
-  render(answer, empty("Why has a consumer not received a record?", html`Name the topic and the consumer's group. The cluster follows the record from the log to the member that should read it.
-    For a queue, open the message in <a href="#/queues">its queue</a>.`));
+  render(
+    answer,
+    empty(
+      "Why has a consumer not received a record?",
+      html`Name the topic and the consumer's group. The cluster follows the record from the log to the member that should read it.
+    For a queue, open the message in <a href="#/queues">its queue</a>.`,
+    ),
+  );
 }
 
 /** @param {import("../types").Explanation} explanation @param {string} group */
 function draw({ reason, answer, advice, command, record, checks }, group) {
-  const open = record && route(["messages"], { topic: record.topic, partition: record.partition, from: "offset", offset: record.offset, open: true });
+  const open =
+    record &&
+    route(["messages"], {
+      topic: record.topic,
+      partition: record.partition,
+      from: "offset",
+      offset: record.offset,
+      open: true,
+    });
   const links = [
     open && !["deleted", "compacted", "not-stored"].includes(reason) && linkButton("Show the record", open, "small"),
     !reason.startsWith("unknown-") && linkButton("Show the group", route(["groups", group]), "small"),
   ];
-  const step = (/** @type {typeof checks[0]} */ { question, result, evidence }) => html`<li class=${TONES[result]}>${icon(TONES[result])}
+  const step = (
+    /** @type {typeof checks[0]} */ { question, result, evidence },
+  ) => html`<li class=${TONES[result]}>${icon(TONES[result])}
     <div><strong>${question}<span class="unseen"> ${RESULTS[result]}.</span></strong><p class="muted">${evidence ? sentence(evidence) : "Not checked."}</p></div></li>`;
   return html`<div class="verdict" role="status">${notice(HARMLESS.includes(reason) ? "good" : "warning", answer, advice && sentence(advice))}</div>
     ${command && snippet(command)}${section("Evidence", html`<ol class="card findings">${checks.map(step)}</ol>`, links)}`;

@@ -5,7 +5,23 @@ import { ask } from "../dialog.js";
 import { html } from "../html.js";
 import { Pager } from "../list.js";
 import { api, send } from "../page.js";
-import { badge, button, count, duration, empty, linkButton, notice, rate, route, rowLink, section, sentence, stats, time, toast } from "../view.js";
+import {
+  badge,
+  button,
+  count,
+  duration,
+  empty,
+  linkButton,
+  notice,
+  rate,
+  route,
+  rowLink,
+  section,
+  sentence,
+  stats,
+  time,
+  toast,
+} from "../view.js";
 import { resetOffsets } from "./reset.js";
 
 /** @typedef {import("../types").Group} Group */
@@ -20,7 +36,10 @@ const CAUSES = {
   "nothing-matches": ["The subscription matches no topic", "Compare it with the list of topics."],
   "not-subscribed": ["No member reads a topic that has offsets", "Subscribe to the topic, or delete its offsets."],
   "waits-for-revocation": ["A member has not released its partitions", "Wait for the member, or remove it below."],
-  silent: ["A member sends no heartbeats", "Check its process and its network. If it will not return, remove it below."],
+  silent: [
+    "A member sends no heartbeats",
+    "Check its process and its network. If it will not return, remove it below.",
+  ],
   away: ["A static member has left", "Start it, or remove it below."],
   idle: ["There are more members than partitions", "Stop some members, or add partitions."],
   "never-committed": ["A member has not committed anything yet", "Check whether its handler finishes."],
@@ -34,10 +53,23 @@ const CAUSES = {
 export function show(page, name) {
   const path = api(["groups", name]);
   const reset = () => page.get(path).then(resetOffsets, (error) => toast(error.message));
-  page.head(name, { parent: ["Groups", "#/groups"], actions: [button("Delete", () => deleteGroup(name), "destructive"), button("Reset offsets", reset, "primary")] });
-  page.equivalent = () => ({ commands: [["group", "describe", name], ["group", "explain", name]], requests: [{ path }, { path: `${path}/history` }] });
+  page.head(name, {
+    parent: ["Groups", "#/groups"],
+    actions: [button("Delete", () => deleteGroup(name), "destructive"), button("Reset offsets", reset, "primary")],
+  });
+  page.equivalent = () => ({
+    commands: [
+      ["group", "describe", name],
+      ["group", "explain", name],
+    ],
+    requests: [{ path }, { path: `${path}/history` }],
+  });
   const pagers = [new Pager(() => live.redraw()), new Pager(() => live.redraw())];
-  const live = page.live(() => Promise.all([page.get(path), page.get(`${path}/history`)]), ([group, history]) => draw(group, history, pagers), 2000);
+  const live = page.live(
+    () => Promise.all([page.get(path), page.get(`${path}/history`)]),
+    ([group, history]) => draw(group, history, pagers),
+    2000,
+  );
 }
 
 /** Formats partitions with ranges, such as "orders 0-2, 5". @param {NamedPartition[]} partitions */
@@ -53,15 +85,34 @@ export function compact(partitions) {
 
 /** Says why the group lags, with one notice for each cause. @param {Group} group */
 function verdict({ group, reasons, partitions, lag_records: lag }) {
-  const all = [...reasons.map((reason) => ({ reason, place: null })), ...partitions.flatMap((place) => (place.reason ? { reason: place.reason, place } : []))];
-  const causes = [...Map.groupBy(all.filter(({ reason }) => !HARMLESS.has(reason.code)), ({ reason }) => reason.code)];
-  if (causes.length === 0) return notice("good", lag ? "The group is reading" : "The group has read all records", Boolean(lag) && "Nothing blocks its members. If the lag keeps growing, they are slower than the producers.");
+  const all = [
+    ...reasons.map((reason) => ({ reason, place: null })),
+    ...partitions.flatMap((place) => (place.reason ? { reason: place.reason, place } : [])),
+  ];
+  const causes = [
+    ...Map.groupBy(
+      all.filter(({ reason }) => !HARMLESS.has(reason.code)),
+      ({ reason }) => reason.code,
+    ),
+  ];
+  if (causes.length === 0)
+    return notice(
+      "good",
+      lag ? "The group is reading" : "The group has read all records",
+      Boolean(lag) && "Nothing blocks its members. If the lag keeps growing, they are slower than the producers.",
+    );
   return causes.map(([code, found]) => {
     const { text } = found[0].reason;
     const [title, advice] = CAUSES[code] ?? [sentence(code.replaceAll("-", " ")).slice(0, -1), ""];
     const places = found.flatMap(({ place }) => place ?? []);
-    const explain = places.length > 0 && linkButton("Explain", route(["explain"], { topic: places[0].topic, group }), "small");
-    return notice(lag === 0 ? "note" : "warning", `${title}${places.length ? ` (${compact(places)})` : ""}`, `${sentence(text)} ${advice}`, explain);
+    const explain =
+      places.length > 0 && linkButton("Explain", route(["explain"], { topic: places[0].topic, group }), "small");
+    return notice(
+      lag === 0 ? "note" : "warning",
+      `${title}${places.length ? ` (${compact(places)})` : ""}`,
+      `${sentence(text)} ${advice}`,
+      explain,
+    );
   });
 }
 
@@ -72,7 +123,8 @@ function draw(group, history, pagers) {
   const unread = (/** @type {import("../types").GroupPartition} */ { topic, partition, committed }) =>
     rowLink(route(["messages"], { topic, partition, from: "offset", offset: committed ?? 0 }), `${topic}/${partition}`);
   const status = (/** @type {import("../types").GroupPartition} */ { reason }) =>
-    reason && html`<span title=${reason.text}>${badge(HARMLESS.has(reason.code) ? "good" : "warning", reason.code.replaceAll("-", " "))}</span>`;
+    reason &&
+    html`<span title=${reason.text}>${badge(HARMLESS.has(reason.code) ? "good" : "warning", reason.code.replaceAll("-", " "))}</span>`;
   return html`<div class="region">${verdict(group)}</div>${stats([
     ["Lag in records", count(group.lag_records)],
     ["Lag in time", duration(group.lag_ms_max)],
@@ -81,23 +133,48 @@ function draw(group, history, pagers) {
     ["Coordinator", group.coordinator == null ? "–" : `Node ${group.coordinator}`],
   ])}${charts([
     { title: "Lag in records", series: [toSeries("All partitions", history, history.lag_records)], format: rate },
-    { title: "Lag in time", series: [toSeries("Oldest unread record", history, lagMs)], format: duration, isDuration: true },
-  ])}${section("Partitions", partitions.length === 0 ? empty("The group has no offsets") : pagers[0].table("Partitions", partitions, [
-    ["Partition", unread],
-    ["State", status],
-    ["Lag", (one) => count(one.lag_records), "number"],
-    ["Waiting for", (one) => duration(one.lag_ms), "number"],
-    ["Committed", (one) => count(one.committed), "number minor"],
-    ["End", (one) => count(one.high_watermark), "number minor"],
-    ["Last commit", (one) => time(one.committed_at), "minor"],
-    ["Member", (one) => one.member ?? "–", "clip minor"],
-  ]))}${members.length > 0 && section("Members", pagers[1].table("Members", members, [
-    ["Member", (one) => html`${one.instance ?? one.member} ${one.away && badge("warning", "away")}`],
-    ["Client", (one) => one.client, "minor"],
-    ["Reads", (one) => `${compact(one.reads) || "nothing"}${one.gives_back.length ? `; releases ${compact(one.gives_back)}` : ""}`, "wrap"],
-    ["Heartbeat", (one) => (one.heard_ago_ms == null ? "–" : `${duration(one.heard_ago_ms)} ago`), "number minor"],
-    ["Actions", (one) => button("Remove", () => removeMember(group.group, one.member), "small destructive"), "actions"],
-  ]))}`;
+    {
+      title: "Lag in time",
+      series: [toSeries("Oldest unread record", history, lagMs)],
+      format: duration,
+      isDuration: true,
+    },
+  ])}${section(
+    "Partitions",
+    partitions.length === 0
+      ? empty("The group has no offsets")
+      : pagers[0].table("Partitions", partitions, [
+          ["Partition", unread],
+          ["State", status],
+          ["Lag", (one) => count(one.lag_records), "number"],
+          ["Waiting for", (one) => duration(one.lag_ms), "number"],
+          ["Committed", (one) => count(one.committed), "number minor"],
+          ["End", (one) => count(one.high_watermark), "number minor"],
+          ["Last commit", (one) => time(one.committed_at), "minor"],
+          ["Member", (one) => one.member ?? "–", "clip minor"],
+        ]),
+  )}${
+    members.length > 0 &&
+    section(
+      "Members",
+      pagers[1].table("Members", members, [
+        ["Member", (one) => html`${one.instance ?? one.member} ${one.away && badge("warning", "away")}`],
+        ["Client", (one) => one.client, "minor"],
+        [
+          "Reads",
+          (one) =>
+            `${compact(one.reads) || "nothing"}${one.gives_back.length ? `; releases ${compact(one.gives_back)}` : ""}`,
+          "wrap",
+        ],
+        ["Heartbeat", (one) => (one.heard_ago_ms == null ? "–" : `${duration(one.heard_ago_ms)} ago`), "number minor"],
+        [
+          "Actions",
+          (one) => button("Remove", () => removeMember(group.group, one.member), "small destructive"),
+          "actions",
+        ],
+      ]),
+    )
+  }`;
 }
 
 /** @param {string} group @param {string} member */

@@ -11,7 +11,12 @@ export function show(page) {
   page.head("Groups");
   const path = addList(page, {
     noun: "groups",
-    whenEmpty: () => empty("There are no consumer groups yet", "A group appears when its first consumer joins.", snippet("duramen consume TOPIC --group GROUP")),
+    whenEmpty: () =>
+      empty(
+        "There are no consumer groups yet",
+        "A group appears when its first consumer joins.",
+        snippet("duramen consume TOPIC --group GROUP"),
+      ),
     columns: /** @type {import("../view.js").Column<GroupRow>[]} */ ([
       ["Group", ({ group }) => rowLink(route(["groups", group]), group)],
       ["State", stateOf],

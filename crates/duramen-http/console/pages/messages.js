@@ -1,12 +1,38 @@
 // Reads, searches and follows the records of a topic.
 
-import { field, fieldsOf, formIn, input, numberInput, openDialog, parseTime, select, showChosenParts, submits, timeField } from "../dialog.js";
+import {
+  field,
+  fieldsOf,
+  formIn,
+  input,
+  numberInput,
+  openDialog,
+  parseTime,
+  select,
+  showChosenParts,
+  submits,
+  timeField,
+} from "../dialog.js";
 import { find, html, render } from "../html.js";
 import { PAGE_ROWS, Pager, addList } from "../list.js";
 import { api } from "../page.js";
 import { RECORDS_MAX, Reader } from "../reader.js";
 import { preview } from "../value.js";
-import { badge, button, bytes, count, counted, empty, failure, linkButton, loading, notice, route, rowLink, time } from "../view.js";
+import {
+  badge,
+  button,
+  bytes,
+  count,
+  counted,
+  empty,
+  failure,
+  linkButton,
+  loading,
+  notice,
+  route,
+  rowLink,
+  time,
+} from "../view.js";
 import { drawRecord, keyOf, produceAgain, produceNew, valuePreview } from "./record.js";
 
 /** @typedef {import("../page.js").Page} Page */
@@ -16,14 +42,27 @@ import { drawRecord, keyOf, produceAgain, produceNew, valuePreview } from "./rec
 /** A node reads at most this many partitions in one request. */
 const PARTITIONS_MAX = 256;
 /** @type {[string, string][]} */
-const STARTS = [["last", "Newest records"], ["first", "First record"], ["offset", "An offset"], ["time", "A time"]];
-const FILTERS = ['value contains "timeout"', "value.user.id == 42", "header.type in (order, refund)", "key starts_with eu- && !(header.test exists)"];
+const STARTS = [
+  ["last", "Newest records"],
+  ["first", "First record"],
+  ["offset", "An offset"],
+  ["time", "A time"],
+];
+const FILTERS = [
+  'value contains "timeout"',
+  "value.user.id == 42",
+  "header.type in (order, refund)",
+  "key starts_with eu- && !(header.test exists)",
+];
 
 /** @param {Page} page */
 export async function show(page) {
   const { topic, partition, offset, open } = page.query;
   if (!topic) return chooseTopic(page);
-  page.head(topic, { parent: ["Messages", "#/messages"], actions: [linkButton("Topic", route(["topics", topic])), button("Produce a record", () => produceNew(topic))] });
+  page.head(topic, {
+    parent: ["Messages", "#/messages"],
+    actions: [linkButton("Topic", route(["topics", topic])), button("Produce a record", () => produceNew(topic))],
+  });
   const { partitions } = await page.get(api(["topics", topic]));
   new Browser(page, topic, partitions.length).read();
   if (open) openRecord(page, { topic, partition: Number(partition), offset: Number(offset) });
@@ -70,11 +109,15 @@ class Browser {
     // A browser opens only six connections to a node, so hidden tabs must release theirs.
     /** @type {Reader | null} */
     let suspended = null;
-    document.addEventListener("visibilitychange", () => {
-      if (!document.hidden) return void (suspended === this.reader && suspended?.resume());
-      suspended = this.isTail && this.reader?.state === "reading" ? this.reader : null;
-      suspended?.pause();
-    }, { signal });
+    document.addEventListener(
+      "visibilitychange",
+      () => {
+        if (!document.hidden) return void (suspended === this.reader && suspended?.resume());
+        suspended = this.isTail && this.reader?.state === "reading" ? this.reader : null;
+        suspended?.pause();
+      },
+      { signal },
+    );
   }
 
   /** @param {Fields} query @param {number} partitions */
@@ -84,7 +127,7 @@ class Browser {
       if (this.form.reportValidity()) this.read();
     };
     const first = partitions > PARTITIONS_MAX ? `0-${PARTITIONS_MAX - 1}` : "";
-    const last = query.last ?? Math.ceil(PAGE_ROWS / (query.partition ? 1 : partitions));
+    const last = query.last ?? Math.max(1, Math.floor(PAGE_ROWS / (query.partition ? 1 : partitions)));
     return html`<form class="card stack" @submit=${submits(() => run(false))}>
       <div class="fields">
         ${field("Key", input("key", query.key, { placeholder: "Any" }))}
@@ -132,39 +175,75 @@ class Browser {
       html`<button data-open aria-label="Open offset ${String(record.offset)}" @click=${() => openRecord(this.page, record)}>${record.offset}</button>`;
     this.status.dataset.state = reader.state;
     render(this.status, this.drawStatus(reader, isNewestFirst));
-    render(this.results, records.length === 0 ? this.drawNothing(reader) : this.pager.table("Records", records, [
-      ["Timestamp", ({ timestamp }) => time(timestamp, true), "minor"],
-      ["Partition", ({ partition }) => partition, "number minor"],
-      ["Offset", opener, "number"],
-      ["Key", (record) => preview(keyOf(record), 64), "clip"],
-      ["Value", valuePreview, "fill"],
-      ["Size", (record) => bytes(record.value_bytes), "number minor"],
-    ]));
+    render(
+      this.results,
+      records.length === 0
+        ? this.drawNothing(reader)
+        : this.pager.table("Records", records, [
+            ["Timestamp", ({ timestamp }) => time(timestamp, true), "minor"],
+            ["Partition", ({ partition }) => partition, "number minor"],
+            ["Offset", opener, "number"],
+            ["Key", (record) => preview(keyOf(record), 64), "clip"],
+            ["Value", valuePreview, "fill"],
+            ["Size", (record) => bytes(record.value_bytes), "number minor"],
+          ]),
+    );
   }
 
   /** Says how far the node has read. A search that stopped early never looks complete. @param {Reader} reader @param {boolean} isNewestFirst */
   drawStatus(reader, isNewestFirst) {
-    const { state, remaining, totals: { examined, matched, skipped } } = reader;
+    const {
+      state,
+      remaining,
+      totals: { examined, matched, skipped },
+    } = reader;
     const isSearch = Boolean(this.fields.key || this.fields.filter);
-    const found = isSearch ? `${count(matched)} of ${counted(examined, "examined record")} ${matched === 1 ? "matches" : "match"}` : counted(matched, "record");
-    const resume = (/** @type {string} */ label) => button(label, () => {
-      // The new records of a full page start the next page.
-      if (state === "limit" && !isNewestFirst) this.pager.first = Math.min(reader.records.length, RECORDS_MAX - PAGE_ROWS);
-      reader.resume();
-    }, "small");
-    const line = (/** @type {import("../html.js").Content[]} */ ...parts) => html`<div class="table-foot">${parts}</div>`;
+    const found = isSearch
+      ? `${count(matched)} of ${counted(examined, "examined record")} ${matched === 1 ? "matches" : "match"}`
+      : counted(matched, "record");
+    const resume = (/** @type {string} */ label) =>
+      button(
+        label,
+        () => {
+          // The new records of a full page start the next page.
+          if (state === "limit" && !isNewestFirst)
+            this.pager.first = Math.min(reader.records.length, RECORDS_MAX - PAGE_ROWS);
+          reader.resume();
+        },
+        "small",
+      );
+    const line = (/** @type {import("../html.js").Content[]} */ ...parts) =>
+      html`<div class="table-foot">${parts}</div>`;
     if (state === "error") return failure(reader.error, examined > 0 && resume("Continue"));
     if (this.isTail) {
       const text = html`<span class="grow">${found}, newest first.${skipped > 0 && ` ${count(skipped)} were left out to keep up.`}</span>`;
-      return state === "reading" ? line(badge("good", "following"), text, button("Pause", () => reader.pause(), "small")) : line(badge("neutral", "paused"), text, resume("Resume"));
+      return state === "reading"
+        ? line(
+            badge("good", "following"),
+            text,
+            button("Pause", () => reader.pause(), "small"),
+          )
+        : line(badge("neutral", "paused"), text, resume("Resume"));
     }
-    if (state === "reading") return line(badge("note", "reading"), html`<span class="grow">${found}.${remaining != null && ` ${count(remaining)} remain.`}</span>`, button("Stop", () => reader.pause(), "small"));
+    if (state === "reading")
+      return line(
+        badge("note", "reading"),
+        html`<span class="grow">${found}.${remaining != null && ` ${count(remaining)} remain.`}</span>`,
+        button("Stop", () => reader.pause(), "small"),
+      );
     if (state === "end" || remaining === 0) {
-      const scope = this.fields.from === "last" ? ` Only the newest ${count(Number(this.fields.last))} of each partition were read.` : " The end was reached.";
+      const scope =
+        this.fields.from === "last"
+          ? ` Only the newest ${count(Number(this.fields.last))} of each partition were read.`
+          : " The end was reached.";
       return line(html`<span role="status">${found}${isNewestFirst && ", newest first"}.${scope}</span>`);
     }
-    const rest = remaining == null ? "More records may follow." : `${count(remaining)} more were not ${isSearch ? "examined" : "read"} yet.`;
-    if (state === "limit" && !isSearch) return line(html`<span class="grow" role="status">${found}. ${rest}</span>`, resume("Continue"));
+    const rest =
+      remaining == null
+        ? "More records may follow."
+        : `${count(remaining)} more were not ${isSearch ? "examined" : "read"} yet.`;
+    if (state === "limit" && !isSearch)
+      return line(html`<span class="grow" role="status">${found}. ${rest}</span>`, resume("Continue"));
     return html`<div role="status">${notice(state === "limit" ? "note" : "warning", "The search stopped before the end", `${found}. ${rest}`, resume("Continue"))}</div>`;
   }
 
@@ -173,10 +252,23 @@ class Browser {
     const { key, filter, from } = this.fields;
     if (state === "reading") return this.isTail ? empty("Waiting for new records") : loading();
     if (this.isTail || (state !== "end" && remaining !== 0)) return null;
-    const fromFirst = from !== "first" && linkButton("Start at the first record", route(["messages"], { topic: this.topic, key, filter, from: "first" }));
-    if (key || filter) return empty("No record matches", key && "The key must match exactly. For a part of it, use the filter key contains TEXT.", fromFirst);
+    const fromFirst =
+      from !== "first" &&
+      linkButton("Start at the first record", route(["messages"], { topic: this.topic, key, filter, from: "first" }));
+    if (key || filter)
+      return empty(
+        "No record matches",
+        key && "The key must match exactly. For a part of it, use the filter key contains TEXT.",
+        fromFirst,
+      );
     const isEmpty = from === "first" || (from === "last" && this.fields.last !== "0");
-    return isEmpty ? empty("There are no records", null, button("Produce the first record", () => produceNew(this.topic))) : empty("There are no records after this start", null, fromFirst);
+    return isEmpty
+      ? empty(
+          "There are no records",
+          null,
+          button("Produce the first record", () => produceNew(this.topic)),
+        )
+      : empty("There are no records after this start", null, fromFirst);
   }
 }
 
@@ -186,10 +278,14 @@ function searchEverythingByDefault(form) {
   const chosen = new AbortController();
   from.addEventListener("change", () => chosen.abort());
   for (const name of ["key", "filter"]) {
-    find(form, `[name=${name}]`).addEventListener("input", () => {
-      const { key, filter } = fieldsOf(form);
-      from.value = key || filter ? "first" : "last";
-    }, { signal: chosen.signal });
+    find(form, `[name=${name}]`).addEventListener(
+      "input",
+      () => {
+        const { key, filter } = fieldsOf(form);
+        from.value = key || filter ? "first" : "last";
+      },
+      { signal: chosen.signal },
+    );
   }
 }
 
@@ -197,20 +293,32 @@ function searchEverythingByDefault(form) {
 function request({ from, last, offset, time, partition, key, filter }, isTail) {
   const since = from === "time" && !Number.isNaN(parseTime(time)) ? new Date(parseTime(time)).toISOString() : time;
   const limit = !isTail && from === "last" && RECORDS_MAX;
-  return { start: { last, offset, since }, parameters: { partition: partition.replaceAll(" ", ""), key, filter, limit, follow: isTail } };
+  return {
+    start: { last, offset, since },
+    parameters: { partition: partition.replaceAll(" ", ""), key, filter, limit, follow: isTail },
+  };
 }
 
 /** @param {string} topic @param {Fields} fields @param {boolean} isTail @returns {import("../page.js").Equivalent} */
 function equivalent(topic, fields, isTail) {
   const { start, parameters } = request(fields, isTail);
   const options = Object.entries(start).flatMap(([name, value]) => (value ? [`--${name}`, value] : []));
-  const partitions = parameters.partition.split(",").filter(Boolean).flatMap((range) => {
-    const [first, last = first] = range.split("-").map(Number);
-    return Array.from({ length: Math.min(PARTITIONS_MAX, last - first + 1) }, (_, index) => ["--partition", first + index]).flat();
-  });
+  const partitions = parameters.partition
+    .split(",")
+    .filter(Boolean)
+    .flatMap((range) => {
+      const [first, last = first] = range.split("-").map(Number);
+      return Array.from({ length: Math.min(PARTITIONS_MAX, last - first + 1) }, (_, index) => [
+        "--partition",
+        first + index,
+      ]).flat();
+    });
   return {
     commands: [["consume", topic, options, partitions, isTail && "--follow", "--json"]],
-    note: fields.key || fields.filter ? "The command does not filter. Use the request below to search on the node." : undefined,
+    note:
+      fields.key || fields.filter
+        ? "The command does not filter. Use the request below to search on the node."
+        : undefined,
     requests: [{ path: api(["topics", topic, "records"], { ...start, ...parameters }) }],
   };
 }

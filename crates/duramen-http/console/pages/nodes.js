@@ -11,12 +11,24 @@ import { findingList } from "./overview.js";
 /** @param {import("../page.js").Page} page */
 export function show(page) {
   page.head("Nodes");
-  page.equivalent = () => ({ commands: [["node", "list"], ["cluster", "describe"]], requests: [{ path: api(["nodes"]) }] });
+  page.equivalent = () => ({
+    commands: [
+      ["node", "list"],
+      ["cluster", "describe"],
+    ],
+    requests: [{ path: api(["nodes"]) }],
+  });
   page.live(() => page.get(api(["nodes"])), draw);
-  page.live(() => page.get(api(["problems"])), (/** @type {{findings: import("../types").Finding[]}} */ { findings }) => {
-    const ofNodes = findings.filter(({ subjects }) => subjects.some(({ node, topic }) => node != null && topic == null));
-    return ofNodes.length > 0 && section("Problems", findingList(ofNodes));
-  }, 3000);
+  page.live(
+    () => page.get(api(["problems"])),
+    (/** @type {{findings: import("../types").Finding[]}} */ { findings }) => {
+      const ofNodes = findings.filter(({ subjects }) =>
+        subjects.some(({ node, topic }) => node != null && topic == null),
+      );
+      return ofNodes.length > 0 && section("Problems", findingList(ofNodes));
+    },
+    3000,
+  );
 }
 
 /** @param {import("../types").Cluster} cluster */
@@ -52,11 +64,14 @@ function stateOf({ alive, report, disk_full: isFull, leaving }) {
 /** @param {ClusterNode[]} nodes */
 function connections(nodes) {
   /** @type {(to: ClusterNode) => import("../view.js").Column<ClusterNode>} */
-  const column = (to) => [`To node ${to.node}`, ({ node, report }) => {
-    if (node === to.node) return "–";
-    if (!report) return badge("neutral", "unknown");
-    return report.reaches.includes(to.node) ? badge("good", "connected") : badge("critical", "no connection");
-  }];
+  const column = (to) => [
+    `To node ${to.node}`,
+    ({ node, report }) => {
+      if (node === to.node) return "–";
+      if (!report) return badge("neutral", "unknown");
+      return report.reaches.includes(to.node) ? badge("good", "connected") : badge("critical", "no connection");
+    },
+  ];
   return table("Connections", nodes, [["From", ({ node }) => `Node ${node}`], ...nodes.map(column)]);
 }
 

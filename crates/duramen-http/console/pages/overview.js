@@ -3,7 +3,22 @@
 import { charts, toSeries } from "../chart.js";
 import { html } from "../html.js";
 import { api } from "../page.js";
-import { badge, bytes, bytesPerSecond, count, counted, duration, icon, notice, rate, route, section, sentence, stats, sum } from "../view.js";
+import {
+  badge,
+  bytes,
+  bytesPerSecond,
+  count,
+  counted,
+  duration,
+  icon,
+  notice,
+  rate,
+  route,
+  section,
+  sentence,
+  stats,
+  sum,
+} from "../view.js";
 
 /** @typedef {import("../types").Finding} Finding */
 
@@ -13,7 +28,10 @@ const EXAMPLES = 3;
 /** @param {import("../page.js").Page} page */
 export function show(page) {
   page.head("Overview");
-  page.equivalent = () => ({ commands: [["doctor"], ["top"]], requests: [{ path: api(["problems"]) }, { path: api(["history"]) }] });
+  page.equivalent = () => ({
+    commands: [["doctor"], ["top"]],
+    requests: [{ path: api(["problems"]) }, { path: api(["history"]) }],
+  });
   page.live(() => page.get(api(["problems"])), drawProblems);
   page.live(() => page.get(api(["history"])), drawHistory, 5000);
 }
@@ -22,14 +40,21 @@ export function show(page) {
 function drawProblems({ healthy, findings }) {
   const urgent = findings.filter(({ severity }) => severity !== "note");
   const notes = findings.length - urgent.length;
-  const tone = healthy ? "good" : urgent[0]?.severity ?? "warning";
-  const title = healthy ? "The cluster is healthy" : `${counted(urgent.length, "problem")} ${urgent.length === 1 ? "needs" : "need"} attention`;
-  const text = healthy && (notes ? `Nothing is urgent. ${counted(notes, "note")} may be worth a look.` : "No check of nodes, partitions, groups or queues found a problem.");
+  const tone = healthy ? "good" : (urgent[0]?.severity ?? "warning");
+  const title = healthy
+    ? "The cluster is healthy"
+    : `${counted(urgent.length, "problem")} ${urgent.length === 1 ? "needs" : "need"} attention`;
+  const text =
+    healthy &&
+    (notes
+      ? `Nothing is urgent. ${counted(notes, "note")} may be worth a look.`
+      : "No check of nodes, partitions, groups or queues found a problem.");
   return html`<div class="verdict" role="status">${notice(tone, title, text)}</div>${findingList(findings)}`;
 }
 
 /** Shows findings, each with links to the affected objects. @param {Finding[]} findings */
-export const findingList = (findings) => findings.length > 0 && html`<ul class="card findings">${findings.map(drawFinding)}</ul>`;
+export const findingList = (findings) =>
+  findings.length > 0 && html`<ul class="card findings">${findings.map(drawFinding)}</ul>`;
 
 /** @param {Finding} finding */
 function drawFinding({ severity, problem, advice, affected, subjects, omitted }) {
@@ -57,9 +82,13 @@ function routeOf({ node, topic, partition, group, queue }) {
 /** @param {import("../types").ClusterHistory} history */
 function drawHistory(history) {
   const { nodes, nodes_missing: missing } = history;
-  const byNode = (/** @type {import("../types").Measure} */ measure) => nodes.map((node) => toSeries(`Node ${node.node}`, history, node[measure]));
-  const newest = (/** @type {import("../types").Measure} */ measure) => nodes.map((node) => node[measure].at(-1) ?? node[measure].at(-2));
-  const total = (nodes[0]?.records_per_second ?? []).map((_, index) => sum(nodes.map((node) => node.records_per_second[index])));
+  const byNode = (/** @type {import("../types").Measure} */ measure) =>
+    nodes.map((node) => toSeries(`Node ${node.node}`, history, node[measure]));
+  const newest = (/** @type {import("../types").Measure} */ measure) =>
+    nodes.map((node) => node[measure].at(-1) ?? node[measure].at(-2));
+  const total = (nodes[0]?.records_per_second ?? []).map((_, index) =>
+    sum(nodes.map((node) => node.records_per_second[index])),
+  );
   const free = newest("disk_free_bytes").filter((value) => value != null);
   const all = new Set([...nodes.map(({ node }) => node), ...missing]).size;
   return html`${stats([
@@ -68,10 +97,13 @@ function drawHistory(history) {
     ["Produced", bytesPerSecond(sum(newest("bytes_per_second")))],
     ["Consumed", bytesPerSecond(sum(newest("read_bytes_per_second")))],
     ["Least free disk", bytes(free.length ? Math.min(...free) : null)],
-  ])}${section("Last hour", charts([
-    { title: "Records per second", series: [toSeries("All nodes", history, total)], format: rate },
-    { title: "Produce latency, p99", series: byNode("produce_p99_ms"), format: duration, isDuration: true },
-    { title: "Fsync latency, p99", series: byNode("sync_p99_ms"), format: duration, isDuration: true },
-    { title: "Free disk space", series: byNode("disk_free_bytes"), format: bytes },
-  ]))}`;
+  ])}${section(
+    "Last hour",
+    charts([
+      { title: "Records per second", series: [toSeries("All nodes", history, total)], format: rate },
+      { title: "Produce latency, p99", series: byNode("produce_p99_ms"), format: duration, isDuration: true },
+      { title: "Fsync latency, p99", series: byNode("sync_p99_ms"), format: duration, isDuration: true },
+      { title: "Free disk space", series: byNode("disk_free_bytes"), format: bytes },
+    ]),
+  )}`;
 }

@@ -3,7 +3,20 @@
 import { ask, field, select } from "../dialog.js";
 import { html } from "../html.js";
 import { ApiError, api, send } from "../page.js";
-import { badge, button, bytes, count, duration, linkButton, notice, route, section, stats, table, toast } from "../view.js";
+import {
+  badge,
+  button,
+  bytes,
+  count,
+  duration,
+  linkButton,
+  notice,
+  route,
+  section,
+  stats,
+  table,
+  toast,
+} from "../view.js";
 
 /** @typedef {import("../types").Partition} Partition */
 
@@ -12,7 +25,10 @@ export function show(page, topic, number) {
   const path = api(["partitions"], { topic, partition: number });
   page.head(`${topic}/${number}`, {
     parent: ["Partitions", "#/partitions"],
-    actions: [linkButton("Topic", route(["topics", topic])), linkButton("Browse messages", route(["messages"], { topic, partition: number }))],
+    actions: [
+      linkButton("Topic", route(["topics", topic])),
+      linkButton("Browse messages", route(["messages"], { topic, partition: number })),
+    ],
   });
   page.equivalent = () => ({ commands: [["topic", "describe", topic]], requests: [{ path }] });
   const load = async () => {
@@ -26,7 +42,14 @@ export function show(page, topic, number) {
 /** @param {import("../page.js").Page} page @param {Partition} partition */
 function draw(page, partition) {
   const { leader, replicas, replacement } = partition;
-  const moving = replacement && notice("note", describeMove(replacement), replacement.state, button("Cancel the move", () => cancelMove(partition, replacement)));
+  const moving =
+    replacement &&
+    notice(
+      "note",
+      describeMove(replacement),
+      replacement.state,
+      button("Cancel the move", () => cancelMove(partition, replacement)),
+    );
   const actions = (/** @type {import("../types").Replica} */ { node, in_sync: isInSync }) => [
     node !== leader && isInSync && button("Make leader", () => lead(partition, node), "small"),
     button("Move", () => move(page, partition, node).catch((error) => toast(error.message)), "small"),
@@ -38,16 +61,23 @@ function draw(page, partition) {
       ["First offset", count(partition.log_start_offset)],
       ["End offset", count(partition.high_watermark)],
       ["Size", bytes(partition.bytes)],
-    ])}${section("Replicas", table("Replicas", replicas, [
-      ["Node", ({ node }) => html`<a href="#/nodes">Node ${node}</a>`],
-      ["Role", ({ role }) => role ?? "–"],
-      ["State", (one) => (one.in_sync ? badge("good", "in sync") : badge("warning", "out"))],
-      ["Last entry", (one) => count(one.last_entry), "number"],
-      ["Lacks", (one) => count(one.lag_entries), "number"],
-      ["Fsync confirmed", (one) => (one.synced_ago_ms == null ? "–" : `${duration(one.synced_ago_ms)} ago`), "number"],
-      ["Why it is out", (one) => one.problem ?? "–", "wrap"],
-      ["Actions", actions, "actions"],
-    ]))}`;
+    ])}${section(
+      "Replicas",
+      table("Replicas", replicas, [
+        ["Node", ({ node }) => html`<a href="#/nodes">Node ${node}</a>`],
+        ["Role", ({ role }) => role ?? "–"],
+        ["State", (one) => (one.in_sync ? badge("good", "in sync") : badge("warning", "out"))],
+        ["Last entry", (one) => count(one.last_entry), "number"],
+        ["Lacks", (one) => count(one.lag_entries), "number"],
+        [
+          "Fsync confirmed",
+          (one) => (one.synced_ago_ms == null ? "–" : `${duration(one.synced_ago_ms)} ago`),
+          "number",
+        ],
+        ["Why it is out", (one) => one.problem ?? "–", "wrap"],
+        ["Actions", actions, "actions"],
+      ]),
+    )}`;
 }
 
 /** @param {import("../types").Replacement} replacement */
@@ -72,13 +102,26 @@ function lead(partition, to) {
 /** @param {import("../page.js").Page} page @param {Partition} partition @param {number} from */
 async function move(page, partition, from) {
   const { nodes } = /** @type {import("../types").Cluster} */ (await page.get(api(["cluster"])));
-  const targets = nodes.filter(({ node, alive, leaving }) => alive && !leaving && !partition.replicas.some((replica) => replica.node === node));
-  if (targets.length === 0) return toast("Every running node already has a replica of this partition. Add a node first.");
+  const targets = nodes.filter(
+    ({ node, alive, leaving }) => alive && !leaving && !partition.replicas.some((replica) => replica.node === node),
+  );
+  if (targets.length === 0)
+    return toast("Every running node already has a replica of this partition. Add a node first.");
   ask({
     title: `Move the replica from node ${from}`,
     action: "Move",
-    body: field("To", select("to", targets.map(({ node, rack }) => [node, `Node ${node}${rack && ` in ${rack}`}`])), "The old replica is removed when the new one has caught up."),
-    run: ({ to }) => send("POST", pathOf(partition, "move"), { from, to: Number(to) }).then(() => `The replica is moving to node ${to}.`),
+    body: field(
+      "To",
+      select(
+        "to",
+        targets.map(({ node, rack }) => [node, `Node ${node}${rack && ` in ${rack}`}`]),
+      ),
+      "The old replica is removed when the new one has caught up.",
+    ),
+    run: ({ to }) =>
+      send("POST", pathOf(partition, "move"), { from, to: Number(to) }).then(
+        () => `The replica is moving to node ${to}.`,
+      ),
   });
 }
 

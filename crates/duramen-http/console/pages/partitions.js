@@ -9,7 +9,8 @@ import { badge, bytes, count, empty, linkButton, route, rowLink } from "../view.
 /** @param {import("../page.js").Page} page */
 export function show(page) {
   const { node, unhealthy } = page.query;
-  const narrow = (/** @type {import("../view.js").Parameters} */ change) => location.assign(route(["partitions"], { ...page.query, ...change }));
+  const narrow = (/** @type {import("../view.js").Parameters} */ change) =>
+    location.assign(route(["partitions"], { ...page.query, ...change }));
   page.head(node ? `Partitions on node ${node}` : "Partitions");
   const path = addList(page, {
     noun: "partitions",
@@ -18,9 +19,15 @@ export function show(page) {
     search: { label: "Search by topic", parameter: "search" },
     tools: html`${node && linkButton("Show all nodes", route(["partitions"], { unhealthy }), "quiet")}
       <label class="check"><input type="checkbox" checked=${Boolean(unhealthy)} @change=${() => narrow({ unhealthy: !unhealthy })}>Only with problems</label>`,
-    whenEmpty: () => (unhealthy ? empty("No partition has a problem", "Each has a leader, and all replicas are in sync.") : empty("There are no partitions")),
+    whenEmpty: () =>
+      unhealthy
+        ? empty("No partition has a problem", "Each has a leader, and all replicas are in sync.")
+        : empty("There are no partitions"),
     columns: /** @type {import("../view.js").Column<Partition>[]} */ ([
-      ["Partition", ({ topic, partition }) => rowLink(route(["partitions", topic, partition]), `${topic}/${partition}`)],
+      [
+        "Partition",
+        ({ topic, partition }) => rowLink(route(["partitions", topic, partition]), `${topic}/${partition}`),
+      ],
       ["State", stateOf],
       ["Leader", ({ leader }) => (leader == null ? "–" : `Node ${leader}`)],
       ["Term", ({ term }) => count(term), "number"],

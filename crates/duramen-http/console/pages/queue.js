@@ -5,7 +5,27 @@ import { find, html, render } from "../html.js";
 import { Pager, addList, settingsTable, tabs } from "../list.js";
 import { api, send } from "../page.js";
 import { preview } from "../value.js";
-import { age, badge, button, count, counted, empty, facts, failure, linkButton, loading, notice, route, rowLink, section, sentence, stats, sum, time, toast } from "../view.js";
+import {
+  age,
+  badge,
+  button,
+  count,
+  counted,
+  empty,
+  facts,
+  failure,
+  linkButton,
+  loading,
+  notice,
+  route,
+  rowLink,
+  section,
+  sentence,
+  stats,
+  sum,
+  time,
+  toast,
+} from "../view.js";
 import { drawRecord, keyOf, valuePreview } from "./record.js";
 
 /** @typedef {import("../page.js").Page} Page */
@@ -16,7 +36,11 @@ import { drawRecord, keyOf, valuePreview } from "./record.js";
 /** For each state: its title, the heading of the message's time, and what it means. @type {Record<string, [string, string, string]>} */
 const STATES = {
   dead: ["Dead letters", "Failed at", "A message becomes a dead letter when it is rejected or fails too often."],
-  ready: ["Ready", "Produced at", "Ready messages wait for a worker. Records that no worker has asked for yet count as backlog; they are in the topic."],
+  ready: [
+    "Ready",
+    "Produced at",
+    "Ready messages wait for a worker. Records that no worker has asked for yet count as backlog; they are in the topic.",
+  ],
   leased: ["Leased", "Lease ends", "Leased messages are being processed by a worker."],
   waiting: ["Waiting", "Due at", "Waiting messages are delayed, or will be retried."],
   parked: ["Parked", "Produced at", "Parked messages wait behind a dead letter with the same key."],
@@ -32,20 +56,39 @@ const idOf = ({ topic, partition, offset }) => `${topic}/${partition}/${offset}`
 export async function show(page, name, chosen) {
   const path = api(["queues", name]);
   page.head(name, { parent: ["Queues", "#/queues"] });
-  page.equivalent = () => ({ commands: [["queue", "describe", name], ["queue", "explain", name]], requests: [{ path }, { path: `${path}/explain` }] });
+  page.equivalent = () => ({
+    commands: [
+      ["queue", "describe", name],
+      ["queue", "explain", name],
+    ],
+    requests: [{ path }, { path: `${path}/explain` }],
+  });
   /** @type {Queue} */
   const queue = await page.get(path);
   const tab = chosen ?? (total(queue, "dead") ? "dead" : "partitions");
   page.live(() => page.get(path), drawCounts, 2000);
-  const all = [["partitions", "Partitions"], ...Object.entries(STATES).map(([state, [title]]) => [state, title]), ["settings", "Settings"]];
+  const all = [
+    ["partitions", "Partitions"],
+    ...Object.entries(STATES).map(([state, [title]]) => [state, title]),
+    ["settings", "Settings"],
+  ];
   page.add(tabs(all.map(([key, title]) => [title, route(["queues", name, key]), key === tab])));
   if (Object.hasOwn(STATES, tab)) return addMessages(page, name, tab);
   if (tab === "settings") return page.add(settingsTable(queue.settings));
   const pager = new Pager(() => live.redraw());
   // Describing a queue needs fewer permissions than explaining it.
   let mayExplain = true;
-  const explain = () => mayExplain && page.get(`${path}/explain`).then((answer) => answer.explanations, (error) => void (mayExplain = error.code !== "DENIED"));
-  const live = page.live(() => Promise.all([page.get(path), explain()]), ([current, explanations]) => drawPartitions(current, explanations || [], pager), 5000);
+  const explain = () =>
+    mayExplain &&
+    page.get(`${path}/explain`).then(
+      (answer) => answer.explanations,
+      (error) => void (mayExplain = error.code !== "DENIED"),
+    );
+  const live = page.live(
+    () => Promise.all([page.get(path), explain()]),
+    ([current, explanations]) => drawPartitions(current, explanations || [], pager),
+    5000,
+  );
 }
 
 /** @param {Queue} queue */
@@ -53,7 +96,11 @@ function drawCounts(queue) {
   const { name, job, partitions } = queue;
   const silent = partitions.filter(({ error }) => error).length;
   const oldest = Math.min(...partitions.map((partition) => partition.oldest ?? Infinity));
-  const stop = () => send("DELETE", api(["queues", name, "job"])).then(() => toast("Stopped the job."), (error) => toast(error.message));
+  const stop = () =>
+    send("DELETE", api(["queues", name, "job"])).then(
+      () => toast("Stopped the job."),
+      (error) => toast(error.message),
+    );
   return html`${stats([
     ["Backlog", count(total(queue, "backlog"))],
     ["Ready", count(total(queue, "ready"))],
@@ -63,14 +110,24 @@ function drawCounts(queue) {
     ["Workers", count(new Set(partitions.flatMap(({ workers }) => workers ?? [])).size)],
     ["Oldest", age(Number.isFinite(oldest) ? oldest : null)],
   ])}${silent > 0 && notice("warning", `No answer from ${counted(silent, "partition")}`, "The counts are incomplete.")}${
-    job?.state === "running" && notice("note", `A ${job.action} is running`, `${count(job.processed)} of ${count(job.total)} dead letters are done.`, button("Stop", stop, "small"))}`;
+    job?.state === "running" &&
+    notice(
+      "note",
+      `A ${job.action} is running`,
+      `${count(job.processed)} of ${count(job.total)} dead letters are done.`,
+      button("Stop", stop, "small"),
+    )
+  }`;
 }
 
 /** @param {Queue} queue @param {QueueExplanation[]} explanations @param {Pager} pager */
 function drawPartitions({ partitions }, explanations, pager) {
   const next = new Map(explanations.map(({ topic, partition, text }) => [`${topic}/${partition}`, text]));
   return pager.table("Partitions", partitions, [
-    ["Partition", ({ topic, partition }) => rowLink(route(["messages"], { topic, partition }), `${topic}/${partition}`)],
+    [
+      "Partition",
+      ({ topic, partition }) => rowLink(route(["messages"], { topic, partition }), `${topic}/${partition}`),
+    ],
     ["Backlog", ({ backlog }) => count(backlog), "number"],
     ["Ready", ({ ready }) => count(ready), "number minor"],
     ["Leased", ({ leased }) => count(leased), "number minor"],
@@ -85,15 +142,25 @@ function drawPartitions({ partitions }, explanations, pager) {
 function addMessages(page, queue, state) {
   const [title, timeHeading, meaning] = STATES[state];
   const isDead = state === "dead";
-  const forAll = (/** @type {string} */ action) => () => changeDead(queue, action, { filter: page.query.filter || undefined });
+  const forAll = (/** @type {string} */ action) => () =>
+    changeDead(queue, action, { filter: page.query.filter || undefined });
   /** @type {import("../view.js").Column<Message>[]} */
   const columns = [
-    ["Message", (message) => html`<button data-open @click=${() => openMessage(page, queue, message)}>${idOf(message)}</button>`],
+    [
+      "Message",
+      (message) => html`<button data-open @click=${() => openMessage(page, queue, message)}>${idOf(message)}</button>`,
+    ],
     [timeHeading, (message) => time(timeHeading === "Produced at" ? message.timestamp : message.time), "minor"],
     ["Key", (message) => preview(keyOf(message), 64), "clip minor"],
     ["Failures", ({ failures }) => count(failures), "number minor"],
-    isDead ? ["Reason", ({ cause, error }) => html`${badge("critical", cause)} ${error}`, "fill"] : ["Value", valuePreview, "fill"],
-    isDead ? ["Actions", (message) => deadActions(queue, message), "actions minor"] : state === "leased" ? ["Worker", ({ worker }) => worker, "clip minor"] : ["Last error", ({ error }) => error ?? "–", "clip minor"],
+    isDead
+      ? ["Reason", ({ cause, error }) => html`${badge("critical", cause)} ${error}`, "fill"]
+      : ["Value", valuePreview, "fill"],
+    isDead
+      ? ["Actions", (message) => deadActions(queue, message), "actions minor"]
+      : state === "leased"
+        ? ["Worker", ({ worker }) => worker, "clip minor"]
+        : ["Last error", ({ error }) => error ?? "–", "clip minor"],
   ];
   const path = addList(page, {
     noun: "messages",
@@ -107,7 +174,12 @@ function addMessages(page, queue, state) {
     columns,
   });
   page.equivalent = () => ({
-    commands: [[isDead ? ["dlq", "list", queue] : ["queue", "peek", queue, "--state", state], page.query.filter ? ["--where", page.query.filter] : []]],
+    commands: [
+      [
+        isDead ? ["dlq", "list", queue] : ["queue", "peek", queue, "--state", state],
+        page.query.filter ? ["--where", page.query.filter] : [],
+      ],
+    ],
     requests: [{ path: path() }],
   });
 }
@@ -124,12 +196,24 @@ async function openMessage(page, queue, listed) {
   const body = find(dialog, ".dialog-body");
   try {
     /** @type {[Message, {explanations: QueueExplanation[]}]} */
-    const [message, { explanations: [{ text, history }] }] = await Promise.all([
-      listed.truncated ? page.get(api(["queues", queue, "messages", listed.topic, listed.partition, listed.offset])) : listed,
+    const [
+      message,
+      {
+        explanations: [{ text, history }],
+      },
+    ] = await Promise.all([
+      listed.truncated
+        ? page.get(api(["queues", queue, "messages", listed.topic, listed.partition, listed.offset]))
+        : listed,
       page.get(api(["queues", queue, "explain"], { message: idOf(listed) })),
     ]);
     const isDead = message.state === "dead";
-    const inTopic = route(["messages"], { topic: message.topic, partition: message.partition, from: "offset", offset: message.offset });
+    const inTopic = route(["messages"], {
+      topic: message.topic,
+      partition: message.partition,
+      from: "offset",
+      offset: message.offset,
+    });
     body.replaceChildren(html`<div class="row">${isDead && deadActions(queue, message, () => dialog.close())}${linkButton("Show in the topic", inTopic, "small")}</div>
       ${notice(isDead ? "critical" : "note", sentence(text), message.error)}${drawRecord(message)}
       ${history.length > 0 && section("History", facts(history.map((event) => [time(event.time), event.text])))}`);
@@ -143,15 +227,20 @@ async function openMessage(page, queue, listed) {
  * @param {string} queue @param {string} action @param {{message?: string, filter?: string}} selection @param {() => void} [done]
  */
 async function changeDead(queue, action, selection, done) {
-  const counts = await send("POST", api(["queues", queue, action], { dry_run: true }), selection).catch((error) => toast(sentence(error.message)));
+  const counts = await send("POST", api(["queues", queue, action], { dry_run: true }), selection).catch((error) =>
+    toast(sentence(error.message)),
+  );
   if (!counts) return;
   const { total: selected, need_force: needForce } = counts;
   if (selected + needForce === 0) return toast("There is no such dead letter.");
   const isDrop = action === "drop";
   const verb = isDrop ? "Drop" : "Redrive";
   const options = html`${needForce > 0 && checkbox("force", `Include ${counted(needForce, "dead letter")} with three redrives already`)}
-    ${!selection.message && html`<div class="fields">${field("Messages per second", numberInput("rate", "", 1, false), "Empty for no limit.")}
-      ${field("Move to a topic instead", input("to"), "Empty to deliver them again.")}</div>`}`;
+    ${
+      !selection.message &&
+      html`<div class="fields">${field("Messages per second", numberInput("rate", "", 1, false), "Empty for no limit.")}
+      ${field("Move to a topic instead", input("to"), "Empty to deliver them again.")}</div>`
+    }`;
   ask({
     title: `${verb} ${selection.message ?? counted(selected, "dead letter")}?`,
     action: verb,
@@ -160,7 +249,12 @@ async function changeDead(queue, action, selection, done) {
     body: html`${selection.filter && html`<p>Only dead letters that match <code>${selection.filter}</code> are affected.</p>`}
       <p>${isDrop ? "A dropped message is never delivered again. Its record remains in the topic." : "A redriven message is ready for the workers again, with no failures."}</p>${!isDrop && options}`,
     async run({ rate, to, force }) {
-      const body = { ...selection, rate: rate ? Number(rate) : undefined, to_topic: to || undefined, force: force ? true : undefined };
+      const body = {
+        ...selection,
+        rate: rate ? Number(rate) : undefined,
+        to_topic: to || undefined,
+        force: force ? true : undefined,
+      };
       const started = await send("POST", api(["queues", queue, action]), body);
       done?.();
       return `${isDrop ? "Dropping" : "Redriving"} ${counted(started.total, "dead letter")}.`;

@@ -10,9 +10,18 @@ export function show(page) {
   page.head("Queues");
   const path = addList(page, {
     noun: "queues",
-    whenEmpty: () => empty("There are no queues yet", "A queue shares the records of topics among workers, with retries and dead letters.", snippet("duramen queue create NAME")),
+    whenEmpty: () =>
+      empty(
+        "There are no queues yet",
+        "A queue shares the records of topics among workers, with retries and dead letters.",
+        snippet("duramen queue create NAME"),
+      ),
     columns: /** @type {import("../view.js").Column<import("../types").QueueRow>[]} */ ([
-      ["Queue", (queue) => html`${rowLink(route(["queues", queue.name]), queue.name)} ${!queue.is_complete && badge("warning", "counts incomplete")}`],
+      [
+        "Queue",
+        (queue) =>
+          html`${rowLink(route(["queues", queue.name]), queue.name)} ${!queue.is_complete && badge("warning", "counts incomplete")}`,
+      ],
       ["Topics", ({ topics }) => topics.map(({ topic }) => topic).join(", "), "clip minor"],
       ["Workers", ({ workers }) => count(workers), "number minor"],
       ["Backlog", ({ backlog }) => count(backlog), "number"],

@@ -20,13 +20,19 @@ export const keyOf = (record) => ({ text: record.key, encoding: record.key_encod
 
 /** Shows the start of a value, decoded if it has a schema. @param {LogRecord} record */
 export const valuePreview = ({ decoded, value, value_encoding: encoding }) =>
-  decoded ? html`${marker(decoded.format.toLowerCase())} ${preview({ text: decoded.text })}` : preview({ text: value, encoding });
+  decoded
+    ? html`${marker(decoded.format.toLowerCase())} ${preview({ text: decoded.text })}`
+    : preview({ text: value, encoding });
 
 /** Shows the place, key, headers and value of a record. @param {LogRecord} record @param {string} [download] The address of the raw value. */
 export function drawRecord(record, download) {
   const { headers } = record;
-  const rows = headers.slice(0, HEADERS_MAX).map(([name, text, encoding]) =>
-    /** @type {[Node, Node]} */ ([preview({ text: name }), preview({ text, encoding }, FIELD_CHARS)]));
+  const rows = headers
+    .slice(0, HEADERS_MAX)
+    .map(
+      ([name, text, encoding]) =>
+        /** @type {[Node, Node]} */ ([preview({ text: name }), preview({ text, encoding }, FIELD_CHARS)]),
+    );
   return html`${facts([
     ["Key", html`<span class="key">${preview(keyOf(record), FIELD_CHARS)}</span>`],
     ["Timestamp", time(record.timestamp, true)],
@@ -55,15 +61,30 @@ function valueViewer({ value, value_encoding: encoding, decoded }, download) {
   /** @param {string} view @param {number} start */
   const draw = (view, start, content = views.get(view)?.() ?? "") => {
     const isText = typeof content === "string";
-    const shown = !isText ? hexDump(content.subarray(start, start + PART_LENGTH), start) : (view === "Text" ? visible : highlight)(partOf(content, start));
+    const shown = !isText
+      ? hexDump(content.subarray(start, start + PART_LENGTH), start)
+      : (view === "Text" ? visible : highlight)(partOf(content, start));
     const end = Math.min(content.length, start + PART_LENGTH);
-    const choice = (/** @type {string} */ name) => html`<button class="small" aria-pressed=${String(name === view)} @click=${() => draw(name, 0)}>${name}</button>`;
-    const parts = content.length > PART_LENGTH && footer(`${isText ? "Characters" : "Bytes"} ${count(start + 1)}–${count(end)} of ${count(content.length)}`,
-      start > 0 && (() => draw(view, start - PART_LENGTH, content)), end < content.length && (() => draw(view, end, content)));
-    render(root, section("Value", html`${parts}<pre class="value ${!isText && "hex"}" tabindex="0">${shown}</pre>`, html`
+    const choice = (/** @type {string} */ name) =>
+      html`<button class="small" aria-pressed=${String(name === view)} @click=${() => draw(name, 0)}>${name}</button>`;
+    const parts =
+      content.length > PART_LENGTH &&
+      footer(
+        `${isText ? "Characters" : "Bytes"} ${count(start + 1)}–${count(end)} of ${count(content.length)}`,
+        start > 0 && (() => draw(view, start - PART_LENGTH, content)),
+        end < content.length && (() => draw(view, end, content)),
+      );
+    render(
+      root,
+      section(
+        "Value",
+        html`${parts}<pre class="value ${!isText && "hex"}" tabindex="0">${shown}</pre>`,
+        html`
       <div class="switch" role="group" aria-label="View">${[...views.keys()].map(choice)}</div>
       ${copyButton(() => (view === "Decoded" ? String(content) : value), encoding && view !== "Decoded" ? "Copy base64" : "Copy")}
-      ${download && html`<a class="button small" href=${download} download>Download</a>`}`));
+      ${download && html`<a class="button small" href=${download} download>Download</a>`}`,
+      ),
+    );
   };
   draw([...views.keys()][0], 0);
   return root;
@@ -71,7 +92,8 @@ function valueViewer({ value, value_encoding: encoding, decoded }, download) {
 
 /** @param {string} topic @param {object} record */
 async function produce(topic, record) {
-  const [{ partition, offset }] = (await send("POST", api(["topics", topic, "produce"]), { records: [record] })).records;
+  const [{ partition, offset }] = (await send("POST", api(["topics", topic, "produce"]), { records: [record] }))
+    .records;
   dispatchEvent(new Event("produced"));
   return `Stored at ${topic}/${partition}, offset ${offset}.`;
 }
@@ -84,17 +106,25 @@ export function produceNew(topic) {
     body: html`<div class="fields">
         ${field("Key", input("key", "", { placeholder: "null" }))}
         ${field("Partition", html`<input type="number" name="partition" min="0" placeholder="By key">`)}
-        ${field("The value is", select("format", [["text", "Text"], ["base64", "Base64"], ["null", "Null"]]))}
+        ${field(
+          "The value is",
+          select("format", [
+            ["text", "Text"],
+            ["base64", "Base64"],
+            ["null", "Null"],
+          ]),
+        )}
       </div>
       ${field("Value", html`<textarea name="value" rows="7" spellcheck="false"></textarea>`)}
       ${field("Headers (optional)", html`<textarea name="headers" rows="2" spellcheck="false"></textarea>`, "One NAME=VALUE per line.")}`,
-    run: async ({ key, partition, format, value, headers }) => produce(topic, {
-      key: key || null,
-      value: format === "null" ? null : format === "base64" ? value.replace(/\s/g, "") : value,
-      value_encoding: format === "base64" ? format : undefined,
-      headers: parsePairs(headers),
-      partition: partition ? Number(partition) : undefined,
-    }),
+    run: async ({ key, partition, format, value, headers }) =>
+      produce(topic, {
+        key: key || null,
+        value: format === "null" ? null : format === "base64" ? value.replace(/\s/g, "") : value,
+        value_encoding: format === "base64" ? format : undefined,
+        headers: parsePairs(headers),
+        partition: partition ? Number(partition) : undefined,
+      }),
   });
 }
 
@@ -105,6 +135,14 @@ export function produceAgain({ topic, partition, key, key_encoding, value, value
     action: "Produce",
     body: html`<p>The copy has the same key, headers and value, and a new timestamp. Every consumer of the topic receives it.</p>
       ${field("Topic", input("to", topic, { required: true }))}`,
-    run: ({ to }) => produce(to, { key, key_encoding, value, value_encoding, headers, partition: to === topic ? partition : undefined }),
+    run: ({ to }) =>
+      produce(to, {
+        key,
+        key_encoding,
+        value,
+        value_encoding,
+        headers,
+        partition: to === topic ? partition : undefined,
+      }),
   });
 }

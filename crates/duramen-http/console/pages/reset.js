@@ -1,6 +1,18 @@
 // Resets the offsets of a group. Only the plan that the preview shows can be applied.
 
-import { ask, checkbox, equivalents, field, fieldsOf, formIn, numberInput, parseTime, select, showChosenParts, timeField } from "../dialog.js";
+import {
+  ask,
+  checkbox,
+  equivalents,
+  field,
+  fieldsOf,
+  formIn,
+  numberInput,
+  parseTime,
+  select,
+  showChosenParts,
+  timeField,
+} from "../dialog.js";
 import { find, html, render } from "../html.js";
 import { TYPING_MS } from "../list.js";
 import { ApiError, api, hasCode, send } from "../page.js";
@@ -10,7 +22,13 @@ import { button, count, counted, failure, loading, notice, sum, table } from "..
 /** @typedef {import("../dialog.js").Fields} Fields */
 
 /** @type {[string, string][]} */
-const TARGETS = [["time", "A time"], ["earliest", "The first record"], ["latest", "The end"], ["offset", "An offset"], ["shift", "A shift from now"]];
+const TARGETS = [
+  ["time", "A time"],
+  ["earliest", "The first record"],
+  ["latest", "The end"],
+  ["offset", "An offset"],
+  ["shift", "A shift from now"],
+];
 
 /** @param {import("../types").Group} group */
 export function resetOffsets({ group, partitions }) {
@@ -32,11 +50,20 @@ export function resetOffsets({ group, partitions }) {
         <fieldset data-when=${`topic=${topics}`}>${field("Partition", html`<input type="number" name="partition" min="0" placeholder="All">`)}</fieldset>
       </div><div class="region preview" aria-live="polite"></div><div class="region conflict"></div>`,
     async run({ force }) {
-      const applied = await send("POST", api(["groups", group, "reset"]), { plan, force: Boolean(force) }).catch((error) => {
-        if (!hasCode(error, "GROUP_CHANGED")) throw error;
-        render(conflict, html`<div class="row">${button("Preview again", preview)}${checkbox("force", "Set the previewed offsets even though the group has changed")}</div>`);
-        throw new ApiError({ error: error.code, text: "The group has changed since the preview, so nothing was reset.", hint: error.message });
-      });
+      const applied = await send("POST", api(["groups", group, "reset"]), { plan, force: Boolean(force) }).catch(
+        (error) => {
+          if (!hasCode(error, "GROUP_CHANGED")) throw error;
+          render(
+            conflict,
+            html`<div class="row">${button("Preview again", preview)}${checkbox("force", "Set the previewed offsets even though the group has changed")}</div>`,
+          );
+          throw new ApiError({
+            error: error.code,
+            text: "The group has changed since the preview, so nothing was reset.",
+            hint: error.message,
+          });
+        },
+      );
       return `Reset ${counted(applied.partitions.length, "partition")} of ${group}.`;
     },
   });
@@ -53,19 +80,30 @@ export function resetOffsets({ group, partitions }) {
     const isValid = form.checkValidity();
     clearTimeout(timer);
     for (const old of [conflict, find(form, ".outcome")]) render(old, null);
-    offer(null, isValid ? loading() : html`<div class="loading">The preview appears when the fields are complete.</div>`);
+    offer(
+      null,
+      isValid ? loading() : html`<div class="loading">The preview appears when the fields are complete.</div>`,
+    );
     if (!isValid) return;
     const { request, command } = describe(group, fieldsOf(form));
     const terminal = html`<details><summary>As command / curl</summary><div class="stack">${equivalents({ commands: [command], requests: [request] })}</div></details>`;
-    timer = setTimeout(() => send(request.method, request.path, request.body).then(
-      (answer) => started === round && offer(answer, [drawPlan(answer), terminal]),
-      (error) => started === round && offer(null, failure(error)),
-    ), TYPING_MS);
+    timer = setTimeout(
+      () =>
+        send(request.method, request.path, request.body).then(
+          (answer) => started === round && offer(answer, [drawPlan(answer), terminal]),
+          (error) => started === round && offer(null, failure(error)),
+        ),
+      TYPING_MS,
+    );
   }
   showChosenParts(form);
   // A field's `change` event comes when it loses the focus, which would discard the preview during the click that applies it.
   for (const type of ["input", "change"]) {
-    form.addEventListener(type, ({ target }) => /** @type {Element} */ (target).matches(type === "input" ? ".fields input" : ".fields select") && preview());
+    form.addEventListener(
+      type,
+      ({ target }) =>
+        /** @type {Element} */ (target).matches(type === "input" ? ".fields input" : ".fields select") && preview(),
+    );
   }
   // Enter in a field must not apply a plan that the user has not read yet.
   form.onkeydown = ({ key, target }) => !(key === "Enter" && target instanceof HTMLInputElement);
@@ -74,8 +112,19 @@ export function resetOffsets({ group, partitions }) {
 
 /** Returns the request and the command for a preview. @param {string} group @param {Fields} fields */
 function describe(group, { to, time, offset, shift, topic, partition }) {
-  const value = to === "time" ? new Date(parseTime(time)).toISOString() : to === "offset" ? Number(offset) : to === "shift" ? Number(shift) : null;
-  const body = { to: value == null ? to : { [to]: value }, topic: topic || undefined, partition: partition ? Number(partition) : undefined };
+  const value =
+    to === "time"
+      ? new Date(parseTime(time)).toISOString()
+      : to === "offset"
+        ? Number(offset)
+        : to === "shift"
+          ? Number(shift)
+          : null;
+  const body = {
+    to: value == null ? to : { [to]: value },
+    topic: topic || undefined,
+    partition: partition ? Number(partition) : undefined,
+  };
   const scope = [...(topic ? ["--topic", topic] : []), ...(partition ? ["--partition", partition] : [])];
   return {
     request: { method: "POST", path: api(["groups", group, "reset"], { dry_run: true }), body },
@@ -88,19 +137,45 @@ function drawPlan({ partitions, skipped, members }) {
   const change = (/** @type {Plan["partitions"][0]} */ { now, then }) => (now == null ? null : then - now);
   const changes = partitions.map(change).filter((records) => records != null);
   const [again, passed] = [-(sum(changes.filter((it) => it < 0)) ?? 0), sum(changes.filter((it) => it > 0)) ?? 0];
-  const effects = [again > 0 && `reads ${counted(again, "record")} again`, passed > 0 && `skips ${counted(passed, "record")}`].filter(Boolean);
-  const title = effects.length ? `the group ${effects.join(" and ")}` : changes.length < partitions.length ? "the group gets new offsets" : "no offset changes";
+  const effects = [
+    again > 0 && `reads ${counted(again, "record")} again`,
+    passed > 0 && `skips ${counted(passed, "record")}`,
+  ].filter(Boolean);
+  const title = effects.length
+    ? `the group ${effects.join(" and ")}`
+    : changes.length < partitions.length
+      ? "the group gets new offsets"
+      : "no offset changes";
   const effect = (/** @type {Plan["partitions"][0]} */ one) => {
     const records = change(one);
-    const text = records == null ? "first offset" : records === 0 ? "no change" : records < 0 ? `${count(-records)} again` : `${count(records)} skipped`;
-    return one.asked_for == null ? text : `${text}; ${one.asked_for > one.then ? "the partition ends here" : "earlier records do not exist"}`;
+    const text =
+      records == null
+        ? "first offset"
+        : records === 0
+          ? "no change"
+          : records < 0
+            ? `${count(-records)} again`
+            : `${count(records)} skipped`;
+    return one.asked_for == null
+      ? text
+      : `${text}; ${one.asked_for > one.then ? "the partition ends here" : "earlier records do not exist"}`;
   };
   return html`${notice(passed > 0 ? "warning" : "note", `Preview: ${title}`, `Nothing has changed yet.${members ? " Running members continue at the new offsets." : ""}`)}
-    ${partitions.length > 0 && table("Preview", partitions, [
-      ["Partition", ({ topic, partition }) => `${topic}/${partition}`],
-      ["Offset now", ({ now }) => count(now), "number"],
-      ["New offset", ({ then }) => html`<b>${count(then)}</b>`, "number"],
-      ["Lag afterwards", (one) => count(one.high_watermark - one.then), "number minor"],
-      ["Effect", effect],
-    ])}${skipped.length > 0 && notice("warning", `Left out: ${counted(skipped.length, "partition")}`, skipped.map((one) => `${one.topic}/${one.partition}: ${one.reason}. `))}`;
+    ${
+      partitions.length > 0 &&
+      table("Preview", partitions, [
+        ["Partition", ({ topic, partition }) => `${topic}/${partition}`],
+        ["Offset now", ({ now }) => count(now), "number"],
+        ["New offset", ({ then }) => html`<b>${count(then)}</b>`, "number"],
+        ["Lag afterwards", (one) => count(one.high_watermark - one.then), "number minor"],
+        ["Effect", effect],
+      ])
+    }${
+      skipped.length > 0 &&
+      notice(
+        "warning",
+        `Left out: ${counted(skipped.length, "partition")}`,
+        skipped.map((one) => `${one.topic}/${one.partition}: ${one.reason}. `),
+      )
+    }`;
 }

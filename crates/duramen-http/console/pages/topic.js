@@ -5,7 +5,21 @@ import { ask, checkbox, field, input, numberInput } from "../dialog.js";
 import { html } from "../html.js";
 import { Pager, replicaChips, settingsTable, tabs } from "../list.js";
 import { api, send } from "../page.js";
-import { badge, button, bytesPerSecond, count, empty, linkButton, notice, rate, route, rowLink, section, stats, sum } from "../view.js";
+import {
+  badge,
+  button,
+  bytesPerSecond,
+  count,
+  empty,
+  linkButton,
+  notice,
+  rate,
+  route,
+  rowLink,
+  section,
+  stats,
+  sum,
+} from "../view.js";
 
 /** @typedef {import("../types").Topic} Topic */
 
@@ -15,17 +29,33 @@ export function show(page, name, tab) {
   const isSettings = tab === "settings";
   page.head(name, {
     parent: ["Topics", "#/topics"],
-    actions: [button("Delete", () => deleteTopic(name), "destructive"), linkButton("Browse messages", route(["messages"], { topic: name }), "primary")],
+    actions: [
+      button("Delete", () => deleteTopic(name), "destructive"),
+      linkButton("Browse messages", route(["messages"], { topic: name }), "primary"),
+    ],
   });
-  page.equivalent = () => ({ commands: [["topic", "describe", name]], requests: [{ path }, { path: `${path}/history` }] });
-  page.add(tabs([["Partitions", route(["topics", name]), !isSettings], ["Settings", route(["topics", name, "settings"]), isSettings]]));
+  page.equivalent = () => ({
+    commands: [["topic", "describe", name]],
+    requests: [{ path }, { path: `${path}/history` }],
+  });
+  page.add(
+    tabs([
+      ["Partitions", route(["topics", name]), !isSettings],
+      ["Settings", route(["topics", name, "settings"]), isSettings],
+    ]),
+  );
   if (isSettings) return void page.live(() => page.get(path), drawSettings, 5000);
   const pager = new Pager(() => live.redraw());
-  const live = page.live(() => Promise.all([page.get(path), page.get(`${path}/history`)]), ([topic, history]) => draw(topic, history, pager), 2000);
+  const live = page.live(
+    () => Promise.all([page.get(path), page.get(`${path}/history`)]),
+    ([topic, history]) => draw(topic, history, pager),
+    2000,
+  );
 }
 
 /** @param {Topic["partitions"][0]} partition */
-const recordsIn = ({ high_watermark: end, log_start_offset: start }) => (end == null || start == null ? null : end - start);
+const recordsIn = ({ high_watermark: end, log_start_offset: start }) =>
+  end == null || start == null ? null : end - start;
 
 /** @param {Topic} topic @param {import("../types").TopicHistory} history @param {Pager} pager */
 function draw(topic, history, pager) {
@@ -35,27 +65,43 @@ function draw(topic, history, pager) {
     ["Records", count(sum(partitions.map(recordsIn)))],
     ["Partitions", count(partitions.length)],
     ["Replicas", count(topic.replication_factor)],
-    ["Partitions in sync", `${count(partitions.length - unhealthy)} of ${count(partitions.length)}`, unhealthy > 0 && "warning"],
+    [
+      "Partitions in sync",
+      `${count(partitions.length - unhealthy)} of ${count(partitions.length)}`,
+      unhealthy > 0 && "warning",
+    ],
   ])}${charts([
     { title: "Records per second", series: [toSeries("Produced", history, history.records_per_second)], format: rate },
-    { title: "Bytes per second", series: [toSeries("Produced", history, history.bytes_per_second)], format: bytesPerSecond },
-  ])}${section("Partitions", pager.table("Partitions", partitions, [
-    ["Partition", ({ partition }) => rowLink(route(["partitions", name, partition]), `${name}/${partition}`)],
-    ["Leader", ({ leader }) => (leader == null ? badge("critical", "none") : `Node ${leader}`)],
-    ["Replicas", (one) => replicaChips(one.replicas.map((node) => ({ node, in_sync: one.in_sync.includes(node) })))],
-    ["First offset", (one) => count(one.log_start_offset), "number minor"],
-    ["End offset", (one) => count(one.high_watermark), "number minor"],
-    ["Records", (one) => count(recordsIn(one)), "number"],
-  ]), button("Change partitions or replicas", () => resize(topic), "small"))}`;
+    {
+      title: "Bytes per second",
+      series: [toSeries("Produced", history, history.bytes_per_second)],
+      format: bytesPerSecond,
+    },
+  ])}${section(
+    "Partitions",
+    pager.table("Partitions", partitions, [
+      ["Partition", ({ partition }) => rowLink(route(["partitions", name, partition]), `${name}/${partition}`)],
+      ["Leader", ({ leader }) => (leader == null ? badge("critical", "none") : `Node ${leader}`)],
+      ["Replicas", (one) => replicaChips(one.replicas.map((node) => ({ node, in_sync: one.in_sync.includes(node) })))],
+      ["First offset", (one) => count(one.log_start_offset), "number minor"],
+      ["End offset", (one) => count(one.high_watermark), "number minor"],
+      ["Records", (one) => count(recordsIn(one)), "number"],
+    ]),
+    button("Change partitions or replicas", () => resize(topic), "small"),
+  )}`;
 }
 
 /** @param {Topic} topic */
 const drawSettings = ({ name, config }) =>
-  config.length ? settingsTable(config, (setting) => editSetting(name, setting)) : empty("The settings are hidden", "They need the permission DescribeConfigs.");
+  config.length
+    ? settingsTable(config, (setting) => editSetting(name, setting))
+    : empty("The settings are hidden", "They need the permission DescribeConfigs.");
 
 /** @param {string} topic @param {import("../types").Setting} setting */
 function editSetting(topic, { name, value, explicit, documentation }) {
-  const warning = /^(retention|cleanup)/.test(name) && notice("warning", "This setting can delete records", "Deleted records cannot be restored by changing it back.");
+  const warning =
+    /^(retention|cleanup)/.test(name) &&
+    notice("warning", "This setting can delete records", "Deleted records cannot be restored by changing it back.");
   ask({
     title: `Change ${name}`,
     action: "Save",
@@ -75,8 +121,12 @@ function resize({ name, partitions: { length }, replication_factor: replicas }) 
     body: html`<div class="fields">${field("Partitions", numberInput("partitions", length, length))}${field("Replicas", numberInput("replicas", replicas, 1))}</div>
       ${notice("warning", "Partitions cannot be removed again", "With more partitions, most keys change their partition. New records of a key can then be processed before its old ones.")}`,
     async run(fields) {
-      const changed = (/** @type {string} */ text, /** @type {number} */ old) => (Number(text) === old ? undefined : Number(text));
-      await send("PATCH", api(["topics", name]), { partitions: changed(fields.partitions, length), replication_factor: changed(fields.replicas, replicas) });
+      const changed = (/** @type {string} */ text, /** @type {number} */ old) =>
+        Number(text) === old ? undefined : Number(text);
+      await send("PATCH", api(["topics", name]), {
+        partitions: changed(fields.partitions, length),
+        replication_factor: changed(fields.replicas, replicas),
+      });
       return `Changed ${name}.`;
     },
   });

@@ -13,7 +13,12 @@ export function show(page) {
   page.head("Topics", { actions: button("Create topic", createTopic, "primary") });
   const path = addList(page, {
     noun: "topics",
-    whenEmpty: () => empty("There are no topics yet", "A topic stores records in order. Create one, and then produce a record to it.", button("Create the first topic", createTopic)),
+    whenEmpty: () =>
+      empty(
+        "There are no topics yet",
+        "A topic stores records in order. Create one, and then produce a record to it.",
+        button("Create the first topic", createTopic),
+      ),
     columns: /** @type {import("../view.js").Column<TopicRow>[]} */ ([
       ["Topic", ({ name }) => rowLink(route(["topics", name]), name)],
       ["Replicas in sync", health],
@@ -30,7 +35,10 @@ export function show(page) {
 /** @param {TopicRow} topic */
 function health(topic) {
   if (topic.leaderless > 0) return badge("critical", `${topic.leaderless} without a leader`);
-  return badge(topic.under_replicated > 0 ? "warning" : "good", `${count(topic.in_sync_min)} of ${topic.replication_factor}`);
+  return badge(
+    topic.under_replicated > 0 ? "warning" : "good",
+    `${count(topic.in_sync_min)} of ${topic.replication_factor}`,
+  );
 }
 
 function createTopic() {
@@ -45,7 +53,12 @@ function createTopic() {
       ${field("Settings (optional)", html`<textarea name="config" rows="3" placeholder="retention.ms=86400000"></textarea>`, "One NAME=VALUE per line.")}`,
     async run({ name, partitions, replicas, config }) {
       const replication = replicas ? { replication_factor: Number(replicas) } : {};
-      await send("POST", api(["topics"]), { name, partitions: Number(partitions), ...replication, config: Object.fromEntries(parsePairs(config)) });
+      await send("POST", api(["topics"]), {
+        name,
+        partitions: Number(partitions),
+        ...replication,
+        config: Object.fromEntries(parsePairs(config)),
+      });
       location.assign(route(["topics", name]));
       return `Created the topic ${name}.`;
     },
