@@ -43,7 +43,7 @@ async function showPage() {
   scrollTo(0, 0);
   drawSidebar();
   try {
-    session ??= /** @type {import("./types").Session} */ (await (await respond({ path: api(["session"]) })).json());
+    session ??= await loadSession();
     drawSidebar();
     const known = SECTIONS.some(([name]) => name === section) && (names.length ? DETAILS[section] : section);
     const module = session.needs_login || section === "login" ? "login" : known;
@@ -87,8 +87,14 @@ function drawSidebar() {
   );
 }
 
-function reloadSession() {
-  session = null;
+const loadSession = async () => /** @type {import("./types").Session} */ (await (await respond({ path: api(["session"]) })).json());
+
+/** Shows the page again if the user has changed. A status 401 with the same session must not cause a loop. */
+async function reloadSession() {
+  const old = JSON.stringify(session);
+  const loaded = await loadSession().catch(() => null);
+  if (JSON.stringify(loaded) === old || JSON.stringify(session) !== old) return;
+  session = loaded;
   showPage();
 }
 

@@ -12,7 +12,7 @@ import {
   submits,
   timeField,
 } from "../dialog.js";
-import { html, render } from "../html.js";
+import { find, html, render } from "../html.js";
 import { suggestNames } from "../list.js";
 import { api, respond } from "../page.js";
 import { empty, failure, icon, linkButton, loading, notice, route, section, sentence } from "../view.js";
@@ -80,6 +80,7 @@ export function show(page) {
   suggestNames(page, "topics");
   suggestNames(page, "groups");
   if (query.topic && query.group) return explain();
+  if (query.topic) find(page.root, "[name=group]").focus();
   render(
     answer,
     empty(

@@ -89,6 +89,7 @@ class Browser {
   reader = null;
   pager = new Pager(() => this.draw());
   isDrawPending = false;
+  isSuspended = false;
 
   /** @param {Page} page @param {string} topic @param {number} partitions */
   constructor(page, topic, partitions) {
@@ -106,18 +107,15 @@ class Browser {
     const { signal } = page;
     signal.addEventListener("abort", () => this.reader?.pause());
     addEventListener("produced", () => !this.isTail && this.fields.from === "last" && this.read(), { signal });
-    // A browser opens only six connections to a node, so hidden tabs must release theirs.
-    /** @type {Reader | null} */
-    let suspended = null;
-    document.addEventListener(
-      "visibilitychange",
-      () => {
-        if (!document.hidden) return void (suspended === this.reader && suspended?.resume());
-        suspended = this.isTail && this.reader?.state === "reading" ? this.reader : null;
-        suspended?.pause();
-      },
-      { signal },
-    );
+    document.addEventListener("visibilitychange", () => this.followVisibility(), { signal });
+  }
+
+  /** Closes a tail while its tab is hidden, because a browser opens only six connections to a node. */
+  followVisibility() {
+    const wasSuspended = this.isSuspended;
+    this.isSuspended = document.hidden && this.isTail && this.reader?.state === "reading";
+    if (this.isSuspended) this.reader?.pause();
+    else if (wasSuspended) this.reader?.resume();
   }
 
   /** @param {Fields} query @param {number} partitions */
@@ -153,6 +151,7 @@ class Browser {
     this.reader = new Reader(this.topic, start, parameters, () => this.drawSoon());
     this.pager.first = 0;
     this.reader.resume();
+    this.followVisibility();
     this.draw();
   }
 
