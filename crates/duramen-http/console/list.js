@@ -2,7 +2,7 @@
 
 import { html } from "./html.js";
 import { api } from "./page.js";
-import { badge, button, count, empty, notice, table } from "./view.js";
+import { badge, button, bytes, count, duration, empty, notice, table } from "./view.js";
 
 /** @typedef {import("./html.js").Content} Content */
 
@@ -35,17 +35,15 @@ export class Pager {
 
   /** @template Row @param {string} label @param {Row[]} rows @param {import("./view.js").Column<Row>[]} columns */
   table(label, rows, columns) {
-    if (this.first >= rows.length) this.first = 0;
-    const shown = rows.slice(this.first, this.first + PAGE_ROWS);
+    // The selected page may not have arrived yet, or may no longer exist.
+    const first = this.first < rows.length ? this.first : Math.max(0, rows.length - PAGE_ROWS);
+    const shown = rows.slice(first, first + PAGE_ROWS);
     const move = (/** @type {number} */ step) => () => {
-      this.first = Math.max(0, this.first + step);
+      this.first = Math.max(0, first + step);
       this.redraw();
     };
-    const [previous, next] = [
-      this.first > 0 && move(-PAGE_ROWS),
-      this.first + PAGE_ROWS < rows.length && move(PAGE_ROWS),
-    ];
-    return html`${table(label, shown, columns)}${(previous || next) && footer(range(this.first, shown.length, rows.length), previous, next)}`;
+    const [previous, next] = [first > 0 && move(-PAGE_ROWS), first + PAGE_ROWS < rows.length && move(PAGE_ROWS)];
+    return html`${table(label, shown, columns)}${(previous || next) && footer(range(first, shown.length, rows.length), previous, next)}`;
   }
 }
 
@@ -122,11 +120,21 @@ function missing({ nodes_missing: nodes = [], is_complete: isComplete = true }) 
 export const tabs = (all) =>
   html`<nav class="tabs" aria-label="Views">${all.map(([label, target, isSelected]) => html`<a href=${target} aria-current=${isSelected && "page"}>${label}</a>`)}</nav>`;
 
+/** Converts the value of a setting in milliseconds or bytes to a larger unit. @param {string} name @param {string} value */
+function readable(name, value) {
+  if (!/^\d{4,15}$/.test(value)) return null;
+  return name.endsWith(".ms") ? duration(Number(value)) : name.endsWith(".bytes") ? bytes(Number(value)) : null;
+}
+
 /** Shows the settings of a topic or a queue. @param {import("./types").Setting[]} settings @param {(setting: import("./types").Setting) => void} [edit] */
 export const settingsTable = (settings, edit) =>
   table("Settings", settings, [
     ["Setting", ({ name }) => html`<code>${name}</code>`],
-    ["Value", ({ value, explicit }) => html`<code>${value}</code> ${explicit && badge("note", "changed")}`],
+    [
+      "Value",
+      ({ name, value, explicit }) =>
+        html`<code>${value}</code> <small>${readable(name, value)}</small> ${explicit && badge("note", "changed")}`,
+    ],
     ["Meaning", ({ documentation }) => html`<span class="muted">${documentation}</span>`, "wrap minor"],
     ["Actions", (setting) => edit && button("Edit", () => edit(setting), "small"), "actions"],
   ]);

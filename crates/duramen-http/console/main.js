@@ -87,7 +87,8 @@ function drawSidebar() {
   );
 }
 
-const loadSession = async () => /** @type {import("./types").Session} */ (await (await respond({ path: api(["session"]) })).json());
+const loadSession = async () =>
+  /** @type {import("./types").Session} */ (await (await respond({ path: api(["session"]) })).json());
 
 /** Shows the page again if the user has changed. A status 401 with the same session must not cause a loop. */
 async function reloadSession() {

@@ -28,7 +28,7 @@ def tools():
     require(shutil.which("npm"), "npm")
     installed = HERE / "node_modules/.package-lock.json"
     if not installed.exists() or installed.stat().st_mtime < (HERE / "package-lock.json").stat().st_mtime:
-        subprocess.run(["npm", "ci", "--silent", "--no-audit", "--no-fund"], cwd=HERE, check=True)
+        subprocess.run(["npm", "ci", "--prefer-offline", "--silent", "--no-audit", "--no-fund"], cwd=HERE, check=True)
     return HERE
 
 

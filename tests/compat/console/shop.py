@@ -9,7 +9,7 @@ import time
 import fastavro
 from confluent_kafka import Consumer, Producer
 
-TOPICS = {"orders": 6, "payments": 3, "page-views": 6, "inventory": 3, "shipments": 3, "emails": 2, "thumbnails": 1}
+TOPICS = {"orders": 4, "payments": 2, "page-views": 2, "inventory": 1, "shipments": 1, "emails": 2, "thumbnails": 1}
 CITIES = [("Lisbon", "PT"), ("Oslo", "NO"), ("Leipzig", "DE"), ("Lyon", "FR"), ("Turin", "IT"), ("Gdańsk", "PL")]
 PRODUCTS = ["oak-shelf", "walnut-desk", "ash-stool", "cedar-chest", "birch-lamp", "elm-bench"]
 NAMES = ["ana", "ben", "chloe", "dario", "edda", "femi", "greta", "hugo"]
@@ -37,16 +37,16 @@ class Shop:
         self.schema_id = nodes.register("payments-value", PAYMENT)
         self.producer = Producer({**nodes.kafka(), "linger.ms": 50, "partitioner": "murmur2_random"})
         now = time.time()
-        for minutes in range(3 * 24 * 60, 0, -1):
+        for minutes in range(3 * 24 * 60, 0, -10):
             self.order(now - minutes * 60)
         for number in range(36):
             self.email(number)
         self.producer.flush()
         nodes.command(f"queue work emails --count 36 -- {MAILER}")
         nodes.command("group reset monthly-report --topic payments --to-time 2h")
-        for topic, group in [("orders", "search-indexer"), ("page-views", "analytics"), ("page-views", "analytics"), ("payments", "fraud-check")]:
+        for topic, group in [("orders", "search-indexer"), ("page-views", "analytics"), ("payments", "fraud-check")]:
             nodes.background(f"consume {topic} --group {group} --follow")
-        nodes.background("queue work thumbnails -- sleep 1")
+        nodes.background("queue work thumbnails -- sleep 5")
         settings = {"group.id": "billing", "client.id": "billing", "auto.offset.reset": "earliest", "enable.auto.commit": False}
         self.billing = Consumer({**nodes.kafka(), **settings})
         self.billing.subscribe(["orders"])
@@ -76,14 +76,14 @@ class Shop:
     def trade(self, seconds, stop):
         """Produces until `stop` is set. `billing` commits only during the first half of the seconds."""
         started, step = time.time(), 0
-        while not stop.wait(0.5):
+        while not stop.wait(2):
             step, share = step + 1, (time.time() - started) / seconds
             load = 1 + 0.25 * math.sin(share * 9) + 0.9 * math.exp(-(((share - 0.62) * 9) ** 2)) + self.random.uniform(-0.15, 0.15)
-            for _ in range(int(6 * load)):
-                self.order(time.time() - self.random.random() / 100)
-            for _ in range(int(140 * load)):
+            for _ in range(int(24 * load)):
+                self.order(time.time())
+            for _ in range(int(200 * load)):
                 self.send("page-views", f"visitor-{self.random.randrange(5000)}", {"path": f"/products/{self.random.choice(PRODUCTS)}"})
-            if step % 2 == 0:
+            if step % 3 == 0:
                 self.send("thumbnails", None, {"image": f"upload-{step}.jpg"})
             self.producer.poll(0)
             if self.billing.consume(10_000, 0) and share < 0.5:

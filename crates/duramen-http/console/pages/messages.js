@@ -15,7 +15,7 @@ import {
 } from "../dialog.js";
 import { find, html, render } from "../html.js";
 import { PAGE_ROWS, Pager, addList } from "../list.js";
-import { api } from "../page.js";
+import { api, hasCode } from "../page.js";
 import { RECORDS_MAX, Reader } from "../reader.js";
 import { preview } from "../value.js";
 import {
@@ -213,7 +213,11 @@ class Browser {
       );
     const line = (/** @type {import("../html.js").Content[]} */ ...parts) =>
       html`<div class="table-foot">${parts}</div>`;
-    if (state === "error") return failure(reader.error, examined > 0 && resume("Continue"));
+    if (state === "error")
+      return failure(
+        reader.error,
+        !hasCode(reader.error, "INVALID_REQUEST") && resume(examined > 0 ? "Continue" : "Try again"),
+      );
     if (this.isTail) {
       const text = html`<span class="grow">${found}, newest first.${skipped > 0 && ` ${count(skipped)} were left out to keep up.`}</span>`;
       return state === "reading"

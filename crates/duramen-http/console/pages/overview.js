@@ -25,6 +25,20 @@ import {
 /** A finding shows this many objects until it is expanded. */
 const EXAMPLES = 3;
 
+/** Replaces the advice that only makes sense in a terminal. @type {Record<string, string>} */
+const ADVICE = {
+  "group-stuck": "Open a group to see what delays it.",
+  "group-idle": "Start their consumers, or delete the groups that you no longer need.",
+  "dead-letters": "Open a queue to see the errors, and to redrive or drop its dead letters.",
+  "not-checked": "The checks need all nodes, and the permission to describe all topics and groups.",
+};
+
+/** Sets off the command at the end of a text. @param {string} text */
+function withCommand(text) {
+  const [, words, command] = /^(.*?)(duramen [a-z].*)?$/s.exec(text) ?? [];
+  return command ? html`${words && sentence(words).slice(0, -1)}<code>${command}</code>` : sentence(words);
+}
+
 /** @param {import("../page.js").Page} page */
 export function show(page) {
   page.head("Overview");
@@ -57,7 +71,7 @@ export const findingList = (findings) =>
   findings.length > 0 && html`<ul class="card findings">${findings.map(drawFinding)}</ul>`;
 
 /** @param {Finding} finding */
-function drawFinding({ severity, problem, advice, affected, subjects, omitted }) {
+function drawFinding({ severity, check, problem, advice, affected, subjects, omitted }) {
   const lines = affected.map((text, index) => {
     const target = routeOf(subjects[index] ?? {});
     return html`<p>${target ? html`<a href=${target}>${text}</a>` : text}</p>`;
@@ -67,7 +81,7 @@ function drawFinding({ severity, problem, advice, affected, subjects, omitted })
       <strong>${sentence(problem).slice(0, -1)}</strong>
       ${lines.slice(0, EXAMPLES)}
       ${more > 0 && html`<details><summary>${count(more)} more</summary>${lines.slice(EXAMPLES)}${omitted > 0 && html`<p>${count(omitted)} are not listed.</p>`}</details>`}
-      <p class="muted">${sentence(advice)}</p>
+      <p class="muted">${ADVICE[check] ?? withCommand(advice)}</p>
     </div><span class="minor">${badge(severity, severity)}</span></li>`;
 }
 
@@ -75,6 +89,7 @@ function drawFinding({ severity, problem, advice, affected, subjects, omitted })
 function routeOf({ node, topic, partition, group, queue }) {
   if (group != null) return route(["groups", group]);
   if (queue != null) return route(["queues", queue]);
+  if (topic?.startsWith("__")) return route(["nodes"]);
   if (topic != null) return route(partition == null ? ["topics", topic] : ["partitions", topic, partition]);
   return node == null ? null : route(["nodes"]);
 }
