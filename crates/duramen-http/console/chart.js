@@ -13,7 +13,7 @@ const SPAN_MS_MIN = 120_000;
 /** Samples are 10 s apart. A longer distance means that some are missing. */
 const GAP_MS = 25_000;
 const HEIGHT = 150;
-const MARGIN = { left: 56, right: 10, top: 8, bottom: 22 };
+const MARGIN = { left: 66, right: 10, top: 8, bottom: 22 };
 /** The style sheet has this many colors for lines. */
 const COLORS = 6;
 const TIME_STEPS_MS = [
@@ -97,7 +97,7 @@ class TimeChart extends HTMLElement {
       this,
       html`
       <div class="chart-head">
-        <h3>${title}</h3>
+        <strong>${title}</strong>
         <span class="muted">${this.#cursor == null ? "" : clock(this.#cursor, true)}</span>
         <button class="quiet small" aria-label="${title} as a ${this.#isTable ? "chart" : "table"}" @click=${toggle}>${this.#isTable ? "Chart" : "Table"}</button>
       </div>

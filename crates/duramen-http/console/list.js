@@ -2,7 +2,7 @@
 
 import { html } from "./html.js";
 import { api } from "./page.js";
-import { badge, button, bytes, count, duration, empty, notice, table } from "./view.js";
+import { badge, button, bytes, count, duration, empty, notice, route, table } from "./view.js";
 
 /** @typedef {import("./html.js").Content} Content */
 
@@ -119,6 +119,16 @@ function missing({ nodes_missing: nodes = [], is_complete: isComplete = true }) 
 /** @param {[string, string, boolean][]} all The label, the address, and whether the tab is selected. */
 export const tabs = (all) =>
   html`<nav class="tabs" aria-label="Views">${all.map(([label, target, isSelected]) => html`<a href=${target} aria-current=${isSelected && "page"}>${label}</a>`)}</nav>`;
+
+/** Returns the tabs of a topic. @param {string} topic @param {string} selected */
+export function topicTabs(topic, selected) {
+  const all = [
+    ["Partitions", route(["topics", topic])],
+    ["Messages", route(["messages"], { topic })],
+    ["Settings", route(["topics", topic, "settings"])],
+  ];
+  return tabs(all.map(([label, target]) => [label, target, label === selected]));
+}
 
 /** Converts the value of a setting in milliseconds or bytes to a larger unit. @param {string} name @param {string} value */
 function readable(name, value) {

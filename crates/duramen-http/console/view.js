@@ -29,6 +29,7 @@ export const bytesPerSecond = (/** @type {Figure} */ value) => (value == null ? 
 
 /** Formats milliseconds in at most two units. @param {Figure} ms */
 export function duration(ms) {
+  if (ms === 0) return "0 s";
   if (ms == null || ms < 59_950) return scaled(ms, [" ms", " s"]);
   const seconds = Math.round(ms / 1000);
   const parts = [
@@ -137,7 +138,21 @@ export const notice = (tone, title, text, action) =>
 
 /** Turns a message of the API into a sentence. @param {string} text */
 export const sentence = (text) =>
-  text.replace(/^[a-z]+(?=[ ,;]|$)/, (word) => word[0].toUpperCase() + word.slice(1)).replace(/[^.?]$/, "$&.");
+  text
+    .replace(/^(?!duramen )[a-z]+(?=[ ,;]|$)|^(yes|no):/, (word) => word[0].toUpperCase() + word.slice(1))
+    .replace(/[^.?]$/, "$&.");
+
+const PROSE_PARTS = /(\b\d{4}-\d\d-\d\dT[\d:.]+Z|`[^`]+`|\b[0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12}\b)/;
+
+/** Shows a text of the API with its times in the selected zone, its commands set off, and long ids shortened. @param {string} text */
+export function prose(text) {
+  return text.split(PROSE_PARTS).map((piece, at) => {
+    if (at % 2 === 0) return piece;
+    if (piece.startsWith("`")) return html`<code>${piece.slice(1, -1)}</code>`;
+    if (!piece.endsWith("Z")) return html`<span title=${piece}>${piece.slice(0, 8)}…</span>`;
+    return Number.isNaN(Date.parse(piece)) ? piece : time(Date.parse(piece));
+  });
+}
 
 /** Shows an error with its hint. @param {unknown} error @param {Content} [action] */
 export function failure(error, action) {

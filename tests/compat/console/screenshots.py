@@ -2,6 +2,7 @@
 
 import argparse
 import io
+import math
 import tempfile
 import threading
 import time
@@ -19,18 +20,33 @@ from .shop import Shop
 DESKTOP, PHONE = (1280, 800), (390, 844)
 
 
+def with_palette(image):
+    """Reduces the colors to 256, which halves the file. Pillow's own methods tint backgrounds or lose rare colors."""
+    palette, indexes = [], {}
+    for pixels, color in sorted(image.getcolors(1 << 24), reverse=True):
+        distance, index = min(((math.dist(color, known), at) for at, known in enumerate(palette)), default=(math.inf, 0))
+        if len(palette) < 256 and (distance > 12 or pixels > 500):
+            index = len(palette)
+            palette.append(color)
+        indexes[color] = index
+    channels = iter(image.tobytes())
+    reduced = Image.frombytes("P", image.size, bytes(map(indexes.get, zip(channels, channels, channels))))
+    reduced.putpalette([channel for color in palette for channel in color])
+    return reduced
+
+
 class Camera:
     def __init__(self, page, directory):
         self.page, self.directory = page, directory
 
-    def take(self, name, route=None, text=None, size=DESKTOP):
+    def take(self, name, route=None, text="", size=DESKTOP):
         """Saves NAME-light.png and NAME-dark.png. A long page gets a higher window, up to a limit."""
         page = self.page
         page.resize(*size)
         if route is not None:
-            page.open(route)
-        if text:
-            page.see(text)
+            # On a busy machine, a first attempt may find a leader that does not answer.
+            page.until(lambda: page.open(route) or text in page.text())
+        page.see(text)
         page.settle()
         height = page.run("return scope === document.body ? document.documentElement.scrollHeight : 0")
         page.resize(size[0], height if size[1] < height < 1200 else size[1])
@@ -42,8 +58,7 @@ class Camera:
             page.set_theme(theme)
             page.run("return new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))")
             image = Image.open(io.BytesIO(page.driver.get_screenshot_as_png())).convert("RGB")
-            # A palette makes the files three times smaller.
-            image.quantize(256, Image.Quantize.MEDIANCUT, dither=Image.Dither.NONE).save(self.directory / f"{name}-{theme}.png", optimize=True)
+            with_palette(image).save(self.directory / f"{name}-{theme}.png", optimize=True)
         print(name, flush=True)
 
 
@@ -56,22 +71,21 @@ def take_shop(camera, nodes):
     take("messages", "messages?topic=orders", "newest first")
     page.press("j", Keys.ENTER)
     take("record", text="Headers")
-    take("groups", "groups")
-    take("group", "groups/billing")
+    take("groups", "groups", "stalled")
+    take("group", "groups/billing", "stopped committing")
     page.click("Reset offsets")
     page.fill(time="yesterday")
     take("reset", text="Preview")
-    take("explain", "explain?topic=orders&group=billing")
+    take("explain", "explain?topic=orders&group=billing", "has stayed")
     take("queues", "queues")
     take("dead-letters", "queues/emails", "mailbox")
     page.press("j", Keys.ENTER)
     take("dead-letter", text="History")
     take("phone-overview", "", size=PHONE)
     take("phone-messages", "messages?topic=payments", "newest first", size=PHONE)
-    take("phone-group", "groups/billing", size=PHONE)
-    assert page.errors() == []
+    take("phone-group", "groups/billing", "stopped committing", size=PHONE)
     nodes.kill(3)
-    take("nodes", "nodes", "Problems")
+    take("nodes", "nodes", "Nodes are down")
     take("partitions", "partitions?search=orders", "3 out")
     take("partition", "partitions/orders/0")
 

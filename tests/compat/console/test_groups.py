@@ -76,7 +76,7 @@ def test_explain_gives_the_answer_of_the_command(page, nodes, group):
     page.open("explain")
     page.fill(topic="orders", group=group, by="With a key", key="order-119")
     page.click("Explain")
-    page.see(nodes.query(f"explain orders --group {group} --key order-119")["answer"].split(",")[0][:40], ".verdict")
+    page.see(nodes.query(f"explain orders --group {group} --key order-119")["answer"], ".verdict")
     assert page.run("return scope.querySelectorAll('ol li').length") == 6
     page.click("Show the record")
     page.see('"number": 119', ".value")

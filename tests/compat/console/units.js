@@ -79,6 +79,15 @@ async function runUnitTests(load) {
         ["1970-01-01 00:00:00.000", "9000000000000000000"],
       );
     },
+    "times in a text follow the time zone, and ids are shortened"() {
+      const root = draw(
+        view.prose("cd882aa4-d193-464a-8b00-ff89b291d5a2 at 2026-01-31T12:00:00.120Z; run `duramen top`"),
+      );
+      equal(
+        [root.textContent, root.querySelectorAll("time").length],
+        ["cd882aa4… at 2026-01-31 12:00:00; run duramen top", 1],
+      );
+    },
     "names are encoded in addresses"() {
       equal(
         view.route(["groups", "a/b?#"], { key: "x&y", zero: 0, none: "" }),

@@ -15,7 +15,7 @@ import {
 import { find, html, render } from "../html.js";
 import { suggestNames } from "../list.js";
 import { api, respond } from "../page.js";
-import { empty, failure, icon, linkButton, loading, notice, route, section, sentence } from "../view.js";
+import { empty, failure, icon, linkButton, loading, notice, prose, route, section, sentence } from "../view.js";
 
 /** @type {Record<string, import("../view.js").Tone>} */
 const TONES = { ok: "good", problem: "critical", unknown: "warning", skipped: "neutral" };
@@ -103,13 +103,17 @@ function draw({ reason, answer, advice, command, record, checks }, group) {
       open: true,
     });
   const links = [
-    open && !["deleted", "compacted", "not-stored"].includes(reason) && linkButton("Show the record", open, "small"),
+    open &&
+      !["deleted", "compacted", "aborted", "open-transaction", "not-stored", "not-stored-or-deleted"].includes(
+        reason,
+      ) &&
+      linkButton("Show the record", open, "small"),
     !reason.startsWith("unknown-") && linkButton("Show the group", route(["groups", group]), "small"),
   ];
   const step = (
     /** @type {typeof checks[0]} */ { question, result, evidence },
   ) => html`<li class=${TONES[result]}>${icon(TONES[result])}
-    <div><strong>${question}<span class="unseen"> ${RESULTS[result]}.</span></strong><p class="muted">${evidence ? sentence(evidence) : "Not checked."}</p></div></li>`;
-  return html`<div class="verdict" role="status">${notice(HARMLESS.includes(reason) ? "good" : "warning", answer, advice && sentence(advice))}</div>
+    <div><strong>${question}<span class="unseen"> ${RESULTS[result]}.</span></strong><p class="muted">${evidence ? prose(sentence(evidence)) : "Not checked."}</p></div></li>`;
+  return html`<div class="verdict" role="status">${notice(HARMLESS.includes(reason) ? "good" : "warning", prose(answer), advice && prose(sentence(advice)))}</div>
     ${command && snippet(command)}${section("Evidence", html`<ol class="card findings">${checks.map(step)}</ol>`, links)}`;
 }

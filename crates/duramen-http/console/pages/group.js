@@ -13,6 +13,7 @@ import {
   empty,
   linkButton,
   notice,
+  prose,
   rate,
   route,
   rowLink,
@@ -46,7 +47,7 @@ const CAUSES = {
   stalled: ["A member has stopped committing", "Check its handler. To skip records, reset the offsets."],
   "below-log-start": ["Retention has deleted unread records", "Reset the offsets, or keep records longer."],
   "past-end": ["An offset is beyond the end of its topic", "Reset the offsets."],
-  "no-leader": ["A partition's leader does not answer", "Look at the nodes."],
+  "no-leader": ["A partition's leader does not answer", "The lag is unknown until it does."],
 };
 
 /** @param {import("../page.js").Page} page @param {string} name */
@@ -108,9 +109,9 @@ function verdict({ group, reasons, partitions, lag_records: lag }) {
     const explain =
       places.length > 0 && linkButton("Explain", route(["explain"], { topic: places[0].topic, group }), "small");
     return notice(
-      lag === 0 ? "note" : "warning",
+      lag === 0 && code !== "no-leader" ? "note" : "warning",
       `${title}${places.length ? ` (${compact(places)})` : ""}`,
-      `${sentence(text)} ${advice}`,
+      prose(`${sentence(text)} ${advice}`),
       explain,
     );
   });
@@ -119,6 +120,8 @@ function verdict({ group, reasons, partitions, lag_records: lag }) {
 /** @param {Group} group @param {import("../types").GroupHistory} history @param {Pager[]} pagers */
 function draw(group, history, pagers) {
   const { members, partitions } = group;
+  // The totals leave out the partitions whose leaders did not answer.
+  const isLagKnown = !partitions.some(({ reason }) => reason?.code === "no-leader");
   const lagMs = history.lag_seconds.map((seconds) => seconds && seconds * 1000);
   const unread = (/** @type {import("../types").GroupPartition} */ { topic, partition, committed }) =>
     rowLink(route(["messages"], { topic, partition, from: "offset", offset: committed ?? 0 }), `${topic}/${partition}`);
@@ -126,8 +129,8 @@ function draw(group, history, pagers) {
     reason &&
     html`<span title=${reason.text}>${badge(HARMLESS.has(reason.code) ? "good" : "warning", reason.code.replaceAll("-", " "))}</span>`;
   return html`<div class="region">${verdict(group)}</div>${stats([
-    ["Lag in records", count(group.lag_records)],
-    ["Lag in time", duration(group.lag_ms_max)],
+    ["Lag in records", count(isLagKnown ? group.lag_records : null)],
+    ["Lag in time", duration(isLagKnown ? group.lag_ms_max : null)],
     ["Members", count(members.length)],
     ["Phase", group.phase],
     ["Coordinator", group.coordinator == null ? "–" : `Node ${group.coordinator}`],
@@ -151,7 +154,7 @@ function draw(group, history, pagers) {
           ["Committed", (one) => count(one.committed), "number minor"],
           ["End", (one) => count(one.high_watermark), "number minor"],
           ["Last commit", (one) => time(one.committed_at), "minor"],
-          ["Member", (one) => one.member ?? "–", "clip minor"],
+          ["Member", (one) => prose(one.member ?? "–"), "clip minor"],
         ]),
   )}${
     members.length > 0 &&

@@ -2,7 +2,7 @@
 
 import { snippet } from "../dialog.js";
 import { addList } from "../list.js";
-import { badge, count, duration, empty, route, rowLink } from "../view.js";
+import { badge, count, duration, empty, prose, route, rowLink } from "../view.js";
 
 /** @typedef {import("../types").GroupRow} GroupRow */
 
@@ -21,13 +21,20 @@ export function show(page) {
       ["Group", ({ group }) => rowLink(route(["groups", group]), group)],
       ["State", stateOf],
       ["Members", ({ members }) => count(members), "number minor"],
-      ["Lag in records", (group) => count(group.lag_records), "number"],
-      ["Lag in time", (group) => duration(group.lag_ms_max), "number"],
-      ["Why", ({ problem }) => problem?.text ?? "–", "fill minor"],
+      ["Lag in records", (group) => count(isLagKnown(group) ? group.lag_records : null), "number"],
+      ["Lag in time", (group) => duration(isLagKnown(group) ? group.lag_ms_max : null), "number"],
+      [
+        "Why",
+        ({ problem, phase }) => prose(problem?.text ?? (phase === "empty" ? "no consumer is running" : "–")),
+        "wrap minor",
+      ],
     ]),
   });
   page.equivalent = () => ({ commands: [["group", "list"]], requests: [{ path: path() }] });
 }
+
+/** @param {GroupRow} group */
+const isLagKnown = ({ problem }) => problem?.code !== "no-leader";
 
 /** @param {GroupRow} group */
 function stateOf({ phase, problem, lag_records: lag }) {

@@ -14,7 +14,7 @@ import {
   timeField,
 } from "../dialog.js";
 import { find, html, render } from "../html.js";
-import { PAGE_ROWS, Pager, addList } from "../list.js";
+import { PAGE_ROWS, Pager, addList, topicTabs } from "../list.js";
 import { api, hasCode } from "../page.js";
 import { RECORDS_MAX, Reader } from "../reader.js";
 import { preview } from "../value.js";
@@ -34,6 +34,7 @@ import {
   time,
 } from "../view.js";
 import { drawRecord, keyOf, produceAgain, produceNew, valuePreview } from "./record.js";
+import { noSuchTopic } from "./topics.js";
 
 /** @typedef {import("../page.js").Page} Page */
 /** @typedef {import("../dialog.js").Fields} Fields */
@@ -61,8 +62,9 @@ export async function show(page) {
   if (!topic) return chooseTopic(page);
   page.head(topic, {
     parent: ["Messages", "#/messages"],
-    actions: [linkButton("Topic", route(["topics", topic])), button("Produce a record", () => produceNew(topic))],
+    actions: button("Produce a record", () => produceNew(topic)),
   });
+  page.add(topicTabs(topic, "Messages"));
   const { partitions } = await page.get(api(["topics", topic]));
   new Browser(page, topic, partitions.length).read();
   if (open) openRecord(page, { topic, partition: Number(partition), offset: Number(offset) });
@@ -74,6 +76,7 @@ function chooseTopic(page) {
   page.add(html`<p class="muted">Choose a topic to read, search or follow its records.</p>`);
   const path = addList(page, {
     noun: "topics",
+    whenNoMatch: noSuchTopic,
     whenEmpty: () => empty("There are no topics yet", null, linkButton("Go to the topics", "#/topics")),
     columns: /** @type {import("../view.js").Column<import("../types").TopicRow>[]} */ ([
       ["Topic", ({ name }) => rowLink(route(["messages"], { topic: name }), name)],

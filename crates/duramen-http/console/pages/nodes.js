@@ -39,13 +39,13 @@ function draw({ nodes, controller, this_node: thisNode }) {
   ];
   const roles = `Node ${thisNode} serves this console. ${controller == null ? "The metadata has no leader." : `Node ${controller} leads the metadata.`}`;
   return html`${table("Nodes", nodes, [
-    ["Node", ({ node }) => rowLink(route(["partitions"], { node }), `Node ${node}`)],
+    ["Node", ({ node }) => html`<b>Node ${node}</b>`],
     ["State", stateOf],
     ["Address", ({ grpc }) => grpc, "minor"],
     ["Rack", ({ rack }) => rack || "–", "minor"],
     ["Version", ({ version }) => version || "–", "minor"],
     ["Leaders", ({ leaders }) => count(leaders), "number"],
-    ["Replicas", ({ replicas }) => count(replicas), "number minor"],
+    ["Replicas", ({ node, replicas }) => rowLink(route(["partitions"], { node }), count(replicas)), "number"],
     ["Data", ({ report }) => bytes(report?.bytes), "number minor"],
     ["Free disk", ({ report }) => bytes(report?.free_bytes), "number"],
     ["Fsync p99", ({ report }) => duration(report?.sync_p99_ms), "number minor"],

@@ -12,6 +12,7 @@ import {
   duration,
   icon,
   notice,
+  prose,
   rate,
   route,
   section,
@@ -74,7 +75,7 @@ export const findingList = (findings) =>
 function drawFinding({ severity, check, problem, advice, affected, subjects, omitted }) {
   const lines = affected.map((text, index) => {
     const target = routeOf(subjects[index] ?? {});
-    return html`<p>${target ? html`<a href=${target}>${text}</a>` : text}</p>`;
+    return html`<p>${target && target !== location.hash ? html`<a href=${target}>${prose(text)}</a>` : prose(text)}</p>`;
   });
   const more = lines.length - EXAMPLES + omitted;
   return html`<li class=${severity}>${icon(severity)}<div>

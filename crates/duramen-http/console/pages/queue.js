@@ -17,6 +17,7 @@ import {
   linkButton,
   loading,
   notice,
+  prose,
   route,
   rowLink,
   section,
@@ -96,6 +97,8 @@ function drawCounts(queue) {
   const { name, job, partitions } = queue;
   const silent = partitions.filter(({ error }) => error).length;
   const oldest = Math.min(...partitions.map((partition) => partition.oldest ?? Infinity));
+  const linked = (/** @type {import("../types").State} */ state) =>
+    html`<a href=${route(["queues", name, state])}>${count(total(queue, state))}</a>`;
   const stop = () =>
     send("DELETE", api(["queues", name, "job"])).then(
       () => toast("Stopped the job."),
@@ -103,10 +106,10 @@ function drawCounts(queue) {
     );
   return html`${stats([
     ["Backlog", count(total(queue, "backlog"))],
-    ["Ready", count(total(queue, "ready"))],
-    ["Leased", count(total(queue, "leased"))],
-    ["Waiting", count(total(queue, "waiting"))],
-    ["Dead letters", count(total(queue, "dead")), Boolean(total(queue, "dead")) && "critical"],
+    ["Ready", linked("ready")],
+    ["Leased", linked("leased")],
+    ["Waiting", linked("waiting")],
+    ["Dead letters", linked("dead"), Boolean(total(queue, "dead")) && "critical"],
     ["Workers", count(new Set(partitions.flatMap(({ workers }) => workers ?? [])).size)],
     ["Oldest", age(Number.isFinite(oldest) ? oldest : null)],
   ])}${silent > 0 && notice("warning", `No answer from ${counted(silent, "partition")}`, "The counts are incomplete.")}${
@@ -134,7 +137,7 @@ function drawPartitions({ partitions }, explanations, pager) {
     ["Waiting", ({ waiting }) => count(waiting), "number minor"],
     ["Dead", ({ dead }) => count(dead), "number"],
     ["Parked", ({ parked }) => count(parked), "number minor"],
-    ["Next message", ({ topic, partition, error }) => error ?? next.get(`${topic}/${partition}`) ?? "–", "wrap"],
+    ["Next message", ({ topic, partition, error }) => prose(error ?? next.get(`${topic}/${partition}`) ?? "–"), "wrap"],
   ]);
 }
 
@@ -167,7 +170,6 @@ function addMessages(page, queue, state) {
     label: title,
     names: ["queues", queue, "messages"],
     parameters: { state },
-    pauseMs: 5000,
     search: { label: "Filter, such as key == order-17", parameter: "filter", onEnter: true },
     tools: isDead && [button("Drop all…", forAll("drop"), "destructive"), button("Redrive all…", forAll("redrive"))],
     whenEmpty: () => empty(isDead ? "There are no dead letters" : `No message is ${state}`, meaning),
@@ -215,8 +217,8 @@ async function openMessage(page, queue, listed) {
       offset: message.offset,
     });
     body.replaceChildren(html`<div class="row">${isDead && deadActions(queue, message, () => dialog.close())}${linkButton("Show in the topic", inTopic, "small")}</div>
-      ${notice(isDead ? "critical" : "note", sentence(text), message.error)}${drawRecord(message)}
-      ${history.length > 0 && section("History", facts(history.map((event) => [time(event.time), event.text])))}`);
+      ${isDead ? notice("critical", html`Dead letter since ${time(message.time)}: ${message.cause}`, message.error) : notice("note", prose(sentence(text)))}${drawRecord(message)}
+      ${history.length > 0 && section("History", facts(history.map((event) => [time(event.time), prose(event.text)])))}`);
   } catch (error) {
     render(body, failure(error));
   }

@@ -3,7 +3,7 @@
 import { charts, toSeries } from "../chart.js";
 import { ask, checkbox, field, input, numberInput } from "../dialog.js";
 import { html } from "../html.js";
-import { Pager, replicaChips, settingsTable, tabs } from "../list.js";
+import { Pager, replicaChips, settingsTable, topicTabs } from "../list.js";
 import { api, send } from "../page.js";
 import {
   badge,
@@ -38,12 +38,7 @@ export function show(page, name, tab) {
     commands: [["topic", "describe", name]],
     requests: [{ path }, { path: `${path}/history` }],
   });
-  page.add(
-    tabs([
-      ["Partitions", route(["topics", name]), !isSettings],
-      ["Settings", route(["topics", name, "settings"]), isSettings],
-    ]),
-  );
+  page.add(topicTabs(name, isSettings ? "Settings" : "Partitions"));
   if (isSettings) return void page.live(() => page.get(path), drawSettings, 5000);
   const pager = new Pager(() => live.redraw());
   const live = page.live(

@@ -13,6 +13,7 @@ export function show(page) {
   page.head("Topics", { actions: button("Create topic", createTopic, "primary") });
   const path = addList(page, {
     noun: "topics",
+    whenNoMatch: noSuchTopic,
     whenEmpty: () =>
       empty(
         "There are no topics yet",
@@ -31,6 +32,12 @@ export function show(page) {
   });
   page.equivalent = () => ({ commands: [["topic", "list"]], requests: [{ path: path() }] });
 }
+
+export const noSuchTopic = () =>
+  empty(
+    "No topic has such a name",
+    "To find a record by its key, first choose its topic, and then search its messages.",
+  );
 
 /** @param {TopicRow} topic */
 function health(topic) {
