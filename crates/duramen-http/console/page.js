@@ -68,6 +68,13 @@ export class Page {
     return (await respond({ path }, AbortSignal.any([this.signal, AbortSignal.timeout(REFRESH_TIMEOUT_MS)]))).json();
   }
 
+  /** Like `get`, for data without which the rest of the page cannot be built. @param {string} path */
+  getFirst(path) {
+    const region = this.region();
+    render(region, loading());
+    return this.get(path).finally(() => region.remove());
+  }
+
   /** Changes the query in the address bar without loading the page again. @param {import("./view.js").Parameters} query */
   remember(query) {
     if (!this.signal.aborted) history.replaceState(null, "", location.hash.split("?")[0] + address([], query));

@@ -67,6 +67,9 @@ def test_search_without_a_match_says_what_it_examined(page, orders):
     page.see("0 of 10 examined records match, newest first. Only the newest 5 of each partition were read.")
     page.click("Start at the first record")
     page.see("1 of 120 examined records matches")
+    page.fill(key="r-11" + Keys.ENTER)
+    page.click("Search for keys that contain it")
+    page.see("11 of 120 examined records match")
 
 
 def test_invalid_filter_is_explained(page, orders):

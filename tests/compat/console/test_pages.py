@@ -150,8 +150,7 @@ def test_killed_node_is_shown_with_new_leaders_and_terms(page, nodes, name):
         page.until(lambda: partition()["Leader"] in ("Node 1", "Node 2") and int(partition()["Term"]) > term)
         print(f"the loss was shown after {shown:.1f} s, the new leader after {time.monotonic() - started:.1f} s")
         page.open("", "attention")
-        page.until(lambda: page.run("return scope.querySelector('.findings a[href=\"#/nodes\"]')"))
-        page.open("nodes")
+        page.click("Node 3 is down.")
         page.until(lambda: [row["State"] for row in page.rows("Nodes")] == ["up", "up", "down"])
     finally:
         page.driver.close()

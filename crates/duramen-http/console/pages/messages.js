@@ -65,7 +65,7 @@ export async function show(page) {
     actions: button("Produce a record", () => produceNew(topic)),
   });
   page.add(topicTabs(topic, "Messages"));
-  const { partitions } = await page.get(api(["topics", topic]));
+  const { partitions } = await page.getFirst(api(["topics", topic]));
   new Browser(page, topic, partitions.length).read();
   if (open) openRecord(page, { topic, partition: Number(partition), offset: Number(offset) });
 }
@@ -261,11 +261,17 @@ class Browser {
     const fromFirst =
       from !== "first" &&
       linkButton("Start at the first record", route(["messages"], { topic: this.topic, key, filter, from: "first" }));
+    const partial = { topic: this.topic, filter: `key contains "${key}"`, from: "first" };
+    const inKeys =
+      key &&
+      !filter &&
+      !/["\\]/.test(key) &&
+      linkButton("Search for keys that contain it", route(["messages"], partial));
     if (key || filter)
       return empty(
         "No record matches",
-        key && "The key must match exactly. For a part of it, use the filter key contains TEXT.",
-        fromFirst,
+        key && "The key must match exactly.",
+        html`<div class="row">${fromFirst}${inKeys}</div>`,
       );
     const isEmpty = from === "first" || (from === "last" && this.fields.last !== "0");
     return isEmpty

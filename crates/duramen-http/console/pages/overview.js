@@ -59,11 +59,15 @@ function drawProblems({ healthy, findings }) {
   const title = healthy
     ? "The cluster is healthy"
     : `${counted(urgent.length, "problem")} ${urgent.length === 1 ? "needs" : "need"} attention`;
-  const text =
-    healthy &&
-    (notes
-      ? `Nothing is urgent. ${counted(notes, "note")} may be worth a look.`
-      : "No check of nodes, partitions, groups or queues found a problem.");
+  const calm = notes
+    ? `Nothing is urgent. ${counted(notes, "note")} may be worth a look.`
+    : "No check of nodes, partitions, groups or queues found a problem.";
+  // A lost node causes more urgent findings, which would hide their cause.
+  const down = findings.find(({ check }) => check === "node-down")?.subjects.map(({ node }) => node);
+  const text = healthy
+    ? calm
+    : down &&
+      html`<a href="#/nodes">${down.length === 1 ? `Node ${down[0]} is` : `Nodes ${down.join(", ")} are`} down.</a>`;
   return html`<div class="verdict" role="status">${notice(tone, title, text)}</div>${findingList(findings)}`;
 }
 

@@ -65,7 +65,7 @@ export async function show(page, name, chosen) {
     requests: [{ path }, { path: `${path}/explain` }],
   });
   /** @type {Queue} */
-  const queue = await page.get(path);
+  const queue = await page.getFirst(path);
   const tab = chosen ?? (total(queue, "dead") ? "dead" : "partitions");
   page.live(() => page.get(path), drawCounts, 2000);
   const all = [

@@ -52,6 +52,8 @@ export function resetOffsets({ group, partitions }) {
     async run({ force }) {
       const applied = await send("POST", api(["groups", group, "reset"]), { plan, force: Boolean(force) }).catch(
         (error) => {
+          if (hasCode(error, "GROUP_IN_USE"))
+            error.hint = "Nothing was reset. Stop the consumers that use Kafka clients, and try again.";
           if (!hasCode(error, "GROUP_CHANGED")) throw error;
           render(
             conflict,
@@ -91,7 +93,7 @@ export function resetOffsets({ group, partitions }) {
       () =>
         send(request.method, request.path, request.body).then(
           (answer) => started === round && offer(answer, [drawPlan(answer), terminal]),
-          (error) => started === round && offer(null, failure(error)),
+          (error) => started === round && offer(null, failure(error, button("Preview again", preview))),
         ),
       TYPING_MS,
     );
@@ -150,7 +152,7 @@ function drawPlan({ partitions, skipped, members }) {
     const records = change(one);
     const text =
       records == null
-        ? "first offset"
+        ? "had no offset"
         : records === 0
           ? "no change"
           : records < 0
@@ -160,7 +162,7 @@ function drawPlan({ partitions, skipped, members }) {
       ? text
       : `${text}; ${one.asked_for > one.then ? "the partition ends here" : "earlier records do not exist"}`;
   };
-  return html`${notice(passed > 0 ? "warning" : "note", `Preview: ${title}`, `Nothing has changed yet.${members ? " Running members continue at the new offsets." : ""}`)}
+  return html`${notice(passed > 0 ? "warning" : "note", `Preview: ${title}`, `Nothing has changed yet.${members ? " Stop members that use Kafka clients first. Other members continue at the new offsets." : ""}`)}
     ${
       partitions.length > 0 &&
       table("Preview", partitions, [
