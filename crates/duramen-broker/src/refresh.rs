@@ -3,21 +3,9 @@
 use duramen_metadata::{Command, State};
 use tokio::time::Instant;
 
-use crate::authorize::Caller;
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::local_node::LocalNode;
-
-impl Broker {
-    /// Waits until this node has every change of the metadata that was committed before the call.
-    ///
-    /// # Errors
-    /// [`BrokerError`] if the node is not ready or the metadata group does not answer.
-    pub async fn refresh_metadata(&self, caller: &Caller) -> Result<(), BrokerError> {
-        find_fresh(self.admit_user(caller)?, |_| None::<()>).await.map(drop)
-    }
-}
 
 /// Looks something up in the metadata. If it is missing, another node may have created it a moment
 /// ago, so this node catches up and looks again.

@@ -94,7 +94,7 @@ impl Call {
 
     /// Waits until this node knows the topics, subscriptions and snapshots of all earlier calls.
     pub(crate) async fn refresh(&self) -> Result<(), CallError> {
-        Ok(self.broker().refresh_metadata(&self.caller).await?)
+        Ok(self.broker().refresh_metadata().await?)
     }
 
     /// Returns how long the caller's earlier usage delays it.
