@@ -33,8 +33,12 @@ fn producer(id: i64, epoch: i16) -> Option<Producer> {
     Some(Producer { id: ProducerId::new(u64::try_from(id).ok()?), epoch })
 }
 
-fn producer_fields(producer: Producer) -> (i64, i16) {
-    (signed(producer.id.get()), producer.epoch.get().cast_signed())
+/// Returns the error code, the producer id and the epoch of a response.
+fn response_fields(result: Result<Producer, i16>) -> (i16, i64, i16) {
+    match result {
+        Ok(Producer { id, epoch }) => (code::NONE, signed(id.get()), epoch.get().cast_signed()),
+        Err(code) => (code, -1, -1),
+    }
 }
 
 /// Authorizes and converts the fields that identify a transactional producer.
@@ -64,9 +68,7 @@ pub(super) async fn init(
         let issued = context.broker.init_transactions(&caller, &id, timeout_ms, expected).await;
         issued.map_err(|error| coordinator_code(&error, header.version >= 4))
     };
-    let issued = issued.await;
-    let (producer_id, producer_epoch) = issued.map_or((-1, -1), producer_fields);
-    let error_code = issued.err().unwrap_or(code::NONE);
+    let (error_code, producer_id, producer_epoch) = response_fields(issued.await);
     InitProducerIdResponse { error_code, producer_id, producer_epoch, ..Default::default() }
 }
 
@@ -197,9 +199,7 @@ pub(super) async fn end(
         let ended = context.broker.end_transaction(&context.caller(), who, verdict, renews).await;
         ended.map_err(|error| coordinator_code(&error, header.version >= 2))
     };
-    let ended = ended.await;
-    let (producer_id, producer_epoch) = ended.map_or((-1, -1), producer_fields);
-    let error_code = ended.err().unwrap_or(code::NONE);
+    let (error_code, producer_id, producer_epoch) = response_fields(ended.await);
     EndTxnResponse { error_code, producer_id, producer_epoch, ..Default::default() }
 }
 
