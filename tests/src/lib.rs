@@ -16,6 +16,7 @@ pub mod interruptions;
 pub mod kafka;
 pub mod life;
 pub mod mutants;
+pub mod pipeline;
 pub mod powercut;
 pub mod processes;
 pub mod queues;

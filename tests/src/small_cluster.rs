@@ -116,15 +116,22 @@ pub(crate) fn build(
     (sim, machines)
 }
 
-/// Connects a client, waits until all nodes have joined, and creates the topic.
-pub(crate) async fn set_up(seed: u64) -> Result<(Env, Client), SimError> {
+/// Connects a client as soon as a node answers.
+pub(crate) async fn connect(seed: u64, change: impl Fn(&mut ClientOptions)) -> (Env, Client) {
     let env = Env::sim(seed, &SimDisk::new(seed), Arc::new(TokioClock::new(time())));
-    let client = loop {
-        match Client::with_env(env.clone(), ClientOptions::new(seeds())).await {
-            Ok(client) => break client,
+    let mut options = ClientOptions::new(seeds());
+    change(&mut options);
+    loop {
+        match Client::with_env(env.clone(), options.clone()).await {
+            Ok(client) => return (env, client),
             Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
         }
-    };
+    }
+}
+
+/// Connects a client, waits until all nodes have joined, and creates the topic.
+pub(crate) async fn set_up(seed: u64) -> Result<(Env, Client), SimError> {
+    let (env, client) = connect(seed, |_| ()).await;
     while client.admin().describe_cluster().await?.nodes.len() as u64 != NODES {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

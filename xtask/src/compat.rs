@@ -30,7 +30,8 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,java,spring,go,node,pubsub-node,sqs-azure,tools,frameworks,rdkafka,librdkafka";
+const ALL: &str =
+    "python,java,spring,go,node,pubsub-node,sqs-azure,tools,frameworks,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {

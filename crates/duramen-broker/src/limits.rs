@@ -1,11 +1,13 @@
 //! Limits and timings of the broker, each with its reason.
 
 mod background;
+mod outputs;
 mod schemas;
 
 use std::time::Duration;
 
 pub use self::background::*;
+pub use self::outputs::*;
 pub use self::schemas::*;
 
 /// Entries that a search by timestamp opens if compaction has removed the records that it looks for.

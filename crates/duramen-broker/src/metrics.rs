@@ -5,6 +5,7 @@ use std::time::Duration;
 use duramen_group::GroupName;
 use duramen_queue::Summary;
 use duramen_raft::{ClockState, RaftGroup, StepDone};
+use duramen_transaction::Verdict;
 use duramen_types::{PartitionId, Timestamp};
 
 /// Duration of produce requests in seconds, from arrival to acknowledgement.
@@ -154,6 +155,34 @@ pub(crate) fn group_lag(
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn groups(shard: PartitionId, count: usize) {
     metrics::gauge!(CONSUMER_GROUPS, "shard" => shard.to_string()).set(count as f64);
+}
+
+/// Number of transactions that this node has finished with a commit as their coordinator.
+pub const TRANSACTIONS_COMMITTED: &str = "duramen_transactions_committed_total";
+/// Number of transactions that it has finished with an abort.
+pub const TRANSACTIONS_ABORTED: &str = "duramen_transactions_aborted_total";
+/// Number of transactions that it has aborted after their timeout.
+pub const TRANSACTIONS_TIMED_OUT: &str = "duramen_transactions_timed_out_total";
+/// Number of transactions that it coordinates and that have not finished.
+pub const TRANSACTIONS_OPEN: &str = "duramen_transactions_open";
+/// Age of the oldest of them in seconds, or 0.
+pub const TRANSACTION_OLDEST_SECONDS: &str = "duramen_transaction_oldest_seconds";
+
+pub(crate) fn transaction_finished(verdict: Verdict) {
+    match verdict {
+        Verdict::Commit => metrics::counter!(TRANSACTIONS_COMMITTED).increment(1),
+        Verdict::Abort => metrics::counter!(TRANSACTIONS_ABORTED).increment(1),
+    }
+}
+
+pub(crate) fn transaction_timed_out() {
+    metrics::counter!(TRANSACTIONS_TIMED_OUT).increment(1);
+}
+
+#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
+pub(crate) fn open_transactions(count: usize, oldest_ms: u64) {
+    metrics::gauge!(TRANSACTIONS_OPEN).set(count as f64);
+    metrics::gauge!(TRANSACTION_OLDEST_SECONDS).set(oldest_ms as f64 / 1_000.0);
 }
 
 /// Number of examined messages, by queue, topic, partition and state.

@@ -90,7 +90,7 @@ async fn check_records(
 }
 
 /// Returns how many of the first records certainly fit into one batch; at least one.
-fn fitting(records: &[PlainRecord], bytes_max: usize) -> usize {
+pub(crate) fn fitting(records: &[PlainRecord], bytes_max: usize) -> usize {
     // The overhead of a record in memory exceeds its encoding and the header of a batch.
     let mut bytes = 0;
     let fits = |record: &&PlainRecord| {

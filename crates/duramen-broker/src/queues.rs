@@ -11,7 +11,7 @@ mod own_topic;
 mod polling;
 mod receive;
 mod request;
-mod settle;
+pub(crate) mod settle;
 pub(crate) mod shared;
 mod sources;
 pub(crate) mod view;

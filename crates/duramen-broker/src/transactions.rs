@@ -8,11 +8,13 @@
 
 mod admin;
 mod coordinator;
+pub(crate) mod outputs;
 pub(crate) mod participant;
 pub(crate) mod sweep;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use duramen_transaction::{Action, Producer, Reply, Transaction, TransactionalId, Verdict};
 use duramen_types::TopicPartition;
 use serde::{Deserialize, Serialize};
@@ -48,6 +50,9 @@ pub(crate) enum TransactionCall {
     Abort(TransactionalId, u64),
     /// Asks the coordinator for its unfinished transactions.
     List,
+    /// Begins a transaction in a participant that it lists, and appends all of its batches there.
+    /// Needs feature level 6.
+    Write(Transaction, Bytes),
 }
 
 /// Sends a call to the leader of a shard or partition.
@@ -66,7 +71,7 @@ async fn ask(
     id: &TransactionalId,
     call: TransactionCall,
 ) -> Result<Reply, BrokerError> {
-    match send(local, groups::shard_of(local, id.as_str())?, call).await? {
+    match send(local, groups::shard_of(local, id.shard_key())?, call).await? {
         Answer::Transaction(reply) => Ok(reply),
         _ => Err(BrokerError::UnexpectedAnswer),
     }
@@ -95,6 +100,10 @@ pub(crate) async fn execute(
         }
         TransactionCall::End(transaction, verdict) => {
             participant::end(local, at, transaction, verdict).await?;
+            Reply::Done
+        }
+        TransactionCall::Write(transaction, batches) => {
+            participant::write(local, at, &transaction, batches).await?;
             Reply::Done
         }
         TransactionCall::Abort(id, number) => {

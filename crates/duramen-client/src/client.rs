@@ -152,6 +152,21 @@ impl Client {
         GroupConsumer::new(Arc::clone(&self.cluster), group, subscription, options).await
     }
 
+    /// Joins a consumer group as a member that stores its outputs exactly once. The options
+    /// `processing`, `commit_mode` and `commit_interval` have no effect.
+    ///
+    /// # Errors
+    /// The same as [`group_consumer`](Self::group_consumer).
+    pub async fn pipeline(
+        &self,
+        group: &str,
+        subscription: GroupSubscription,
+        options: GroupOptions,
+    ) -> Result<crate::Pipeline, ClientError> {
+        let options = options.explicit().manual_commits();
+        self.group_consumer(group, subscription, options).await.map(crate::Pipeline::new)
+    }
+
     /// Returns the interface to a queue, which need not exist yet. Keep it for further calls: it
     /// remembers the queue's partitions.
     #[must_use]

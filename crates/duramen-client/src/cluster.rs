@@ -1,6 +1,6 @@
 //! Calls to the cluster: chooses the node and retries.
 
-mod coordinator;
+pub(crate) mod coordinator;
 mod growth;
 mod login;
 mod node;

@@ -9,6 +9,7 @@ mod member;
 mod options;
 mod part;
 mod part_task;
+mod pipeline;
 mod place;
 mod progress;
 mod record;
@@ -44,6 +45,7 @@ use shared::Shared;
 pub use event::{GroupEvent, GroupEvents, RebalanceListener};
 pub use keyed::{KeyedOptions, KeyedRecord};
 pub use options::{CommitMode, GroupOptions, Processing};
+pub use pipeline::{BatchOutcome, Pipeline, PipelineBatch};
 pub use record::{GroupRecord, Ticket};
 
 /// The result of a commit for one partition.

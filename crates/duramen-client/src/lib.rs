@@ -97,8 +97,9 @@ pub use duramen_types::{
 };
 pub use error::{ClientError, ErrorKind};
 pub use group::{
-    CommitMode, CommitOutcome, GroupConsumer, GroupEvent, GroupEvents, GroupOptions, GroupRecord,
-    KeyedOptions, KeyedRecord, Processing, RebalanceListener, Ticket,
+    BatchOutcome, CommitMode, CommitOutcome, GroupConsumer, GroupEvent, GroupEvents, GroupOptions,
+    GroupRecord, KeyedOptions, KeyedRecord, Pipeline, PipelineBatch, Processing, RebalanceListener,
+    Ticket,
 };
 pub use handler::HandlerError;
 pub use monitor::{ClientMetrics, ConnectionEvent, ConnectionEvents};

@@ -144,6 +144,9 @@ pub(crate) const MEMBER_TICK: Duration = Duration::from_millis(100);
 /// message.
 pub(crate) const COMMIT_PARTITIONS_MAX: usize = 2_000;
 
+/// A batch of a pipeline ends at this size. The outputs of a commit may be eight times as large.
+pub(crate) const PIPELINE_BATCH_BYTES: usize = 1 << 20;
+
 /// Maximum size of the offsets in one administrative request about a group. Servers accept twice as
 /// much.
 pub(crate) const GROUP_REQUEST_BYTES: usize = 512 << 10;

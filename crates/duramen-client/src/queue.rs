@@ -3,7 +3,7 @@
 mod admin;
 mod call;
 mod held;
-mod message;
+pub(crate) mod message;
 mod options;
 mod request;
 mod rotation;

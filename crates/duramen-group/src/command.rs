@@ -42,6 +42,10 @@ impl Command {
                 ..
             }
             | Change::CorrectClock => FeatureLevel::ONE,
+            Change::Transaction(
+                TransactionChange::Advance(..)
+                | TransactionChange::Coordinate(_, duramen_transaction::Action::Open { .. }),
+            ) => FeatureLevel::SIX,
             Change::Transaction(_) => FeatureLevel::FIVE,
             Change::Group { .. } | Change::ForgetTopics { .. } => FeatureLevel::BASE,
         }

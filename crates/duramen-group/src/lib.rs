@@ -17,6 +17,7 @@
 //! changes, the holder is asked to release the partition, and only after it has done so (or has
 //! left or expired) does the next member receive it. Other partitions are not interrupted.
 
+mod advance;
 mod assign;
 pub mod classic;
 mod command;
@@ -38,6 +39,7 @@ mod subscription;
 mod tests;
 mod transactions;
 
+pub use advance::{Advance, AdvancedOffset};
 pub use assign::{
     ASSIGNORS, AssignInput, Assignment, Assignor, MemberInput, Racks, Range, UniformSticky,
     assignor, moves,

@@ -8,6 +8,7 @@ use duramen_transaction::{
 };
 use duramen_types::Timestamp;
 
+use crate::advance::Advance;
 use crate::command::{Committer, OffsetCommit};
 use crate::group::{Context, Group, Size};
 use crate::limits::{GROUPS_MAX, SMALL_WORK_ITEMS};
@@ -26,6 +27,9 @@ pub enum TransactionChange {
     End(Transaction, Verdict),
     /// Fences all producers after a recovery; see [`Coordinator::fence_all`].
     FenceAll,
+    /// Commits the offsets of a member together with the transaction of its outputs, if it has any.
+    /// The reply is the verdict, or [`Reply::Done`] if the offsets were committed before.
+    Advance(Box<Advance>, Option<Transaction>),
 }
 
 /// Offsets that a transaction commits for a group.
@@ -68,6 +72,9 @@ impl State {
             }
             TransactionChange::Stage(stage) => {
                 return self.stage(stage).unwrap_or_else(Outcome::Refused);
+            }
+            TransactionChange::Advance(advance, transaction) => {
+                return self.advance(advance, transaction.as_ref(), at);
             }
             TransactionChange::End(transaction, verdict) => {
                 self.end_transaction(transaction, *verdict)
@@ -120,10 +127,13 @@ impl State {
 
     /// Whether a change has to copy a large table that a snapshot shares.
     pub(crate) fn is_slow_transaction(&self, change: &TransactionChange) -> bool {
+        let copies_ids = Arc::strong_count(&self.coordinator) > 1
+            && self.coordinator.sessions().len() > SMALL_WORK_ITEMS;
         match change {
-            TransactionChange::Coordinate(..) | TransactionChange::FenceAll => {
-                Arc::strong_count(&self.coordinator) > 1
-                    && self.coordinator.sessions().len() > SMALL_WORK_ITEMS
+            TransactionChange::Coordinate(..) | TransactionChange::FenceAll => copies_ids,
+            TransactionChange::Advance(advance, _) => {
+                let group = self.groups.get(&advance.group);
+                copies_ids || group.is_some_and(|it| Arc::strong_count(it) > 1 && it.is_large())
             }
             // An offset has about 64 bytes.
             TransactionChange::Stage(_) | TransactionChange::End(..) => {
@@ -139,7 +149,7 @@ impl State {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use duramen_transaction::{Producer, TransactionError};
     use duramen_types::{Offset, ProducerEpoch, ProducerId};
 
@@ -151,7 +161,7 @@ mod tests {
     const DONE: Outcome = Outcome::Transaction(Ok(Reply::Done));
 
     /// Applies a change, and checks that all its formats are read as they were written.
-    fn run(state: &mut State, change: Change) -> Outcome {
+    pub(crate) fn run(state: &mut State, change: Change) -> Outcome {
         let command = Command { at: Timestamp::from_millis(5), change };
         assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
         let outcome = state.apply(&command).outcome;

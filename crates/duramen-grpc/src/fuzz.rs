@@ -60,6 +60,10 @@ const REQUESTS: &[Request] = &[
     Request { run: plain::<v1::DeleteOffsetsRequest>, seed: || vec![10, 1, b'g', 18, 2, 24, 1] },
     Request { run: plain::<v1::RemoveMemberRequest>, seed: || vec![10, 1, b'g', 18, 1, b'm'] },
     Request { run: plain::<v1::DescribeNodeRequest>, seed: || vec![8, 1] },
+    Request {
+        run: plain::<v1::CommitWithOutputsRequest>,
+        seed: || vec![10, 1, b'g', 26, 2, 32, 7, 34, 3, 10, 1, b't'],
+    },
 ];
 
 fn request(bytes: &[u8]) -> Verdict {

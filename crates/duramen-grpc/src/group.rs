@@ -1,6 +1,7 @@
 //! The service for consumer groups.
 
 mod member;
+mod outputs;
 pub(crate) mod translate;
 
 use std::pin::Pin;
@@ -23,7 +24,8 @@ use self::translate::{group_name, member_id, partition_from_wire};
 use crate::error::{node, status};
 use crate::gate::{caller_of, split};
 use crate::limits;
-use crate::service::served_directly;
+use crate::queue::read;
+use crate::service::{one, served_directly};
 
 /// The group service of a node.
 pub(crate) struct GroupApi {
@@ -36,17 +38,34 @@ impl GroupApi {
         Self { env, broker }
     }
 
-    /// Serves member streams without the generated code, which cannot charge their memory. Returns
-    /// any other request unchanged.
+    /// Serves member streams and commits with outputs without the generated code, which cannot
+    /// charge their memory. Returns any other request unchanged.
     pub(crate) fn direct(
         self: &Arc<Self>,
         request: http::Request<Body>,
     ) -> Result<Direct, Box<http::Request<Body>>> {
-        if request.uri().path() != "/duramen.v1.GroupService/Member" {
-            return Err(Box::new(request));
+        match request.uri().path() {
+            "/duramen.v1.GroupService/Member" => Ok(self.serve_member(request)),
+            "/duramen.v1.GroupService/CommitWithOutputs" => Ok(self.serve_outputs(request)),
+            _ => Err(Box::new(request)),
         }
+    }
+
+    fn serve_outputs(&self, request: http::Request<Body>) -> Direct {
+        let (broker, account) = (Arc::clone(&self.broker), Account::of(&request));
+        let caller = caller_of(request.extensions());
+        Box::pin(async move {
+            let answer = async {
+                let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
+                outputs::commit(&broker, &caller, request, &account).await.map_err(|it| status(&it))
+            };
+            respond(answer.await.map(one))
+        })
+    }
+
+    fn serve_member(self: &Arc<Self>, request: http::Request<Body>) -> Direct {
         let api = Arc::clone(self);
-        Ok(Box::pin(async move {
+        Box::pin(async move {
             let caller = caller_of(request.extensions());
             let account = Account::of(&request);
             let requests =
@@ -56,7 +75,7 @@ impl GroupApi {
             let answers = member::stream(env, broker, caller, requests, account.clone());
             let answers = answers.map(move |answer| Charged::to(&account, answer?));
             respond(Ok(Box::pin(answers)))
-        }))
+        })
     }
 
     async fn coordinator(
@@ -171,6 +190,13 @@ impl GroupService for GroupApi {
     ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
         let (caller, request) = split(request);
         answered(self.commit(&caller, request).await)
+    }
+
+    async fn commit_with_outputs(
+        &self,
+        _request: Request<v1::CommitWithOutputsRequest>,
+    ) -> Result<Response<v1::CommitWithOutputsResponse>, Status> {
+        Err(served_directly())
     }
 
     async fn list_groups(

@@ -1,8 +1,8 @@
 //! The queue service.
 
-mod bounded;
+pub(crate) mod bounded;
 mod translate;
-mod work;
+pub(crate) mod work;
 
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ impl QueueApi {
 }
 
 /// Reads the message of a unary call. Its memory is charged only until it is complete.
-async fn read<T: prost::Message + Default>(
+pub(crate) async fn read<T: prost::Message + Default>(
     request: http::Request<Body>,
     account: &Account,
     bytes_max: usize,

@@ -46,6 +46,16 @@ pub enum Action {
     /// Returns the verdict of a transaction that a participant has begun. This is a command, because
     /// a replaced leader could take a new transaction for a finished one.
     Inquire(Producer, u64),
+    /// Starts the next epoch and opens a transaction in it, unless the last one has not finished.
+    /// Needs feature level 6.
+    Open {
+        /// The timeout of the transaction in milliseconds.
+        timeout_ms: u32,
+        /// An unused producer id; see [`Coordinator::needs_spare`].
+        spare: Option<ProducerId>,
+        /// All partitions of the transaction.
+        participants: Vec<TopicPartition>,
+    },
 }
 
 /// The result of an [`Action`].
@@ -253,10 +263,13 @@ impl Coordinator {
         action: &Action,
         now: Timestamp,
     ) -> Result<Reply, TransactionError> {
-        if let Action::Init { timeout_ms, .. } = action
+        if let Action::Init { timeout_ms, .. } | Action::Open { timeout_ms, .. } = action
             && !(1..=limits::TIMEOUT_MS_MAX).contains(timeout_ms)
         {
             return Err(TransactionError::BadTimeout);
+        }
+        if let Action::Open { participants, .. } = action {
+            self.check_room(participants.len())?;
         }
         let Some(mut session) = self.remove(id) else { return self.create(id, action, now) };
         let reply = match *action {
@@ -277,6 +290,13 @@ impl Coordinator {
                 Ok(Reply::Done)
             }
             Action::Inquire(producer, number) => Ok(inquire(&session, producer, number)),
+            Action::Open { .. } if session.ongoing.is_some() => Err(TransactionError::Busy),
+            Action::Open { timeout_ms, spare, ref participants } => {
+                session.successor(spare).and_then(|producer| {
+                    (session.producer, session.timeout_ms) = (producer, timeout_ms);
+                    self.add((id, &mut session), producer, participants, now)
+                })
+            }
         };
         if reply.is_ok() {
             session.used_at = now;
@@ -294,6 +314,9 @@ impl Coordinator {
     ) -> Result<Reply, TransactionError> {
         let (timeout_ms, expected, spare) = match *action {
             Action::Init { timeout_ms, expected, spare } => (timeout_ms, expected, spare),
+            Action::Open { timeout_ms, spare, .. } => {
+                (timeout_ms, None, spare.ok_or(TransactionError::Busy)?)
+            }
             Action::Inquire(..) => return Ok(Reply::Decided(Verdict::Abort)),
             _ => return Err(TransactionError::UnknownId),
         };
@@ -314,7 +337,10 @@ impl Coordinator {
         let session =
             Session { producer, timeout_ms, ongoing: None, last: None, previous, used_at: now };
         self.insert(id.clone(), session);
-        Ok(Reply::Producer(producer))
+        match action {
+            Action::Open { .. } => self.apply(id, action, now),
+            _ => Ok(Reply::Producer(producer)),
+        }
     }
 
     /// Adds participants to a session that is not in the table at the moment.
@@ -331,13 +357,7 @@ impl Coordinator {
         }
         let is_new = |it: &_| session.open().is_none_or(|open| !open.participants.contains(it));
         let added: BTreeSet<_> = added.iter().copied().filter(is_new).collect();
-        let count = session.participants() + added.len();
-        if count > limits::PARTICIPANTS_MAX {
-            return Err(TransactionError::TooLarge);
-        }
-        if self.participants + count > limits::SHARD_PARTICIPANTS_MAX {
-            return Err(TransactionError::Full);
-        }
+        self.check_room(session.participants() + added.len())?;
         session.previous = None;
         let open = session.ongoing.get_or_insert_with(|| {
             self.last_number = self.last_number.saturating_add(1);
@@ -346,6 +366,23 @@ impl Coordinator {
         });
         open.participants.extend(added);
         Ok(Reply::Open(open.transaction.clone()))
+    }
+
+    /// Checks that there is room for another transaction with this many participants.
+    const fn check_room(&self, count: usize) -> Result<(), TransactionError> {
+        if count > limits::PARTICIPANTS_MAX {
+            return Err(TransactionError::TooLarge);
+        }
+        if self.participants + count > limits::SHARD_PARTICIPANTS_MAX {
+            return Err(TransactionError::Full);
+        }
+        Ok(())
+    }
+
+    /// Whether [`Action::Open`] needs an unused producer id.
+    #[must_use]
+    pub fn needs_spare(&self, id: &TransactionalId) -> bool {
+        self.sessions.get(id).is_none_or(Session::is_last_epoch)
     }
 
     /// Aborts all open transactions and retires all producer ids. After a recovery, participants may

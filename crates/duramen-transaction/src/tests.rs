@@ -57,6 +57,9 @@ fn bytes_are_stable() {
     let bytes = [6, 0, 0xe8, 7, 0, 9, 1, 9, 0, 0, 2, 9, 0, 1, 1, 0, 3, 4, 4, 4, 5, 9, 0, 4];
     assert_eq!(format::encode(&actions.to_vec()), bytes);
 
+    let open = Action::Open { timeout_ms: 5, spare: None, participants: Vec::new() };
+    assert_eq!(format::encode(&open), [6, 5, 0, 0]);
+
     let mut coordinator = Coordinator::default();
     for action in &actions[..3] {
         coordinator.apply(&id(), action, Timestamp::from_millis(1)).unwrap();

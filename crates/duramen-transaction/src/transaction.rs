@@ -2,21 +2,44 @@
 
 use std::fmt;
 
-use duramen_types::{ProducerEpoch, ProducerId};
+use duramen_types::{ProducerEpoch, ProducerId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::limits;
+
+/// The prefix of the ids with which coordinators store the outputs of consumer groups.
+const GROUP_PREFIX: &str = "__duramen_group/";
 
 /// The name that a producer keeps across restarts (`transactional.id`).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TransactionalId(Box<str>);
 
 impl TransactionalId {
-    /// Accepts 1 to [`limits::ID_BYTES_MAX`] bytes without control characters.
+    /// Accepts 1 to [`limits::ID_BYTES_MAX`] bytes without control characters, unless the id is
+    /// reserved for a group.
     #[must_use]
     pub fn new(text: &str) -> Option<Self> {
         let fits = (1..=limits::ID_BYTES_MAX).contains(&text.len());
-        (fits && !text.contains(char::is_control)).then(|| Self(text.into()))
+        let is_allowed = !text.contains(char::is_control) && !text.starts_with(GROUP_PREFIX);
+        (fits && is_allowed).then(|| Self(text.into()))
+    }
+
+    /// Returns the id for the outputs of a group's partition. Clients cannot use it.
+    #[must_use]
+    pub fn of_group(group: &str, TopicPartition { topic, partition }: TopicPartition) -> Self {
+        Self(format!("{GROUP_PREFIX}{group}/{topic}/{partition}").into())
+    }
+
+    /// The group whose outputs the id stores, if any.
+    #[must_use]
+    pub fn group(&self) -> Option<&str> {
+        self.0.strip_prefix(GROUP_PREFIX)?.rsplitn(3, '/').nth(2)
+    }
+
+    /// The name that determines the coordinator. A group shares its coordinator with its ids.
+    #[must_use]
+    pub fn shard_key(&self) -> &str {
+        self.group().unwrap_or(&self.0)
     }
 
     /// The string.

@@ -150,7 +150,20 @@ fn transactions(group: GroupName, offsets: Vec<OffsetCommit>) -> impl Iterator<I
     let (id, producer) = (transaction.id.clone(), transaction.producer);
     let participants = offsets.iter().map(|it| it.partition).collect();
     let init = txn::Action::Init { timeout_ms: 9, expected: None, spare: producer.id };
+    let offset = |it: &OffsetCommit| duramen_group::AdvancedOffset {
+        partition: it.partition,
+        since: MemberEpoch::new(2),
+        from: Offset::ZERO,
+        to: it.offset,
+        leader_epoch: it.leader_epoch,
+    };
+    let advance = duramen_group::Advance {
+        group: group.clone(),
+        member: MemberId::new("m").expect("the id is valid"),
+        offsets: offsets.iter().map(offset).collect(),
+    };
     let changes = [
+        TransactionChange::Advance(Box::new(advance), Some(transaction.clone())),
         TransactionChange::FenceAll,
         TransactionChange::End(super::transaction::transaction(0), txn::Verdict::Commit),
         TransactionChange::Coordinate(id.clone(), init),

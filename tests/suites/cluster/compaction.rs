@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_broker::limits::TIMESTAMP_SEARCH_ENTRIES_MAX;
 use duramen_client::{
-    Client, ConsumerOptions, ErrorCode, MessageState, NewTopic, PartitionId, PeekOptions,
+    Client, ConsumerOptions, ErrorCode, MessageState, NewTopic, Offset, PartitionId, PeekOptions,
     ProducerOptions, ProducerRecord, QueueChange, Settled, Start, Timestamp,
 };
 use duramen_tests::processes::{Cluster, Outcome, eventually};
@@ -184,6 +184,122 @@ async fn search_by_timestamp_ends_in_a_long_range_of_removed_records() {
     cluster.passed();
 }
 
+/// Waits until a topic is compacted beyond an offset.
+async fn wait_compacted(client: &Client, topic: &str, offset: Offset) -> Outcome {
+    eventually("the topic is compacted", async || {
+        let found = client.admin().list_offsets(topic, &BTreeMap::new()).await?;
+        Ok((found[&PARTITION].compacted_offset > offset).then_some(()).ok_or("not yet")?)
+    })
+    .await
+}
+
+/// Uses another topic to wait until enough time has passed for two compactions.
+async fn pass_two_compactions(client: &Client) -> Outcome {
+    client.admin().create_topic(compacted("clock")).await?;
+    let producer = client.producer("clock", ProducerOptions::default()).await?;
+    for _ in 0..2 {
+        let offset = producer.send_now(ProducerRecord::new("").key("k")).await?.offset;
+        wait_compacted(client, "clock", offset).await?;
+    }
+    Ok(())
+}
+
+async fn set(client: &Client, topic: &str, key: &str, value: &str) -> Outcome {
+    let setting = [(key.to_owned(), value.to_owned())];
+    Ok(client.admin().alter_topic(topic, setting.into(), Vec::new()).await.map(drop)?)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn records_within_a_duplicate_window_are_not_compacted() {
+    let (cluster, client) = single_node().await.unwrap();
+    let (queue, mut all) = (client.queue("jobs"), Records::new());
+    queue.create(QueueChange::default().topic(TOPIC).set("dedup.window", "1h")).await.unwrap();
+    write(&client, &mut all, [1, 1], Some("done")).await.unwrap();
+    settle(&queue, take(&queue, 2).await.unwrap().iter().map(|it| it.done())).await.unwrap();
+    pass_two_compactions(&client).await.unwrap();
+    assert_eq!(read(&client).await.unwrap(), all);
+
+    queue.alter(QueueChange::default().unset("dedup.window")).await.unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn policy_with_delete_compacts_and_applies_retention() {
+    let (cluster, client) = single_node().await.unwrap();
+    set(&client, TOPIC, "retention.bytes", "unlimited").await.unwrap();
+    set(&client, TOPIC, "cleanup.policy", "compact,delete").await.unwrap();
+    let mut all = Records::new();
+    write(&client, &mut all, (0..40).map(|number| number % 10), Some("old")).await.unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+
+    // Retention deletes last values, too.
+    set(&client, TOPIC, "retention.ms", "1").await.unwrap();
+    wait_for(&client, &Records::new()).await.unwrap();
+    let found = client.admin().list_offsets(TOPIC, &BTreeMap::new()).await.unwrap()[&PARTITION];
+    assert_eq!(found.log_start_offset.get(), 40);
+
+    set(&client, TOPIC, "retention.ms", "1d").await.unwrap();
+    write(&client, &mut all, [1, 2, 1], Some("new")).await.unwrap();
+    wait_for(&client, &all.split_off(&41)).await.unwrap();
+    cluster.passed();
+}
+
+/// Starts a node, and runs a replay into the topic `copy` that fails after two records. Returns the
+/// path of its state.
+async fn failed_replay() -> Outcome<(Cluster, Client, String)> {
+    let cluster = Cluster::start(&program(), 1).await?;
+    let (client, state) = (cluster.client().await?, cluster.dir().join("replay.json"));
+    for (topic, bytes_max) in [(TOPIC, "16KiB"), ("copy", "1KiB")] {
+        let topic = compacted(topic).config("max.message.bytes", bytes_max);
+        let topic = topic.config("cleanup.policy", "delete").config("retention.bytes", "unlimited");
+        client.admin().create_topic(topic).await?;
+    }
+    let mut all = Records::new();
+    write(&client, &mut all, [1, 1], Some("small")).await?;
+    write(&client, &mut all, [2], Some(&"large".repeat(400))).await?;
+    let state = state.display().to_string();
+    let failed = cluster.tool().run(&["replay", TOPIC, "--to", "copy", "--state", &state]).await?;
+    assert!(failed.stderr.contains("max.message.bytes"), "{failed:?}");
+    set(&client, "copy", "max.message.bytes", "16KiB").await?;
+    Ok((cluster, client, state))
+}
+
+/// Checks that the replay refuses to resume, and that it can start again.
+async fn check_refusal(cluster: &Cluster, state: &str, reason: &str) -> Outcome {
+    let (tool, replay) = (cluster.tool(), ["replay", TOPIC, "--to", "copy", "--state", state]);
+    let refused = tool.run(&replay).await?;
+    assert!(refused.code == Some(1) && refused.stderr.contains(reason), "{refused:?}");
+    tool.succeed(&[&replay[..], &["--restart"]].concat()).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_does_not_resume_into_the_compacted_part_of_its_target() {
+    let (cluster, client, state) = failed_replay().await.unwrap();
+    let producer = client.producer("copy", ProducerOptions::default()).await.unwrap();
+    let offset = producer.send_now(ProducerRecord::new("other").key("2")).await.unwrap().offset;
+    set(&client, "copy", "cleanup.policy", "compact").await.unwrap();
+    wait_compacted(&client, "copy", offset).await.unwrap();
+    check_refusal(&cluster, &state, "no longer has all records").await.unwrap();
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replay_does_not_skip_records_by_their_number_in_a_compacted_source() {
+    let (cluster, client, path) = failed_replay().await.unwrap();
+    // This is the state of a replay that was killed before it saved its progress.
+    let mut state: serde_json::Value =
+        serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    for field in ["/plan/ranges/0/next", "/targets/0/offset", "/targets/0/sequence", "/written"] {
+        *state.pointer_mut(field).unwrap() = 0.into();
+    }
+    std::fs::write(&path, state.to_string()).unwrap();
+    set(&client, TOPIC, "cleanup.policy", "compact").await.unwrap();
+    wait_compacted(&client, TOPIC, Offset::new(1)).await.unwrap();
+    check_refusal(&cluster, &path, "is compacted").await.unwrap();
+    cluster.passed();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_letter_survives_compaction() {
     let (cluster, client) = single_node().await.unwrap();
@@ -196,17 +312,7 @@ async fn dead_letter_survives_compaction() {
     let taken = take(&queue, 2).await.unwrap();
     settle(&queue, [taken[0].settled(Settled::reject("broken")), taken[1].done()]).await.unwrap();
 
-    // Another topic shows that enough time has passed for two compactions.
-    client.admin().create_topic(compacted("clock")).await.unwrap();
-    let producer = client.producer("clock", ProducerOptions::default()).await.unwrap();
-    for _ in 0..2 {
-        let offset = producer.send_now(ProducerRecord::new("").key("k")).await.unwrap().offset;
-        let is_compacted = async || {
-            let found = client.admin().list_offsets("clock", &BTreeMap::new()).await?;
-            Ok((found[&PARTITION].compacted_offset > offset).then_some(()).ok_or("not yet")?)
-        };
-        eventually("the other topic is compacted", is_compacted).await.unwrap();
-    }
+    pass_two_compactions(&client).await.unwrap();
     let options = PeekOptions { state: Some(MessageState::Dead), ..PeekOptions::default() };
     assert_eq!(queue.peek(options).await.unwrap().messages.len(), 1);
     assert!(read(&client).await.unwrap().into_keys().eq([1, 2, 3]));

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 
 use duramen_client::{Offset, PartitionId};
-use duramen_tests::processes::eventually;
+use duramen_tests::processes::{eventually, request};
 use duramen_types::NodeId;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
@@ -71,8 +71,12 @@ struct Writer {
 
 impl Writer {
     async fn new(addresses: &[String], name: &'static str, renews: bool) -> Self {
+        Self::with_timeout(addresses, name, renews, 600_000).await
+    }
+
+    async fn with_timeout(addresses: &[String], name: &'static str, renews: bool, ms: i32) -> Self {
         let request = InitProducerIdRequest::default().with_transactional_id(Some(text(name)));
-        let answer = call(addresses, request.with_transaction_timeout_ms(600_000), 4).await;
+        let answer = call(addresses, request.with_transaction_timeout_ms(ms), 4).await;
         let (id, epoch) = (answer.producer_id.0, answer.producer_epoch);
         Self { addresses: addresses.to_vec(), name, id, epoch, sequence: 0, renews }
     }
@@ -259,6 +263,57 @@ async fn offsets_are_unstable_until_their_transaction_ends() {
         assert_eq!(writer.end(commits).await, 0);
         assert_eq!(stable_offset(&at).await, (0, 5));
     }
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn transaction_cannot_include_the_topic_of_the_schema_registry() {
+    let (cluster, at) = start(1).await;
+    eventually("the registry has its topic", async || {
+        let (address, schema) = (&cluster.nodes[0].addresses.http, r#"{"schema": "\"int\""}"#);
+        let (status, text) = request(address, "POST /subjects/a/versions", "", schema).await?;
+        if status == 200 { Ok(()) } else { Err(text.into()) }
+    })
+    .await
+    .unwrap();
+    let mut writer = Writer::new(&at, "one", true).await;
+    let mut forged = writer.request("forged");
+    forged.topic_data[0].name = text(duramen_broker::SCHEMAS_TOPIC);
+    assert_eq!(writer.send(forged).await, 42, "INVALID_REQUEST");
+    let open = cluster.client().await.unwrap().admin().list_transactions().await.unwrap();
+    assert!(open.is_empty(), "{open:?}");
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn metrics_count_each_transaction_once() {
+    let (cluster, at) = start(3).await;
+    let mut writer = Writer::new(&at, "one", false).await;
+    for commits in [true, true, true, false] {
+        writer.write("a").await;
+        assert_eq!((writer.end(commits).await, writer.end(commits).await), (0, 0));
+    }
+    writer.write("open").await;
+    // The transaction opens, but it may time out before this call succeeds.
+    Writer::with_timeout(&at, "late", true, 1).await.stage(5).await;
+    let sum = async |name: &str| {
+        let mut sum = 0.0;
+        for node in &cluster.nodes {
+            sum += node.metric(&format!("duramen_{name}")).await?.unwrap_or(0.0);
+        }
+        Outcome::Ok(sum)
+    };
+    eventually("the metrics are complete", async || {
+        let mut found = Vec::new();
+        for name in ["committed_total", "aborted_total", "timed_out_total", "open"] {
+            found.push(sum(&format!("transactions_{name}")).await?);
+        }
+        let age = sum("transaction_oldest_seconds").await?;
+        let is_complete = found == [3.0, 2.0, 1.0, 1.0] && (0.5..600.0).contains(&age);
+        if is_complete { Ok(()) } else { Err(format!("{found:?} {age}").into()) }
+    })
+    .await
+    .unwrap();
     cluster.passed();
 }
 

@@ -140,6 +140,15 @@ fn commit() -> CommitOffsetsRequest {
     message!(CommitOffsetsRequest: group = "billing", offsets = [offset])
 }
 
+/// Returns a request of a member that does not exist.
+fn commit_with_output(bytes: usize) -> CommitWithOutputsRequest {
+    let partition = message!(TopicPartition: topic = "orders");
+    let offsets = [message!(AdvancedOffset: partition = partition, to_offset = 1_u64)];
+    let outputs = [message!(Output: topic = "secret", record = record(bytes))];
+    let request = message!(CommitWithOutputsRequest: offsets = offsets, outputs = outputs);
+    CommitWithOutputsRequest { group: "billing".into(), member_id: "other".into(), ..request }
+}
+
 fn join(topics: &[&str], pattern: &str) -> MemberRequest {
     let topics = topics.iter().map(|name| (*name).to_owned()).collect();
     let subscription = Subscription { topics, pattern: pattern.into() };

@@ -25,5 +25,6 @@ pub(super) async fn run(local: &LocalNode) {
         }
         metrics::replacements(replacements);
         metrics::replicas_without_leader(leaderless);
+        crate::transactions::sweep::report(local);
     }
 }

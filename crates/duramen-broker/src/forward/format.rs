@@ -253,6 +253,11 @@ mod tests {
     }
 
     #[test]
+    fn write_of_a_transaction_has_fixed_bytes() {
+        check::<LeaderCall>(&[5, 5, 1, b't', 9, 1, 4, 1, b'x'], "number: 4 }, b\"x\")");
+    }
+
+    #[test]
     fn changes_of_schemas_have_fixed_bytes() {
         check::<LeaderCall>(&[6, 2, 0, 0], "Schemas(SetLevel(None, None))");
         check::<Answer>(&[10, 1, 0], "Schemas(Err(UnknownSubject))");

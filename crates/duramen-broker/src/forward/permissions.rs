@@ -7,6 +7,7 @@ use super::format::LeaderCall;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::error::BrokerError;
 use crate::local_node::LocalNode;
+use crate::transactions::TransactionCall;
 
 pub(super) async fn authorize(
     local: &LocalNode,
@@ -18,6 +19,9 @@ pub(super) async fn authorize(
         LeaderCall::Produce(_) => local.authorize_topic(caller, Operation::Write, "", id.topic),
         LeaderCall::Locate(..) | LeaderCall::Fetch(..) => {
             local.authorize_topic(caller, Operation::Read, "", id.topic)
+        }
+        LeaderCall::Transaction(call) if matches!(**call, TransactionCall::Write(..)) => {
+            local.authorize_topic(caller, Operation::Write, "", id.topic)
         }
         // Nodes send these calls in their own name.
         LeaderCall::Transaction(_) => {

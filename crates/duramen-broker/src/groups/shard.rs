@@ -20,11 +20,13 @@ use duramen_types::{FeatureLevel, MetadataIndex, PartitionId, Term, Timestamp, T
 use tokio::sync::{Notify, watch};
 
 use super::classic::ClassicGroups;
+use super::transactions::finished_verdict;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
-use crate::limits;
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::options::StartOptions;
+use crate::transactions::outputs::Claims;
+use crate::{limits, metrics};
 
 /// The applied state of a shard.
 #[derive(Debug)]
@@ -114,6 +116,11 @@ impl StateMachine for Machine {
                 return Bytes::new();
             }
         };
+        let finished = finished_verdict(&self.copy.state(), &command.change);
+        // Only the coordinator counts, so that the counters of all nodes can be added.
+        if let Some(verdict) = finished.filter(|_| lock(&self.copy.effects).is_some()) {
+            metrics::transaction_finished(verdict);
+        }
         let applied = self.execute(&command);
         if !applied.effects.is_empty()
             && let Some(effects) = lock(&self.copy.effects).as_mut()
@@ -181,6 +188,7 @@ pub(crate) struct Shard {
     pub(super) metadata: Arc<MetadataCopy>,
     /// Wakes up the task that applies the effects of classic groups.
     pub(super) classic_wake: Notify,
+    pub(crate) claims: Claims,
 }
 
 impl std::fmt::Debug for Shard {
@@ -224,6 +232,7 @@ impl Shard {
             retention: options.group_retention,
             metadata: Arc::clone(&writer.copy),
             classic_wake: Notify::new(),
+            claims: Claims::default(),
         }
     }
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use duramen_group::{
-    Change, GroupName, InstanceId, MemberId, OffsetCommit, Outcome, Stage, TransactionChange,
+    Change, GroupName, InstanceId, MemberId, OffsetCommit, Outcome, Stage, State, TransactionChange,
 };
-use duramen_transaction::{Action, Reply, TransactionalId};
+use duramen_transaction::{Action, Reply, TransactionalId, Verdict};
 use duramen_types::{FeatureLevel, TopicPartition};
 
 use super::shard::Shard;
@@ -88,4 +88,14 @@ impl Shard {
     ) -> Result<Reply, BrokerError> {
         self.change_transaction(TransactionChange::Coordinate(id.clone(), action)).await
     }
+}
+
+/// Returns the verdict of the transaction that a change finishes, if it finishes one.
+pub(super) fn finished_verdict(state: &State, change: &Change) -> Option<Verdict> {
+    let Change::Transaction(TransactionChange::Coordinate(id, Action::Finish(number))) = change
+    else {
+        return None;
+    };
+    let ongoing = state.coordinator().session(id)?.ongoing.as_ref();
+    ongoing.filter(|it| it.transaction.number == *number)?.verdict
 }

@@ -16,12 +16,12 @@ use crate::limits;
 use crate::parallel::in_parallel;
 use crate::refresh::find_fresh;
 
-/// Where a worker sends an output.
+/// Where a worker or a member of a group sends an output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutputTopic {
     /// The topic's name.
     pub topic: String,
-    /// `None` chooses by the record's key, or else by the partition of the settled message.
+    /// `None` chooses by the record's key, or else by the partition that was read.
     pub partition: Option<PartitionId>,
 }
 
@@ -50,7 +50,7 @@ impl Broker {
         let open = self.open_queue(caller, Operation::Read, name).await?;
 
         let mut results = vec![Settled::LeaseLost; settlements.len()];
-        let mut resolver = Resolver { broker: self, caller, topics: BTreeMap::new() };
+        let mut resolver = Resolver::new(self, caller);
         let mut by_ledger: BTreeMap<_, (Vec<_>, Vec<_>)> = BTreeMap::new();
         for (place, (receipt, outcome)) in settlements.into_iter().enumerate() {
             let Receipt { partition, ledger, delivery: id } = receipt;
@@ -84,14 +84,18 @@ impl Broker {
 }
 
 /// Authorizes and checks the outputs of one call, and chooses their partitions.
-struct Resolver<'a> {
+pub(crate) struct Resolver<'a> {
     broker: &'a Broker,
     caller: &'a Caller,
     /// The topics so far, each with its `max.message.bytes`.
     topics: BTreeMap<String, (Destination, usize)>,
 }
 
-impl Resolver<'_> {
+impl<'a> Resolver<'a> {
+    pub(crate) const fn new(broker: &'a Broker, caller: &'a Caller) -> Self {
+        Self { broker, caller, topics: BTreeMap::new() }
+    }
+
     async fn outcome(
         &mut self,
         outcome: Outcome<OutputTopic>,
@@ -113,7 +117,7 @@ impl Resolver<'_> {
         })
     }
 
-    async fn output(
+    pub(crate) async fn output(
         &mut self,
         Output { destination: OutputTopic { topic: name, partition }, mut record }: Output<
             OutputTopic,

@@ -44,9 +44,9 @@ pub struct TransactionList {
 }
 
 impl TransactionList {
-    /// Returns all ids. The listener must hide those that the caller may not describe.
+    /// Returns the ids of producers. The listener must hide those that the caller may not describe.
     pub fn sessions(&self) -> impl Iterator<Item = (&TransactionalId, &Session)> {
-        self.coordinators.iter().flat_map(|it| it.sessions())
+        self.coordinators.iter().flat_map(|it| it.sessions()).filter(|(id, _)| id.group().is_none())
     }
 }
 

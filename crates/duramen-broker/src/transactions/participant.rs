@@ -1,7 +1,9 @@
 //! Begins and ends transactions in the partitions that this node leads.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use duramen_group::TransactionChange;
 use duramen_raft::{BatchSummary, Proposal, RaftGroup};
 use duramen_transaction::{Reply, Step, Transaction, TransactionError, TransactionalId, Verdict};
@@ -14,6 +16,7 @@ use crate::error::BrokerError;
 use crate::fetch::PartitionName;
 use crate::limits;
 use crate::local_node::LocalNode;
+use crate::produce::{self, Source};
 
 impl Broker {
     /// Prepares a partition that this node leads for the batches of a producer's transaction.
@@ -41,10 +44,31 @@ impl Broker {
         if !local.host.may_lead_records(&group) {
             return Err(BrokerError::DiskFull);
         }
-        let transaction = join(local, membership, found.id).await?;
-        commit(&group, Step::Begin(transaction.clone())).await?;
-        Ok(group.with_transactions(|it| it.check_open(&transaction))?)
+        begin(&group, &join(local, membership, found.id).await?).await
     }
+}
+
+async fn begin(group: &RaftGroup, transaction: &Transaction) -> Result<(), BrokerError> {
+    commit(group, Step::Begin(transaction.clone())).await?;
+    Ok(group.with_transactions(|it| it.check_open(transaction))?)
+}
+
+/// Executes [`TransactionCall::Write`]. The sequence numbers of the batches make it repeatable.
+pub(super) async fn write(
+    local: &LocalNode,
+    id: TopicPartition,
+    transaction: &Transaction,
+    batches: Bytes,
+) -> Result<(), BrokerError> {
+    let found = local.find_by_id(id)?;
+    let group = Arc::clone(&local.led(&found)?.group);
+    if !local.host.may_lead_records(&group) {
+        return Err(BrokerError::DiskFull);
+    }
+    begin(&group, transaction).await?;
+    let batches = (batches, Some(&transaction.id));
+    let queued = produce::queue(local, &found, batches, Source::Node, Duration::ZERO).await?;
+    queued.answer().await.map(drop)
 }
 
 /// Asks the coordinator for the open transaction that includes a participant.

@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::{TransactionCall, ask, coordinator, participant};
 use crate::error::BrokerError;
 use crate::local_node::LocalNode;
-use crate::{groups, limits};
+use crate::{groups, limits, metrics};
 
 /// A transaction in a shard or partition that this node leads.
 type Found = (TopicPartition, Transaction);
@@ -66,20 +66,35 @@ async fn repeat<'a, F: Future<Output = Result<(), BrokerError>>>(
     }
 }
 
-/// Returns the transactions of this node's coordinators that have a verdict or have timed out.
+/// Returns the transactions of this node's coordinators that have a verdict, have timed out, or
+/// belong to a commit with outputs that has ended.
 fn overdue(local: &LocalNode) -> Vec<Found> {
     let (now, mut found) = (local.host.time().now(), Vec::new());
     for id in shards(local) {
         let Some(handle) = local.replicas.get(id) else { continue };
         let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else { continue };
         let state = shard.state();
-        let due = state
-            .coordinator()
-            .ongoing()
-            .filter(|(session, it)| it.verdict.is_some() || session.is_expired(now));
+        let due = state.coordinator().ongoing().filter(|(session, it)| {
+            it.verdict.is_some()
+                || session.is_expired(now)
+                || shard.claims.is_abandoned(&it.transaction.id)
+        });
         found.extend(due.map(|(_, it)| (id, it.transaction.clone())));
     }
     found
+}
+
+/// Reports the unfinished transactions of this node's coordinators as metrics.
+pub(crate) fn report(local: &LocalNode) {
+    let (now, mut count, mut age_ms) = (local.host.time().now(), 0, 0);
+    for handle in shards(local).into_iter().filter_map(|id| local.replicas.get(id)) {
+        let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else { continue };
+        for (_, ongoing) in shard.state().coordinator().ongoing() {
+            count += 1;
+            age_ms = age_ms.max(now.millis_since(ongoing.started_at));
+        }
+    }
+    metrics::open_transactions(count, age_ms);
 }
 
 /// Returns all shards.
@@ -93,8 +108,14 @@ pub(super) fn shards(local: &LocalNode) -> Vec<TopicPartition> {
 async fn finish(local: &Arc<LocalNode>, (at, transaction): Found) -> Result<(), BrokerError> {
     let (shard, id) = (groups::find(local, at.partition)?, &transaction.id);
     if shard.state().coordinator().verify(id, transaction.producer, &[]) == Ok(&transaction) {
-        tracing::info!(transactional_id = %id, "aborting a transaction after its timeout");
+        let now = local.host.time().now();
+        let is_expired =
+            shard.state().coordinator().session(id).is_some_and(|it| it.is_expired(now));
         shard.coordinate(id, Action::Abort(transaction.number)).await?;
+        if is_expired {
+            tracing::info!(transactional_id = %id, "aborted a transaction after its timeout");
+            metrics::transaction_timed_out();
+        }
     }
     coordinator::finish(local, &shard, id).await
 }

@@ -158,6 +158,11 @@ impl Node {
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }
 
+    /// Returns the client for commits with outputs, which must not delay heartbeats.
+    pub(crate) fn outputs(&self) -> GroupServiceClient<Named> {
+        GroupServiceClient::new(self.messages.clone())
+    }
+
     pub(crate) fn group(&self) -> GroupServiceClient<Named> {
         GroupServiceClient::new(self.groups.clone())
             .max_decoding_message_size(limits::MESSAGE_BYTES_MAX)

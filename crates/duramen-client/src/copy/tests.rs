@@ -89,3 +89,11 @@ async fn copy_does_not_resume_if_compaction_may_have_removed_its_last_records() 
     fake.lock().partition("u", 0).compacted = 3;
     assert!(matches!(copy(&fake).await, Err(ClientError::CopyProgressLost { .. })));
 }
+
+#[tokio::test(start_paused = true)]
+async fn copy_does_not_skip_records_by_their_number_in_a_compacted_source() {
+    let fake = failed_copy().await;
+    fake.lock().partition("t", 0).compacted = 3;
+    assert!(matches!(copy(&fake).await, Err(ClientError::CopyProgressLost { .. })));
+    assert_eq!(copied(&fake, 0), RANGE[..2]);
+}

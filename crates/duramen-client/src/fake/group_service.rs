@@ -111,6 +111,13 @@ impl GroupService for FakeNode {
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
+    async fn commit_with_outputs(
+        &self,
+        _: Request<v1::CommitWithOutputsRequest>,
+    ) -> Reply<v1::CommitWithOutputsResponse> {
+        Err(Status::unimplemented("pipelines are tested with simulated clusters"))
+    }
+
     async fn commit_offsets(
         &self,
         request: Request<v1::CommitOffsetsRequest>,

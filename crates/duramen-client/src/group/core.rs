@@ -445,6 +445,14 @@ impl Core {
         }
     }
 
+    /// Leaves the group and joins again, so that all partitions start at their committed offsets.
+    /// The coordinator rejects every commit of this membership that arrives afterwards.
+    pub(super) fn restart(&mut self) {
+        if self.intent == Intent::Run {
+            (self.intent, self.rejoin) = (Intent::Leave(Exit::Park), true);
+        }
+    }
+
     pub(super) fn subscribe(&mut self, subscription: GroupSubscription) {
         if self.subscription != subscription {
             self.subscription = subscription;

@@ -149,6 +149,11 @@ impl Progress {
         is_news.then_some((self.next, self.leader_epoch))
     }
 
+    /// Returns the offset to commit when all returned records are processed, if some are not yet.
+    pub(super) fn returned_end(&self) -> Option<(Offset, Term)> {
+        self.out.values().next_back().map(|last| (last.end, last.leader_epoch))
+    }
+
     /// Records that this offset, or a later one, is committed.
     pub(super) fn committed(&mut self, offset: Offset) {
         self.committed = Some(self.committed.map_or(offset, |known| known.max(offset)));

@@ -157,9 +157,7 @@ impl Settled {
     /// Adds a record that is stored exactly once if the outcome is accepted. Requires
     /// [`done`](Self::done). The records of an outcome may take 4 MiB together.
     pub fn send(mut self, topic: impl Into<String>, record: ProducerRecord) -> Self {
-        let partition = record.partition.map(PartitionId::get);
-        let record = Some(wire_record(record));
-        self.0.outputs.push(v1::Output { topic: topic.into(), partition, record });
+        self.0.outputs.push(wire_output(topic.into(), record));
         self
     }
 
@@ -265,6 +263,11 @@ pub(super) fn id_of(record: &ConsumerRecord) -> MessageId {
 
 pub(super) fn headers(headers: Vec<v1::Header>) -> Vec<RecordHeader> {
     headers.into_iter().map(|it| RecordHeader { key: it.key, value: it.value }).collect()
+}
+
+pub(crate) fn wire_output(topic: String, record: ProducerRecord) -> v1::Output {
+    let partition = record.partition.map(PartitionId::get);
+    v1::Output { topic, partition, record: Some(wire_record(record)) }
 }
 
 pub(super) fn wire_record(record: ProducerRecord) -> v1::Record {

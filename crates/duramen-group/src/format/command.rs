@@ -11,6 +11,7 @@ use super::{
     VERSION, VERSION_CLASSIC, begin_version, open, read_foreign, read_partitions, read_resolution,
     read_subscription, write_partitions, write_resolution, write_subscription,
 };
+use crate::advance::{Advance, AdvancedOffset};
 use crate::command::{Action, Change, Command, Committer, ExpiryCause, Join, OffsetCommit};
 use crate::epoch::{GroupEpoch, MemberEpoch};
 use crate::error::DecodeError;
@@ -39,6 +40,7 @@ const COORDINATE: u8 = 28;
 const STAGE: u8 = 29;
 const END_TRANSACTION: u8 = 30;
 const FENCE_ALL: u8 = 31;
+const ADVANCE: u8 = 32;
 
 impl Command {
     /// Encodes the command for the log.
@@ -76,9 +78,7 @@ impl Command {
                 Change::ForgetTopics { index, topics }
             }
             CORRECT_CLOCK => Change::CorrectClock,
-            kind @ COORDINATE..=FENCE_ALL => {
-                Change::Transaction(read_transaction(&mut from, kind)?)
-            }
+            kind @ COORDINATE..=ADVANCE => Change::Transaction(read_transaction(&mut from, kind)?),
             kind => {
                 let group = from.group()?;
                 Change::Group { group, action: read_action(&mut from, kind)? }
@@ -107,6 +107,11 @@ fn write_transaction(to: &mut Writer, change: &TransactionChange) {
             to.blob(&encode(&(transaction, verdict)));
         }
         TransactionChange::FenceAll => to.byte(FENCE_ALL),
+        TransactionChange::Advance(advance, transaction) => {
+            to.byte(ADVANCE);
+            to.blob(&encode(transaction));
+            write_advance(to, advance);
+        }
     }
 }
 
@@ -126,8 +131,39 @@ fn read_transaction(from: &mut Reader<'_>, kind: u8) -> Result<TransactionChange
             let (transaction, verdict) = read_foreign!(from);
             TransactionChange::End(transaction, verdict)
         }
+        ADVANCE => {
+            let transaction = read_foreign!(from);
+            TransactionChange::Advance(Box::new(read_advance(from)?), transaction)
+        }
         _ => TransactionChange::FenceAll,
     })
+}
+
+fn write_advance(to: &mut Writer, Advance { group, member, offsets }: &Advance) {
+    to.text(group.as_str());
+    to.text(member.as_str());
+    write_partitions(to, &offsets.iter().map(|it| it.partition).collect::<Vec<_>>());
+    for offset in offsets {
+        to.epoch(offset.since);
+        to.number(offset.from.get());
+        to.number(offset.to.get());
+        to.option(offset.leader_epoch, |to, term| to.number(term.get()));
+    }
+}
+
+fn read_advance(from: &mut Reader<'_>) -> Result<Advance, DecodeError> {
+    let (group, member, partitions) = (from.group()?, from.member()?, read_partitions(from)?);
+    let read = |partition| {
+        Ok(AdvancedOffset {
+            partition,
+            since: from.epoch()?,
+            from: Offset::new(from.number()?),
+            to: Offset::new(from.number()?),
+            leader_epoch: from.option(Reader::number)?.map(Term::new),
+        })
+    };
+    let offsets = partitions.into_iter().map(read).collect::<Result<_, DecodeError>>()?;
+    Ok(Advance { group, member, offsets })
 }
 
 const fn kind_of(action: &Action) -> u8 {

@@ -13,14 +13,19 @@ use crate::limits::PLAIN_ITEM_BYTES;
 use crate::translate::invalid;
 
 /// The numbers and shapes of the fields of a message that contain messages.
-pub(super) struct Shape(&'static [(u32, Self)]);
+pub(crate) struct Shape(&'static [(u32, Self)]);
 
-const HEADER: Shape = Shape(&[]);
-const RECORD: Shape = Shape(&[(3, HEADER)]);
+const FLAT: Shape = Shape(&[]);
+const RECORD: Shape = Shape(&[(3, FLAT)]);
 const OUTPUT: Shape = Shape(&[(3, RECORD)]);
 const SETTLEMENT: Shape = Shape(&[(5, OUTPUT), (6, RECORD)]);
+const ADVANCED_OFFSET: Shape = Shape(&[(1, FLAT)]);
 
 impl Shape {
+    fn field(&self, number: u32) -> Option<&'static Self> {
+        self.0.iter().find(|(known, _)| *known == number).map(|(_, shape)| shape)
+    }
+
     /// Counts a message and all messages in it, without allocating memory.
     fn count(&self, mut message: &[u8]) -> Result<usize, DecodeError> {
         let mut count = 1;
@@ -28,7 +33,7 @@ impl Shape {
             let (number, wire_type) = encoding::decode_key(&mut message)?;
             let before = message;
             encoding::skip_field(wire_type, number, &mut message, DecodeContext::default())?;
-            if let Some((_, shape)) = self.0.iter().find(|(known, _)| *known == number) {
+            if let Some(shape) = self.field(number) {
                 encoding::check_wire_type(WireType::LengthDelimited, wire_type)?;
                 let (mut nested, _) = before.split_at(before.len() - message.len());
                 // Skips the length.
@@ -40,25 +45,22 @@ impl Shape {
     }
 }
 
-/// A request with one field that contains messages.
-pub(super) trait Nested: Message + Default {
-    /// The field's name.
+/// A request with fields that contain messages.
+pub(crate) trait Nested: Message + Default {
+    /// The name of the largest of these fields.
     const NAME: &'static str;
-    /// The field's number.
-    const NUMBER: u32;
-    /// The shape of the field's messages.
+    /// The shape of the request.
     const SHAPE: Shape;
 
-    /// Decodes one occurrence of the field.
-    fn add(&mut self, encoded: Bytes) -> Result<(), DecodeError>;
+    /// Decodes one occurrence of a field.
+    fn add(&mut self, number: u32, encoded: Bytes) -> Result<(), DecodeError>;
 }
 
 impl Nested for v1::SettleRequest {
     const NAME: &'static str = "settlements";
-    const NUMBER: u32 = 2;
-    const SHAPE: Shape = SETTLEMENT;
+    const SHAPE: Shape = Shape(&[(2, SETTLEMENT)]);
 
-    fn add(&mut self, encoded: Bytes) -> Result<(), DecodeError> {
+    fn add(&mut self, _: u32, encoded: Bytes) -> Result<(), DecodeError> {
         // One settlement above the limit is enough for the broker to reject the call.
         if self.settlements.len() <= duramen_queue::limits::CALL_MESSAGES_MAX {
             self.settlements.push(v1::Settlement::decode(encoded)?);
@@ -69,17 +71,29 @@ impl Nested for v1::SettleRequest {
 
 impl Nested for v1::RequestRequest {
     const NAME: &'static str = "record";
-    const NUMBER: u32 = 2;
-    const SHAPE: Shape = RECORD;
+    const SHAPE: Shape = Shape(&[(2, RECORD)]);
 
-    fn add(&mut self, encoded: Bytes) -> Result<(), DecodeError> {
+    fn add(&mut self, _: u32, encoded: Bytes) -> Result<(), DecodeError> {
         self.record.get_or_insert_default().merge(encoded)
+    }
+}
+
+impl Nested for v1::CommitWithOutputsRequest {
+    const NAME: &'static str = "outputs";
+    const SHAPE: Shape = Shape(&[(3, ADVANCED_OFFSET), (4, OUTPUT)]);
+
+    fn add(&mut self, number: u32, encoded: Bytes) -> Result<(), DecodeError> {
+        match number {
+            3 => self.offsets.push(v1::AdvancedOffset::decode(encoded)?),
+            _ => self.outputs.push(v1::Output::decode(encoded)?),
+        }
+        Ok(())
     }
 }
 
 /// A request of which at most [`RECORD_ITEMS_MAX`] nested messages are decoded.
 #[derive(Debug, Default)]
-pub(super) struct Bounded<T> {
+pub(crate) struct Bounded<T> {
     request: T,
     /// Number of nested messages, including the skipped ones.
     items: usize,
@@ -89,7 +103,7 @@ pub(super) struct Bounded<T> {
 
 impl<T: Nested> Bounded<T> {
     /// Returns the request, if it is complete, and a charge for its memory.
-    pub(super) fn charge(self, account: &Account) -> Result<(T, Charge), BrokerError> {
+    pub(crate) fn charge(self, account: &Account) -> Result<(T, Charge), BrokerError> {
         if self.items > RECORD_ITEMS_MAX {
             let rule = format!("can contain at most {RECORD_ITEMS_MAX} records and headers");
             return Err(invalid(T::NAME, &rule));
@@ -108,15 +122,15 @@ impl<T: Nested> Message for Bounded<T> {
         context: DecodeContext,
     ) -> Result<(), DecodeError> {
         self.bytes = self.bytes.max(buf.remaining());
-        if number != T::NUMBER {
+        let Some(shape) = T::SHAPE.field(number) else {
             return self.request.merge_field(number, wire_type, buf, context);
-        }
+        };
         let mut encoded = Bytes::new();
         encoding::bytes::merge(wire_type, &mut encoded, buf, context)?;
         if self.items <= RECORD_ITEMS_MAX {
-            self.items += T::SHAPE.count(&encoded)?;
+            self.items += shape.count(&encoded)?;
         }
-        if self.items <= RECORD_ITEMS_MAX { self.request.add(encoded) } else { Ok(()) }
+        if self.items <= RECORD_ITEMS_MAX { self.request.add(number, encoded) } else { Ok(()) }
     }
 
     fn encode_raw(&self, buf: &mut impl BufMut) {
@@ -172,5 +186,9 @@ mod tests {
         assert!(matches!(decoded.charge(&account), Err(BrokerError::InvalidRequest { .. })));
         let request = v1::RequestRequest { record: record(RECORD_ITEMS_MAX), ..Default::default() };
         assert!(decode(&request).request.record.is_none());
+        let offsets = vec![v1::AdvancedOffset::default(); RECORD_ITEMS_MAX + 1];
+        let decoded = decode(&v1::CommitWithOutputsRequest { offsets, ..Default::default() });
+        assert_eq!(decoded.request.offsets.len(), RECORD_ITEMS_MAX);
+        assert!(matches!(decoded.charge(&account), Err(BrokerError::InvalidRequest { .. })));
     }
 }

@@ -136,7 +136,7 @@ fn settlement(wire: v1::Settlement) -> Result<(Receipt, Outcome<OutputTopic>), B
     Ok((receipt, outcome))
 }
 
-fn output(wire: v1::Output) -> Result<Output<OutputTopic>, BrokerError> {
+pub(crate) fn output(wire: v1::Output) -> Result<Output<OutputTopic>, BrokerError> {
     let partition = wire.partition.map(PartitionId::new);
     let destination = OutputTopic { topic: wire.topic, partition };
     Ok(Output { destination, record: required(wire.record)? })

@@ -33,12 +33,14 @@ fn producer(id: i64, epoch: i16) -> Option<Producer> {
     Some(Producer { id: ProducerId::new(u64::try_from(id).ok()?), epoch })
 }
 
+fn producer_fields(producer: Producer) -> (i64, i16) {
+    (signed(producer.id.get()), producer.epoch.get().cast_signed())
+}
+
 /// Returns the error code, the producer id and the epoch of a response.
 fn response_fields(result: Result<Producer, i16>) -> (i16, i64, i16) {
-    match result {
-        Ok(Producer { id, epoch }) => (code::NONE, signed(id.get()), epoch.get().cast_signed()),
-        Err(code) => (code, -1, -1),
-    }
+    let (id, epoch) = result.map_or((-1, -1), producer_fields);
+    (result.err().unwrap_or(code::NONE), id, epoch)
 }
 
 /// Authorizes and converts the fields that identify a transactional producer.

@@ -1790,1346 +1790,6 @@ pub mod discovery_service_client {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FindCoordinatorRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FindCoordinatorResponse {
-    #[prost(message, optional, tag = "1")]
-    pub coordinator: ::core::option::Option<Node>,
-    /// The shard that contains the group.
-    #[prost(uint32, tag = "2")]
-    pub shard: u32,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TopicPartition {
-    /// 16 bytes. In a request, empty means the topic that currently has this name.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub topic_id: ::prost::bytes::Bytes,
-    /// In a response, empty if the topic was deleted.
-    #[prost(string, tag = "2")]
-    pub topic: ::prost::alloc::string::String,
-    #[prost(uint32, tag = "3")]
-    pub partition: u32,
-}
-/// The topics that a member wants to read: topics by name, even if they do not exist yet, and topics
-/// whose whole name matches a regular expression.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Subscription {
-    #[prost(string, repeated, tag = "1")]
-    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Empty means none. Uses the syntax of Rust's `regex` crate, without look-around. At most 1,000
-    /// bytes.
-    #[prost(string, tag = "2")]
-    pub pattern: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MemberRequest {
-    #[prost(oneof = "member_request::Request", tags = "1, 2, 3, 4, 5, 6")]
-    pub request: ::core::option::Option<member_request::Request>,
-}
-/// Nested message and enum types in `MemberRequest`.
-pub mod member_request {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Request {
-        /// Only as the first message.
-        #[prost(message, tag = "1")]
-        Join(super::JoinGroup),
-        #[prost(message, tag = "2")]
-        Heartbeat(super::Heartbeat),
-        #[prost(message, tag = "3")]
-        Acknowledge(super::Acknowledge),
-        #[prost(message, tag = "4")]
-        Commit(super::Commit),
-        #[prost(message, tag = "5")]
-        Subscribe(super::Subscribe),
-        /// Only as the last message.
-        #[prost(message, tag = "6")]
-        Leave(super::Leave),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct JoinGroup {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    /// Chosen by the client, unique for each start of a consumer, 1 to 249 bytes. Use a UUID.
-    #[prost(string, tag = "2")]
-    pub member_id: ::prost::alloc::string::String,
-    /// Identifies a static member. After a restart, the consumer takes over the assignment of the
-    /// earlier process with this id.
-    #[prost(string, tag = "3")]
-    pub instance_id: ::prost::alloc::string::String,
-    /// The name of the program, for display.
-    #[prost(string, tag = "4")]
-    pub client: ::prost::alloc::string::String,
-    #[prost(string, tag = "5")]
-    pub rack: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "6")]
-    pub subscription: ::core::option::Option<Subscription>,
-    /// The member's session expires after this long without a message from it: 1,000 to 1,800,000; 0
-    /// means 10,000.
-    #[prost(uint32, tag = "7")]
-    pub session_ms: u32,
-    /// The member is removed if it has not released a revoked partition after this long: at most
-    /// 3,600,000; 0 means 60,000.
-    #[prost(uint32, tag = "8")]
-    pub revocation_ms: u32,
-    /// 0 to join. Otherwise, the epoch of the member's last assignment, to resume its session. The
-    /// response is an assignment in both cases.
-    #[prost(uint64, tag = "9")]
-    pub epoch: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Heartbeat {
-    /// Chosen by the client in ascending order, and returned in the response.
-    #[prost(uint64, tag = "1")]
-    pub sequence: u64,
-    /// The epoch of the assignment that the member currently follows.
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-}
-/// Confirms that the member has stopped reading all partitions revoked at this epoch or earlier, and
-/// that its last commits for them have been answered.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Acknowledge {
-    #[prost(uint64, tag = "1")]
-    pub epoch: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Commit {
-    /// Chosen by the client and returned in the response.
-    #[prost(uint64, tag = "1")]
-    pub correlation_id: u64,
-    /// The epoch of a received assignment that lists all of these partitions as granted. With the
-    /// epoch of a revocation, the commit could undo a reset that the member has missed.
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-    #[prost(message, repeated, tag = "3")]
-    pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OffsetCommit {
-    #[prost(message, optional, tag = "1")]
-    pub partition: ::core::option::Option<TopicPartition>,
-    /// The next offset that the group will read.
-    #[prost(uint64, tag = "2")]
-    pub offset: u64,
-    /// The leader epoch of the record before this offset; 0 means unknown.
-    #[prost(uint64, tag = "3")]
-    pub leader_epoch: u64,
-    /// Any text that the client wants to store with the offset, at most 4,096 bytes.
-    #[prost(string, tag = "4")]
-    pub metadata: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Subscribe {
-    #[prost(uint64, tag = "1")]
-    pub epoch: u64,
-    #[prost(message, optional, tag = "2")]
-    pub subscription: ::core::option::Option<Subscription>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Leave {
-    #[prost(uint64, tag = "1")]
-    pub epoch: u64,
-    /// Only for static members: the member will return, and its partitions are reserved for one
-    /// session.
-    #[prost(bool, tag = "2")]
-    pub returns: bool,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MemberResponse {
-    #[prost(oneof = "member_response::Response", tags = "1, 2, 3, 4, 5")]
-    pub response: ::core::option::Option<member_response::Response>,
-}
-/// Nested message and enum types in `MemberResponse`.
-pub mod member_response {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Response {
-        #[prost(message, tag = "1")]
-        Assignment(super::MemberAssignment),
-        #[prost(message, tag = "2")]
-        Heartbeat(super::HeartbeatReply),
-        #[prost(message, tag = "3")]
-        Commit(super::CommitReply),
-        /// The member has left. The stream ends.
-        #[prost(message, tag = "4")]
-        Left(super::Left),
-        /// The stream ends.
-        #[prost(message, tag = "5")]
-        Error(super::Error),
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MemberAssignment {
-    /// Follow the assignment with the highest epoch.
-    #[prost(uint64, tag = "1")]
-    pub epoch: u64,
-    #[prost(message, repeated, tag = "2")]
-    pub granted: ::prost::alloc::vec::Vec<GrantedPartition>,
-    /// Partitions to release: stop reading them, commit their offsets, then acknowledge the epoch.
-    #[prost(message, repeated, tag = "3")]
-    pub revoked: ::prost::alloc::vec::Vec<TopicPartition>,
-    #[prost(uint32, tag = "4")]
-    pub session_ms: u32,
-    #[prost(uint32, tag = "5")]
-    pub revocation_ms: u32,
-    /// The interval at which to send heartbeats.
-    #[prost(uint32, tag = "6")]
-    pub heartbeat_ms: u32,
-    /// The cluster's time when this stream was opened, in milliseconds since the epoch.
-    #[prost(int64, optional, tag = "7")]
-    pub stream_opened_at: ::core::option::Option<i64>,
-    /// A time before that at which the group was active, on the same clock. A topic that was created
-    /// while all members were stopped is newer than this time.
-    #[prost(int64, optional, tag = "8")]
-    pub group_active_at: ::core::option::Option<i64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GrantedPartition {
-    #[prost(message, optional, tag = "1")]
-    pub partition: ::core::option::Option<TopicPartition>,
-    /// The epoch at which the member was given the partition. If the member knows the partition under
-    /// another epoch, it discards its position and continues at the committed offset.
-    #[prost(uint64, tag = "2")]
-    pub since: u64,
-    /// The committed offset at the time of this assignment, without its metadata; absent if there is
-    /// none.
-    #[prost(message, optional, tag = "3")]
-    pub committed: ::core::option::Option<CommittedOffset>,
-    /// The cluster's time when the topic was created, in milliseconds since the epoch; absent if there
-    /// is a committed offset. A member that wants only new records should start at the first record
-    /// if the topic is newer than its subscription. For a partition that was added to the topic later,
-    /// this is the time when it was added.
-    #[prost(int64, optional, tag = "4")]
-    pub topic_created_at: ::core::option::Option<i64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CommittedOffset {
-    #[prost(uint64, tag = "1")]
-    pub offset: u64,
-    /// 0 means unknown.
-    #[prost(uint64, tag = "2")]
-    pub leader_epoch: u64,
-    #[prost(string, tag = "3")]
-    pub metadata: ::prost::alloc::string::String,
-    /// The coordinator's time of the commit, in milliseconds since the epoch.
-    #[prost(int64, tag = "4")]
-    pub committed_at: i64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct HeartbeatReply {
-    #[prost(uint64, tag = "1")]
-    pub sequence: u64,
-    #[prost(uint64, tag = "2")]
-    pub epoch: u64,
-    /// How long ago the coordinator last confirmed that it is still the coordinator. After sending the
-    /// heartbeat, the member can rely on its session for `session_ms` minus this time.
-    /// The value is larger if the member may be removed earlier, as at the end of `revocation_ms`.
-    #[prost(uint32, tag = "3")]
-    pub unsure_ms: u32,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CommitReply {
-    #[prost(uint64, tag = "1")]
-    pub correlation_id: u64,
-    /// Partitions whose commit was rejected. All others are committed on a majority of replicas.
-    #[prost(message, repeated, tag = "2")]
-    pub refused: ::prost::alloc::vec::Vec<PartitionError>,
-    /// Set if nothing was committed.
-    #[prost(message, optional, tag = "3")]
-    pub error: ::core::option::Option<Error>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PartitionError {
-    #[prost(message, optional, tag = "1")]
-    pub partition: ::core::option::Option<TopicPartition>,
-    #[prost(message, optional, tag = "2")]
-    pub error: ::core::option::Option<Error>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Left {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CommitOffsetsRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "2")]
-    pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
-    /// The fence returned with the group's offsets. The call is rejected if the group has a newer one.
-    /// Absent skips the check and creates the group if it does not exist.
-    #[prost(uint64, optional, tag = "3")]
-    pub fence: ::core::option::Option<u64>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CommitOffsetsResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub refused: ::prost::alloc::vec::Vec<PartitionError>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListGroupsRequest {
-    /// Returns only groups with names after this one.
-    #[prost(string, tag = "1")]
-    pub after: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListGroupsResponse {
-    /// Sorted by name.
-    #[prost(message, repeated, tag = "1")]
-    pub groups: ::prost::alloc::vec::Vec<ListedGroup>,
-    /// The shards led by the responding node, and the total number of shards, which is 0 before the
-    /// first group is created.
-    #[prost(uint32, repeated, tag = "2")]
-    pub shards: ::prost::alloc::vec::Vec<u32>,
-    #[prost(uint32, tag = "3")]
-    pub shard_count: u32,
-    /// There are more groups than fit into the response. Request them with the last name as `after`.
-    #[prost(bool, tag = "4")]
-    pub more: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListedGroup {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(enumeration = "GroupPhase", tag = "2")]
-    pub phase: i32,
-    #[prost(uint32, tag = "3")]
-    pub members: u32,
-    #[prost(uint32, tag = "4")]
-    pub offsets: u32,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DescribeGroupRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    /// Returns only partitions after this one, without the members.
-    #[prost(message, optional, tag = "2")]
-    pub after: ::core::option::Option<TopicPartition>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DescribeGroupResponse {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(enumeration = "GroupPhase", tag = "2")]
-    pub phase: i32,
-    /// Incremented by every change of members, subscriptions or topics.
-    #[prost(uint64, tag = "3")]
-    pub epoch: u64,
-    /// The latest member epoch. Pass it to ResetOffsets to ensure that the group has not changed
-    /// since.
-    #[prost(uint64, tag = "4")]
-    pub fence: u64,
-    #[prost(message, optional, tag = "5")]
-    pub coordinator: ::core::option::Option<Node>,
-    #[prost(uint32, tag = "6")]
-    pub shard: u32,
-    #[prost(message, repeated, tag = "7")]
-    pub members: ::prost::alloc::vec::Vec<GroupMember>,
-    /// All partitions that are assigned or have a committed offset.
-    #[prost(message, repeated, tag = "8")]
-    pub partitions: ::prost::alloc::vec::Vec<GroupPartition>,
-    /// Why the group makes no progress; empty if no obstacle is known.
-    #[prost(message, repeated, tag = "9")]
-    pub reasons: ::prost::alloc::vec::Vec<Reason>,
-    /// The total and the maximum over all partitions with a known lag.
-    #[prost(uint64, tag = "10")]
-    pub lag_records: u64,
-    #[prost(uint64, tag = "11")]
-    pub lag_ms_max: u64,
-    /// There are more partitions than fit into the response. Request them with the last one as
-    /// `after`.
-    #[prost(bool, tag = "12")]
-    pub more: bool,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct GroupMember {
-    #[prost(string, tag = "1")]
-    pub member_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub instance_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub client: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub rack: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "5")]
-    pub subscription: ::core::option::Option<Subscription>,
-    #[prost(uint64, tag = "6")]
-    pub epoch: u64,
-    #[prost(uint32, tag = "7")]
-    pub session_ms: u32,
-    #[prost(uint32, tag = "8")]
-    pub revocation_ms: u32,
-    /// A static member that left temporarily.
-    #[prost(bool, tag = "9")]
-    pub away: bool,
-    #[prost(message, repeated, tag = "10")]
-    pub granted: ::prost::alloc::vec::Vec<TopicPartition>,
-    #[prost(message, repeated, tag = "11")]
-    pub revoked: ::prost::alloc::vec::Vec<TopicPartition>,
-    /// Time since the coordinator last heard from the member, and time until its session expires.
-    #[prost(uint64, optional, tag = "12")]
-    pub heard_ago_ms: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "13")]
-    pub expires_in_ms: ::core::option::Option<u64>,
-    /// Number of subscribed topics that are left out, because the members have too many.
-    #[prost(uint32, tag = "14")]
-    pub topics_omitted: u32,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct GroupPartition {
-    #[prost(message, optional, tag = "1")]
-    pub partition: ::core::option::Option<TopicPartition>,
-    /// The member that reads the partition; empty if none does.
-    #[prost(string, tag = "2")]
-    pub holder: ::prost::alloc::string::String,
-    /// The member that is intended to read it.
-    #[prost(string, tag = "3")]
-    pub target: ::prost::alloc::string::String,
-    #[prost(message, optional, tag = "4")]
-    pub committed: ::core::option::Option<CommittedOffset>,
-    /// Absent if the partition's leader could not be reached.
-    #[prost(uint64, optional, tag = "5")]
-    pub log_start_offset: ::core::option::Option<u64>,
-    #[prost(uint64, optional, tag = "6")]
-    pub high_watermark: ::core::option::Option<u64>,
-    /// Number of records from the committed offset, or from the first retained one if that is later,
-    /// to the end of the log.
-    #[prost(uint64, optional, tag = "7")]
-    pub lag_records: ::core::option::Option<u64>,
-    /// Time since the first of these records was appended; 0 if there is none.
-    #[prost(uint64, optional, tag = "8")]
-    pub lag_ms: ::core::option::Option<u64>,
-    #[prost(message, optional, tag = "9")]
-    pub reason: ::core::option::Option<Reason>,
-}
-/// Why a group, member or partition makes no progress, or that there is no obstacle.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Reason {
-    /// One of: unknown-group, no-members, not-resolved, nothing-matches, not-subscribed,
-    /// unknown-partition, target-due, waits-for-revocation, silent, away, fenced, idle,
-    /// never-committed, below-log-start, past-end, at-end, reading, no-leader, stalled, over-limit.
-    #[prost(string, tag = "1")]
-    pub code: ::prost::alloc::string::String,
-    /// A human-readable line.
-    #[prost(string, tag = "2")]
-    pub text: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ResetOffsetsRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "2")]
-    pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
-    /// The fence returned by DescribeGroup. The call is rejected if the group has a newer one. Absent
-    /// skips the check and creates the group if it does not exist.
-    #[prost(uint64, optional, tag = "3")]
-    pub fence: ::core::option::Option<u64>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ResetOffsetsResponse {
-    #[prost(uint64, tag = "1")]
-    pub fence: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DeleteOffsetsRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(message, repeated, tag = "2")]
-    pub partitions: ::prost::alloc::vec::Vec<TopicPartition>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DeleteOffsetsResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub refused: ::prost::alloc::vec::Vec<PartitionError>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteGroupRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteGroupResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemoveMemberRequest {
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub member_id: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemoveMemberResponse {}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum GroupPhase {
-    Unspecified = 0,
-    /// The group has no members.
-    Empty = 1,
-    /// Members, subscriptions or topics have changed, and the new assignment is being computed.
-    Assigning = 2,
-    /// Partitions are being moved between members.
-    Reconciling = 3,
-    /// Every partition is read by the intended member.
-    Stable = 4,
-}
-impl GroupPhase {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "GROUP_PHASE_UNSPECIFIED",
-            Self::Empty => "GROUP_PHASE_EMPTY",
-            Self::Assigning => "GROUP_PHASE_ASSIGNING",
-            Self::Reconciling => "GROUP_PHASE_RECONCILING",
-            Self::Stable => "GROUP_PHASE_STABLE",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "GROUP_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
-            "GROUP_PHASE_EMPTY" => Some(Self::Empty),
-            "GROUP_PHASE_ASSIGNING" => Some(Self::Assigning),
-            "GROUP_PHASE_RECONCILING" => Some(Self::Reconciling),
-            "GROUP_PHASE_STABLE" => Some(Self::Stable),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod group_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    #[derive(Debug, Clone)]
-    pub struct GroupServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> GroupServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> GroupServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            GroupServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        pub async fn find_coordinator(
-            &mut self,
-            request: impl tonic::IntoRequest<super::FindCoordinatorRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::FindCoordinatorResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/FindCoordinator",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "FindCoordinator"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// A stream per member. Its first message joins the group or resumes a session. The coordinator
-        /// responds with the member's assignment, and sends a new one whenever it changes.
-        ///
-        /// member                                   coordinator
-        /// join (epoch 0) ─────────────────────────▶
-        /// ◀──────────── assignment, epoch 5: read p0, p1
-        /// heartbeat 1, epoch 5 ───────────────────▶
-        /// ◀──────────────────────────── heartbeat 1
-        /// ◀──────────── assignment, epoch 8: read p0, release p1
-        /// commit p1 (epoch 8), acknowledge epoch 8 ▶
-        /// ◀──────────── assignment, epoch 9: read p0
-        ///
-        /// A broken stream does not end the membership: the member opens a new stream to the current
-        /// coordinator and resumes with its epoch. The session expires when the coordinator has not heard
-        /// from the member for `session_ms`. An error ends the stream. After UNKNOWN_MEMBER or
-        /// STALE_MEMBER_EPOCH, the consumer is no longer a member: it must discard what it has read and
-        /// join with a new member id.
-        pub async fn member(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::MemberRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::MemberResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/Member",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "Member"));
-            self.inner.streaming(req, path, codec).await
-        }
-        /// Commits offsets for a consumer outside the group. Only allowed while the group has no members.
-        pub async fn commit_offsets(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CommitOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CommitOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/CommitOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "CommitOffsets"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the groups of all shards that the responding node leads.
-        pub async fn list_groups(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListGroupsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListGroupsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/ListGroups",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "ListGroups"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns a group's members, offsets and lag, and the reasons if it makes no progress.
-        pub async fn describe_group(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DescribeGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DescribeGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/DescribeGroup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "DescribeGroup"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Sets committed offsets, also to lower values and while members read. Members that read such a
-        /// partition discard their position and continue at the new offset. Records read before the reset
-        /// can no longer be committed.
-        pub async fn reset_offsets(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ResetOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ResetOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/ResetOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "ResetOffsets"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes the offsets of partitions that no member reads.
-        pub async fn delete_offsets(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/DeleteOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "DeleteOffsets"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes a group that has no members.
-        pub async fn delete_group(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteGroupResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/DeleteGroup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "DeleteGroup"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Removes a member as if its session had expired.
-        pub async fn remove_member(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveMemberResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.GroupService/RemoveMember",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.GroupService", "RemoveMember"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ProduceRequest {
-    /// Chosen by the client and returned in the response.
-    #[prost(uint64, tag = "1")]
-    pub correlation_id: u64,
-    #[prost(string, tag = "2")]
-    pub topic: ::prost::alloc::string::String,
-    /// 16 bytes; empty means the topic that currently has this name.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(uint32, tag = "4")]
-    pub partition: u32,
-    /// Maximum time for the request; 0 means 30 s.
-    #[prost(uint32, tag = "7")]
-    pub timeout_ms: u32,
-    /// For plain records: producer id, epoch and sequence number. A `producer_id` of 0 means not
-    /// idempotent.
-    #[prost(uint64, tag = "8")]
-    pub producer_id: u64,
-    #[prost(uint32, tag = "9")]
-    pub producer_epoch: u32,
-    #[prost(uint32, tag = "10")]
-    pub base_sequence: u32,
-    /// Minimum metadata index, from the response to an admin call. The node waits until it has this
-    /// state.
-    #[prost(uint64, tag = "11")]
-    pub metadata_index: u64,
-    #[prost(oneof = "produce_request::Payload", tags = "5, 6")]
-    pub payload: ::core::option::Option<produce_request::Payload>,
-}
-/// Nested message and enum types in `ProduceRequest`.
-pub mod produce_request {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Payload {
-        /// One or more consecutive record batches of version 2 (Kafka's format). They are stored
-        /// unchanged, either all or none. All batches of an idempotent producer must have the same
-        /// producer id and epoch, and consecutive sequence numbers. A retry must contain the same
-        /// batches, or a consecutive part of them, and no others.
-        #[prost(bytes, tag = "5")]
-        Batches(::prost::bytes::Bytes),
-        /// Plain records. The node stores them as one batch.
-        #[prost(message, tag = "6")]
-        Records(crate::RecordList),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProduceResponse {
-    #[prost(uint64, tag = "1")]
-    pub correlation_id: u64,
-    #[prost(oneof = "produce_response::Result", tags = "2, 3")]
-    pub result: ::core::option::Option<produce_response::Result>,
-}
-/// Nested message and enum types in `ProduceResponse`.
-pub mod produce_response {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Result {
-        #[prost(message, tag = "2")]
-        Ack(super::ProduceAck),
-        #[prost(message, tag = "3")]
-        Error(super::Error),
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ProduceAck {
-    #[prost(uint64, tag = "1")]
-    pub base_offset: u64,
-    #[prost(uint64, tag = "2")]
-    pub last_offset: u64,
-    /// The leader's time when it appended the records, in milliseconds since the epoch.
-    #[prost(int64, tag = "3")]
-    pub append_time: i64,
-    #[prost(uint64, tag = "4")]
-    pub leader_epoch: u64,
-    #[prost(uint64, tag = "5")]
-    pub log_start_offset: u64,
-    /// The batch had been appended before. The offsets are those of the original append.
-    #[prost(bool, tag = "6")]
-    pub duplicate: bool,
-    /// Number of voters known to have the records on disk, including this node.
-    #[prost(uint32, tag = "7")]
-    pub synced_replicas: u32,
-    #[prost(uint32, tag = "8")]
-    pub replicas: u32,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FetchPosition {
-    #[prost(oneof = "fetch_position::Position", tags = "1, 2, 3, 4")]
-    pub position: ::core::option::Option<fetch_position::Position>,
-}
-/// Nested message and enum types in `FetchPosition`.
-pub mod fetch_position {
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum Position {
-        /// The first record at or after this offset. At the high watermark, the call waits for new
-        /// records.
-        #[prost(uint64, tag = "1")]
-        Offset(u64),
-        /// The first record with a timestamp at or after this one, in milliseconds since the epoch.
-        /// Later records may have earlier timestamps if producers set their own.
-        #[prost(int64, tag = "2")]
-        Timestamp(i64),
-        /// The first retained record.
-        #[prost(bool, tag = "3")]
-        First(bool),
-        /// This many records before the high watermark; 0 means only new records.
-        #[prost(uint64, tag = "4")]
-        Last(u64),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FetchRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    /// 16 bytes; empty means the topic that currently has this name.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(uint32, tag = "3")]
-    pub partition: u32,
-    #[prost(message, optional, tag = "4")]
-    pub position: ::core::option::Option<FetchPosition>,
-    /// Approximate maximum size of the response, which always contains at least one batch. 0 means 1
-    /// MiB, and 16 MiB is the maximum. With plain records, a response also ends after 100,000 records
-    /// and headers, or before it exceeds 4 MiB, even within a batch. A larger record is sent alone.
-    #[prost(uint32, tag = "5")]
-    pub max_bytes: u32,
-    /// Wait for this many bytes or until `max_wait_ms` has passed; 0 means 1 byte.
-    #[prost(uint32, tag = "6")]
-    pub min_bytes: u32,
-    /// 0 means return immediately. At most 60,000.
-    #[prost(uint32, tag = "7")]
-    pub max_wait_ms: u32,
-    #[prost(enumeration = "FetchFormat", tag = "8")]
-    pub format: i32,
-    #[prost(uint64, tag = "9")]
-    pub metadata_index: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FetchResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-    #[prost(uint64, tag = "3")]
-    pub leader_epoch: u64,
-    #[prost(uint64, tag = "4")]
-    pub log_start_offset: u64,
-    #[prost(uint64, tag = "5")]
-    pub high_watermark: u64,
-    /// The first offset of this response. Skip all records below it.
-    #[prost(uint64, tag = "6")]
-    pub start_offset: u64,
-    /// The offset for the next request.
-    #[prost(uint64, tag = "7")]
-    pub next_offset: u64,
-    /// The number of offsets after `high_watermark` that open transactions hold back.
-    #[prost(uint64, tag = "21")]
-    pub unstable_offsets: u64,
-    #[prost(oneof = "fetch_response::Data", tags = "8, 9, 10")]
-    pub data: ::core::option::Option<fetch_response::Data>,
-}
-/// Nested message and enum types in `FetchResponse`.
-pub mod fetch_response {
-    #[derive(Clone, PartialEq, ::prost::Oneof)]
-    pub enum Data {
-        #[prost(bytes, tag = "8")]
-        Batches(::prost::bytes::Bytes),
-        #[prost(message, tag = "9")]
-        Records(crate::RecordList),
-        /// Only in streams. The stream ends after an error.
-        #[prost(message, tag = "10")]
-        Error(super::Error),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct FetchStreamRequest {
-    /// Set only in the first message.
-    #[prost(message, optional, tag = "1")]
-    pub start: ::core::option::Option<FetchRequest>,
-    /// Number of bytes that the node may send, in addition to earlier credit.
-    #[prost(uint64, tag = "2")]
-    pub credit_bytes: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListOffsetsRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(message, repeated, tag = "3")]
-    pub partitions: ::prost::alloc::vec::Vec<PartitionPosition>,
-    #[prost(uint64, tag = "4")]
-    pub metadata_index: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PartitionPosition {
-    #[prost(uint32, tag = "1")]
-    pub partition: u32,
-    #[prost(message, optional, tag = "2")]
-    pub position: ::core::option::Option<FetchPosition>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListOffsetsResponse {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub topic_id: ::prost::bytes::Bytes,
-    #[prost(message, repeated, tag = "2")]
-    pub partitions: ::prost::alloc::vec::Vec<PartitionOffsets>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PartitionOffsets {
-    #[prost(uint32, tag = "1")]
-    pub partition: u32,
-    /// The offset of the requested position.
-    #[prost(uint64, tag = "2")]
-    pub offset: u64,
-    #[prost(uint64, tag = "3")]
-    pub log_start_offset: u64,
-    #[prost(uint64, tag = "4")]
-    pub high_watermark: u64,
-    #[prost(uint64, tag = "5")]
-    pub leader_epoch: u64,
-    #[prost(message, optional, tag = "6")]
-    pub error: ::core::option::Option<Error>,
-    /// Compaction may have removed records before this offset; 0 if it has never run. A reader that
-    /// has reached it has seen a value of every key.
-    #[prost(uint64, tag = "7")]
-    pub compacted_offset: u64,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InitProducerRequest {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct InitProducerResponse {
-    #[prost(uint64, tag = "1")]
-    pub producer_id: u64,
-    #[prost(uint32, tag = "2")]
-    pub producer_epoch: u32,
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum FetchFormat {
-    /// Plain records in Fetch, and batches in FetchStream.
-    Default = 0,
-    /// Plain records, starting exactly at the requested offset.
-    Records = 1,
-    /// Record batches as stored. The first batch may contain records before the requested offset: skip
-    /// the records below `start_offset`. A batch may have no records.
-    Batches = 2,
-}
-impl FetchFormat {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Default => "FETCH_FORMAT_DEFAULT",
-            Self::Records => "FETCH_FORMAT_RECORDS",
-            Self::Batches => "FETCH_FORMAT_BATCHES",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "FETCH_FORMAT_DEFAULT" => Some(Self::Default),
-            "FETCH_FORMAT_RECORDS" => Some(Self::Records),
-            "FETCH_FORMAT_BATCHES" => Some(Self::Batches),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod log_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// In this service, the high watermark stops at the oldest open transaction of a Kafka client. Aborted
-    /// records and the markers of transactions have offsets, but are not returned.
-    #[derive(Debug, Clone)]
-    pub struct LogServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl<T> LogServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> LogServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            LogServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Appends records to one partition. Returns once a majority of replicas has them on disk.
-        /// Works at any node.
-        pub async fn produce(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ProduceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ProduceResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/Produce",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "Produce"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions
-        /// that the node leads. Responses arrive as requests finish, in order within each partition, and
-        /// are matched by `correlation_id`.
-        pub async fn produce_stream(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ProduceResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/ProduceStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "ProduceStream"));
-            self.inner.streaming(req, path, codec).await
-        }
-        /// Reads from one partition, up to the high watermark. Waits up to `max_wait_ms` for data.
-        /// Works at any node. A node that does not lead the partition ignores `min_bytes`.
-        pub async fn fetch(
-            &mut self,
-            request: impl tonic::IntoRequest<super::FetchRequest>,
-        ) -> std::result::Result<tonic::Response<super::FetchResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/Fetch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "Fetch"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Like Fetch, as a stream from the partition's leader. The first message contains the partition,
-        /// the position and a credit in bytes; later messages add credit. The node sends data while credit
-        /// remains, and waits for new records at the end of the log.
-        pub async fn fetch_stream(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<
-                Message = super::FetchStreamRequest,
-            >,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::FetchResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/FetchStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "FetchStream"));
-            self.inner.streaming(req, path, codec).await
-        }
-        /// Returns the first, last or timestamp-based offsets of partitions that this node leads.
-        pub async fn list_offsets(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOffsetsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/ListOffsets",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "ListOffsets"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns a new producer id for idempotent producing.
-        pub async fn init_producer(
-            &mut self,
-            request: impl tonic::IntoRequest<super::InitProducerRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::InitProducerResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/duramen.v1.LogService/InitProducer",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("duramen.v1.LogService", "InitProducer"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReceiveRequest {
     #[prost(string, tag = "1")]
     pub queue: ::prost::alloc::string::String,
@@ -4188,6 +2848,1411 @@ pub mod queue_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "StopJob"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindCoordinatorRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FindCoordinatorResponse {
+    #[prost(message, optional, tag = "1")]
+    pub coordinator: ::core::option::Option<Node>,
+    /// The shard that contains the group.
+    #[prost(uint32, tag = "2")]
+    pub shard: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicPartition {
+    /// 16 bytes. In a request, empty means the topic that currently has this name.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    /// In a response, empty if the topic was deleted.
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+}
+/// The topics that a member wants to read: topics by name, even if they do not exist yet, and topics
+/// whose whole name matches a regular expression.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Subscription {
+    #[prost(string, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Empty means none. Uses the syntax of Rust's `regex` crate, without look-around. At most 1,000
+    /// bytes.
+    #[prost(string, tag = "2")]
+    pub pattern: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberRequest {
+    #[prost(oneof = "member_request::Request", tags = "1, 2, 3, 4, 5, 6")]
+    pub request: ::core::option::Option<member_request::Request>,
+}
+/// Nested message and enum types in `MemberRequest`.
+pub mod member_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Request {
+        /// Only as the first message.
+        #[prost(message, tag = "1")]
+        Join(super::JoinGroup),
+        #[prost(message, tag = "2")]
+        Heartbeat(super::Heartbeat),
+        #[prost(message, tag = "3")]
+        Acknowledge(super::Acknowledge),
+        #[prost(message, tag = "4")]
+        Commit(super::Commit),
+        #[prost(message, tag = "5")]
+        Subscribe(super::Subscribe),
+        /// Only as the last message.
+        #[prost(message, tag = "6")]
+        Leave(super::Leave),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JoinGroup {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// Chosen by the client, unique for each start of a consumer, 1 to 249 bytes. Use a UUID.
+    #[prost(string, tag = "2")]
+    pub member_id: ::prost::alloc::string::String,
+    /// Identifies a static member. After a restart, the consumer takes over the assignment of the
+    /// earlier process with this id.
+    #[prost(string, tag = "3")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// The name of the program, for display.
+    #[prost(string, tag = "4")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub rack: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "6")]
+    pub subscription: ::core::option::Option<Subscription>,
+    /// The member's session expires after this long without a message from it: 1,000 to 1,800,000; 0
+    /// means 10,000.
+    #[prost(uint32, tag = "7")]
+    pub session_ms: u32,
+    /// The member is removed if it has not released a revoked partition after this long: at most
+    /// 3,600,000; 0 means 60,000.
+    #[prost(uint32, tag = "8")]
+    pub revocation_ms: u32,
+    /// 0 to join. Otherwise, the epoch of the member's last assignment, to resume its session. The
+    /// response is an assignment in both cases.
+    #[prost(uint64, tag = "9")]
+    pub epoch: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Heartbeat {
+    /// Chosen by the client in ascending order, and returned in the response.
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    /// The epoch of the assignment that the member currently follows.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+/// Confirms that the member has stopped reading all partitions revoked at this epoch or earlier, and
+/// that its last commits for them have been answered.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Acknowledge {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Commit {
+    /// Chosen by the client and returned in the response.
+    #[prost(uint64, tag = "1")]
+    pub correlation_id: u64,
+    /// The epoch of a received assignment that lists all of these partitions as granted. With the
+    /// epoch of a revocation, the commit could undo a reset that the member has missed.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetCommit {
+    #[prost(message, optional, tag = "1")]
+    pub partition: ::core::option::Option<TopicPartition>,
+    /// The next offset that the group will read.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// The leader epoch of the record before this offset; 0 means unknown.
+    #[prost(uint64, tag = "3")]
+    pub leader_epoch: u64,
+    /// Any text that the client wants to store with the offset, at most 4,096 bytes.
+    #[prost(string, tag = "4")]
+    pub metadata: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Subscribe {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(message, optional, tag = "2")]
+    pub subscription: ::core::option::Option<Subscription>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Leave {
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    /// Only for static members: the member will return, and its partitions are reserved for one
+    /// session.
+    #[prost(bool, tag = "2")]
+    pub returns: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberResponse {
+    #[prost(oneof = "member_response::Response", tags = "1, 2, 3, 4, 5")]
+    pub response: ::core::option::Option<member_response::Response>,
+}
+/// Nested message and enum types in `MemberResponse`.
+pub mod member_response {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Response {
+        #[prost(message, tag = "1")]
+        Assignment(super::MemberAssignment),
+        #[prost(message, tag = "2")]
+        Heartbeat(super::HeartbeatReply),
+        #[prost(message, tag = "3")]
+        Commit(super::CommitReply),
+        /// The member has left. The stream ends.
+        #[prost(message, tag = "4")]
+        Left(super::Left),
+        /// The stream ends.
+        #[prost(message, tag = "5")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberAssignment {
+    /// Follow the assignment with the highest epoch.
+    #[prost(uint64, tag = "1")]
+    pub epoch: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub granted: ::prost::alloc::vec::Vec<GrantedPartition>,
+    /// Partitions to release: stop reading them, commit their offsets, then acknowledge the epoch.
+    #[prost(message, repeated, tag = "3")]
+    pub revoked: ::prost::alloc::vec::Vec<TopicPartition>,
+    #[prost(uint32, tag = "4")]
+    pub session_ms: u32,
+    #[prost(uint32, tag = "5")]
+    pub revocation_ms: u32,
+    /// The interval at which to send heartbeats.
+    #[prost(uint32, tag = "6")]
+    pub heartbeat_ms: u32,
+    /// The cluster's time when this stream was opened, in milliseconds since the epoch.
+    #[prost(int64, optional, tag = "7")]
+    pub stream_opened_at: ::core::option::Option<i64>,
+    /// A time before that at which the group was active, on the same clock. A topic that was created
+    /// while all members were stopped is newer than this time.
+    #[prost(int64, optional, tag = "8")]
+    pub group_active_at: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GrantedPartition {
+    #[prost(message, optional, tag = "1")]
+    pub partition: ::core::option::Option<TopicPartition>,
+    /// The epoch at which the member was given the partition. If the member knows the partition under
+    /// another epoch, it discards its position and continues at the committed offset.
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    /// The committed offset at the time of this assignment, without its metadata; absent if there is
+    /// none.
+    #[prost(message, optional, tag = "3")]
+    pub committed: ::core::option::Option<CommittedOffset>,
+    /// The cluster's time when the topic was created, in milliseconds since the epoch; absent if there
+    /// is a committed offset. A member that wants only new records should start at the first record
+    /// if the topic is newer than its subscription. For a partition that was added to the topic later,
+    /// this is the time when it was added.
+    #[prost(int64, optional, tag = "4")]
+    pub topic_created_at: ::core::option::Option<i64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommittedOffset {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// 0 means unknown.
+    #[prost(uint64, tag = "2")]
+    pub leader_epoch: u64,
+    #[prost(string, tag = "3")]
+    pub metadata: ::prost::alloc::string::String,
+    /// The coordinator's time of the commit, in milliseconds since the epoch.
+    #[prost(int64, tag = "4")]
+    pub committed_at: i64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeartbeatReply {
+    #[prost(uint64, tag = "1")]
+    pub sequence: u64,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    /// How long ago the coordinator last confirmed that it is still the coordinator. After sending the
+    /// heartbeat, the member can rely on its session for `session_ms` minus this time.
+    /// The value is larger if the member may be removed earlier, as at the end of `revocation_ms`.
+    #[prost(uint32, tag = "3")]
+    pub unsure_ms: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitReply {
+    #[prost(uint64, tag = "1")]
+    pub correlation_id: u64,
+    /// Partitions whose commit was rejected. All others are committed on a majority of replicas.
+    #[prost(message, repeated, tag = "2")]
+    pub refused: ::prost::alloc::vec::Vec<PartitionError>,
+    /// Set if nothing was committed.
+    #[prost(message, optional, tag = "3")]
+    pub error: ::core::option::Option<Error>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionError {
+    #[prost(message, optional, tag = "1")]
+    pub partition: ::core::option::Option<TopicPartition>,
+    #[prost(message, optional, tag = "2")]
+    pub error: ::core::option::Option<Error>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Left {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitOffsetsRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
+    /// The fence returned with the group's offsets. The call is rejected if the group has a newer one.
+    /// Absent skips the check and creates the group if it does not exist.
+    #[prost(uint64, optional, tag = "3")]
+    pub fence: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitOffsetsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub refused: ::prost::alloc::vec::Vec<PartitionError>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitWithOutputsRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub member_id: ::prost::alloc::string::String,
+    /// 1 to 10,000 different partitions.
+    #[prost(message, repeated, tag = "3")]
+    pub offsets: ::prost::alloc::vec::Vec<AdvancedOffset>,
+    /// At most 8 MiB. Outputs without a key and a partition go by the lowest partition of `offsets`.
+    #[prost(message, repeated, tag = "4")]
+    pub outputs: ::prost::alloc::vec::Vec<Output>,
+}
+/// The records of one partition that a member has processed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AdvancedOffset {
+    #[prost(message, optional, tag = "1")]
+    pub partition: ::core::option::Option<TopicPartition>,
+    /// The value in the member's GrantedPartition.
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    /// The committed offset from which the member has read. If the partition has none, commit the
+    /// start position on the member's stream first.
+    #[prost(uint64, tag = "3")]
+    pub from_offset: u64,
+    /// The next offset that the group will read. It must be higher than `from_offset`.
+    #[prost(uint64, tag = "4")]
+    pub to_offset: u64,
+    /// The leader epoch of the last record; 0 means unknown.
+    #[prost(uint64, tag = "5")]
+    pub leader_epoch: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitWithOutputsResponse {
+    /// The offsets were already committed, usually by an earlier attempt. This call stored nothing.
+    #[prost(bool, tag = "1")]
+    pub duplicate: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListGroupsRequest {
+    /// Returns only groups with names after this one.
+    #[prost(string, tag = "1")]
+    pub after: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListGroupsResponse {
+    /// Sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<ListedGroup>,
+    /// The shards led by the responding node, and the total number of shards, which is 0 before the
+    /// first group is created.
+    #[prost(uint32, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, tag = "3")]
+    pub shard_count: u32,
+    /// There are more groups than fit into the response. Request them with the last name as `after`.
+    #[prost(bool, tag = "4")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListedGroup {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(enumeration = "GroupPhase", tag = "2")]
+    pub phase: i32,
+    #[prost(uint32, tag = "3")]
+    pub members: u32,
+    #[prost(uint32, tag = "4")]
+    pub offsets: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeGroupRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// Returns only partitions after this one, without the members.
+    #[prost(message, optional, tag = "2")]
+    pub after: ::core::option::Option<TopicPartition>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeGroupResponse {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(enumeration = "GroupPhase", tag = "2")]
+    pub phase: i32,
+    /// Incremented by every change of members, subscriptions or topics.
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// The latest member epoch. Pass it to ResetOffsets to ensure that the group has not changed
+    /// since.
+    #[prost(uint64, tag = "4")]
+    pub fence: u64,
+    #[prost(message, optional, tag = "5")]
+    pub coordinator: ::core::option::Option<Node>,
+    #[prost(uint32, tag = "6")]
+    pub shard: u32,
+    #[prost(message, repeated, tag = "7")]
+    pub members: ::prost::alloc::vec::Vec<GroupMember>,
+    /// All partitions that are assigned or have a committed offset.
+    #[prost(message, repeated, tag = "8")]
+    pub partitions: ::prost::alloc::vec::Vec<GroupPartition>,
+    /// Why the group makes no progress; empty if no obstacle is known.
+    #[prost(message, repeated, tag = "9")]
+    pub reasons: ::prost::alloc::vec::Vec<Reason>,
+    /// The total and the maximum over all partitions with a known lag.
+    #[prost(uint64, tag = "10")]
+    pub lag_records: u64,
+    #[prost(uint64, tag = "11")]
+    pub lag_ms_max: u64,
+    /// There are more partitions than fit into the response. Request them with the last one as
+    /// `after`.
+    #[prost(bool, tag = "12")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GroupMember {
+    #[prost(string, tag = "1")]
+    pub member_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub instance_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub rack: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "5")]
+    pub subscription: ::core::option::Option<Subscription>,
+    #[prost(uint64, tag = "6")]
+    pub epoch: u64,
+    #[prost(uint32, tag = "7")]
+    pub session_ms: u32,
+    #[prost(uint32, tag = "8")]
+    pub revocation_ms: u32,
+    /// A static member that left temporarily.
+    #[prost(bool, tag = "9")]
+    pub away: bool,
+    #[prost(message, repeated, tag = "10")]
+    pub granted: ::prost::alloc::vec::Vec<TopicPartition>,
+    #[prost(message, repeated, tag = "11")]
+    pub revoked: ::prost::alloc::vec::Vec<TopicPartition>,
+    /// Time since the coordinator last heard from the member, and time until its session expires.
+    #[prost(uint64, optional, tag = "12")]
+    pub heard_ago_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "13")]
+    pub expires_in_ms: ::core::option::Option<u64>,
+    /// Number of subscribed topics that are left out, because the members have too many.
+    #[prost(uint32, tag = "14")]
+    pub topics_omitted: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupPartition {
+    #[prost(message, optional, tag = "1")]
+    pub partition: ::core::option::Option<TopicPartition>,
+    /// The member that reads the partition; empty if none does.
+    #[prost(string, tag = "2")]
+    pub holder: ::prost::alloc::string::String,
+    /// The member that is intended to read it.
+    #[prost(string, tag = "3")]
+    pub target: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub committed: ::core::option::Option<CommittedOffset>,
+    /// Absent if the partition's leader could not be reached.
+    #[prost(uint64, optional, tag = "5")]
+    pub log_start_offset: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    pub high_watermark: ::core::option::Option<u64>,
+    /// Number of records from the committed offset, or from the first retained one if that is later,
+    /// to the end of the log.
+    #[prost(uint64, optional, tag = "7")]
+    pub lag_records: ::core::option::Option<u64>,
+    /// Time since the first of these records was appended; 0 if there is none.
+    #[prost(uint64, optional, tag = "8")]
+    pub lag_ms: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "9")]
+    pub reason: ::core::option::Option<Reason>,
+}
+/// Why a group, member or partition makes no progress, or that there is no obstacle.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Reason {
+    /// One of: unknown-group, no-members, not-resolved, nothing-matches, not-subscribed,
+    /// unknown-partition, target-due, waits-for-revocation, silent, away, fenced, idle,
+    /// never-committed, below-log-start, past-end, at-end, reading, no-leader, stalled, over-limit.
+    #[prost(string, tag = "1")]
+    pub code: ::prost::alloc::string::String,
+    /// A human-readable line.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResetOffsetsRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub offsets: ::prost::alloc::vec::Vec<OffsetCommit>,
+    /// The fence returned by DescribeGroup. The call is rejected if the group has a newer one. Absent
+    /// skips the check and creates the group if it does not exist.
+    #[prost(uint64, optional, tag = "3")]
+    pub fence: ::core::option::Option<u64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ResetOffsetsResponse {
+    #[prost(uint64, tag = "1")]
+    pub fence: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeleteOffsetsRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<TopicPartition>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeleteOffsetsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub refused: ::prost::alloc::vec::Vec<PartitionError>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteGroupRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteGroupResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveMemberRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub member_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveMemberResponse {}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum GroupPhase {
+    Unspecified = 0,
+    /// The group has no members.
+    Empty = 1,
+    /// Members, subscriptions or topics have changed, and the new assignment is being computed.
+    Assigning = 2,
+    /// Partitions are being moved between members.
+    Reconciling = 3,
+    /// Every partition is read by the intended member.
+    Stable = 4,
+}
+impl GroupPhase {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "GROUP_PHASE_UNSPECIFIED",
+            Self::Empty => "GROUP_PHASE_EMPTY",
+            Self::Assigning => "GROUP_PHASE_ASSIGNING",
+            Self::Reconciling => "GROUP_PHASE_RECONCILING",
+            Self::Stable => "GROUP_PHASE_STABLE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GROUP_PHASE_UNSPECIFIED" => Some(Self::Unspecified),
+            "GROUP_PHASE_EMPTY" => Some(Self::Empty),
+            "GROUP_PHASE_ASSIGNING" => Some(Self::Assigning),
+            "GROUP_PHASE_RECONCILING" => Some(Self::Reconciling),
+            "GROUP_PHASE_STABLE" => Some(Self::Stable),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod group_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct GroupServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> GroupServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> GroupServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            GroupServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn find_coordinator(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FindCoordinatorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FindCoordinatorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/FindCoordinator",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "FindCoordinator"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// A stream per member. Its first message joins the group or resumes a session. The coordinator
+        /// responds with the member's assignment, and sends a new one whenever it changes.
+        ///
+        /// member                                   coordinator
+        /// join (epoch 0) ─────────────────────────▶
+        /// ◀──────────── assignment, epoch 5: read p0, p1
+        /// heartbeat 1, epoch 5 ───────────────────▶
+        /// ◀──────────────────────────── heartbeat 1
+        /// ◀──────────── assignment, epoch 8: read p0, release p1
+        /// commit p1 (epoch 8), acknowledge epoch 8 ▶
+        /// ◀──────────── assignment, epoch 9: read p0
+        ///
+        /// A broken stream does not end the membership: the member opens a new stream to the current
+        /// coordinator and resumes with its epoch. The session expires when the coordinator has not heard
+        /// from the member for `session_ms`. An error ends the stream. After UNKNOWN_MEMBER or
+        /// STALE_MEMBER_EPOCH, the consumer is no longer a member: it must discard what it has read and
+        /// join with a new member id.
+        pub async fn member(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::MemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::MemberResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/Member",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "Member"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Commits offsets for a consumer outside the group. Only allowed while the group has no members.
+        pub async fn commit_offsets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CommitOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/CommitOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "CommitOffsets"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Commits offsets of a member and stores records: either all of it takes effect, or nothing. The
+        /// call can be repeated after any error. After UNKNOWN_GROUP, UNKNOWN_MEMBER, PARTITION_NOT_HELD or
+        /// GROUP_CHANGED, discard the outputs and continue at the committed offsets.
+        pub async fn commit_with_outputs(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitWithOutputsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CommitWithOutputsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/CommitWithOutputs",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "CommitWithOutputs"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the groups of all shards that the responding node leads.
+        pub async fn list_groups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListGroupsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListGroupsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/ListGroups",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "ListGroups"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a group's members, offsets and lag, and the reasons if it makes no progress.
+        pub async fn describe_group(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DescribeGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribeGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/DescribeGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "DescribeGroup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sets committed offsets, also to lower values and while members read. Members that read such a
+        /// partition discard their position and continue at the new offset. Records read before the reset
+        /// can no longer be committed.
+        pub async fn reset_offsets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ResetOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ResetOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/ResetOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "ResetOffsets"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes the offsets of partitions that no member reads.
+        pub async fn delete_offsets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/DeleteOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "DeleteOffsets"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a group that has no members.
+        pub async fn delete_group(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteGroupRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteGroupResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/DeleteGroup",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "DeleteGroup"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a member as if its session had expired.
+        pub async fn remove_member(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMemberResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.GroupService/RemoveMember",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.GroupService", "RemoveMember"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProduceRequest {
+    /// Chosen by the client and returned in the response.
+    #[prost(uint64, tag = "1")]
+    pub correlation_id: u64,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    /// 16 bytes; empty means the topic that currently has this name.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub partition: u32,
+    /// Maximum time for the request; 0 means 30 s.
+    #[prost(uint32, tag = "7")]
+    pub timeout_ms: u32,
+    /// For plain records: producer id, epoch and sequence number. A `producer_id` of 0 means not
+    /// idempotent.
+    #[prost(uint64, tag = "8")]
+    pub producer_id: u64,
+    #[prost(uint32, tag = "9")]
+    pub producer_epoch: u32,
+    #[prost(uint32, tag = "10")]
+    pub base_sequence: u32,
+    /// Minimum metadata index, from the response to an admin call. The node waits until it has this
+    /// state.
+    #[prost(uint64, tag = "11")]
+    pub metadata_index: u64,
+    #[prost(oneof = "produce_request::Payload", tags = "5, 6")]
+    pub payload: ::core::option::Option<produce_request::Payload>,
+}
+/// Nested message and enum types in `ProduceRequest`.
+pub mod produce_request {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Payload {
+        /// One or more consecutive record batches of version 2 (Kafka's format). They are stored
+        /// unchanged, either all or none. All batches of an idempotent producer must have the same
+        /// producer id and epoch, and consecutive sequence numbers. A retry must contain the same
+        /// batches, or a consecutive part of them, and no others.
+        #[prost(bytes, tag = "5")]
+        Batches(::prost::bytes::Bytes),
+        /// Plain records. The node stores them as one batch.
+        #[prost(message, tag = "6")]
+        Records(crate::RecordList),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProduceResponse {
+    #[prost(uint64, tag = "1")]
+    pub correlation_id: u64,
+    #[prost(oneof = "produce_response::Result", tags = "2, 3")]
+    pub result: ::core::option::Option<produce_response::Result>,
+}
+/// Nested message and enum types in `ProduceResponse`.
+pub mod produce_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Result {
+        #[prost(message, tag = "2")]
+        Ack(super::ProduceAck),
+        #[prost(message, tag = "3")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProduceAck {
+    #[prost(uint64, tag = "1")]
+    pub base_offset: u64,
+    #[prost(uint64, tag = "2")]
+    pub last_offset: u64,
+    /// The leader's time when it appended the records, in milliseconds since the epoch.
+    #[prost(int64, tag = "3")]
+    pub append_time: i64,
+    #[prost(uint64, tag = "4")]
+    pub leader_epoch: u64,
+    #[prost(uint64, tag = "5")]
+    pub log_start_offset: u64,
+    /// The batch had been appended before. The offsets are those of the original append.
+    #[prost(bool, tag = "6")]
+    pub duplicate: bool,
+    /// Number of voters known to have the records on disk, including this node.
+    #[prost(uint32, tag = "7")]
+    pub synced_replicas: u32,
+    #[prost(uint32, tag = "8")]
+    pub replicas: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchPosition {
+    #[prost(oneof = "fetch_position::Position", tags = "1, 2, 3, 4")]
+    pub position: ::core::option::Option<fetch_position::Position>,
+}
+/// Nested message and enum types in `FetchPosition`.
+pub mod fetch_position {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Position {
+        /// The first record at or after this offset. At the high watermark, the call waits for new
+        /// records.
+        #[prost(uint64, tag = "1")]
+        Offset(u64),
+        /// The first record with a timestamp at or after this one, in milliseconds since the epoch.
+        /// Later records may have earlier timestamps if producers set their own.
+        #[prost(int64, tag = "2")]
+        Timestamp(i64),
+        /// The first retained record.
+        #[prost(bool, tag = "3")]
+        First(bool),
+        /// This many records before the high watermark; 0 means only new records.
+        #[prost(uint64, tag = "4")]
+        Last(u64),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// 16 bytes; empty means the topic that currently has this name.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+    #[prost(message, optional, tag = "4")]
+    pub position: ::core::option::Option<FetchPosition>,
+    /// Approximate maximum size of the response, which always contains at least one batch. 0 means 1
+    /// MiB, and 16 MiB is the maximum. With plain records, a response also ends after 100,000 records
+    /// and headers, or before it exceeds 4 MiB, even within a batch. A larger record is sent alone.
+    #[prost(uint32, tag = "5")]
+    pub max_bytes: u32,
+    /// Wait for this many bytes or until `max_wait_ms` has passed; 0 means 1 byte.
+    #[prost(uint32, tag = "6")]
+    pub min_bytes: u32,
+    /// 0 means return immediately. At most 60,000.
+    #[prost(uint32, tag = "7")]
+    pub max_wait_ms: u32,
+    #[prost(enumeration = "FetchFormat", tag = "8")]
+    pub format: i32,
+    #[prost(uint64, tag = "9")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FetchResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub leader_epoch: u64,
+    #[prost(uint64, tag = "4")]
+    pub log_start_offset: u64,
+    #[prost(uint64, tag = "5")]
+    pub high_watermark: u64,
+    /// The first offset of this response. Skip all records below it.
+    #[prost(uint64, tag = "6")]
+    pub start_offset: u64,
+    /// The offset for the next request.
+    #[prost(uint64, tag = "7")]
+    pub next_offset: u64,
+    /// The number of offsets after `high_watermark` that open transactions hold back.
+    #[prost(uint64, tag = "21")]
+    pub unstable_offsets: u64,
+    #[prost(oneof = "fetch_response::Data", tags = "8, 9, 10")]
+    pub data: ::core::option::Option<fetch_response::Data>,
+}
+/// Nested message and enum types in `FetchResponse`.
+pub mod fetch_response {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Data {
+        #[prost(bytes, tag = "8")]
+        Batches(::prost::bytes::Bytes),
+        #[prost(message, tag = "9")]
+        Records(crate::RecordList),
+        /// Only in streams. The stream ends after an error.
+        #[prost(message, tag = "10")]
+        Error(super::Error),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchStreamRequest {
+    /// Set only in the first message.
+    #[prost(message, optional, tag = "1")]
+    pub start: ::core::option::Option<FetchRequest>,
+    /// Number of bytes that the node may send, in addition to earlier credit.
+    #[prost(uint64, tag = "2")]
+    pub credit_bytes: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOffsetsRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionPosition>,
+    #[prost(uint64, tag = "4")]
+    pub metadata_index: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionPosition {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(message, optional, tag = "2")]
+    pub position: ::core::option::Option<FetchPosition>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOffsetsResponse {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub partitions: ::prost::alloc::vec::Vec<PartitionOffsets>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionOffsets {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The offset of the requested position.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(uint64, tag = "3")]
+    pub log_start_offset: u64,
+    #[prost(uint64, tag = "4")]
+    pub high_watermark: u64,
+    #[prost(uint64, tag = "5")]
+    pub leader_epoch: u64,
+    #[prost(message, optional, tag = "6")]
+    pub error: ::core::option::Option<Error>,
+    /// Compaction may have removed records before this offset; 0 if it has never run. A reader that
+    /// has reached it has seen a value of every key.
+    #[prost(uint64, tag = "7")]
+    pub compacted_offset: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitProducerRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InitProducerResponse {
+    #[prost(uint64, tag = "1")]
+    pub producer_id: u64,
+    #[prost(uint32, tag = "2")]
+    pub producer_epoch: u32,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FetchFormat {
+    /// Plain records in Fetch, and batches in FetchStream.
+    Default = 0,
+    /// Plain records, starting exactly at the requested offset.
+    Records = 1,
+    /// Record batches as stored. The first batch may contain records before the requested offset: skip
+    /// the records below `start_offset`. A batch may have no records.
+    Batches = 2,
+}
+impl FetchFormat {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Default => "FETCH_FORMAT_DEFAULT",
+            Self::Records => "FETCH_FORMAT_RECORDS",
+            Self::Batches => "FETCH_FORMAT_BATCHES",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FETCH_FORMAT_DEFAULT" => Some(Self::Default),
+            "FETCH_FORMAT_RECORDS" => Some(Self::Records),
+            "FETCH_FORMAT_BATCHES" => Some(Self::Batches),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod log_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// In this service, the high watermark stops at the oldest open transaction of a Kafka client. Aborted
+    /// records and the markers of transactions have offsets, but are not returned.
+    #[derive(Debug, Clone)]
+    pub struct LogServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> LogServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> LogServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            LogServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Appends records to one partition. Returns once a majority of replicas has them on disk.
+        /// Works at any node.
+        pub async fn produce(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProduceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProduceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/Produce",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "Produce"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions
+        /// that the node leads. Responses arrive as requests finish, in order within each partition, and
+        /// are matched by `correlation_id`.
+        pub async fn produce_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ProduceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ProduceResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/ProduceStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "ProduceStream"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Reads from one partition, up to the high watermark. Waits up to `max_wait_ms` for data.
+        /// Works at any node. A node that does not lead the partition ignores `min_bytes`.
+        pub async fn fetch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchRequest>,
+        ) -> std::result::Result<tonic::Response<super::FetchResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/Fetch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "Fetch"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like Fetch, as a stream from the partition's leader. The first message contains the partition,
+        /// the position and a credit in bytes; later messages add credit. The node sends data while credit
+        /// remains, and waits for new records at the end of the log.
+        pub async fn fetch_stream(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<
+                Message = super::FetchStreamRequest,
+            >,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::FetchResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/FetchStream",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "FetchStream"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Returns the first, last or timestamp-based offsets of partitions that this node leads.
+        pub async fn list_offsets(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOffsetsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOffsetsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/ListOffsets",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "ListOffsets"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a new producer id for idempotent producing.
+        pub async fn init_producer(
+            &mut self,
+            request: impl tonic::IntoRequest<super::InitProducerRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::InitProducerResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.LogService/InitProducer",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.LogService", "InitProducer"));
             self.inner.unary(req, path, codec).await
         }
     }

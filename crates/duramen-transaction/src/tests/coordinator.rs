@@ -171,3 +171,37 @@ fn unused_ids_are_forgotten() {
         [false, true, false]
     );
 }
+
+#[test]
+fn each_opened_transaction_has_its_own_epoch() {
+    let open = |spare: Option<u64>, count| Action::Open {
+        timeout_ms: 1_000,
+        spare: spare.map(ProducerId::new),
+        participants: (0..count).map(partition).collect(),
+    };
+    let opened = |producer, number| Ok(Reply::Open(Transaction { id: id(), producer, number }));
+    let mut story = Story(Coordinator::default());
+    assert_eq!(story.run(open(None, 1)), Err(Busy));
+    assert_eq!(story.run(open(Some(1), 10_001)), Err(TooLarge));
+    assert_eq!(story.run(open(Some(1), 1)), opened(producer(1, 1), 1));
+    for action in [end(producer(1, 1), Commit, false), Action::Finish(1)] {
+        assert_eq!(story.run(open(Some(2), 1)), Err(Busy));
+        story.run(action).unwrap();
+    }
+    assert!(!story.0.needs_spare(&id()));
+    assert_eq!(story.run(open(None, 2)), opened(producer(1, 2), 2));
+
+    story.0.fence_all();
+    story.run(Action::Finish(2)).unwrap();
+    assert!(story.0.needs_spare(&id()));
+    assert_eq!(story.run(open(None, 1)), Err(Busy));
+    assert_eq!(story.run(open(Some(2), 1)), opened(producer(2, 0), 3));
+}
+
+#[test]
+fn ids_of_groups_are_reserved_and_share_the_coordinator_of_their_group() {
+    let reserved = TransactionalId::of_group("a/b", partition(3));
+    assert_eq!((reserved.group(), reserved.shard_key()), (Some("a/b"), "a/b"));
+    assert_eq!(TransactionalId::new(reserved.as_str()), None);
+    assert_eq!((id().group(), id().shard_key()), (None, "t"));
+}

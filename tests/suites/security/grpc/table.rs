@@ -180,6 +180,12 @@ fn groups() -> Vec<Row> {
             message!(DeleteOffsetsRequest: group = "billing", partitions = partitions),
         ),
         row("Group/CommitOffsets", &[(Read, GROUP), (Read, TOPIC)], commit()),
+        row(
+            "Group/CommitWithOutputs",
+            &[(Read, GROUP), (Read, TOPIC), (Write, SECRET)],
+            commit_with_output(1),
+        )
+        .failing(Code::FailedPrecondition),
         row("Group/Member", &[(Read, GROUP), (Describe, TOPIC)], join(&["orders"], "")),
         row(
             "Group/RemoveMember",
