@@ -1,5 +1,7 @@
 """Checks compacted topics with Kafka clients."""
 
+import os
+import subprocess
 import time
 
 import confluent_kafka as ck
@@ -147,3 +149,14 @@ def test_only_committed_values_replace_earlier_ones(cluster, name):
     producer.commit_transaction(60)
     wait_for(cluster, name, [(11, b"a", b"new")])
     assert read(cluster, name) == [(11, b"a", b"new")]
+
+
+def test_policy_that_removes_more_records_needs_a_confirmation(cluster, name):
+    def alter(*arguments):
+        command = [os.environ.get("DURAMEN", "duramen"), "topic", "alter", name, *arguments, "--servers", cluster.grpc]
+        return subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+
+    create(cluster, name, {"cleanup.policy": "compact"})
+    assert "add --yes" in alter("--reset", "cleanup.policy").stderr
+    assert alter("--config", "cleanup.policy=compact,delete", "--yes").returncode == 0
+    assert alter("--config", "cleanup.policy=compact").returncode == 0

@@ -4,6 +4,7 @@ KILLS is the number of killed leaders in the last test; each takes about five se
 """
 
 import os
+import subprocess
 import time
 import uuid
 
@@ -189,3 +190,20 @@ def test_records_are_copied_exactly_once_while_leaders_are_killed(tmp_path, prot
         wait_for(cluster, "out", [[str(it) for it in range(source.count)]] * PARTITIONS)
     finally:
         cluster.stop()
+
+
+def test_commands_say_that_a_transaction_holds_records_back(cluster, name):
+    def duramen(*arguments):
+        command = [os.environ.get("DURAMEN", "duramen"), *arguments, "--servers", cluster.grpc]
+        return subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+
+    create(cluster, name)
+    assert duramen("queue", "create", name).returncode == 0
+    assert "transaction" not in duramen("consume", name).stderr
+    producer = transactional(cluster, name)
+    write(producer, name, b"open")
+    for command in (["consume"], ["replay"], ["queue", "explain"]):
+        # A busy machine may miss the timeout of the note.
+        notes = (duramen(*command, name).stderr for _ in range(5))
+        assert any(f"offsets 0 to 0 of {name}-0 wait for an open transaction" in it for it in notes), command
+    assert "restart its producer" in duramen("txn", "abort", name, "--yes").stdout

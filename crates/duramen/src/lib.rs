@@ -15,6 +15,7 @@ mod faults;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod global_args;
+mod held_back;
 mod limits;
 mod logging;
 mod login;

@@ -244,3 +244,9 @@ pub(crate) const BACKUP_FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// Size of a backup's manifest. It has room for the names of six million files, or 48 TB.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 512 << 20;
+
+/// How long a command spends on a hint that it can do without.
+pub(crate) const HINT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// `doctor` reports older transactions. This is the default timeout of Kafka's clients.
+pub(crate) const OLD_TRANSACTION_MS: u64 = 60_000;

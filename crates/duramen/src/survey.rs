@@ -158,6 +158,12 @@ impl<'a> Surveyor<'a> {
         SurveyedGroups { found, is_incomplete }
     }
 
+    /// Returns the unfinished transactions, if [`Self::groups`] has reached the cluster.
+    pub(crate) async fn transactions(&self) -> Option<Vec<duramen_client::TransactionDescription>> {
+        let admin = self.client.as_ref()?.admin();
+        tokio::time::timeout(limits::HINT_TIMEOUT, admin.list_transactions()).await.ok()?.ok()
+    }
+
     /// Returns whether all groups were described.
     async fn describe_groups(
         &mut self,

@@ -180,6 +180,13 @@ pub(super) const GROUP_IDLE: Check = Check {
     advice: "start their consumers, or: duramen group delete GROUP",
 };
 
+pub(super) const OPEN_TRANSACTION: Check = Check {
+    severity: Severity::Warning,
+    name: "open-transaction",
+    problem: "old transactions hold back the readers of their partitions",
+    advice: "duramen txn list, then duramen txn abort ID if the producer is gone",
+};
+
 pub(super) const DEAD_LETTERS: Check = Check {
     severity: Severity::Note,
     name: "dead-letters",

@@ -78,6 +78,11 @@ impl Findings {
         self.add_for(checks::DEAD_LETTERS, subject, format!("{queue}: {}", count(dead, "message")));
     }
 
+    /// Warns of a transaction that has been open for long.
+    pub fn add_open_transaction(&mut self, id: &str, seconds: u64) {
+        self.add(checks::OPEN_TRANSACTION, format!("{id}: open for {seconds} s"));
+    }
+
     /// Notes that something was not checked.
     pub fn add_unchecked(&mut self, what: &str) {
         self.add(checks::NOT_CHECKED, what);

@@ -119,9 +119,14 @@ async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
     let client = args.client.connect(&context).await?;
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let options = signals.interruptible(args.options(&client.admin(), topic, since)).await?;
-    let mut consumer = signals.interruptible(client.consumer(topic, options)).await?;
-    let outcome = pump(&mut consumer, &mut sink, &mut signals).await;
+    let outcome = match signals.interruptible(client.consumer(topic, options)).await {
+        Ok(mut consumer) => pump(&mut consumer, &mut sink, &mut signals).await,
+        Err(error) => Err(error),
+    };
     sink.flush()?;
+    if sink.left > 0 && !matches!(outcome, Err(CliError::Interrupted)) && !args.follow {
+        crate::held_back::note(&client.admin(), [topic.to_owned()]).await;
+    }
     match outcome {
         // With `--follow`, a signal is the normal way to exit.
         Err(CliError::Interrupted) if args.follow => Ok(()),

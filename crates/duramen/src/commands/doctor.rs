@@ -52,6 +52,12 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
     if groups.is_incomplete {
         findings.add_unchecked("some consumer groups could not be described");
     }
+    for open in Box::pin(surveyor.transactions()).await.unwrap_or_default() {
+        let age_ms = context.now().millis_since(open.started_at);
+        if age_ms > limits::OLD_TRANSACTION_MS {
+            findings.add_open_transaction(&open.transactional_id, age_ms / 1_000);
+        }
+    }
     let healthy = !findings.needs_attention();
     let printed = if context.json {
         output::json(&findings.json(usize::MAX))

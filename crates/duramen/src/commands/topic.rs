@@ -218,6 +218,11 @@ async fn describe(args: &NameArgs, context: &Context) -> Result<(), CliError> {
 async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliError> {
     let admin = args.client.connect(context).await?.admin();
     let set: BTreeMap<String, String> = args.config.into_iter().collect();
+    let default = args.reset.iter().any(|key| key == "cleanup.policy").then_some("delete");
+    if let Some(policy) = set.get("cleanup.policy").map(String::as_str).or(default) {
+        partitions::confirm_policy((&admin, &args.client), &args.name, policy, args.growth.yes)
+            .await?;
+    }
     let grown = partitions::grow((&admin, &args.client), &args.name, args.growth, context).await?;
     let is_all = args.replicas.is_none() && set.is_empty() && args.reset.is_empty();
     if let Some(topic) = grown.filter(|_| is_all) {

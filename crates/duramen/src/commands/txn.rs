@@ -52,6 +52,11 @@ pub(crate) async fn run(command: TxnCommand, context: Context) -> Result<(), Cli
             };
             client.confirm(&format!("Abort the transaction of {id}"), ask)?;
             admin.abort_transaction(&open).await?;
+            if !context.json {
+                return output::line(&format!(
+                    "aborted the transaction of {id}; restart its producer"
+                ));
+            }
             print(&[TransactionDescription { state: "aborting".into(), ..open }], &context)
         }
     }

@@ -23,7 +23,10 @@ struct Cause {
 
 /// Runs the command.
 pub(super) async fn run(args: &ExplainArgs, context: &Context) -> Result<(), CliError> {
-    let group = args.client.connect(context).await?.groups().describe(&args.group).await?;
+    let client = args.client.connect(context).await?;
+    let group = client.groups().describe(&args.group).await?;
+    let topics: Vec<_> = group.partitions.iter().map(|it| topic_text(&it.partition)).collect();
+    crate::held_back::note(&client.admin(), topics).await;
     let causes = causes(&group, args.topic.as_deref(), args.partition)?;
     if context.json {
         return output::json(&ExplainJson::new(&group, &causes));

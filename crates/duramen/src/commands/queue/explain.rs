@@ -22,7 +22,10 @@ pub(crate) struct ExplainArgs {
 
 /// Runs the command.
 pub(super) async fn run(args: ExplainArgs, context: &Context) -> Result<(), CliError> {
-    let explanations = args.queue.connect(context).await?.explain(args.message).await?;
+    let client = args.queue.client.connect(context).await?;
+    let explanations = client.queue(&args.queue.name).explain(args.message).await?;
+    let topics: Vec<_> = explanations.iter().map(|it| it.topic.to_string()).collect();
+    crate::held_back::note(&client.admin(), topics).await;
     if explanations.is_empty() {
         let alter = format!("duramen queue alter {} --topic TOPIC", args.queue.name);
         return Err(CliError::Failed(format!("the queue reads no topics; add one with: {alter}")));

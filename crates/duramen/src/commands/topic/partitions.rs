@@ -33,9 +33,9 @@ pub(super) struct GrowthArgs {
     /// New number of partitions, never fewer; most keys change their partition
     #[arg(long, short)]
     partitions: Option<u32>,
-    /// Add partitions without asking; required without a terminal
+    /// Add partitions or change cleanup.policy without asking; required without a terminal
     #[arg(long, short)]
-    yes: bool,
+    pub(super) yes: bool,
 }
 
 #[derive(Debug, Args)]
@@ -88,19 +88,40 @@ pub(super) async fn grow(
     }
     if total > present {
         output::note(KEYS_CHANGE);
-        if !yes && !would_ask(yes) {
-            return Err(CliError::Usage("nothing was changed; add --yes to confirm".into()));
-        }
-        client.confirm(
-            &format!("Grow {name} from {present} to {total} partitions"),
-            ConfirmArgs { yes },
-        )?;
+        insist(client, &format!("Grow {name} from {present} to {total} partitions"), yes)?;
         topic = admin.add_partitions(name, total).await?;
     }
     if !context.json {
         output::line(&format!("{name} has {total} partitions"))?;
     }
     Ok(Some(topic))
+}
+
+/// Asks before a new `cleanup.policy` removes records that the current one keeps.
+pub(super) async fn confirm_policy(
+    (admin, client): (&Admin, &ClientArgs),
+    name: &str,
+    policy: &str,
+    yes: bool,
+) -> Result<(), CliError> {
+    let config = admin.describe_topic(name).await?.config;
+    let current = config.iter().find(|it| it.name == "cleanup.policy").map_or("", |it| &it.value);
+    let effects = [
+        ("compact", "compaction will remove every record but the last one of each key"),
+        ("delete", "retention.ms and retention.bytes will also delete the last values of keys"),
+    ];
+    let gained = effects.iter().find(|it| policy.contains(it.0) && !current.contains(it.0));
+    let Some((_, effect)) = gained else { return Ok(()) };
+    output::note(effect);
+    insist(client, &format!("Change the cleanup.policy of {name} to {policy}"), yes)
+}
+
+/// Asks for a confirmation. Without a terminal, only `--yes` confirms.
+fn insist(client: &ClientArgs, action: &str, yes: bool) -> Result<(), CliError> {
+    if !yes && !would_ask(yes) {
+        return Err(CliError::Usage("nothing was changed; add --yes to confirm".into()));
+    }
+    client.confirm(action, ConfirmArgs { yes })
 }
 
 pub(super) async fn lead(args: &LeadArgs, context: &Context) -> Result<(), CliError> {
