@@ -3,8 +3,9 @@
 import base64
 import time
 import uuid
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import timedelta
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -155,6 +156,47 @@ def test_one_response_has_the_records_of_all_partitions(cluster, name):
     with fails("InvalidInput"):
         client.queue.update_message(client.queue.send_message("old"), content="new")
     assert texts(take(client.queue)) == ["old"]
+
+
+def request(cluster, method, path, headers={}):
+    """Returns the status and the error code of a request that no SDK has made."""
+    connection = HTTPConnection(cluster.nodes[1]["azure"], timeout=30)
+    connection.request(method, path, headers={"x-ms-version": "2025-01-05"} | headers)
+    with closing(connection), connection.getresponse() as response:
+        return response.status, response.getheader("x-ms-error-code")
+
+
+def test_update_does_not_store_a_key_again(cluster, service):
+    queue = create(service)
+    produce(cluster, queue.queue_name, b"old", key="k")
+    (message,) = take(queue)
+    with fails("InvalidInput"):
+        queue.update_message(message, visibility_timeout=86_400)
+    queue.delete_message(queue.update_message(message, visibility_timeout=600))
+    assert count(queue) == 0
+
+
+def test_page_cannot_read_after_dns_rebinding(cluster):
+    list_queues = lambda headers: request(cluster, "GET", "/any?comp=list", headers)[0]
+    assert list_queues({"Host": "duramen.example:10001"}) == 200
+    for browser in [{"User-Agent": "Mozilla/5.0"}, {"User-Agent": "replaced", "Accept-Language": "en"}]:
+        assert list_queues({"Host": "evil.example:10001"} | browser) == 403
+
+
+def test_clearing_without_an_account_deletes_no_queue(cluster, service):
+    queue, bystander = create(service), service.create_queue("messages")
+    assert request(cluster, "DELETE", f"/{queue.queue_name}/messages") == (400, "InvalidUri")
+    bystander.delete_queue()
+
+
+def test_half_deleted_queue_must_be_deleted_before_it_is_created(cluster, service):
+    queue = create(service)
+    run(cluster, f"topic delete {queue.queue_name} --yes")
+    with fails("QueueBeingDeleted"):
+        queue.create_queue()
+    queue.delete_queue()
+    queue.create_queue()
+    queue.send_message("a")
 
 
 def test_messages_and_receipts_survive_a_killed_leader():

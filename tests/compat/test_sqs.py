@@ -2,6 +2,8 @@
 
 import hashlib
 import json
+import socket
+import ssl
 import struct
 import time
 import uuid
@@ -260,6 +262,8 @@ def test_queues_have_attributes_tags_and_pages(sqs):
     sqs.tag_queue(QueueUrl=other, Tags={"d": "2"})
     sqs.untag_queue(QueueUrl=other, TagKeys=["a"])
     assert sqs.list_queue_tags(QueueUrl=other)["Tags"] == {"b c": "", "d": "2"}
+    with fails("InvalidParameterValue"):
+        sqs.tag_queue(QueueUrl=other, Tags={str(it): "v" for it in range(450)})
     pages = sqs.get_paginator("list_queues").paginate(QueueNamePrefix=queue.name, PaginationConfig={"PageSize": 1})
     assert [page["QueueUrls"] for page in pages] == [[queue.url], [other]]
 
@@ -277,6 +281,54 @@ def test_queue_of_the_command_is_shared_with_kafka_and_keeps_its_topic(cluster, 
     for queue in [f"{name}-other", name]:
         client.sqs.delete_queue(QueueUrl=queue)
     assert name in run(cluster, "topic list")
+
+
+def test_half_deleted_queue_must_be_deleted_before_it_is_created(sqs, cluster):
+    queue = Queue(sqs)
+    run(cluster, f"topic delete {queue.name} --yes")
+    with fails("QueueDeletedRecently"):
+        sqs.create_queue(QueueName=queue.name)
+    queue.delete_queue()
+    sqs.create_queue(QueueName=queue.name)
+    queue.send("a")
+
+
+def announce_forged_request(address, ca, key_id):
+    """Returns a socket on which the node answers `100 Continue` when it starts to read a body of 6 MiB."""
+    (host, port), now = address.rsplit(":", 1), time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    connection = socket.create_connection((host, int(port)), timeout=30)
+    connection = ssl.create_default_context(cafile=ca).wrap_socket(connection, server_hostname=host)
+    credential = f"{key_id}/{now[:8]}/us-east-1/sqs/aws4_request"
+    connection.sendall(
+        f"POST / HTTP/1.1\r\nHost: {address}\r\nX-Amz-Date: {now}\r\nContent-Length: {6 << 20}\r\nExpect: 100-continue\r\n"
+        f"Authorization: AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders=host;x-amz-target, Signature=00\r\n\r\n".encode()
+    )
+    return connection
+
+
+def test_unverified_bodies_wait_for_each_other(tmp_path):
+    cluster = Cluster(1, "--secure")
+    try:
+        address, ca = cluster.nodes[1]["sqs"], cluster.ready["ca"]
+        run(cluster, "user create shop --no-password")
+        key = create_key(cluster, "shop", tmp_path / "signing")
+        client = connect(address, key, ca, attempts=1)
+        first = announce_forged_request(address, ca, key[0])
+        assert b"100 Continue" in first.recv(100)
+        with first, announce_forged_request(address, ca, key[0]) as second:
+            second.settimeout(0.5)
+            with pytest.raises(TimeoutError):
+                second.recv(100)
+            # A small request logs the connection in, and then a larger one does not wait.
+            client.list_queues()
+            client.list_queues(QueueNamePrefix="a" * 10_000)
+            with pytest.raises(TimeoutError):
+                second.recv(100)
+            first.close()
+            second.settimeout(30)
+            assert b"100 Continue" in second.recv(100)
+    finally:
+        cluster.stop()
 
 
 def test_messages_and_receipts_survive_a_killed_leader():

@@ -32,6 +32,7 @@ pub(crate) enum Code {
     OutOfRangeQueryParameterValue,
     PopReceiptMismatch,
     QueueAlreadyExists,
+    QueueBeingDeleted,
     QueueNotFound,
     RequestBodyTooLarge,
     ServerBusy,
@@ -53,7 +54,7 @@ impl Code {
             }
             Self::MessageNotFound | Self::QueueNotFound => StatusCode::NOT_FOUND,
             Self::UnsupportedHttpVerb => StatusCode::METHOD_NOT_ALLOWED,
-            Self::QueueAlreadyExists => StatusCode::CONFLICT,
+            Self::QueueAlreadyExists | Self::QueueBeingDeleted => StatusCode::CONFLICT,
             Self::RequestBodyTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::InternalError => StatusCode::INTERNAL_SERVER_ERROR,
             Self::ServerBusy => StatusCode::SERVICE_UNAVAILABLE,

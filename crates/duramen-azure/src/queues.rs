@@ -10,7 +10,7 @@ use http::{HeaderMap, StatusCode};
 use crate::call::Call;
 use crate::error::{Code, Failure, Reply};
 use crate::format::{Xml, empty, set_header};
-use crate::limits;
+use crate::{limits, target};
 
 /// The label with a queue's metadata, as lines `NAME:VALUE`. One label is replaced atomically.
 const METADATA: &str = "label.azure.metadata";
@@ -29,6 +29,10 @@ impl Call<'_> {
             return Ok(empty(StatusCode::CREATED));
         }
         let (existing, _) = self.broker.find_queue(self.caller, name).await?;
+        if existing.topics.is_empty() {
+            let reason = "the queue exists without a topic: delete the queue, then create it";
+            return Err(Code::QueueBeingDeleted.because(reason));
+        }
         if metadata(&existing.settings).ne(metadata(&settings)) {
             return Err(Code::QueueAlreadyExists.because("the queue exists with other metadata"));
         }
@@ -36,6 +40,16 @@ impl Call<'_> {
     }
 
     pub(crate) async fn delete_queue(&self, name: &str) -> Reply {
+        // A client whose endpoint lacks the account clears a queue with `DELETE /QUEUE/messages`.
+        if name == "messages" {
+            let account = target::account(self.request.head.uri.path());
+            let is_account = |queue: &Queue| queue.name == account;
+            let (queues, _) = self.broker.select_queues(self.caller, "", 1, is_account)?;
+            if !queues.is_empty() {
+                let reason = format!("{account:?} is a queue: end the endpoint with an account");
+                return Err(Code::InvalidUri.because(reason));
+            }
+        }
         self.broker.delete_queue_with_topic(self.caller, name).await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }

@@ -8,6 +8,7 @@ use duramen_broker::{Broker, BrokerError, Caller, random_id};
 use duramen_env::{Env, Listener};
 use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::Response;
+use http::header::ACCEPT_LANGUAGE;
 
 use crate::call::Call;
 use crate::error::{Code, Failure, Reply};
@@ -54,6 +55,9 @@ impl Handler for Server {
 
 impl Server {
     async fn try_answer(&self, request: &mut Request) -> Reply {
+        if is_from_browser(request) {
+            return Err(RequestError::FromBrowser.into());
+        }
         // A link in a web page cannot set this header, so it cannot get messages.
         if request.header(VERSION).is_none() {
             return Err(Code::MissingRequiredHeader.because(format!("{VERSION} is missing")));
@@ -90,6 +94,14 @@ impl Server {
         broker.require_identity(&caller)?;
         Ok(caller)
     }
+}
+
+/// Recognizes a GET after DNS rebinding, which has neither `Origin` nor `Sec-Fetch-Site`. Some
+/// browsers let a page replace `User-Agent`, but a page cannot remove `Accept-Language`.
+fn is_from_browser(request: &Request) -> bool {
+    !request.remote.is_encrypted
+        && (request.head.headers.contains_key(ACCEPT_LANGUAGE)
+            || request.header("user-agent").is_some_and(|it| it.starts_with("Mozilla/")))
 }
 
 async fn execute(call: &Call<'_>) -> Reply {

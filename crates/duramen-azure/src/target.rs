@@ -33,6 +33,11 @@ impl Resource {
     }
 }
 
+/// Returns the first segment of a path.
+pub(crate) fn account(path: &str) -> String {
+    decode(path.trim_start_matches('/').split('/').next().unwrap_or_default())
+}
+
 fn decode(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }

@@ -95,10 +95,11 @@ impl Call<'_> {
         old: &Found,
         text: Option<String>,
     ) -> Result<Receipt, Failure> {
-        if old.skips_duplicates || *old.source.topic != *name {
+        // A new record with an old key would overwrite a newer value in a compacted topic.
+        if old.message.record.key.is_some() || old.skips_duplicates || *old.source.topic != *name {
             return Err(Code::InvalidInput.because(
-                "with dedup.window, or for a record of another topic, an update can only extend a \
-                 running visibility timeout by up to 12 hours",
+                "with dedup.window, or for a record with a key or of another topic, an update can \
+                 only extend a running visibility timeout by up to 12 hours",
             ));
         }
         // The new receipt, and undoing this call, need the permission to cancel messages.

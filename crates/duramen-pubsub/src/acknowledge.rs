@@ -66,7 +66,7 @@ pub(crate) fn parse<'a>(
     verdicts.enumerate().map(decode).collect()
 }
 
-/// Records the verdicts, and then gives the room of their messages back to the streams.
+/// Records the verdicts, and then applies them to the flow control of the streams.
 pub(crate) async fn settle(
     call: &Call,
     queue: &str,

@@ -26,7 +26,7 @@ pub(crate) struct Node {
     pub(crate) env: Env,
     pub(crate) broker: Arc<Broker>,
     pub(crate) windows: Windows,
-    /// Is closed when the listener stops.
+    /// Closed when the listener stops.
     pub(crate) stopping: watch::Receiver<()>,
 }
 

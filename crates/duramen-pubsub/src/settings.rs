@@ -27,7 +27,7 @@ pub(crate) const MUTABLE: [&str; 9] = [
 /// The filter as the client wrote it.
 const FILTER: &str = "label.pubsub.filter";
 
-/// Is only reported: topics always retain acknowledged messages.
+/// This label is only reported: topics always retain acknowledged messages.
 const RETAIN_ACKED: &str = "label.pubsub.retain.acked";
 
 /// The `retry` without any policy. The first retries are almost immediate, and the 1,000 attempts

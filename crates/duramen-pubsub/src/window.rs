@@ -49,7 +49,7 @@ pub(crate) struct Window<'a> {
     windows: &'a Windows,
     pub(crate) id: u64,
     limit: Room,
-    /// Is notified when a message leaves the window.
+    /// Notified when a message leaves the window.
     pub(crate) freed: Arc<Notify>,
 }
 

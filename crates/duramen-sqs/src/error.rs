@@ -30,6 +30,7 @@ pub(crate) enum Code {
     InvalidSecurity,
     MessageNotInflight,
     MissingParameter,
+    QueueDeletedRecently,
     QueueDoesNotExist,
     QueueNameExists,
     ReceiptHandleIsInvalid,
@@ -69,6 +70,7 @@ impl Code {
             | Self::EmptyBatchRequest
             | Self::InvalidBatchEntryId
             | Self::MessageNotInflight
+            | Self::QueueDeletedRecently
             | Self::TooManyEntriesInBatchRequest
             | Self::UnsupportedOperation => format!("AWS.SimpleQueueService.{self:?}"),
             _ => format!("{self:?}"),

@@ -8,6 +8,14 @@ pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// Size of a request: the largest batch, even if JSON escapes each byte with six characters.
 pub const BODY_BYTES_MAX: usize = 6 * MESSAGE_BYTES_MAX + (64 << 10);
 
+/// Size of all bodies that a node reads from connections without a verified signature. The id of a
+/// key is enough to send such a body. The largest request fits.
+pub const UNVERIFIED_BYTES_MAX: usize = 8 << 20;
+
+/// A body up to this size does not count for [`UNVERIFIED_BYTES_MAX`], so that a client can log in
+/// during an attack. It needs less memory than the buffer of its connection.
+pub const SMALL_BODY_BYTES: usize = 4 << 10;
+
 /// Values in a request. A parsed one is much larger than its text. A full batch has about 500.
 pub const JSON_VALUES_MAX: usize = 1_000;
 

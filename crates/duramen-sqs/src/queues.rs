@@ -36,6 +36,10 @@ impl Call {
         settings.extend(TIMES.map(|it| self.timestamp(it)));
         if !self.broker.create_queue_with_topic(&self.caller, name, settings).await? {
             let old = self.open(name).await?;
+            if old.sources.is_empty() {
+                let reason = "the queue exists without a topic: delete the queue, then create it";
+                return Err(Code::QueueDeletedRecently.because(reason));
+            }
             let changed = old.settings.clone().into_iter().chain(requested).collect();
             let new = Queue::new(name.to_owned(), changed, Vec::new())?;
             if old.is_fifo() != is_fifo || old.attributes("") != new.attributes("") {

@@ -1,6 +1,7 @@
 //! The steps that all requests share: the login, the quota and the choice of the action.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use duramen_auth::QuotaKind;
@@ -9,6 +10,7 @@ use duramen_env::{Env, Listener};
 use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::{HeaderValue, Method, Response};
 use serde_json::Value;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::call::Call;
 use crate::error::{Code, Failure};
@@ -29,7 +31,8 @@ pub async fn serve(
     shutdown: impl Future<Output = ()> + Send,
 ) {
     let (acceptor, memory) = (broker.acceptor().clone(), Arc::clone(broker.client_memory()));
-    let server = Arc::new(Server { env: env.clone(), broker, moves: MoveTasks::default() });
+    let (moves, unverified) = (MoveTasks::default(), Semaphore::new(limits::UNVERIFIED_BYTES_MAX));
+    let server = Arc::new(Server { env: env.clone(), broker, moves, unverified });
     http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
 }
 
@@ -37,7 +40,13 @@ struct Server {
     env: Env,
     broker: Arc<Broker>,
     moves: MoveTasks,
+    /// Has one permit for each byte that connections without a verified signature may still send.
+    unverified: Semaphore,
 }
+
+/// Whether a connection has sent a request with a valid signature.
+#[derive(Default)]
+struct Verified(AtomicBool);
 
 impl Handler for Server {
     fn take_place(&self) -> Option<Arc<()>> {
@@ -97,13 +106,27 @@ impl Server {
             broker.reject_login(&remote, "", reason)
         })?;
         let login = broker.start_signed_login(&remote, &signature.key_id, signature.signed_at)?;
+        let announced = request.header("content-length").and_then(|it| it.parse().ok());
+        let bytes = announced.unwrap_or(usize::MAX).min(limits::BODY_BYTES_MAX);
+        let verified = remote.attached::<Verified>();
+        let _reserved = self.reserve(&verified, bytes).await;
         // The signature covers the body, which may be larger than what strangers may send.
         remote.mark_authenticated();
-        let body = request.read_body(limits::BODY_BYTES_MAX).await?;
+        let body = request.read_body(bytes).await?;
         let caller = broker.finish_signed_login(&remote, login, |key| {
             signature.verify(key.expose(), &request.head, &body)
         })?;
+        verified.0.store(true, Ordering::Relaxed);
         Ok((caller, body))
+    }
+
+    /// Waits until a connection may send a body of this size. The request's timeout ends the wait.
+    async fn reserve(&self, verified: &Verified, bytes: usize) -> Option<SemaphorePermit<'_>> {
+        if bytes <= limits::SMALL_BODY_BYTES || verified.0.load(Ordering::Relaxed) {
+            return None;
+        }
+        // The semaphore is never closed.
+        self.unverified.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)).await.ok()
     }
 
     async fn execute(&self, call: &Call, request: &Request, body: &[u8]) -> Result<Value, Failure> {
