@@ -5,6 +5,7 @@ pub mod calls;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use duramen_client::{
     NewTopic, Pipeline, ProducerOptions, ProducerRecord,
 };
 use duramen_env::{CrashMode, Random as _, SeededRandom};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use turmoil::Sim;
 
 use crate::simulation::{SimError, step};
@@ -55,8 +56,10 @@ struct Shared {
     has_begun: Cell<bool>,
     is_calm: Cell<bool>,
     is_checked: Cell<bool>,
-    /// The worker that has started a commit last.
+    /// The worker that has started a commit with outputs last.
     committing: Cell<Option<&'static str>>,
+    /// The duration of the last commit with outputs that was not interrupted.
+    commit_ms: Cell<u64>,
     /// The last known nodes of the coordinator, and of the leader of a partition with outputs.
     coordinator: Cell<u64>,
     destination: Cell<u64>,
@@ -81,7 +84,7 @@ enum Fault {
     KillCoordinator,
     KillDestination,
     IsolateCoordinator,
-    /// All nodes lose power at once.
+    /// All nodes and the worker lose power at once.
     CutPower,
 }
 
@@ -134,8 +137,9 @@ struct Driver<'a> {
 
 impl Driver<'_> {
     /// Runs the simulation for a random time.
-    fn pass(&mut self, millis_max: u64) -> Result<(), SimError> {
-        let until = self.sim.elapsed() + Duration::from_millis(self.random.below(millis_max));
+    fn pass(&mut self, millis: Range<u64>) -> Result<(), SimError> {
+        let millis = millis.start + self.random.below(millis.end - millis.start);
+        let until = self.sim.elapsed() + Duration::from_millis(millis);
         while self.sim.elapsed() < until {
             step(&mut self.sim)?;
         }
@@ -155,33 +159,37 @@ impl Driver<'_> {
                 break worker;
             }
         };
-        self.pass(70)?;
+        self.pass(0..self.shared.commit_ms.get().max(1))?;
         let (coordinator, nodes) = (self.shared.coordinator.get(), || (1..=NODES).map(name));
         match fault {
             Fault::CrashWorker => {
                 self.sim.crash(worker);
-                self.pass(3_000)?;
+                self.pass(0..2_000)?;
                 self.sim.bounce(worker);
             }
             Fault::LoseResponses => {
                 nodes().for_each(|node| self.sim.partition_oneway(node, worker));
-                self.pass(1_000)?;
+                self.pass(100..1_000)?;
                 nodes().for_each(|node| self.sim.repair_oneway(node, worker));
             }
             Fault::DelayWorker => {
                 nodes().for_each(|node| self.sim.hold(node, worker));
-                self.pass(8_000)?;
+                self.pass(3_000..6_000)?;
                 nodes().for_each(|node| self.sim.release(node, worker));
             }
             Fault::IsolateCoordinator => {
                 let others = || nodes().filter(|node| *node != name(coordinator));
                 others().for_each(|other| self.sim.hold(name(coordinator), other));
-                self.pass(5_000)?;
+                self.pass(1_000..4_000)?;
                 others().for_each(|other| self.sim.release(name(coordinator), other));
             }
             Fault::KillCoordinator => self.cut_power(&[coordinator])?,
             Fault::KillDestination => self.cut_power(&[self.shared.destination.get()])?,
-            Fault::CutPower => self.cut_power(&Vec::from_iter(1..=NODES))?,
+            Fault::CutPower => {
+                self.sim.crash(worker);
+                self.cut_power(&Vec::from_iter(1..=NODES))?;
+                self.sim.bounce(worker);
+            }
         }
         Ok(())
     }
@@ -192,7 +200,7 @@ impl Driver<'_> {
             self.machines[node].disk.crash(CrashMode::KeepRandom);
             self.machines[node].disk.reopen();
         }
-        self.pass(3_000)?;
+        self.pass(0..2_000)?;
         nodes.iter().for_each(|node| self.sim.bounce(name(*node)));
         Ok(())
     }
@@ -239,8 +247,15 @@ async fn work(worker: &'static str, seed: u64, shared: Rc<Shared>) -> Result<(),
             outputs.extend(OUTPUTS.map(|topic| (topic, output.clone())));
         }
         shared.count(|it| it.processed += batch.records().len());
-        shared.committing.set(Some(worker));
-        match tolerate(Box::pin(batch.commit(outputs)).await)? {
+        let (started, is_empty) = (Instant::now(), outputs.is_empty());
+        if !is_empty {
+            shared.committing.set(Some(worker));
+        }
+        let outcome = tolerate(Box::pin(batch.commit(outputs)).await)?;
+        if let (false, millis @ ..200) = (is_empty, u64::try_from(started.elapsed().as_millis())?) {
+            shared.commit_ms.set(millis);
+        }
+        match outcome {
             Some(BatchOutcome::Committed) => shared.count(|it| it.committed += 1),
             Some(BatchOutcome::Fenced) => shared.count(|it| it.fenced += 1),
             None => shared.count(|it| it.failed += 1),

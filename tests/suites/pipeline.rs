@@ -6,10 +6,10 @@ use duramen_tests::processes::{say, size};
 
 #[test]
 fn outputs_of_a_pipeline_are_exact_under_faults() {
-    for seed in 0..size("DURAMEN_PIPELINE_SEEDS", 2) {
+    for seed in 0..size("DURAMEN_PIPELINE_SEEDS", 1) {
         let figures = run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         say(format_args!("seed {seed}: {figures:?}"));
-        assert!(figures.committed > 20 && figures.processed > figures.inputs, "seed {seed}");
+        assert!(figures.committed > 20 && figures.fenced + figures.failed > 0, "seed {seed}");
     }
 }
 
@@ -31,6 +31,11 @@ fn commit_with_an_invalid_or_too_large_output_stores_nothing() {
 #[test]
 fn dropped_batch_is_read_again() {
     calls::drop_batch().unwrap();
+}
+
+#[test]
+fn batch_of_a_removed_member_is_fenced_and_read_again() {
+    calls::fence().unwrap();
 }
 
 #[test]

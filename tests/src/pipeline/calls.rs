@@ -4,18 +4,23 @@
 #![expect(clippy::missing_errors_doc, reason = "the module's comment describes them")]
 
 use std::ops::Range;
+use std::time::Duration;
 
 use duramen_broker::SCHEMAS_TOPIC;
 use duramen_broker::limits::COMMIT_OUTPUT_BYTES_MAX;
-use duramen_client::ErrorCode;
+use duramen_client::{
+    BatchOutcome, Client, ErrorCode, NewTopic, Pipeline, ProducerOptions, ProducerRecord,
+};
 use duramen_net::Channel;
 use duramen_proto::v1;
 use duramen_proto::v1::group_service_client::GroupServiceClient;
 use duramen_types::FeatureLevel;
 use prost::Message as _;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::*;
+use super::{DURATION_MAX, GROUP, OUTPUTS, TICK, create_outputs, join, read};
+use crate::simulation::{SimError, step};
+use crate::small_cluster::{TOPIC, build, name, set_up};
 
 /// A member that holds the only partition of the source, which has three records.
 struct Member {
@@ -195,6 +200,21 @@ pub fn drop_batch() -> Result<(), SimError> {
         assert_eq!(batch.records()[0].offset.get(), 1);
         batch.commit(Vec::<(String, _)>::new()).await?;
         assert_eq!(member.stored().await?, [2, 1, 0]);
+        Ok(())
+    })
+}
+
+/// Removes a member while it processes a batch, and commits that batch and its repetition.
+pub fn fence() -> Result<(), SimError> {
+    simulate(FeatureLevel::NEWEST, async |mut member| {
+        for outcome in [BatchOutcome::Fenced, BatchOutcome::Committed] {
+            let batch = member.pipeline.next_batch(1).await.ok_or("no batch")??;
+            if outcome == BatchOutcome::Fenced {
+                member.client.groups().remove_member(GROUP, &member.description.member_id).await?;
+            }
+            assert_eq!(batch.commit([(OUTPUTS[0], ProducerRecord::new("x"))]).await?, outcome);
+        }
+        assert_eq!(member.stored().await?, [1, 1, 0]);
         Ok(())
     })
 }
