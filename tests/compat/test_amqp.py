@@ -2,7 +2,9 @@
 
 import datetime
 import decimal
+import json
 import os
+import re
 import socket
 import ssl
 import subprocess
@@ -87,9 +89,9 @@ class Consumer(list):
         return [body.decode() for _, _, body in self]
 
 
-def duramen(cluster, line):
+def duramen(cluster, line, stdin=None):
     command = [PROGRAM, *line.split(), "--servers", cluster.grpc]
-    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+    return subprocess.run(command, input=stdin, check=True, capture_output=True, text=True).stdout
 
 
 def test_hello_world(sender, receiver, name):
@@ -336,6 +338,60 @@ def test_queue_of_the_command_is_usable_and_keeps_its_topic(cluster, sender, rec
         sender.basic_publish("", f"{name}.other", "lost")
 
 
+def test_priority_queue_keeps_its_messages_after_losing_one_topic(cluster, sender, name):
+    arguments = {"x-max-priority": 1}
+    sender.queue_declare(name, arguments=arguments)
+    sender.basic_publish("", name, "urgent", Properties(priority=1))
+    duramen(cluster, f"topic delete {name} --yes")
+    # Looking for an unknown queue brings the node's metadata up to date.
+    assert not exists(sender, f"{name}.unknown")
+    sender.queue_declare(name, arguments=arguments)
+    assert drain(sender, name) == ["urgent"]
+    with refused(406, "does not read the topic"):
+        sender.basic_publish("", name, "lost")
+
+
+def test_queue_starts_before_its_creation_if_another_client_has_created_its_topic(cluster, sender, name):
+    duramen(cluster, f"topic create {name} --config label.amqp.queue={name}")
+    sender.queue_declare(name)
+    assert re.search(r'"start":\s*"\d{4}-', duramen(cluster, f"queue describe {name} --json"))
+
+
+def test_records_that_amqp_cannot_express_do_not_block_a_queue(cluster, sender, name):
+    dead = temporary(sender)
+    arguments = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead, "x-message-ttl": 1}
+    sender.queue_declare(name, arguments=arguments)
+    duramen(cluster, f"produce {name} --header BCC=text", "expired\n")
+    assert wait_for(lambda: drain(sender, dead), patience=20) == ["expired"]
+    sender.queue_declare(f"{name}.large")
+    headers = " ".join(f"--header h{it}={'x' * 30_000}" for it in range(5))
+    duramen(cluster, f"produce {name}.large {headers}", "large\n")
+    sender.basic_publish("", f"{name}.large", "small")
+    assert drain(sender, f"{name}.large") == ["small"]
+
+
+def test_unread_deliveries_do_not_block_answers(sender, receiver, name):
+    for queue, bodies in (name, ["held"]), (f"{name}.large", [bytes(8 << 20)] * 2):
+        sender.queue_declare(queue)
+        for body in bodies:
+            sender.basic_publish("", queue, body)
+    tag = receiver.basic_get(name)[0].delivery_tag
+    Consumer(receiver, f"{name}.large", auto_ack=True)
+    wait_for(lambda: ready(sender, f"{name}.large") == 0)
+    receiver.basic_reject(tag)
+    wait_for(lambda: ready(sender, name) == 1, patience=20)
+
+
+def test_each_consumer_is_a_worker_of_its_own(cluster, sender, receiver, name):
+    sender.queue_declare(name)
+    receiver.basic_qos(prefetch_count=1)
+    for body in "ab":
+        sender.basic_publish("", name, body)
+        Consumer(receiver, name).until(1)
+    leased = duramen(cluster, f"queue peek {name} --json").splitlines()
+    assert len({json.loads(it)["worker"] for it in leased}) == 2
+
+
 def test_unsupported_and_invalid_requests_close_only_their_channel(cluster, sender, name):
     sender.queue_declare(name, durable=True)
     for code, text, call in [
@@ -361,7 +417,7 @@ def test_bindings_of_an_exchange_are_limited(sender, name):
     queue = temporary(sender)
     sender.exchange_declare(name, "headers")
     for key in "abcd":
-        sender.queue_bind(queue, name, key, {"padding": "x" * 8000})
+        sender.queue_bind(queue, name, key, {"padding": "x" * 7900})
     with refused(406, "bindings of an exchange"):
         sender.queue_bind(queue, name, "e", {"padding": "x" * 8000})
 
@@ -479,6 +535,13 @@ def test_secured_node(tmp_path):
         ]:
             with refused(403, "no permission"):
                 call(fresh(shop))
+        # The node would delete this topic with the temporary queue.
+        servers.json("topic create left --config label.amqp.queue=left")
+        servers.json("acl add --for shop --allow read --topic left")
+        servers.json("acl add --for shop --allow all --queue left")
+        with refused(403, "no permission"):
+            fresh(shop).queue_declare("left", exclusive=True)
+        shop.queue_declare("left")
         # Dead letters need the permission of the client, too.
         shop = login("shop")
         for queue, to in ("shop.attack", "bank"), ("shop.wait", "shop.jobs@a"):

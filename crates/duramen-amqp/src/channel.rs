@@ -122,7 +122,9 @@ impl Channel {
                 },
             };
             let id = method_id(&first.method);
-            self.client.room().await;
+            if !is_batched(id) {
+                self.client.room().await;
+            }
             if id == format::CHANNEL_CLOSE || self.client.failure().is_some() {
                 return Ok(id == format::CHANNEL_CLOSE);
             }
@@ -167,14 +169,23 @@ impl Channel {
             };
             answers.push((messages.len(), id, Answer { tag, multiple, verdict }));
         }
+        // A batch without output must not wait until the client has read its deliveries.
+        if messages.iter().any(|(method, _)| method.mandatory || self.published.is_some()) {
+            self.client.room().await;
+            if self.client.failure().is_some() {
+                return Ok(());
+            }
+        }
         let published = self.publish(messages).await;
-        if let Err((stored, _)) = &published {
-            answers.retain(|(earlier_messages, ..)| earlier_messages <= stored);
+        let (Ok(stored) | Err((stored, _))) = published;
+        if published.is_err() {
+            answers.retain(|(earlier_messages, ..)| *earlier_messages <= stored);
         }
         let id = answers.last().map_or(format::ACK, |(_, id, _)| *id);
-        let answers = answers.into_iter().map(|(.., answer)| answer).collect();
+        let answers =
+            answers.into_iter().map(|(earlier, _, it)| checked(it, earlier, stored)).collect();
         self.deliveries.settle(answers).await.map_err(|failure| (failure, id))?;
-        published.map_err(|(_, failure)| (failure, format::PUBLISH))
+        published.map(drop).map_err(|(_, failure)| (failure, format::PUBLISH))
     }
 
     async fn execute(&mut self, payload: &[u8]) -> Result<(), Failure> {
@@ -317,10 +328,31 @@ impl Channel {
     }
 }
 
+/// Turns an acknowledgement into a requeue, unless all earlier messages of its batch are stored.
+fn checked(answer: Answer, earlier_messages: usize, stored: usize) -> Answer {
+    let is_early = answer.verdict == Verdict::Done && earlier_messages > stored;
+    if is_early { Answer { verdict: Verdict::Requeue, ..answer } } else { answer }
+}
+
 const fn is_batched(id: MethodId) -> bool {
     matches!(id, format::PUBLISH | format::ACK | format::NACK | format::REJECT)
 }
 
 fn invalid_method() -> Failure {
     Code::CommandInvalid.because("a client must not send this method on a channel")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acknowledgement_after_a_failed_publish_requeues_its_message() {
+        let verdict = |verdict, earlier_messages| {
+            checked(Answer { tag: 1, multiple: false, verdict }, earlier_messages, 2).verdict
+        };
+        assert_eq!(verdict(Verdict::Done, 2), Verdict::Done);
+        assert_eq!(verdict(Verdict::Done, 3), Verdict::Requeue);
+        assert_eq!(verdict(Verdict::Reject, 3), Verdict::Reject);
+    }
 }

@@ -157,27 +157,31 @@ impl Channel {
         }
         node.note_use(&queue).await?;
         self.client.wait_for_quota(QuotaKind::FetchBytes).await;
-        let taken = loop {
-            match with_retries(|| node.take(caller, &queue, (1, None), account)).await? {
-                None => return Ok(false),
-                Some(taken) if taken.messages.is_empty() => {}
-                Some(taken) => break taken,
+        let request = ready_messages(caller, self.client.owner.connection, 1, None);
+        while let Some(taken) =
+            with_retries(|| node.take(caller, &queue, &request, account)).await?
+        {
+            if taken.messages.is_empty() {
+                continue;
             }
-        };
-        // The count is only a hint.
-        let message_count = node.count_messages(caller, &queue).await.map_or(0, |it| it.ready);
-        let method = |message: &Message, delivery_tag, redelivered| {
-            let (exchange, routing_key) = (short(&message.exchange), short(&message.routing_key));
-            Basic::GetOk(basic::GetOk {
-                delivery_tag,
-                redelivered,
-                exchange,
-                routing_key,
-                message_count,
-            })
-        };
-        self.deliveries.deliver(taken, (!no_ack).then_some(None), method).await?;
-        Ok(true)
+            // The count is only a hint.
+            let message_count = node.count_messages(caller, &queue).await.map_or(0, |it| it.ready);
+            let method = |message: &Message, delivery_tag, redelivered| {
+                let (exchange, routing_key) =
+                    (short(&message.exchange), short(&message.routing_key));
+                Basic::GetOk(basic::GetOk {
+                    delivery_tag,
+                    redelivered,
+                    exchange,
+                    routing_key,
+                    message_count,
+                })
+            };
+            if self.deliveries.deliver(taken, (!no_ack).then_some(None), method).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -202,12 +206,12 @@ impl Feed {
     /// Returns when the consumer is stopped or its queue is deleted.
     async fn run(&mut self) -> Result<(), Failure> {
         let client = Arc::clone(&self.deliveries.client);
-        let mut has_more = true;
+        let (mut has_more, mut is_announced) = (true, false);
         while self.stopping().now_or_never().is_none() {
             let Some(queue) = client.node.current(&self.queue)? else { break };
             self.queue = queue;
             let result = match has_more {
-                true => self.deliver().await,
+                true => self.deliver(is_announced).await,
                 false => tokio::select! {
                     biased;
                     () = self.stopping() => break,
@@ -217,7 +221,7 @@ impl Feed {
                 },
             };
             match result {
-                Ok(found) => has_more = found,
+                Ok(found) => (is_announced, has_more) = (!has_more, found),
                 Err(failure) if failure.is_temporary || failure.code == Code::NotFound => {
                     sleep(limits::RETRY_PAUSE).await;
                 }
@@ -236,7 +240,7 @@ impl Feed {
     }
 
     /// Waits for credit and sends the ready messages. Returns whether the queue may have more.
-    async fn deliver(&self) -> Result<bool, Failure> {
+    async fn deliver(&self, is_announced: bool) -> Result<bool, Failure> {
         let client = &self.deliveries.client;
         let Client { node, caller, account, .. } = &**client;
         let reserving = async {
@@ -252,7 +256,12 @@ impl Feed {
             credit = reserving => credit,
         };
         let count = credit.as_ref().map_or(limits::BATCH_MESSAGES, |credit| credit.messages);
-        let Some(taken) = node.take(caller, &self.queue, (count, None), account).await? else {
+        let request = ready_messages(caller, self.id, count, None);
+        let Some(taken) = node.take(caller, &self.queue, &request, account).await? else {
+            drop(credit);
+            if is_announced {
+                sleep(limits::EMPTY_TAKE_PAUSE).await;
+            }
             return Ok(false);
         };
         if self.stopping().now_or_never().is_some() {
@@ -278,17 +287,25 @@ impl Feed {
 
 impl Deliveries {
     /// Sends messages. They end at once unless they have a `holder`, which may be a consumer.
+    /// Returns whether any message was sent.
     async fn deliver(
         &self,
         taken: Taken,
         holder: Option<Option<ConsumerId>>,
         method: impl Fn(&Message, u64, bool) -> Basic,
-    ) -> Result<(), Failure> {
+    ) -> Result<bool, Failure> {
         let (mut settlements, mut bytes) = (Vec::new(), 0);
         for Leased { lease, message } in taken.messages {
-            let properties = match message.encode_properties() {
+            let encoded = message.encode_properties().and_then(|properties| {
+                let too_large =
+                    || Code::PreconditionFailed.because("the properties exceed a frame");
+                (properties.len() <= limits::PROPERTIES_BYTES_MAX)
+                    .then_some(properties)
+                    .ok_or_else(too_large)
+            });
+            let properties = match encoded {
                 Ok(properties) => properties,
-                // Only a producer of another protocol can store such properties.
+                // No client can receive these properties.
                 Err(failure) => {
                     settlements.push((lease, Outcome::Reject { error: failure.to_string() }));
                     continue;
@@ -303,24 +320,23 @@ impl Deliveries {
         }
         self.client.outbox.keep(taken.charge);
         self.client.charge_quota(QuotaKind::FetchBytes, bytes);
-        self.client.node.settle(&self.client.caller, settlements).await
+        self.client.node.settle(&self.client.caller, settlements).await.map(|()| bytes > 0)
     }
 }
 
 impl Node {
-    /// Leases up to `count` ready messages, from one partition if `only` names it. Returns `None`
-    /// if there are none. Expired messages and those beyond their delivery limit are dead-lettered.
+    /// Leases ready messages. Returns `None` if there are none. Expired messages and those beyond
+    /// their delivery limit are dead-lettered.
     pub(crate) async fn take(
         self: &Arc<Self>,
         caller: &Caller,
         queue: &Declared,
-        (count, only): (usize, Option<&Source>),
+        request: &ReceiveRequest,
         account: &Account,
     ) -> Result<Option<Taken>, Failure> {
         // Another client may have declared an exclusive queue with the same name.
         self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
-        let request = ready_messages(caller, count, only);
-        let receiving = Box::pin(self.broker.receive(caller, queue.name(), &request, account));
+        let receiving = Box::pin(self.broker.receive(caller, queue.name(), request, account));
         let Some(received) = receiving.await? else { return Ok(None) };
         let (mut messages, mut dead) = (Vec::new(), Vec::new());
         for delivery in &received.taken.deliveries {
@@ -339,7 +355,14 @@ impl Node {
                 }
             }
         }
-        if let Err(failure) = Box::pin(self.end_dead_letters(caller, queue, dead)).await {
+        // No channel extends these leases yet, and storing dead letters can take long.
+        let leases = || messages.iter().map(|it| it.lease.clone()).collect();
+        let ended = tokio::select! {
+            biased;
+            ended = Box::pin(self.end_dead_letters(caller, queue, dead)) => ended,
+            () = Box::pin(self.renew(caller, leases)) => Ok(()),
+        };
+        if let Err(failure) = ended {
             let releases = messages.into_iter().map(|it| (it.lease, Outcome::Release));
             return self.settle(caller, releases.collect()).await.and(Err(failure));
         }
@@ -347,14 +370,16 @@ impl Node {
     }
 }
 
-/// Returns a request that does not wait.
+/// Returns a request that does not wait, for one partition if `only` names it. Each `worker` may
+/// hold one suspect message.
 pub(crate) fn ready_messages(
     caller: &Caller,
+    worker: u64,
     count: usize,
     only: Option<&Source>,
 ) -> ReceiveRequest {
     let take = Take {
-        worker: format!("amqp {}", caller.address()),
+        worker: format!("amqp {} {worker:016x}", caller.address()),
         messages_max: count,
         bytes_max: limits::OUTPUT_BYTES,
         wait: Duration::ZERO,

@@ -18,7 +18,7 @@ use duramen_types::{Offset, QueueId, Timestamp};
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 
-use crate::consumer::Leased;
+use crate::consumer::{Leased, ready_messages};
 use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
 use crate::format::{as_integer, as_text, short, table, text_value};
@@ -152,6 +152,7 @@ impl Node {
         let Some(exchange) = queue.label(DEAD_EXCHANGE) else { return Ok(()) };
         let mut batch = Batch::default();
         for (mut message, cause) in messages {
+            message.make_routable();
             record_death(&mut message, queue.name(), cause, self.env.clock.now());
             exchange.clone_into(&mut message.exchange);
             if let Some(key) = queue.label(DEAD_ROUTING_KEY) {
@@ -217,7 +218,8 @@ impl Node {
             if expired == 0 {
                 return Ok(wait);
             }
-            let taken = self.take(caller, queue, (expired, Some(source)), account).await?;
+            let front = ready_messages(caller, 0, expired, Some(source));
+            let taken = self.take(caller, queue, &front, account).await?;
             let Some(taken) = taken else { return Ok(limits::RETRY_PAUSE) };
             // Another task has taken the expired messages first.
             let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));

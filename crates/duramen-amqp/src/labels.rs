@@ -33,6 +33,8 @@ pub(crate) const CONSUMERS: &str = "label.amqp.consumers.";
 pub(crate) const CONSUMED: &str = "label.amqp.consumed";
 /// Of a queue with `x-expires`: when it was last used, in milliseconds since 1970.
 pub(crate) const USED_AT: &str = "label.amqp.used-at";
+/// Of a queue with several topics: their deletion has begun.
+pub(crate) const DELETING: &str = "label.amqp.deleting";
 
 pub(crate) const TYPE: &str = "label.amqp.type";
 pub(crate) const INTERNAL: &str = "label.amqp.internal";
@@ -132,7 +134,8 @@ impl Declared {
 
     /// Whether the deletion of the queue has begun. Its topics are deleted first.
     pub(crate) fn is_half_deleted(&self) -> bool {
-        self.is_from_amqp() && !self.is_exchange() && self.0.topics.len() < self.levels()
+        let has_begun = self.has(DELETING) || self.0.topics.is_empty();
+        self.is_from_amqp() && !self.is_exchange() && has_begun
     }
 
     pub(crate) fn owner(&self) -> Option<Owner> {

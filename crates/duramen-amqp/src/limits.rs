@@ -5,6 +5,9 @@ use std::time::Duration;
 /// Size of a frame, as in RabbitMQ. The properties of a message must fit into one.
 pub(crate) const FRAME_BYTES_MAX: u32 = 128 << 10;
 
+/// Size of a message's encoded properties: the largest frame without its 20 other bytes.
+pub(crate) const PROPERTIES_BYTES_MAX: usize = FRAME_BYTES_MAX as usize - 20;
+
 /// The smallest frame size that a client may choose, by the specification.
 pub(crate) const FRAME_BYTES_MIN: u32 = 4 << 10;
 
@@ -96,6 +99,13 @@ pub(crate) const RETRY_TIME: Duration = Duration::from_secs(30);
 
 /// The pause before a call is repeated.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The pause of a consumer that could not take an announced message. A consumer that holds a
+/// suspect message cannot take another one, but it is notified of it again and again.
+pub(crate) const EMPTY_TAKE_PAUSE: Duration = Duration::from_millis(20);
+
+/// How far the clock of a topic's leader may lag while two clients declare its queue.
+pub(crate) const CLOCK_LAG: Duration = Duration::from_secs(1);
 
 /// The pause before a connection asks for memory again.
 pub(crate) const MEMORY_PAUSE: Duration = Duration::from_millis(5);

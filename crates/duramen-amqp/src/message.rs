@@ -184,6 +184,19 @@ impl Message {
         self.expiration.as_ref().map(parse).transpose()
     }
 
+    /// Removes what only a producer of another protocol can store, and what would prevent this
+    /// message from being published again.
+    pub(crate) fn make_routable(&mut self) {
+        self.routing_key = short(&self.routing_key).into();
+        self.remove_header("BCC");
+        if self.routing_keys().is_err() {
+            self.remove_header("CC");
+        }
+        if self.encode_properties().is_err() {
+            (self.headers, self.properties) = (None, BasicProperties::default());
+        }
+    }
+
     /// Returns the routing key, and the further ones in the headers `CC` and `BCC`.
     pub(crate) fn routing_keys(&self) -> Result<Vec<&str>, Failure> {
         let mut keys = vec![self.routing_key.as_str()];
@@ -275,6 +288,18 @@ mod tests {
         };
         assert_eq!(keys(limits::COPY_KEYS_MAX), Some(limits::COPY_KEYS_MAX + 1));
         assert_eq!(keys(limits::COPY_KEYS_MAX + 1), None);
+    }
+
+    #[test]
+    fn record_of_another_protocol_can_be_routed_as_a_dead_letter() {
+        for (name, value) in [("CC", "a"), ("BCC", "a"), (ROUTING_KEY, &"é".repeat(128))] {
+            let mut record = PlainRecord::default();
+            record.set_header(name, value.to_owned());
+            let mut message = read(&record);
+            assert!(message.routing_keys().is_err());
+            message.make_routable();
+            assert_eq!(message.routing_keys().unwrap().len(), 1);
+        }
     }
 
     fn headers() -> impl Strategy<Value = Headers> {

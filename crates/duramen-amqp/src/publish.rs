@@ -115,23 +115,24 @@ impl Node {
 }
 
 impl Channel {
-    /// Publishes messages. An error comes with the number of earlier messages, which were handled.
+    /// Publishes messages. Returns how many precede the first one that was not stored, also with
+    /// an error.
     pub(crate) async fn publish(
         &mut self,
         messages: Vec<(basic::Publish, Command)>,
-    ) -> Result<(), (usize, Failure)> {
+    ) -> Result<usize, (usize, Failure)> {
         if messages.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
         let client = Arc::clone(&self.client);
         client.wait_for_quota(QuotaKind::ProduceBytes).await;
         let (mut batch, mut returned) = (Batch::default(), Vec::new());
         let mut result = Ok(());
-        for (index, (method, command)) in messages.into_iter().enumerate() {
+        for (method, command) in messages {
             match self.add(&mut batch, &method, &command).await {
                 Ok(is_routed) => returned.push(((method.mandatory && !is_routed), method, command)),
                 Err(failure) => {
-                    result = Err((index, failure));
+                    result = Err(failure);
                     break;
                 }
             }
@@ -139,6 +140,7 @@ impl Channel {
         client.charge_quota(QuotaKind::ProduceBytes, batch.bytes());
         let failures = batch.store(&client.node, &client.caller).await;
         let (count, mut unconfirmed) = (returned.len(), 0);
+        let stored = failures.keys().next().copied().unwrap_or(count);
         for (index, (is_returned, method, command)) in returned.into_iter().enumerate() {
             match failures.get(&index) {
                 None if is_returned => self.send_return(&method, command),
@@ -148,7 +150,7 @@ impl Channel {
                     unconfirmed = index + 1;
                     let Some(last) = self.published.as_mut().filter(|_| failure.is_temporary)
                     else {
-                        return Err((index, failure.clone()));
+                        return Err((stored, failure.clone()));
                     };
                     *last += 1;
                     let nack = basic::Nack { delivery_tag: *last, multiple: false, requeue: false };
@@ -157,7 +159,7 @@ impl Channel {
             }
         }
         self.confirm(count - unconfirmed);
-        result
+        result.map(|()| stored).map_err(|failure| (stored, failure))
     }
 
     /// Routes a message and adds it to the batch. Returns whether it has a queue.

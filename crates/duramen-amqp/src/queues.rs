@@ -1,11 +1,13 @@
 //! Declares, purges and deletes queues.
 
 use std::sync::atomic::Ordering;
+use std::time::{Duration, UNIX_EPOCH};
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
 use duramen_broker::{BrokerError, Caller, Operation, QueueEdit, Resource};
-use duramen_metadata::{PlanError, Refusal, Settings, TopicRequest};
+use duramen_metadata::{PlanError, Refusal, Settings, Topic, TopicRequest};
 use duramen_queue::{Outcome, Start};
+use duramen_types::Timestamp;
 use futures::future::try_join_all;
 
 use crate::client::Client;
@@ -13,8 +15,9 @@ use crate::consumer::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
-    self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE, Declared,
-    EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TOPIC_OF, USED_AT, topic_name,
+    self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELETING, DELIVERY_LIMIT, DURABLE,
+    Declared, EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TOPIC_OF, USED_AT,
+    topic_name,
 };
 use crate::node::{Node, with_retries};
 use crate::{arguments, limits};
@@ -153,7 +156,7 @@ impl Client {
         // A reset would also remove the unacknowledged messages, which may still be requeued.
         let mut left = counts.ready as usize;
         while left > 0 {
-            let request = ready_messages(caller, left, None);
+            let request = ready_messages(caller, self.owner.connection, left, None);
             let receive = || node.broker.receive(caller, name, &request, &self.account);
             let Some(received) = with_retries(receive).await? else { break };
             let ids = received.taken.deliveries.iter().map(|it| received.receipt(it.id));
@@ -228,10 +231,27 @@ impl Node {
         }
         let created =
             try_join_all(topics.iter().map(|it| self.create_topic(caller, it, name))).await?;
-        if created.iter().all(|is_new| *is_new) {
-            // Other clients can publish as soon as the queue is in the metadata.
-            edit.set.insert("start".to_owned(), "earliest".to_owned());
+        let is_temporary = [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it));
+        let mut lag = Duration::ZERO;
+        for (topic, _) in topics.iter().zip(&created).filter(|(_, is_new)| !**is_new) {
+            if self.broker.known_topic(&self.own, topic)?.is_none_or(|it| is_topic_of(&it, name)) {
+                // Another client may be declaring the same queue.
+                lag = limits::CLOCK_LAG;
+                if is_temporary {
+                    // The node will delete the topic with the queue, in its own name.
+                    self.broker.authorize(caller, Operation::Delete, Resource::Topic(topic))?;
+                }
+            }
         }
+        // Other clients can publish as soon as the queue is in the metadata. With `latest`, the
+        // queue would skip the messages that are stored before its ledgers begin.
+        let start = if created.iter().all(|is_new| *is_new) {
+            "earliest".to_owned()
+        } else {
+            let now = Duration::from_millis(self.env.clock.now().millis_since(Timestamp::EPOCH));
+            humantime::format_rfc3339_millis(UNIX_EPOCH + now.saturating_sub(lag)).to_string()
+        };
+        edit.set.insert("start".to_owned(), start);
         edit.topics = topics.into_iter().zip(limits::PRIORITY_WEIGHTS).collect();
         Box::pin(self.broker.create_queue(caller, QueueEdit { dry_run: false, ..edit }, 0))
             .await
@@ -273,14 +293,24 @@ impl Node {
         caller: &Caller,
         queue: &Declared,
     ) -> Result<(), Failure> {
+        let mut topics = Vec::new();
         for name in (0..queue.levels()).map(|level| topic_name(queue.name(), level)) {
             let Some(topic) = self.broker.known_topic(&self.own, &name)? else { continue };
-            let is_own = queue.is_from_amqp()
-                && topic.settings.get(TOPIC_OF).is_some_and(|it| it == queue.name());
+            let is_own = queue.is_from_amqp() && is_topic_of(&topic, queue.name());
             let readers = self.all_known()?.filter(|it| it.0.topics.contains_key(&topic.id));
             if is_own && readers.map(|it| it.id()).eq([queue.id()]) {
-                ignore_missing(Box::pin(self.broker.delete_topic(caller, &name, topic.id)).await)?;
+                self.broker.authorize(caller, Operation::Delete, Resource::Topic(&name))?;
+                topics.push(topic);
             }
+        }
+        if topics.len() > 1 {
+            // The label spares publishers the error for a missing topic. Deleting must also work
+            // if the cluster has no room for a label.
+            let mark = labels::flags([(DELETING, true)]);
+            drop(Box::pin(self.relabel(&self.own, queue, mark, Vec::new())).await);
+        }
+        for it in topics {
+            ignore_missing(Box::pin(self.broker.delete_topic(caller, &it.name, it.id)).await)?;
         }
         self.delete_declared(caller, queue).await?;
         Box::pin(self.remove_bindings_to(queue.name())).await
@@ -313,6 +343,11 @@ impl Node {
         }
         Ok(counts)
     }
+}
+
+/// Whether the listener has created a topic for a queue of this name.
+fn is_topic_of(topic: &Topic, queue: &str) -> bool {
+    topic.settings.get(TOPIC_OF).is_some_and(|it| it == queue)
 }
 
 /// Checks that a repeated declaration has the labels of the first one.

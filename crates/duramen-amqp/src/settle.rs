@@ -7,6 +7,7 @@ use duramen_broker::{Caller, OutputTopic};
 use duramen_queue::Outcome;
 use duramen_queue::limits::CALL_MESSAGES_MAX;
 use futures::StreamExt as _;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::deliveries::{Deliveries, Lease};
 use crate::error::{Failure, ignore_missing};
@@ -66,25 +67,36 @@ impl Deliveries {
             });
         });
         let (node, caller) = (&self.client.node, &self.client.caller);
-        let (mut tags, mut settlements, mut moved) = (Vec::new(), Vec::new(), Ok(()));
-        for (tag, lease, verdict) in answered {
-            let mut outcome = verdict.outcome(&lease.queue);
-            if verdict == Verdict::Reject && lease.queue.has(DEAD_EXCHANGE) {
-                if moved.is_ok() {
-                    moved = Box::pin(node.dead_letter_rejected(caller, &lease)).await;
-                }
-                if moved.is_err() {
-                    // The error closes the channel, which requeues the message.
-                    continue;
-                }
-                outcome = Outcome::DONE;
+        // Acknowledged leases are no longer extended, so they must not wait for dead letters.
+        let (rejected, others): (Vec<_>, Vec<_>) =
+            answered.into_iter().partition(|(_, lease, verdict)| {
+                *verdict == Verdict::Reject && lease.queue.has(DEAD_EXCHANGE)
+            });
+        self.record(others).await?;
+        let (mut stored, mut moved) = (Vec::new(), Ok(()));
+        for (tag, lease, _) in rejected {
+            moved = Box::pin(node.dead_letter_rejected(caller, &lease)).await;
+            if moved.is_err() {
+                // The error closes the channel, which requeues the remaining messages.
+                break;
             }
+            stored.push((tag, lease, Verdict::Done));
+        }
+        self.record(stored).await?;
+        moved.and(checked)
+    }
+
+    /// Settles answered messages, and forgets their tags.
+    async fn record(&self, answered: Vec<(u64, Lease, Verdict)>) -> Result<(), Failure> {
+        let (mut tags, mut settlements) = (Vec::new(), Vec::new());
+        for (tag, lease, verdict) in answered {
+            let outcome = verdict.outcome(&lease.queue);
             tags.push(tag);
             settlements.push((lease, outcome));
         }
-        node.settle(caller, settlements).await?;
+        self.client.node.settle(&self.client.caller, settlements).await?;
         self.state.send_modify(|state| tags.into_iter().for_each(|tag| state.finish(tag)));
-        moved.and(checked)
+        Ok(())
     }
 
     /// Returns the messages of a closed channel to their queues.
@@ -104,21 +116,23 @@ impl Deliveries {
 
     /// Extends the leases until the task is dropped.
     pub(crate) async fn renew(self: Arc<Self>) {
-        let (node, caller) = (&self.client.node, &self.client.caller);
-        let mut ticks = tokio::time::interval(limits::LEASE_RENEWAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            let leases = self.state.borrow().leases();
-            let extensions = leases.into_iter().map(|it| (it, Outcome::Extend(None))).collect();
-            // A queue without a leader must not delay the next extension in the other queues.
-            let extending = node.settle(caller, extensions);
-            drop(tokio::time::timeout(limits::LEASE_RENEWAL, extending).await);
-        }
+        self.client.node.renew(&self.client.caller, || self.state.borrow().leases()).await;
     }
 }
 
 impl Node {
+    /// Extends leases at regular times. Never returns.
+    pub(crate) async fn renew(&self, caller: &Caller, leases: impl Fn() -> Vec<Lease>) {
+        let mut ticks = interval_at(Instant::now() + limits::LEASE_RENEWAL, limits::LEASE_RENEWAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let extensions = leases().into_iter().map(|it| (it, Outcome::Extend(None))).collect();
+            // A queue without a leader must not delay the next extension in the other queues.
+            drop(timeout(limits::LEASE_RENEWAL, self.settle(caller, extensions)).await);
+        }
+    }
+
     /// Records outcomes. Messages of deleted queues and lost leases are skipped.
     pub(crate) async fn settle(
         &self,
