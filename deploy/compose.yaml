@@ -15,6 +15,8 @@ x-node: &node
 x-settings: &settings
   DURAMEN_INSECURE: "true"
   DURAMEN_SEED: duramen-1:7650,duramen-2:7650,duramen-3:7650
+  # A published port does not count as a local connection, which the console requires by default.
+  DURAMEN_HTTP_ACCESS: all
   # For other containers.
   DURAMEN_LISTEN: 0.0.0.0:7650
   # For programs on the host.

@@ -113,6 +113,7 @@ def test_objects_are_those_of_the_command(apis, run, name):
     for other in apis:
         assert shape(other.get(f"/v1/groups/{name}")) == shape(command(f"group describe {name}"))
     plan = api.post(f"/v1/groups/{name}/reset", {"to": {"shift": -5}}, dry_run="true")
+    assert all(step.pop("topic_id") for step in plan["partitions"])
     assert command(f"group reset {name} --shift -5 --dry-run").items() <= plan.items()
     idle = next(it for it in api.get("/v1/problems")["findings"] if it["check"] == "group-idle")
     assert idle["subjects"][idle["affected"].index(f"{name}: 6 records")] == {"group": name}
@@ -214,6 +215,43 @@ def test_largest_request_and_read_fit_the_memory_of_a_connection(apis, api, name
     assert places(records) == places(stored) and end["reason"] == "end"
 
 
+def test_whole_values_of_many_partitions_may_exceed_the_memory_of_a_connection(apis, api, name):
+    create(apis, name, 12)
+    # JSON needs six bytes for each of these.
+    value = "\x01" * 170_000
+    for partition in range(12):
+        api.produce(name, {"value": value, "partition": partition})
+    records, end = api.read(name, full="true", seconds=60)
+    assert (places(records), end["reason"]) == ([(it, 0) for it in range(12)], "end")
+
+
+def test_search_in_values_that_decode_slowly_stops_at_its_time_limit(cluster, apis, api, name):
+    create(apis, name)
+    schema = {"schema": json.dumps({"type": "array", "items": "null"})}
+    schema_id = json.load(api.open("POST", f"/subjects/{name}-value/versions", schema))["id"]
+    producer = ck.Producer({"bootstrap.servers": cluster.kafka, "linger.ms": 1_000, "batch.num.messages": 50_000})
+    for _ in range(50_000):
+        # An array of 3,000 nulls.
+        producer.produce(name, b"\0" + schema_id.to_bytes(4, "big") + b"\xf0\x2e\0")
+    assert producer.flush(PATIENCE) == 0
+    _, end = api.read(name, filter="value.0 == x", seconds=1)
+    assert end["reason"] == "time" and end["examined"] < 40_000
+
+
+def test_body_of_a_login_is_small(api):
+    assert api.error("POST", "/v1/session", b"x" * 20_480)[0] == 400
+    assert api.error("POST", "/v1/session", b"x" * 20_481)[0] == 413
+
+
+def test_registry_is_listed_and_says_which_schemas_it_does_not_check(api, name):
+    assert b"/subjects" in api.open("GET", "/nowhere").read()
+    path = f"/compatibility/subjects/{name}/versions"
+    check = lambda **body: json.load(api.open("POST", path, body, verbose="true"))
+    assert check(schema='"int"') == {"is_compatible": True, "messages": []}
+    answer = check(schema="{}", schemaType="JSON")
+    assert answer["is_compatible"] and "not checked" in answer["messages"][0]
+
+
 def test_values_with_a_schema_are_decoded_and_filtered(apis, api, name):
     create(apis, name)
 
@@ -293,6 +331,18 @@ def test_reset_does_exactly_what_its_preview_showed_or_nothing(cluster, apis, ap
     assert api.error("DELETE", f"/v1/groups/{name}") == (409, "GROUP_IN_USE")
     api.ok("DELETE", f"/v1/groups/{name}/members/{member['member']}")
     assert member["member"] not in [it["member"] for it in api.get(f"/v1/groups/{name}")["members"]]
+
+
+def test_reset_plan_is_rejected_after_its_topic_was_created_again(apis, api, name):
+    fill(api, create(apis, name), 5)
+    path = f"/v1/groups/{name}/reset"
+    plan = api.post(path, {"to": "latest", "topic": name}, dry_run="true")
+    api.ok("DELETE", f"/v1/topics/{name}")
+    for other in apis:
+        wait_for(lambda: other.send("GET", f"/v1/topics/{name}")[0] == 404)
+    create(apis, name)
+    for force in [False, True]:
+        assert api.error("POST", path, {"plan": plan, "force": force}) == (409, "UNKNOWN_TOPIC_ID")
 
 
 def test_dead_letters_are_shown_redriven_and_dropped(apis, api, run, spawn, name):

@@ -72,9 +72,9 @@ impl Api {
         origin::check(&head, client.is_encrypted)?;
         let caller = client.caller?;
         broker.require_identity(&caller)?;
-        apply_quota(broker, &caller).await?;
+        broker.pass_quota(&caller, QuotaKind::Requests, 1).await?;
         let (broker, account) = (Arc::clone(broker), client.account);
-        let body = read_body(body, &account).await?;
+        let body = read_body(body, limits::BODY_BYTES_MAX, &account).await?;
         let query = head.uri.query().unwrap_or_default().to_owned();
         let mut request = Request::new(Body::empty());
         *request.method_mut() = head.method;
@@ -85,17 +85,4 @@ impl Api {
         let Ok(response) = router.call(request).await;
         Ok(response)
     }
-}
-
-/// Delays a request for a short debt, and rejects it for a long one without counting it.
-pub(crate) async fn apply_quota(broker: &Broker, caller: &Caller) -> Result<(), BrokerError> {
-    let debt = broker.quota_delay(caller, QuotaKind::Requests);
-    if debt > limits::QUOTA_DELAY_MAX {
-        return Err(BrokerError::Throttled(debt));
-    }
-    broker.charge_quota(caller, QuotaKind::Requests, 1);
-    if !debt.is_zero() {
-        tokio::time::sleep(debt).await;
-    }
-    Ok(())
 }

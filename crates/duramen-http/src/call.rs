@@ -71,14 +71,18 @@ pub(crate) fn respond(status: StatusCode, body: Bytes) -> Response<Body> {
 }
 
 /// Reads a body within the limits for size, time and memory.
-pub(crate) async fn read_body(mut body: Body, account: &Account) -> Result<Bytes, Failure> {
+pub(crate) async fn read_body(
+    mut body: Body,
+    bytes_max: usize,
+    account: &Account,
+) -> Result<Bytes, Failure> {
     let reading = async {
         let (mut bytes, mut charge) = (Vec::new(), account.empty());
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|_| StatusCode::BAD_REQUEST)?;
             let Some(data) = frame.data_ref() else { continue };
             let size = bytes.len() + data.len();
-            if size > limits::BODY_BYTES_MAX {
+            if size > bytes_max {
                 return Err(StatusCode::PAYLOAD_TOO_LARGE.into());
             }
             if !charge.cover(size * limits::MEMORY_PER_BYTE) {
@@ -104,7 +108,8 @@ mod tests {
     use super::*;
 
     async fn read(body: Body, memory: usize) -> Result<usize, u16> {
-        let read = read_body(body, &Account::open(&ClientMemory::new(memory))).await;
+        let account = Account::open(&ClientMemory::new(memory));
+        let read = read_body(body, limits::BODY_BYTES_MAX, &account).await;
         read.map(|bytes| bytes.len()).map_err(|it| it.into_response().status().as_u16())
     }
 
@@ -114,6 +119,10 @@ mod tests {
         assert_eq!(read(body(most), usize::MAX).await, Ok(most));
         assert_eq!(read(body(most + 1), usize::MAX).await, Err(413));
         assert_eq!(read(body(most), most).await, Err(503));
+        let (account, most) =
+            (Account::open(&ClientMemory::new(usize::MAX)), limits::LOGIN_BYTES_MAX);
+        assert!(read_body(body(most), most, &account).await.is_ok());
+        assert!(read_body(body(most + 1), most, &account).await.is_err());
         let stalled = futures::stream::pending::<std::io::Result<Bytes>>();
         assert_eq!(read(Body::from_stream(stalled), usize::MAX).await, Err(408));
     }

@@ -88,7 +88,9 @@ impl From<BrokerError> for Failure {
             BrokerError::Throttled(_) | BrokerError::TooManyConnections { .. } => 42901,
             BrokerError::Overloaded => return Self::new(42901, "too many requests are waiting"),
             BrokerError::UnknownOutcome => {
-                return Self::new(50002, "the request timed out: a change may have been made");
+                let text =
+                    "the request timed out: if it asked for a change, that may have been made";
+                return Self::new(50002, text);
             }
             BrokerError::Deadline(_) => 50002,
             BrokerError::DiskFull => 50001,

@@ -17,8 +17,11 @@ pub const MEMORY_PER_BYTE: usize = 4;
 /// Time for receiving a body, so that a stalled client does not hold memory.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Longest delay of a request by its caller's quota. With a longer debt, it is rejected.
-pub const QUOTA_DELAY_MAX: Duration = Duration::from_millis(500);
+/// Size of the body of a login: the largest token and the JSON around it.
+pub const LOGIN_BYTES_MAX: usize = 20 << 10;
+
+/// Memory of all logins. They are anonymous, so they must not use the memory of other clients.
+pub const LOGIN_MEMORY_BYTES: usize = 4 << 20;
 
 /// Values in the JSON of a request under `/v1`. The body may have a million, which would need
 /// fifty times its size in memory. This is enough for the reset of the largest topic.
@@ -44,6 +47,9 @@ pub const CHECKED_QUEUES: usize = 200;
 
 /// Requests that hold the answers of all nodes in memory at the same time. Others wait.
 pub const SURVEYS_IN_PARALLEL: usize = 8;
+
+/// Time that such a request waits for its turn. It covers several surveys with a silent node.
+pub const SURVEY_WAIT: Duration = Duration::from_secs(10);
 
 /// Time for the answer of a node. A node that is known to be down is not asked.
 pub const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -81,11 +87,20 @@ pub const SEARCH_SECONDS_MAX: u64 = 60;
 /// Threads that examine records, so that searches leave most of the CPU to producers and consumers.
 pub const SEARCH_THREADS: usize = 2;
 
+/// Time for examining one fetch. A value of a few bytes can decode to many kilobytes.
+pub const EXAMINE_TIME: Duration = Duration::from_millis(100);
+
 /// Size of a value whose fields a filter can examine. Parsing needs up to forty times the memory.
 pub const FILTERED_BYTES_MAX: usize = 1 << 20;
 
 /// Schemas that one read looks up. Any binary value can look like the id of a schema.
 pub const READ_SCHEMAS: usize = 32;
+
+/// Time for looking up the schemas of one fetch. The read holds a search thread in the meantime.
+pub const SCHEMAS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Pause before a read asks an unavailable registry again, so that it rarely waits.
+pub const SCHEMAS_RETRY: Duration = Duration::from_secs(5);
 
 /// Reads and explanations at one node. They leave most HTTP connections to other requests.
 pub const READS_MAX: usize = 256;

@@ -25,9 +25,10 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
+use duramen_auth::QuotaKind;
 use duramen_broker::Broker;
 use duramen_env::Env;
-use duramen_net::Remote;
+use duramen_net::{Account, ClientMemory, Remote};
 use http::request::Parts;
 use http::{Request, Response, StatusCode};
 use tower_service::Service as _;
@@ -37,8 +38,9 @@ pub(crate) use self::error::ApiError;
 #[cfg(feature = "fuzz")]
 pub use self::records::read_search;
 use self::route::{Route, route};
-use crate::api::{Client, apply_quota};
+use crate::api::Client;
 use crate::call::read_body;
+use crate::limits;
 
 /// The only path that needs no identity.
 const SESSION: &str = "/v1/session";
@@ -47,6 +49,7 @@ const SESSION: &str = "/v1/session";
 pub(crate) struct JsonApi {
     router: Router,
     shared: Arc<Shared>,
+    login_memory: Arc<ClientMemory>,
 }
 
 impl JsonApi {
@@ -56,7 +59,8 @@ impl JsonApi {
             .fold(Router::new(), |router, route| route.add_to(router))
             .fallback(async || ApiError::from(StatusCode::NOT_FOUND))
             .method_not_allowed_fallback(async || ApiError::from(StatusCode::METHOD_NOT_ALLOWED));
-        Self { router, shared: Arc::new(Shared::new(env)) }
+        let login_memory = ClientMemory::new(limits::LOGIN_MEMORY_BYTES);
+        Self { router, shared: Arc::new(Shared::new(env)), login_memory }
     }
 
     pub(crate) fn answer_other_nodes(broker: &Arc<Broker>) {
@@ -75,17 +79,20 @@ impl JsonApi {
             caller = self.shared.sessions.resume(broker, remote, &head.headers)?.unwrap_or(caller);
         }
         // Anonymous callers share a quota, so it must not apply to their logins.
-        if head.uri.path() != SESSION {
+        let (account, bytes_max) = if head.uri.path() == SESSION {
+            (Account::open(&self.login_memory), limits::LOGIN_BYTES_MAX)
+        } else {
             broker.require_identity(&caller)?;
-            apply_quota(broker, &caller).await?;
-        }
+            broker.pass_quota(&caller, QuotaKind::Requests, 1).await?;
+            (client.account, limits::BODY_BYTES_MAX)
+        };
         let context = Context {
             shared: Arc::clone(&self.shared),
             broker: Arc::clone(broker),
             remote: Arc::clone(remote),
             caller,
-            body: read_body(body, &client.account).await?,
-            account: client.account,
+            body: read_body(body, bytes_max, &account).await?,
+            account,
             method: head.method.clone(),
             headers: head.headers,
             query: head.uri.query().unwrap_or_default().to_owned(),

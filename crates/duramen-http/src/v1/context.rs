@@ -5,8 +5,7 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use duramen_auth::QuotaKind;
-use duramen_broker::{Broker, BrokerError, Caller, ErrorCode};
+use duramen_broker::{Broker, Caller, ErrorCode};
 use duramen_env::Env;
 use duramen_env::panics::lock;
 use duramen_net::{Account, Remote};
@@ -14,6 +13,7 @@ use duramen_report::time::TimeSpec;
 use duramen_types::Timestamp;
 use http::{HeaderMap, Method};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
 
 use super::ApiError;
 use super::session::Sessions;
@@ -55,6 +55,14 @@ impl Shared {
         }
     }
 
+    /// Waits for a limited time until a request may hold the answers of all nodes in memory.
+    pub(super) async fn start_survey(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        let turn = timeout(limits::SURVEY_WAIT, Arc::clone(&self.surveys).acquire_owned()).await;
+        turn.ok().and_then(Result::ok).ok_or_else(|| {
+            ApiError::new(ErrorCode::Overloaded, "too many requests are waiting at this node")
+        })
+    }
+
     /// Counts a read until the result is dropped.
     pub(super) fn start_read(&self, user: &str) -> Result<Arc<()>, ApiError> {
         let mut reads = lock(&self.reads);
@@ -82,30 +90,22 @@ impl Context {
     pub(super) fn time(&self, text: &str) -> Result<Timestamp, ApiError> {
         Ok(TimeSpec::parse(text).map_err(ApiError::invalid)?.resolve(self.shared.env.clock.now()))
     }
-
-    /// Waits until the request may hold the answers of all nodes in memory.
-    pub(super) async fn start_survey(&self) -> Option<OwnedSemaphorePermit> {
-        // The semaphore is never closed.
-        Arc::clone(&self.shared.surveys).acquire_owned().await.ok()
-    }
-
-    /// Delays a request for a short debt and counts its bytes, or rejects it for a long debt.
-    pub(super) async fn admit_bytes(&self, kind: QuotaKind, bytes: usize) -> Result<(), ApiError> {
-        let debt = self.broker.quota_delay(&self.caller, kind);
-        if debt > limits::QUOTA_DELAY_MAX {
-            return Err(BrokerError::Throttled(debt).into());
-        }
-        self.broker.charge_quota(&self.caller, kind, bytes as u64);
-        if !debt.is_zero() {
-            tokio::time::sleep(debt).await;
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn survey_waits_for_its_turn_for_a_limited_time() {
+        let (shared, mut turns) = (Shared::new(&Env::real()), Vec::new());
+        while let Ok(turn) = shared.start_survey().await {
+            turns.push(turn);
+        }
+        assert_eq!(turns.len(), limits::SURVEYS_IN_PARALLEL);
+        turns.pop();
+        assert!(shared.start_survey().await.is_ok());
+    }
 
     #[test]
     fn reads_are_limited_for_each_user_and_for_the_node() {

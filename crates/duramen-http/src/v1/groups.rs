@@ -84,7 +84,7 @@ pub(super) fn group_name(text: &str) -> Reply<GroupName> {
 }
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<GroupList> {
-    let _turn = context.start_survey().await;
+    let _turn = context.shared.start_survey().await?;
     let (all, nodes_missing, is_complete) = all(&context).await?;
     let (mut groups, page) = query.page(all, |row| &row.group)?;
     let mut health = health(&context, &groups).await?;
@@ -136,7 +136,6 @@ pub(super) async fn describe(context: &Context, name: &str) -> Reply<Option<Grou
     if broker.list_groups(caller)?.shard_count == 0 {
         return Ok(None);
     }
-    let _turn = context.start_survey().await;
     context.ask_coordinator(&group, &Describe(name.to_owned())).await
 }
 
@@ -198,6 +197,7 @@ impl Question for Health {
 
 impl Question for Describe {
     const NAME: &str = "group";
+    const HAS_LARGE_ANSWER: bool = true;
     type Answer = Option<GroupJson>;
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Self::Answer> {

@@ -70,7 +70,7 @@ pub(super) async fn cluster(context: Context, _: Nothing, _: Nothing) -> Reply<C
 
 pub(super) async fn list(context: Context, _: Nothing, _: Nothing) -> Reply<NodeList> {
     context.broker.authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
-    let _turn = context.start_survey().await;
+    let _turn = context.shared.start_survey().await?;
     let mut reports = context.ask_all(&Status {}).await?.answers;
     let ClusterJson { this_node, controller, nodes, .. } =
         cluster(context, Nothing {}, Nothing {}).await?;

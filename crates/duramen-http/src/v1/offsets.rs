@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::nodes::count;
 use super::partitions::partition_name;
-use super::peers::Question;
+use super::peers::{Question, Survey};
 use super::route::Reply;
 use super::{ApiError, Context};
 use crate::limits;
@@ -55,16 +55,18 @@ impl Context {
         partitions: &[u32],
         position: Position,
     ) -> Reply<Offsets> {
-        let (id, partitions) = (topic.id, partitions.to_vec());
-        let survey =
-            self.ask_all(&Locate { topic: topic.name.clone(), id, partitions, position }).await?;
-        // Before an upgrade is finalized, no other node can be asked.
-        if let Some((_, error)) =
-            survey.failures.iter().find(|it| it.1.is(ErrorCode::InvalidRequest))
-        {
-            return Err(error.clone());
-        }
-        Ok(survey.answers.into_iter().flat_map(|(_, found)| found).collect())
+        Ok(self.ask_leaders(topic, partitions, position).await?.0)
+    }
+
+    async fn ask_leaders(
+        &self,
+        topic: &Topic,
+        partitions: &[u32],
+        position: Position,
+    ) -> Reply<(Offsets, Option<ApiError>)> {
+        let (topic, id) = (topic.name.clone(), topic.id);
+        let question = Locate { topic, id, partitions: partitions.to_vec(), position };
+        combine(self.ask_all(&question).await?, partitions)
     }
 
     /// Returns the position in all the partitions. Waits for a limited time for their leaders.
@@ -77,15 +79,31 @@ impl Context {
         let (mut found, mut open) = (Offsets::new(), partitions.to_vec());
         let deadline = Instant::now() + limits::LEADER_WAIT;
         loop {
-            found.append(&mut self.locate_now(topic, &open, position).await?);
+            let (mut answers, failure) = self.ask_leaders(topic, &open, position).await?;
+            found.append(&mut answers);
             open.retain(|partition| !found.contains_key(partition));
             let Some(first) = open.first() else { return Ok(found) };
             if Instant::now() >= deadline {
                 let text = format!("{}/{first} currently has no leader", topic.name);
-                return Err(ApiError::new(ErrorCode::Unavailable, text));
+                return Err(failure.unwrap_or_else(|| ApiError::new(ErrorCode::Unavailable, text)));
             }
             sleep(limits::LEADER_RETRY).await;
         }
+    }
+}
+
+/// Returns the offsets, and the error of a node that may explain why partitions are missing.
+fn combine(survey: Survey<Offsets>, partitions: &[u32]) -> Reply<(Offsets, Option<ApiError>)> {
+    let found: Offsets = survey.answers.into_iter().flat_map(|(_, found)| found).collect();
+    if partitions.iter().all(|partition| found.contains_key(partition)) {
+        return Ok((found, None));
+    }
+    // A node that does not respond counts as a missing leader.
+    let mut errors = survey.failures.into_iter().map(|(_, error)| error);
+    match errors.find(|it| !it.is_without_leader() && !it.is(ErrorCode::UnknownOutcome)) {
+        // Before an upgrade is finalized, no other node can be asked, so a retry is useless.
+        Some(error) if error.is(ErrorCode::InvalidRequest) => Err(error),
+        error => Ok((found, error)),
     }
 }
 
@@ -142,5 +160,31 @@ impl Question for Locate {
             Position::Timestamp(_) => limits::WORK_TIMEOUT,
             _ => limits::SURVEY_TIMEOUT,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn error_of_a_node_is_reported_only_if_a_partition_is_missing() {
+        let located = Located {
+            offset: 0,
+            timestamp: None,
+            log_start: 0,
+            end: 0,
+            high_watermark: 0,
+            compacted: 0,
+        };
+        let failure = |code, partitions: &[u32]| {
+            let answers = vec![(1, Offsets::from([(0, located)]))];
+            let survey = Survey { answers, failures: vec![(2, ApiError::new(code, ""))] };
+            combine(survey, partitions).map(|(_, failure)| failure)
+        };
+        assert!(failure(ErrorCode::InvalidRequest, &[0]).unwrap().is_none());
+        assert!(failure(ErrorCode::InvalidRequest, &[0, 1]).is_err());
+        assert!(failure(ErrorCode::Storage, &[0, 1]).unwrap().unwrap().is(ErrorCode::Storage));
+        assert!(failure(ErrorCode::Unavailable, &[0, 1]).unwrap().is_none());
     }
 }

@@ -126,7 +126,7 @@ pub(super) async fn list(
     query: PartitionQuery,
     _: Nothing,
 ) -> Reply<PartitionList> {
-    let _turn = context.start_survey().await;
+    let _turn = context.shared.start_survey().await?;
     let is_match = list::searcher(query.search.as_deref());
     let is_wanted = |name: &str| is_match(name) && query.topic.as_ref().is_none_or(|it| it == name);
     let own = context.broker.topic_states(&context.caller, is_wanted)?;

@@ -22,6 +22,8 @@ use crate::limits;
 
 pub(super) trait Question: Serialize + DeserializeOwned + Send + Sync {
     const NAME: &str;
+    /// Whether each attempt to ask a coordinator counts as a survey.
+    const HAS_LARGE_ANSWER: bool = false;
     type Answer: Serialize + DeserializeOwned + Send;
 
     /// Answers for this node.
@@ -95,6 +97,10 @@ impl Context {
         let deadline = Instant::now() + limits::LEADER_WAIT;
         loop {
             let answer = match Box::pin(self.broker.find_coordinator(&self.caller, group)).await {
+                Ok(coordinator) if Q::HAS_LARGE_ANSWER => {
+                    let _turn = self.shared.start_survey().await?;
+                    self.ask(coordinator.node.id, question).await
+                }
                 Ok(coordinator) => self.ask(coordinator.node.id, question).await,
                 Err(error) => Err(error.into()),
             };

@@ -24,7 +24,7 @@ pub(super) struct Diagnosis {
 
 pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<FindingsJson> {
     context.broker.authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
-    let _turn = context.start_survey().await;
+    let _turn = context.shared.start_survey().await?;
     let surveying = async {
         let first = survey(&context).await?;
         if !doctor::needs_second_look(&first) {

@@ -129,7 +129,7 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
     if let Some((highest @ Some(_), _)) = parts.last_key_value() {
         select(&*context.topic(&topic)?, *highest)?;
     }
-    context.admit_bytes(QuotaKind::ProduceBytes, context.body.len()).await?;
+    context.broker.pass_quota(&context.caller, QuotaKind::ProduceBytes, context.body.len()).await?;
     let mut places = BTreeMap::new();
     for (partition, (indexes, records)) in parts {
         let Some(partition) = partition else {

@@ -91,7 +91,7 @@ enum QueuePartition {
 }
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<QueueList> {
-    let _turn = context.start_survey().await;
+    let _turn = context.shared.start_survey().await?;
     let (queues, page) = query.page(definitions(&context)?, |queue| &queue.name)?;
     Ok(QueueList { queues: rows(&context, queues).await, page })
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use duramen_broker::limits::COMMIT_OFFSETS_MAX;
 use duramen_broker::{Broker, BrokerError, Caller, ErrorCode, Position};
 use duramen_group::{MemberEpoch, OffsetCommit, Refusal};
+use duramen_metadata::Topic;
 use duramen_report::objects::GroupJson;
 use duramen_types::{Offset, PartitionId, TopicId};
 use schemars::JsonSchema;
@@ -62,6 +63,8 @@ pub(super) struct Plan {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 struct Step {
     topic: String,
+    /// The plan is rejected if the topic now has another id.
+    topic_id: String,
     partition: u32,
     now: Option<u64>,
     then: u64,
@@ -137,14 +140,15 @@ async fn plan(context: &Context, name: &str, to: &Target, scope: &Reset) -> Repl
     for (name, committed) in committed(context, group, scope)? {
         let topic = context.broker.known_topic(&context.caller, &name)?;
         let mut located = BTreeMap::new();
-        if let Some(topic) = topic {
+        if let Some(topic) = &topic {
             let existing =
                 committed.keys().copied().filter(|it| (*it as usize) < topic.partitions.len());
-            located = context.locate(&topic, &existing.collect::<Vec<_>>(), position).await?;
+            located = context.locate(topic, &existing.collect::<Vec<_>>(), position).await?;
         }
         for (partition, now) in committed {
-            let found = located.get(&partition).ok_or("the partition no longer exists");
-            match found.and_then(|found| step((&name, partition), now, to, found)) {
+            let found = topic.as_deref().zip(located.get(&partition));
+            let found = found.ok_or("the partition no longer exists");
+            match found.and_then(|(topic, found)| step((topic, partition), now, to, found)) {
                 Ok(step) => plan.partitions.push(step),
                 Err(reason) => {
                     plan.skipped.push(Skipped {
@@ -182,7 +186,7 @@ fn committed(context: &Context, group: Option<GroupJson>, scope: &Reset) -> Repl
 }
 
 fn step(
-    (topic, partition): (&str, u32),
+    (topic, partition): (&Topic, u32),
     now: Option<u64>,
     to: &Target,
     found: &Located,
@@ -196,7 +200,8 @@ fn step(
     };
     let then = u64::try_from(asked.min(found.end.into())).unwrap_or(0).max(found.log_start);
     Ok(Step {
-        topic: topic.to_owned(),
+        topic: topic.name.clone(),
+        topic_id: topic.id.to_string(),
         partition,
         now,
         then,
@@ -215,11 +220,16 @@ impl Question for Apply {
         let commit = |step: &Step| {
             let partition = PartitionId::new(step.partition);
             let partition = broker.group_partition(caller, &step.topic, TopicId::NIL, partition)?;
+            if partition.topic.to_string() != step.topic_id {
+                let text =
+                    format!("topic {} was deleted and created again since the plan", step.topic);
+                return Err(ApiError::new(ErrorCode::UnknownTopicId, text)
+                    .with_hint("plan the reset again"));
+            }
             let (offset, metadata) = (Offset::new(step.then), "".into());
             Ok(OffsetCommit { partition, offset, leader_epoch: None, metadata })
         };
-        let commits =
-            plan.partitions.iter().map(commit).collect::<Result<Vec<_>, BrokerError>>()?;
+        let commits = plan.partitions.iter().map(commit).collect::<Reply<Vec<_>>>()?;
         if !self.force {
             let group = match broker.describe_group(caller, &name).await {
                 Err(BrokerError::Group(Refusal::UnknownGroup)) => None,

@@ -68,7 +68,7 @@ pub(super) struct TopicChange {
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<TopicList> {
     let (names, page) = query.page(context.broker.topic_ids(&context.caller)?, |it| &it.0)?;
-    let _turn = context.start_survey().await;
+    let _turn = context.shared.start_survey().await?;
     let (topics, nodes_missing) =
         merged(&context, names.into_iter().map(|it| it.0).collect()).await?;
     Ok(TopicList { topics: topics.into_iter().map(row).collect(), page, nodes_missing })
@@ -151,7 +151,7 @@ pub(super) async fn delete(context: Context, _: Nothing, _: Nothing) -> Reply<De
 
 /// Adds what the other nodes know. Without the permission to describe it, it has no partitions.
 pub(super) async fn topic_json(context: &Context, topic: TopicDescription) -> Reply<TopicJson> {
-    let _turn = context.start_survey().await;
+    let _turn = context.shared.start_survey().await?;
     let (merged, _) = merged(context, [topic.name.clone()].into()).await?;
     let config = |ConfigValue { name, value, explicit, documentation }| ConfigJson {
         name: name.into(),

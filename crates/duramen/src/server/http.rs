@@ -226,8 +226,10 @@ fn refusal(error: &BrokerError) -> Response<Body> {
     response
 }
 
-fn index() -> String {
-    ["/"].into_iter().chain(ROUTES.map(|(path, _)| path)).flat_map(|path| [path, "\n"]).collect()
+fn index(api: &Api) -> String {
+    let registry = Some("/subjects").filter(|path| api.serves(path));
+    let paths = ["/"].into_iter().chain(ROUTES.map(|(path, _)| path)).chain(registry);
+    paths.flat_map(|path| [path, "\n"]).collect()
 }
 
 fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Response<Body> {
@@ -244,7 +246,7 @@ fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Resp
         },
         None => text(
             StatusCode::NOT_FOUND,
-            format!("there is no page {path}; the pages are\n{}", index()),
+            format!("there is no page {path}; the pages are\n{}", index(&pages.api)),
         ),
     }
 }

@@ -166,7 +166,7 @@ async fn page(
     let page = Box::pin(context.broker.peek(&context.caller, &queue, request)).await?;
     let records: Vec<_> = page.messages.iter().map(|message| message.record.clone()).collect();
     let bytes = records.iter().map(|record| record.memory_bytes()).sum();
-    context.admit_bytes(QuotaKind::FetchBytes, bytes).await?;
+    context.broker.pass_quota(&context.caller, QuotaKind::FetchBytes, bytes).await?;
     let known = decoders.load(context, &records).await;
     let formatting = move || {
         let Some(source) = page.source else { return Vec::new() };

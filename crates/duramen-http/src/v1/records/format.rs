@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use duramen_broker::PlainRecord;
+use duramen_broker::{PlainRecord, SchemaError};
 use duramen_net::Charge;
 use duramen_schema::{SchemaId, SchemaType, ValueDecoder, framed_value};
+use duramen_types::ErrorKind;
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
 
 use crate::limits;
 use crate::v1::Context;
@@ -61,38 +64,66 @@ pub(super) struct Decoded {
 
 /// The schemas that were looked up, with their decoders if they have one.
 #[derive(Clone, Debug, Default)]
-pub(in crate::v1) struct Known(BTreeMap<SchemaId, Option<Arc<(ValueDecoder, Charge)>>>);
+pub(in crate::v1) struct Known {
+    decoders: BTreeMap<SchemaId, Option<Arc<(ValueDecoder, Charge)>>>,
+    /// When to ask the registry again, if the last attempt has failed.
+    retry_at: Option<Instant>,
+}
 
 /// The schemas of one request.
 #[derive(Debug, Default)]
 pub(in crate::v1) struct Decoders(Mutex<Known>);
 
 impl Decoders {
-    /// Looks up the schemas of records. A value stays undecoded if that fails.
+    /// Looks up the schemas of records for a limited time. A value stays undecoded if that fails.
     pub(in crate::v1) async fn load(&self, context: &Context, records: &[PlainRecord]) -> Known {
         let mut known = self.0.lock().await;
-        for record in records {
-            if let Some((id, _)) = record.value.as_deref().and_then(framed_value)
-                && id.0 > 0
-                && known.0.len() < limits::READ_SCHEMAS
-                && !known.0.contains_key(&id)
-            {
-                let decoder = Box::pin(context.broker.value_decoder(&context.caller, id)).await;
-                let charged = decoder.ok().flatten().and_then(|decoder| {
-                    let charge = context.account.take_now(decoder.memory_bytes())?;
-                    Some(Arc::new((decoder, charge)))
-                });
-                known.0.insert(id, charged);
-            }
+        if known.retry_at.is_none_or(|at| at <= Instant::now()) {
+            let before = known.decoders.len();
+            let loaded = timeout(limits::SCHEMAS_TIMEOUT, known.add(context, records)).await;
+            let is_stuck = known.decoders.len() == before;
+            let pause = if is_stuck { limits::SCHEMAS_RETRY } else { Duration::ZERO };
+            known.retry_at = loaded.ok().flatten().is_none().then(|| Instant::now() + pause);
         }
         known.clone()
     }
 }
 
 impl Known {
+    /// Adds the missing schemas of records. Returns `None` after a failure that may be temporary.
+    async fn add(&mut self, context: &Context, records: &[PlainRecord]) -> Option<()> {
+        for record in records {
+            let Some(id) = self.missing(record) else { continue };
+            let decoder = match Box::pin(context.broker.value_decoder(&context.caller, id)).await {
+                Ok(Some(decoder)) => {
+                    let charge = context.account.take_now(decoder.memory_bytes())?;
+                    Some(Arc::new((decoder, charge)))
+                }
+                Err(SchemaError::Broker(error)) if error.kind() != ErrorKind::Invalid => {
+                    return None;
+                }
+                Ok(None) | Err(_) => None,
+            };
+            self.decoders.insert(id, decoder);
+        }
+        Some(())
+    }
+
+    /// Returns the schema id of a value, if it still has to be looked up.
+    fn missing(&self, record: &PlainRecord) -> Option<SchemaId> {
+        let (id, _) = framed_value(record.value.as_deref()?)?;
+        let has_room = self.decoders.len() < limits::READ_SCHEMAS;
+        (id.0 > 0 && has_room && !self.decoders.contains_key(&id)).then_some(id)
+    }
+
+    /// Whether a value is undecoded because the lookup of its schema has failed.
+    pub(super) fn has_failed(&self, record: &PlainRecord) -> bool {
+        self.retry_at.is_some() && self.missing(record).is_some()
+    }
+
     pub(super) fn decode(&self, value: &[u8]) -> Option<Decoded> {
         let (id, payload) = framed_value(value)?;
-        let (decoder, _) = &**self.0.get(&id)?.as_ref()?;
+        let (decoder, _) = &**self.decoders.get(&id)?.as_ref()?;
         let format = if decoder.kind() == SchemaType::Avro { "AVRO" } else { "JSON" };
         Some(Decoded { schema_id: id.0, format, text: decoder.decode(payload)? })
     }
@@ -164,5 +195,24 @@ impl RecordJson {
             truncated: cutter.has_cut,
             decoded,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1::records::search::Search;
+
+    #[test]
+    fn filter_on_values_has_no_result_while_the_schema_is_unavailable() {
+        let record = PlainRecord { value: Some("\0\0\0\0\x01a".into()), ..PlainRecord::default() };
+        let matches = |filter: &str, known: &Known| {
+            Search::new(None, Some(filter), None).unwrap().matches(&record, known)
+        };
+        let mut known = Known { retry_at: Some(Instant::now()), ..Known::default() };
+        assert_eq!(matches("value.a == 1", &known), None);
+        assert_eq!(matches("key exists", &known), Some(false));
+        known.decoders.insert(SchemaId(1), None);
+        assert_eq!(matches("value.a == 1", &known), Some(false));
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
-use duramen_broker::{BrokerError, PlainRecords, Position};
+use duramen_broker::{BrokerError, ErrorCode, PlainRecords, Position};
 use duramen_metadata::Topic;
 use duramen_net::charged;
 use duramen_net::limits::UNCOUNTED_BYTES;
@@ -64,6 +64,19 @@ struct Match {
     line: Bytes,
 }
 
+/// Why a buffer was not filled.
+enum FillError {
+    Broker(BrokerError),
+    /// The filter needs the value of the next record, and its schema is unavailable.
+    NoSchema,
+}
+
+impl From<BrokerError> for FillError {
+    fn from(error: BrokerError) -> Self {
+        Self::Broker(error)
+    }
+}
+
 /// What all partitions of a read share.
 struct Source {
     context: Context,
@@ -80,6 +93,9 @@ pub(in crate::v1) struct Reader {
     stop: Stop,
     pub(super) is_events: bool,
     pub(super) adds_partitions: bool,
+    /// Whether the last fetch found no memory. The buffers are then sent before the next fetch,
+    /// even if another partition has older records.
+    must_drain: bool,
     started: Instant,
     /// When the ends were last looked up.
     polled: Instant,
@@ -158,6 +174,7 @@ impl Reader {
             stop,
             is_events: false,
             adds_partitions: false,
+            must_drain: false,
             started: now,
             polled: now,
             matched: 0,
@@ -236,7 +253,8 @@ impl Reader {
 
     fn first(&self) -> Option<usize> {
         let ranks = self.cursors.iter().enumerate().filter_map(|(at, it)| Some((it.rank()?, at)));
-        ranks.min().map(|(_, at)| at)
+        let is_deferred = |needs_fetch: bool| self.must_drain && needs_fetch;
+        ranks.min_by_key(|&(rank, _)| (is_deferred(rank.1), rank)).map(|(_, at)| at)
     }
 
     /// Looks for new records and partitions. This also notices a withdrawn permission.
@@ -278,24 +296,36 @@ impl Reader {
         let fills: Vec<_> = empty.iter_mut().map(|cursor| self.source.fill(cursor, room)).collect();
         let results = futures::future::join_all(fills).await;
         let mut delay = Duration::ZERO;
+        self.must_drain = false;
         for (cursor, result) in empty.into_iter().zip(results) {
-            match result {
-                Ok(()) => {}
-                Err(BrokerError::OffsetOutOfRange { log_start_offset: first, .. })
+            let error = match result {
+                Ok(()) => continue,
+                Err(FillError::Broker(error)) => error,
+                Err(FillError::NoSchema) => {
+                    let text = "the filter needs a schema that is currently not available";
+                    return Err(ApiError::new(ErrorCode::Unavailable, text));
+                }
+            };
+            match error {
+                BrokerError::OffsetOutOfRange { log_start_offset: first, .. }
                     if first.get() > cursor.next =>
                 {
                     let jump = first.get() - std::mem::replace(&mut cursor.next, first.get());
                     (self.base, self.skipped) = (self.base + jump, self.skipped + jump);
                 }
-                Err(BrokerError::Throttled(_)) => delay = limits::BURST_INTERVAL,
-                // The next look at the ends tries again.
-                Err(error) if self.stop.follows && error.kind() == ErrorKind::Retry => {
+                BrokerError::Throttled(_) => delay = limits::BURST_INTERVAL,
+                // The next poll of the ends retries the partition.
+                _ if self.stop.follows && error.kind() == ErrorKind::Retry => {
                     cursor.end = cursor.next
                 }
                 // The time limit of the read ends the wait for an election.
-                Err(BrokerError::NoLeader) => delay = limits::LEADER_RETRY,
-                Err(error) => return Err(error.into()),
+                BrokerError::NoLeader => delay = limits::LEADER_RETRY,
+                BrokerError::Overloaded => self.must_drain = true,
+                _ => return Err(error.into()),
             }
+        }
+        if self.must_drain && self.cursors.iter().all(|cursor| cursor.buffer.is_empty()) {
+            return Err(BrokerError::Overloaded.into());
         }
         if !delay.is_zero() {
             sleep(delay).await;
@@ -344,7 +374,7 @@ impl Source {
         self: &Arc<Self>,
         cursor: &mut Cursor,
         room: (u64, usize),
-    ) -> Result<(), BrokerError> {
+    ) -> Result<(), FillError> {
         let bytes = if self.search.is_selective() {
             SEARCH_FETCH_BYTES
         } else {
@@ -354,7 +384,7 @@ impl Source {
         let (plain, thread) = scan::fetch(&self.context, place, cursor.next, bytes).await?;
         if plain.next_offset.get() <= cursor.next {
             // A new leader may show less than the old one for a moment.
-            return Err(BrokerError::NoLeader);
+            return Err(BrokerError::NoLeader.into());
         }
         let known = self.decoders.load(&self.context, &plain.records).await;
         let (source, mut filled) =
@@ -370,16 +400,25 @@ impl Source {
         plain: &PlainRecords,
         known: &Known,
         (records_max, bytes_max): (u64, usize),
-    ) -> Result<Cursor, BrokerError> {
+    ) -> Result<Cursor, FillError> {
         let (mut text, mut matches) = (Vec::new(), Vec::new());
         cursor.next = plain.next_offset.get().min(cursor.end);
-        for record in plain.records.iter().take_while(|record| record.offset.get() < cursor.end) {
-            if text.len() >= bytes_max || matches.len() as u64 >= records_max {
+        let started = Instant::now();
+        let records = plain.records.iter().take_while(|record| record.offset.get() < cursor.end);
+        for (examined, record) in records.enumerate() {
+            let is_full = text.len() >= bytes_max || matches.len() as u64 >= records_max;
+            let is_late = examined > 0 && started.elapsed() >= limits::EXAMINE_TIME;
+            let verdict =
+                if is_full || is_late { None } else { self.search.matches(record, known) };
+            let Some(is_match) = verdict else {
+                if examined == 0 && !is_full {
+                    return Err(FillError::NoSchema);
+                }
                 cursor.next = record.offset.get();
                 break;
-            }
+            };
             cursor.time = record.timestamp.as_millis();
-            if self.search.matches(record, known) {
+            if is_match {
                 let json =
                     RecordJson::new((&self.topic.name, cursor.partition), record, known, self.size);
                 let start = text.len();

@@ -1,6 +1,7 @@
 //! Fetches records from any node, and examines them outside the async threads.
 
 use duramen_auth::QuotaKind;
+use duramen_broker::limits::QUOTA_DELAY_MAX;
 use duramen_broker::{BrokerError, FetchLimits, PlainRecord, PlainRecords, Position};
 use duramen_env::Tasks;
 use duramen_metadata::Topic;
@@ -48,7 +49,7 @@ pub(in crate::v1) async fn fetch(
 ) -> Result<(PlainRecords, Thread), BrokerError> {
     let Context { broker, caller, .. } = context;
     let debt = broker.quota_delay(caller, QuotaKind::FetchBytes);
-    if debt > limits::QUOTA_DELAY_MAX {
+    if debt > QUOTA_DELAY_MAX {
         return Err(BrokerError::Throttled(debt));
     }
     if !debt.is_zero() {

@@ -1,6 +1,6 @@
 //! Selects records by their key, their time and a filter.
 
-use std::cell::LazyCell;
+use std::cell::{Cell, LazyCell};
 
 use bytes::Bytes;
 use duramen_broker::{BrokerError, PlainRecord};
@@ -36,12 +36,15 @@ impl Search {
         self.key.is_some() || self.filter != Filter::default()
     }
 
-    /// A filter sees a value that has a schema in its decoded form.
-    pub(super) fn matches(&self, record: &PlainRecord, known: &Known) -> bool {
+    /// A filter sees a value that has a schema in its decoded form. Returns `None` if the filter
+    /// needs a value whose schema is unavailable.
+    pub(super) fn matches(&self, record: &PlainRecord, known: &Known) -> Option<bool> {
         if self.since > Some(record.timestamp) || self.key.is_some() && self.key != record.key {
-            return false;
+            return Some(false);
         }
+        let is_undecided = Cell::new(false);
         let value = LazyCell::new(|| {
+            is_undecided.set(known.has_failed(record));
             let value = record.value.clone()?;
             Some(known.decode(&value).map_or(value, |decoded| decoded.text.into()))
         });
@@ -49,10 +52,11 @@ impl Search {
             let text = value.as_ref().filter(|it| it.len() <= limits::FILTERED_BYTES_MAX)?;
             serde_json::from_slice::<Value>(text).ok()
         });
-        self.filter.matches_with(record, &|path| match path {
+        let is_match = self.filter.matches_with(record, &|path| match path {
             "" => value.clone(),
             path => field(tree.as_ref()?, path),
-        })
+        });
+        (!is_undecided.get()).then_some(is_match)
     }
 }
 
@@ -71,7 +75,7 @@ mod tests {
 
     fn matches(filter: &str, value: &str) -> bool {
         let record = PlainRecord { value: Some(value.to_owned().into()), ..PlainRecord::default() };
-        Search::new(None, Some(filter), None).unwrap().matches(&record, &Known::default())
+        Search::new(None, Some(filter), None).unwrap().matches(&record, &Known::default()).unwrap()
     }
 
     #[test]
