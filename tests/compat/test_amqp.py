@@ -4,7 +4,6 @@ import datetime
 import decimal
 import json
 import os
-import re
 import socket
 import ssl
 import subprocess
@@ -354,7 +353,9 @@ def test_priority_queue_keeps_its_messages_after_losing_one_topic(cluster, sende
 def test_queue_starts_before_its_creation_if_another_client_has_created_its_topic(cluster, sender, name):
     duramen(cluster, f"topic create {name} --config label.amqp.queue={name}")
     sender.queue_declare(name)
-    assert re.search(r'"start":\s*"\d{4}-', duramen(cluster, f"queue describe {name} --json"))
+    settings = json.loads(duramen(cluster, f"queue describe {name} --json"))["settings"]
+    [start] = [it["value"] for it in settings if it["name"] == "start"]
+    assert start.endswith("Z")
 
 
 def test_records_that_amqp_cannot_express_do_not_block_a_queue(cluster, sender, name):
