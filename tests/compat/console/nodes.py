@@ -39,7 +39,10 @@ class Nodes(Servers):
         self.processes[node].wait()
 
     def _arguments(self, line):
-        return {"args": [PROGRAM, *shlex.split(line)], "env": {"DURAMEN_SERVERS": self.addresses(GRPC), "PATH": "/usr/bin:/bin"}}
+        return {
+            "args": [PROGRAM, *shlex.split(line)],
+            "env": {"DURAMEN_SERVERS": self.addresses(GRPC), "PATH": "/usr/bin:/bin"},
+        }
 
     def command(self, line, stdin="", patience=PATIENCE):
         """Runs a command that must succeed, and returns its output."""
@@ -55,7 +58,9 @@ class Nodes(Servers):
 
     def background(self, line):
         """Starts a client that runs until `stop_clients`."""
-        self.clients.append(subprocess.Popen(**self._arguments(line), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+        self.clients.append(
+            subprocess.Popen(**self._arguments(line), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        )
         return self.clients[-1]
 
     def stop_clients(self):
@@ -79,6 +84,8 @@ class Nodes(Servers):
     def register(self, subject, schema):
         """Registers an Avro schema, and returns its id."""
         body = json.dumps({"schema": json.dumps(schema)}).encode()
-        request = urllib.request.Request(f"{self.url(1)}subjects/{subject}/versions", body, {"Content-Type": "application/json"})
+        request = urllib.request.Request(
+            f"{self.url(1)}subjects/{subject}/versions", body, {"Content-Type": "application/json"}
+        )
         with urllib.request.urlopen(request, timeout=PATIENCE) as response:
             return json.load(response)["id"]

@@ -24,7 +24,9 @@ def with_palette(image):
     """Reduces the colors to 256, which halves the file. Pillow's own methods tint backgrounds or lose rare colors."""
     palette, indexes = [], {}
     for pixels, color in sorted(image.getcolors(1 << 24), reverse=True):
-        distance, index = min(((math.dist(color, known), at) for at, known in enumerate(palette)), default=(math.inf, 0))
+        distance, index = min(
+            ((math.dist(color, known), at) for at, known in enumerate(palette)), default=(math.inf, 0)
+        )
         if len(palette) < 256 and (distance > 12 or pixels > 500):
             index = len(palette)
             palette.append(color)
@@ -56,6 +58,7 @@ class Camera:
         page.run("document.activeElement.blur(); document.querySelector('#toasts').replaceChildren()")
         for theme in "dark", "light":
             page.set_theme(theme)
+            page.until(lambda: "leader does not answer" not in page.text())
             page.run("return new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))")
             image = Image.open(io.BytesIO(page.driver.get_screenshot_as_png())).convert("RGB")
             with_palette(image).save(self.directory / f"{name}-{theme}.png", optimize=True)

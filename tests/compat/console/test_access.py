@@ -23,15 +23,34 @@ def audit(page, tools):
             page.set_theme(theme)
             assert page.run(problems, options) == [], f"{page.driver.current_url} in the {theme} theme"
         page.resize(375, 700)
-        page.until(lambda: page.run("return document.documentElement.scrollWidth <= 375 && scope.scrollWidth <= scope.clientWidth"))
+        page.until(
+            lambda: page.run(
+                "return document.documentElement.scrollWidth <= 375 && scope.scrollWidth <= scope.clientWidth"
+            )
+        )
         page.resize(1280, 800)
 
     return check
 
 
 def test_axe_finds_no_problem_on_any_page(page, audit, group, queue):
-    routes = ["", "topics", "topics/orders", "topics/orders/settings", "messages", "messages?topic=orders&last=3", "groups"]
-    routes += [f"groups/{group}", "queues", f"queues/{queue}", f"queues/{queue}/partitions", "nodes", "partitions?search=orders"]
+    routes = [
+        "",
+        "topics",
+        "topics/orders",
+        "topics/orders/settings",
+        "messages",
+        "messages?topic=orders&last=3",
+        "groups",
+    ]
+    routes += [
+        f"groups/{group}",
+        "queues",
+        f"queues/{queue}",
+        f"queues/{queue}/partitions",
+        "nodes",
+        "partitions?search=orders",
+    ]
     routes += ["partitions/orders/0", f"explain?topic=orders&group={group}", "users", "none"]
     for route in routes:
         page.open(route)

@@ -14,7 +14,10 @@ def test_overview_leads_to_the_reason_of_a_lag(page, group):
     page.until(lambda: page.run(link))
     page.run(f"{link}.click()")
     page.see("No consumer is running")
-    assert [(row["Partition"], row["Lag"]) for row in page.rows("Partitions")] == [("orders/0", "10"), ("orders/1", "10")]
+    assert [(row["Partition"], row["Lag"]) for row in page.rows("Partitions")] == [
+        ("orders/0", "10"),
+        ("orders/1", "10"),
+    ]
 
 
 def test_reset_sets_exactly_the_previewed_offsets(page, nodes, group):
@@ -76,7 +79,9 @@ def test_explain_gives_the_answer_of_the_command(page, nodes, group):
     page.open("explain")
     page.fill(topic="orders", group=group, by="With a key", key="order-119")
     page.click("Explain")
-    page.see(nodes.query(f"explain orders --group {group} --key order-119")["answer"], ".verdict")
+    answer = nodes.query(f"explain orders --group {group} --key order-119")["answer"]
+    # The sentence ends with a growing duration.
+    page.see(answer[: answer.index("no member for")] + "no member for", ".verdict")
     assert page.run("return scope.querySelectorAll('ol li').length") == 6
     page.click("Show the record")
     page.see('"number": 119', ".value")

@@ -33,7 +33,9 @@ def places(page):
     ],
 )
 def test_each_start_returns_the_records_of_consume(page, nodes, orders, fields, options, count):
-    expected = sorted((it["partition"], it["offset"], it["key"], it["value"]) for it in nodes.lines(f"consume orders {options}"))
+    expected = sorted(
+        (it["partition"], it["offset"], it["key"], it["value"]) for it in nodes.lines(f"consume orders {options}")
+    )
     assert len(expected) == count
     page.open("messages?topic=orders", "newest first")
     page.fill(**fields)
@@ -43,7 +45,9 @@ def test_each_start_returns_the_records_of_consume(page, nodes, orders, fields, 
     page.click("As command / curl")
     page.see("As curl")
     command, curl = page.run("return [...scope.querySelectorAll('.snippet code')].map((it) => it.textContent)")
-    fetched = subprocess.run([*shlex.split(curl), "-fsS", "--noproxy", "*"], capture_output=True, text=True, check=True).stdout
+    fetched = subprocess.run(
+        [*shlex.split(curl), "-fsS", "--noproxy", "*"], capture_output=True, text=True, check=True
+    ).stdout
     for output in nodes.command(command.removeprefix("duramen ")), fetched:
         records = [it for it in map(json.loads, output.splitlines()) if "offset" in it]
         assert sorted((it["partition"], it["offset"]) for it in records) == [it[:2] for it in expected]
@@ -107,7 +111,15 @@ def test_values_are_shown_as_stored(page, nodes, name):
     nodes.command(f"topic create {name} --partitions 1 --config max.message.bytes=2000000")
     nodes.produce(name, [{"value": value} for value in values] + [binary])
     page.open(f"messages?topic={name}&from=first", "7 records")
-    assert [row["Value"] for row in page.rows("Records")] == [values[0], "null", "empty", "null", values[4], f"{large[:240]}…", "binary ff 00 41"]
+    assert [row["Value"] for row in page.rows("Records")] == [
+        values[0],
+        "null",
+        "empty",
+        "null",
+        values[4],
+        f"{large[:240]}…",
+        "binary ff 00 41",
+    ]
     marked = page.run("return [...scope.querySelectorAll('td.fill')].map((it) => Boolean(it.querySelector('.marker')))")
     assert marked == [False, True, True, False, False, False, True]
 
@@ -146,7 +158,12 @@ def test_value_with_a_schema_is_decoded(page, nodes, name):
 
 
 def test_records_are_produced_and_produced_again_unchanged(page, nodes, name):
-    original = {"key": "/w==", "key_encoding": "base64", "headers": [["a", None], ["b", "/w==", "base64"]], "value": "x\r\n" * 3000}
+    original = {
+        "key": "/w==",
+        "key_encoding": "base64",
+        "headers": [["a", None], ["b", "/w==", "base64"]],
+        "value": "x\r\n" * 3000,
+    }
     nodes.topic(name, 1, [original])
     page.open(f"messages?topic={name}", "1 record")
     page.click("Produce a record")

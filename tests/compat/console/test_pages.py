@@ -36,7 +36,10 @@ def test_topic_is_created_changed_and_deleted(page, nodes, name):
     page.confirm("Save", "Changed max")
     topic = nodes.query(f"topic describe {name}")
     assert len(topic["partitions"]) == 3
-    assert {it["name"]: it["value"] for it in topic["config"] if it["explicit"]} == {"retention.ms": "7200000", "max.message.bytes": "4096"}
+    assert {it["name"]: it["value"] for it in topic["config"] if it["explicit"]} == {
+        "retention.ms": "7200000",
+        "max.message.bytes": "4096",
+    }
 
     page.click("Delete")
     page.fill(confirmation="another" + Keys.ENTER)

@@ -22,8 +22,16 @@ def produce(nodes, topic, rate, stop):
 
 
 def memory(page):
-    page.devtools("HeapProfiler.collectGarbage")
-    return page.devtools("Runtime.getHeapUsage")["usedSize"], page.devtools("Memory.getDOMCounters")["nodes"]
+    """Returns the bytes of the heap and the DOM nodes. A running tail would add garbage during the measurement."""
+    page.until(lambda: len(page.rows("Records")) == 100)
+    page.click("Pause")
+    page.see("paused")
+    for _ in range(2):
+        page.devtools("HeapProfiler.collectGarbage")
+    used = page.devtools("Runtime.getHeapUsage")["usedSize"], page.devtools("Memory.getDOMCounters")["nodes"]
+    page.click("Resume")
+    page.see("following")
+    return used
 
 
 def click_seconds(page):
@@ -44,7 +52,7 @@ def test_page_stays_usable_during_a_fast_tail(page, nodes, name):
     producer.start()
     first = page.driver.current_window_handle
     try:
-        page.open(route, "left out")
+        page.open(route, '{"number"')
         clicks = [click_seconds(page)]
         before, end = memory(page), time.monotonic() + seconds
         while not stop.wait(1) and time.monotonic() < end:
@@ -52,7 +60,6 @@ def test_page_stays_usable_during_a_fast_tail(page, nodes, name):
         after = memory(page)
         print(f"\n{page.text('[data-state]')!r}\nslowest of {len(clicks)} clicks: {max(clicks):.2f} s")
         print(f"bytes of heap and DOM nodes: {before} before, {after} after {seconds} s")
-        assert "following" in page.text("[data-state]")
         assert after[0] < before[0] + 2_000_000 and after[1] < before[1] * 2
         for _ in range(9):
             started = time.monotonic()

@@ -20,7 +20,7 @@ import { empty, failure, icon, linkButton, loading, notice, prose, route, sectio
 /** @type {Record<string, import("../view.js").Tone>} */
 const TONES = { ok: "good", problem: "critical", unknown: "warning", skipped: "neutral" };
 /** @type {Record<string, string>} */
-const RESULTS = { ok: "Passed", problem: "Problem", unknown: "Unknown", skipped: "Skipped" };
+const RESULTS = { ok: "No problem", problem: "Problem", unknown: "Unknown", skipped: "Skipped" };
 /** The answers that describe no fault. */
 const HARMLESS = ["passed", "at-end", "reading"];
 

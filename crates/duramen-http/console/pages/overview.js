@@ -47,7 +47,7 @@ export function show(page) {
     commands: [["doctor"], ["top"]],
     requests: [{ path: api(["problems"]) }, { path: api(["history"]) }],
   });
-  page.live(() => page.get(api(["problems"])), drawProblems);
+  page.live(() => page.get(api(["problems"])), drawProblems, 2000);
   page.live(() => page.get(api(["history"])), drawHistory, 5000);
 }
 
