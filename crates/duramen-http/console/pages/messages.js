@@ -16,7 +16,7 @@ import {
 import { find, html, render } from "../html.js";
 import { PAGE_ROWS, Pager, addList, topicTabs } from "../list.js";
 import { api, hasCode } from "../page.js";
-import { RECORDS_MAX, Reader } from "../reader.js";
+import { RECORDS_MAX, Reader, TAIL_RECORDS } from "../reader.js";
 import { preview } from "../value.js";
 import {
   badge,
@@ -222,7 +222,7 @@ class Browser {
         !hasCode(reader.error, "INVALID_REQUEST") && resume(examined > 0 ? "Continue" : "Try again"),
       );
     if (this.isTail) {
-      const text = html`<span class="grow">${found}, newest first.${skipped > 0 && ` ${count(skipped)} were left out to keep up.`}</span>`;
+      const text = html`<span class="grow">${found}${matched > TAIL_RECORDS ? `; the newest ${TAIL_RECORDS} are shown` : ", newest first"}.${skipped > 0 && ` ${count(skipped)} were left out to keep up.`}</span>`;
       return state === "reading"
         ? line(
             badge("good", "following"),
