@@ -185,8 +185,10 @@ impl StateMachine for Machine {
         let state = decode(state)?;
         let noted = self.copy.note_level(state.level());
         noted.map_err(|source| RestoreError { source: source.into() })?;
+        let applied = state.applied();
         *self.copy.state.write().unwrap_or_else(poisoned) = state;
-        self.copy.note_access();
+        // After a restart, no entry may follow the snapshot for a long time.
+        self.advanced(applied);
         Ok(())
     }
 
@@ -399,5 +401,20 @@ mod tests {
         });
         checked.unwrap();
         copy.check_issued(ProducerId::new(6)).await.unwrap_err();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn restored_snapshot_counts_as_applied() {
+        let copy = || {
+            MetadataCopy::new(
+                ClusterLevel::default(),
+                FeatureLevel::NEWEST,
+                watch::Sender::default(),
+            )
+        };
+        let (before, after, index) = (copy(), copy(), MetadataIndex::new(33));
+        before.machine(FailStop::new()).advanced(index);
+        after.machine(FailStop::new()).restore(&before.state().encode()).unwrap();
+        after.wait_for(index).await.unwrap();
     }
 }
