@@ -10,6 +10,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
+import pika
 import pytest
 from botocore.exceptions import ClientError
 
@@ -375,3 +376,17 @@ def test_secured_cluster_verifies_signatures_permissions_and_quotas(tmp_path):
             polled.result()
     finally:
         cluster.stop()
+
+
+def test_amqp_leaves_no_false_queues_and_no_invalid_attributes(sqs, cluster):
+    queue, (host, port) = Queue(sqs), cluster.nodes[1]["amqp"].split(":")
+    with pika.BlockingConnection(pika.ConnectionParameters(host, int(port))) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.exchange_declare(queue.name, "fanout")
+        channel.basic_publish("", queue.name, "hi", pika.BasicProperties(delivery_mode=2))
+    assert not sqs.list_queues(QueueNamePrefix="amqp.exchange.").get("QueueUrls")
+    with pytest.raises(sqs.exceptions.QueueDoesNotExist):
+        sqs.delete_queue(QueueUrl=queue.url.replace(queue.name, f"amqp.exchange.{queue.name}"))
+    [message] = sqs.receive_message(QueueUrl=queue.url, MessageAttributeNames=["All"], WaitTimeSeconds=20)["Messages"]
+    sqs.send_message(QueueUrl=queue.url, MessageBody="again", MessageAttributes=message["MessageAttributes"])

@@ -45,8 +45,7 @@ pub(crate) const BINDING: &str = "label.amqp.to.";
 /// Of a topic: the queue for which the listener created it.
 pub(crate) const TOPIC_OF: &str = "label.amqp.queue";
 
-/// The start of the name of a Duramen queue that stores an exchange.
-pub(crate) const EXCHANGE_PREFIX: &str = "amqp.exchange.";
+pub(crate) use duramen_broker::EXCHANGE_PREFIX;
 
 /// Returns the name of the Duramen queue that stores an exchange.
 pub(crate) fn exchange_queue(exchange: &str) -> String {

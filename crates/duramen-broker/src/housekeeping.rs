@@ -13,6 +13,10 @@ use crate::error::BrokerError;
 use crate::forward::send::await_applied;
 use crate::refresh::find_fresh;
 
+/// The start of the name of a queue that only stores an AMQP exchange. The listeners for other queue
+/// systems neither list nor delete such a queue.
+pub const EXCHANGE_PREFIX: &str = "amqp.exchange.";
+
 impl Broker {
     /// Returns the id of this node.
     #[must_use]

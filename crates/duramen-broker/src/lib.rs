@@ -88,6 +88,7 @@ pub use groups::{
     GroupSession, JoinRequest, Lag, ListedGroup, MemberAction, MemberDescription,
 };
 pub use history::{NodeSample, Samples};
+pub use housekeeping::EXCHANGE_PREFIX;
 pub use identity::{Founder, Identity, IdentityError, Phase};
 pub use log_calls::OffsetReader;
 pub use moves::{MoveRequest, ReplacementDescription, ReplacementState};

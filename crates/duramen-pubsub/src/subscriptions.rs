@@ -1,6 +1,6 @@
 //! Creates, changes, lists and deletes subscriptions.
 
-use duramen_broker::{QueueDefinition, QueueEdit};
+use duramen_broker::{EXCHANGE_PREFIX, QueueDefinition, QueueEdit};
 use prost::Message;
 use tonic::Code;
 
@@ -65,6 +65,9 @@ pub(crate) async fn delete(
     request: v1::DeleteSubscriptionRequest,
 ) -> Result<(), CallError> {
     let (_, name) = names::parse(SUBSCRIPTIONS, &request.subscription)?;
+    if name.starts_with(EXCHANGE_PREFIX) {
+        return Err(CallError::new(Code::NotFound, "this is an AMQP exchange, not a subscription"));
+    }
     Ok(call.broker().delete_queue(&call.caller, name).await?)
 }
 
@@ -105,7 +108,8 @@ fn page<T: Message>(
     let (mut page, mut after) = (Page::new(size, token), token.to_owned());
     loop {
         let (mut queues, has_more) = call.broker().list_queues(&call.caller, &after)?;
-        queues.iter().for_each(|queue| page.offer(&queue.name, || item(queue)));
+        let listed = queues.iter().filter(|queue| !queue.name.starts_with(EXCHANGE_PREFIX));
+        listed.for_each(|queue| page.offer(&queue.name, || item(queue)));
         match queues.pop() {
             Some(last) if has_more && !page.has_more() => after = last.name,
             _ => return Ok(page.finish()),

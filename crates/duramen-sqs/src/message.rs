@@ -131,7 +131,8 @@ impl Attributes {
                 && let Some(value) = value.as_ref().filter(|it| !it.is_empty())
                 && all.len() < limits::SHOWN_ATTRIBUTES_MAX
             {
-                let kind = if str::from_utf8(value).is_ok() { "String" } else { "Binary" };
+                let is_text = str::from_utf8(value).is_ok_and(|text| check_text(text).is_ok());
+                let kind = if is_text { "String" } else { "Binary" };
                 all.insert(name.to_owned(), Attribute { kind: kind.into(), value: value.clone() });
             }
         }

@@ -170,6 +170,7 @@ impl Broker {
         let state = local.metadata().state();
         let mut selected = state.queues().iter().filter(|queue| {
             queue.name.as_str() > after
+                && !queue.name.starts_with(crate::EXCHANGE_PREFIX)
                 && is_listed(queue)
                 && local.guard.allows(caller, Operation::Describe, Resource::Queue(&queue.name))
         });

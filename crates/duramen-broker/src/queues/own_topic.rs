@@ -81,6 +81,9 @@ impl Broker {
         name: &str,
     ) -> Result<(), BrokerError> {
         let local = self.admit(caller, Operation::Delete, Resource::Queue(name))?;
+        if name.starts_with(crate::EXCHANGE_PREFIX) {
+            return Err(BrokerError::UnknownQueue { name: super::sources::shown(name) });
+        }
         // Another node may have added a reader a moment ago.
         find_fresh(local, |_| None::<()>).await?;
         let own = {

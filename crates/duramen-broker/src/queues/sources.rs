@@ -167,6 +167,6 @@ pub(super) fn authorize_definition(
     }
 }
 
-fn shown(name: &str) -> String {
+pub(super) fn shown(name: &str) -> String {
     name.chars().take(limits::SHOWN_NAME_CHARS).collect()
 }
