@@ -40,7 +40,7 @@ const STATES = {
   ready: [
     "Ready",
     "Produced at",
-    "Ready messages wait for a worker. Records that no worker has asked for yet count as backlog; they are in the topic.",
+    "Ready messages wait for a worker. This list includes the backlog, which no worker has asked for yet.",
   ],
   leased: ["Leased", "Lease ends", "Leased messages are being processed by a worker."],
   waiting: ["Waiting", "Due at", "Waiting messages are delayed, or will be retried."],
@@ -105,7 +105,7 @@ function drawCounts(queue) {
       (error) => toast(error.message),
     );
   return html`${stats([
-    ["Backlog", count(total(queue, "backlog"))],
+    ["Backlog", html`<a href=${route(["queues", name, "ready"])}>${count(total(queue, "backlog"))}</a>`],
     ["Ready", linked("ready")],
     ["Leased", linked("leased")],
     ["Waiting", linked("waiting")],
@@ -256,6 +256,8 @@ async function changeDead(queue, action, selection, done) {
         rate: rate ? Number(rate) : undefined,
         to_topic: to || undefined,
         force: force ? true : undefined,
+        // More messages may fail while the dialog is open.
+        max_messages: selected + (force ? needForce : 0) || undefined,
       };
       const started = await send("POST", api(["queues", queue, action]), body);
       done?.();

@@ -111,7 +111,10 @@ impl ExplainArgs {
 /// Connects to the first node that accepts, beginning with the one that describes the cluster.
 async fn connect(args: &ExplainArgs, context: &Context) -> Result<(String, Connection), CliError> {
     let addresses = match &args.http {
-        Some(address) => vec![address.clone()],
+        Some(url) => {
+            let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
+            vec![address.trim_end_matches('/').to_owned()]
+        }
         None => {
             let mut cluster =
                 args.client.connect(context).await?.admin().describe_cluster().await?;

@@ -137,7 +137,9 @@ impl Reporter {
             let amqp_scheme = if plan.secure.is_some() { "amqps" } else { "amqp" };
             line(&format!("RabbitMQ clients: {amqp_scheme}://{amqp}"));
             line(&format!("SQS clients: AWS_ENDPOINT_URL_SQS={scheme}://{sqs}"));
-            line(&format!("Pub/Sub clients: PUBSUB_EMULATOR_HOST={pubsub}"));
+            // The variable turns TLS off.
+            let variable = if plan.secure.is_some() { "" } else { "PUBSUB_EMULATOR_HOST=" };
+            line(&format!("Pub/Sub clients: {variable}{pubsub}"));
             line(&format!("Azure Storage Queue clients: {scheme}://{azure}/devstoreaccount1"));
         }
         if let (Some(files), Some(node)) = (&plan.secure, plan.nodes.first()) {
