@@ -16,7 +16,7 @@ use turmoil::Sim;
 use super::fault::FaultKind;
 use super::network::Network;
 use super::node::{self, Node};
-use super::plan::{Episode, Load};
+use super::plan::Episode;
 use super::rng::Rng;
 use super::world::{KeyName, Phase, World};
 
@@ -213,8 +213,6 @@ impl Injector {
             let stopped = node.boots() > watched.boots || !node.is_up();
             match watched.hit_at {
                 Some(_) if stopped => false,
-                // The sync may be that of a segment's compacted copy, which is then discarded.
-                Some(_) if world.plan.load == Load::Transactions => false,
                 Some(at) if now > at + STOP_AFTER => {
                     world.violated(format!("{} still runs after a failed sync", node.name));
                     false

@@ -161,7 +161,9 @@ impl Injector {
         // Only syncs of a log or of the votes matter, because a node survives all other failed
         // syncs.
         let path = self.rng.pick(&[".log", ".log", "hardstate"]);
-        let fault = Fault::new(DiskCall::Sync).path_contains(path).after(self.rng.of(0..=20));
+        // Compaction discards its copy of a segment if the copy cannot be synced.
+        let fault = Fault::new(DiskCall::Sync).path_contains(path).path_lacks(".log.tmp");
+        let fault = fault.after(self.rng.of(0..=20));
         let was_leader = self.leads(&node);
         self.watched.push(Watched {
             kind: FaultKind::SyncError,

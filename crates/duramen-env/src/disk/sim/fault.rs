@@ -55,6 +55,7 @@ pub(super) enum Effect {
 pub struct Fault {
     call: DiskCall,
     path_part: String,
+    spared_part: Option<String>,
     skip: u64,
     times: u64,
     kind: Option<io::ErrorKind>,
@@ -68,6 +69,7 @@ impl Fault {
         Self {
             call,
             path_part: String::new(),
+            spared_part: None,
             skip: 0,
             times: 1,
             kind: None,
@@ -79,6 +81,13 @@ impl Fault {
     #[must_use]
     pub fn path_contains(mut self, part: &str) -> Self {
         part.clone_into(&mut self.path_part);
+        self
+    }
+
+    /// Spares the calls on paths that contain this text.
+    #[must_use]
+    pub fn path_lacks(mut self, part: &str) -> Self {
+        self.spared_part = Some(part.to_owned());
         self
     }
 
@@ -128,8 +137,9 @@ impl Fault {
     /// Returns whether the fault affects this call. Updates the remaining counts if the call
     /// matches.
     pub(super) fn try_trigger(&mut self, call: DiskCall, path: &Path) -> bool {
-        if self.times == 0 || self.call != call || !path.to_string_lossy().contains(&self.path_part)
-        {
+        let path = path.to_string_lossy();
+        let is_spared = self.spared_part.as_ref().is_some_and(|part| path.contains(part));
+        if self.times == 0 || self.call != call || !path.contains(&self.path_part) || is_spared {
             return false;
         }
         if self.skip > 0 {
