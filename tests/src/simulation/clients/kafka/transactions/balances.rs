@@ -7,12 +7,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use duramen_client::{Client, ConsumerOptions, Start};
+use duramen_client::{Client, ConsumerOptions, ProducerOptions, ProducerRecord, Start};
 
 use super::{Verdicts, number_in};
-use crate::simulation::fault::FaultKind;
 use crate::simulation::plan::BALANCES;
-use crate::simulation::world::{CONVERGE_WITHIN, World};
+use crate::simulation::world::{CONVERGE_WITHIN, EPOCH, World};
 
 /// Pause between two reads of the whole topic.
 const PAUSE: Duration = Duration::from_millis(1_500);
@@ -80,23 +79,33 @@ impl Balances {
     /// Waits until the topic has exactly the last values of the committed transactions.
     pub(super) async fn await_compaction(&self, world: &World, client: &Client, committed: &[u64]) {
         let expected = self.last_values(|number| committed.contains(&number));
-        // A wrong clock may leave append times up to an hour ahead, which delays compaction.
-        let may_be_late = world.plan.episodes.iter().any(|it| it.kind == FaultKind::Clock);
         let patience = world.now() + CONVERGE_WITHIN;
         while !world.is_violated() {
             match read(client).await {
                 Some(read) if read == expected => return,
                 Some(read) => match expected.iter().find(|it| read.get(it.0) != Some(it.1)) {
                     Some(lost) => world.violated(format!("{BALANCES} has lost {lost:?}")),
-                    None if may_be_late && world.now() > patience => {
-                        return world.group.count("late_compactions");
-                    }
+                    None if world.now() > patience => return explain_delay(world, client).await,
                     None => world.note(format_args!("{} too many", read.len() - expected.len())),
                 },
                 None => {}
             }
             tokio::time::sleep(PAUSE).await;
         }
+    }
+}
+
+/// Accepts an unfinished compaction only if a wrong clock has left the append times in the future.
+async fn explain_delay(world: &World, client: &Client) {
+    let probe = async {
+        let producer = client.producer(BALANCES, ProducerOptions::default()).await.ok()?;
+        producer.send_now(ProducerRecord::new("").key("probe")).await.ok()
+    };
+    let appended = Box::pin(probe).await.map_or(0, |stored| stored.append_time.millis_since(EPOCH));
+    if Duration::from_millis(appended) > world.now() + CONVERGE_WITHIN {
+        world.group.count("late_compactions");
+    } else {
+        world.violated(format!("the compaction of {BALANCES} does not finish"));
     }
 }
 
