@@ -151,7 +151,7 @@ def test_topics_and_subscriptions_are_managed_at_any_node(api, other, name):
     assert api.subscriber.get_subscription(subscription=api.subscription) == created
     api.subscribe(name=api.subscription + "-2")
     listed = other.publisher.list_topic_subscriptions({"topic": api.topic, "page_size": 1})
-    assert [page.subscriptions for page in listed.pages if page.subscriptions] == [[api.subscription], [api.subscription + "-2"]]
+    assert [page.subscriptions for page in listed.pages] == [[api.subscription], [api.subscription + "-2"]]
     assert created in other.subscriber.list_subscriptions(project=PROJECT)
 
     pytest.raises(exceptions.AlreadyExists, other.create)

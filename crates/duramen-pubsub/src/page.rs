@@ -22,12 +22,13 @@ impl<T: Message> Page<T> {
 
     /// Adds an item unless it belongs to an earlier or a later page.
     pub(crate) fn offer(&mut self, name: &str, item: impl FnOnce() -> Option<T>) {
-        if name <= self.last.as_str() {
+        if self.has_more || name <= self.last.as_str() {
             return;
         }
+        let Some(item) = item() else { return };
         if self.items.len() == self.items_max || self.bytes >= limits::PAGE_BYTES {
             self.has_more = true;
-        } else if let Some(item) = item() {
+        } else {
             self.bytes += item.encoded_len();
             self.items.push(item);
             name.clone_into(&mut self.last);
@@ -69,5 +70,13 @@ mod tests {
             assert_eq!(sizes(size, limits::PAGE_ITEMS_MAX + 1, 1), [limits::PAGE_ITEMS_MAX, 1]);
         }
         assert_eq!(sizes(0, 3, limits::PAGE_BYTES / 2), [2, 1]);
+    }
+
+    #[test]
+    fn names_without_an_item_cause_no_empty_page() {
+        let mut page = Page::new(1, "");
+        page.offer("a", || Some("a".to_owned()));
+        page.offer("b", || None);
+        assert_eq!(page.finish().1, "");
     }
 }
