@@ -169,7 +169,7 @@ impl Node {
 
     /// Starts to dead-letter the expired messages of a queue, unless this node does so already.
     ///
-    /// The task has the permissions of the client. With those of the node, any user who can declare
+    /// The task has the permissions of the client. With those of the node, any user with the right to declare
     /// a queue could write to every other queue.
     pub(crate) fn expire_messages(self: &Arc<Self>, caller: &Caller, queue: &Declared) {
         let may_read =

@@ -1,6 +1,6 @@
 //! The labels that describe AMQP queues and exchanges, and the names of their Duramen objects.
 //!
-//! A user who may change a queue's settings can write any label. A label therefore never grants a
+//! A user with AlterConfigs on a queue can write any label. A label therefore never grants a
 //! permission, and an invalid value counts as absent.
 
 use std::fmt;

@@ -183,7 +183,7 @@ impl Call {
     }
 }
 
-/// Runs one task with the permissions of the user who has started it.
+/// Runs one task with the permissions of its caller.
 struct Mover {
     call: Call,
     /// The dead-letter queue.
