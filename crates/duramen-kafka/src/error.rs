@@ -111,20 +111,6 @@ pub(crate) mod code {
     pub(crate) const SHARE_SESSION_LIMIT_REACHED: i16 = 133;
 }
 
-/// Describes an error with its causes.
-pub(crate) fn describe(error: &BrokerError) -> String {
-    let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
-    while let Some(source) = cause {
-        let next = source.to_string();
-        if !text.ends_with(&next) {
-            text = format!("{text}: {next}");
-        }
-        cause = source.source();
-    }
-    text
-}
-
 /// Returns the code of an error of a call about a partition: produce, fetch, offsets.
 pub(crate) const fn partition_code(error: &BrokerError) -> i16 {
     match error {
@@ -288,7 +274,7 @@ pub(crate) fn access_failure(error: BrokerError) -> Failure {
         BrokerError::Unauthenticated { .. } => code::CLUSTER_AUTHORIZATION_FAILED,
         _ => admin_code(&error),
     };
-    (code, describe(&error))
+    (code, error.describe())
 }
 
 /// Returns the failure of an invalid request.

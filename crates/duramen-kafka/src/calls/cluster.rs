@@ -9,7 +9,7 @@ use duramen_types::{MetadataIndex, NodeId, PartitionId};
 use super::metadata::broker;
 use super::{node_id, operations, places};
 use crate::context::Context;
-use crate::error::{admin_code, code, describe, partition_code};
+use crate::error::{admin_code, code, partition_code};
 use crate::format::RequestHeader;
 use crate::format::signed;
 use crate::messages::*;
@@ -26,7 +26,7 @@ pub(super) async fn describe_cluster(
         Err(error) => {
             return DescribeClusterResponse {
                 error_code: admin_code(&error),
-                error_message: Some(describe(&error)),
+                error_message: Some(error.describe()),
                 endpoint_type,
                 ..Default::default()
             };
@@ -129,7 +129,7 @@ pub(super) async fn elect_leaders(
                 Ok(false) if is_for_all => continue,
                 Ok(false) => (code::ELECTION_NOT_NEEDED, None),
                 Err(BrokerError::NoLeader) => (code::PREFERRED_LEADER_NOT_AVAILABLE, None),
-                Err(error) => (partition_code(&error), Some(describe(&error))),
+                Err(error) => (partition_code(&error), Some(error.describe())),
             };
             partition_result.push(PartitionResult { partition_id, error_code, error_message });
         }
@@ -151,7 +151,7 @@ pub(super) async fn alter_partition_reassignments(
     if let Err(error) = context.authorize(Operation::Alter, Resource::Cluster) {
         return AlterPartitionReassignmentsResponse {
             error_code: admin_code(&error),
-            error_message: Some(describe(&error)),
+            error_message: Some(error.describe()),
             ..Default::default()
         };
     }
@@ -168,7 +168,7 @@ pub(super) async fn alter_partition_reassignments(
             partitions.push(ReassignablePartitionResponse {
                 partition_index,
                 error_code: moved.as_ref().err().map_or(code::NONE, admin_code),
-                error_message: moved.as_ref().err().map(describe),
+                error_message: moved.as_ref().err().map(BrokerError::describe),
             });
         }
         responses.push(ReassignableTopicResponse { name, partitions });
@@ -190,7 +190,7 @@ pub(super) async fn list_partition_reassignments(
         Err(error) => {
             return ListPartitionReassignmentsResponse {
                 error_code: admin_code(&error),
-                error_message: Some(describe(&error)),
+                error_message: Some(error.describe()),
                 ..Default::default()
             };
         }

@@ -9,7 +9,7 @@ use duramen_metadata::TopicEdit;
 use super::{distinct, node_id, share};
 use crate::address::address_of;
 use crate::context::Context;
-use crate::error::{Failure, admin_code, code, describe, error_fields};
+use crate::error::{Failure, admin_code, code, error_fields};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
@@ -33,7 +33,7 @@ const DEFAULT: i8 = 5;
 const OF_THIS_GROUP: i8 = 8;
 
 fn failure(error: &BrokerError) -> Failure {
-    (admin_code(error), describe(error))
+    (admin_code(error), error.describe())
 }
 
 fn source(setting: &Setting, resource_type: i8) -> i8 {

@@ -18,7 +18,7 @@ use duramen_types::{PartitionId, TopicId, TopicPartition};
 use super::members::{client_name, instance_id, new_id};
 use super::{distinct, operations};
 use crate::context::Context;
-use crate::error::{Failure, code, describe as explain, group_code};
+use crate::error::{Failure, code, group_code};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
@@ -72,7 +72,7 @@ fn failure(error: &BrokerError) -> Failure {
         BrokerError::InvalidRequest { field: "pattern", .. } => code::INVALID_REGULAR_EXPRESSION,
         _ => group_code(error),
     };
-    (code, explain(error))
+    (code, error.describe())
 }
 
 fn read(
@@ -172,7 +172,7 @@ pub(super) async fn describe(
             // Clients then describe the group with the classic protocol.
             Err(error) => DescribedConsumerGroup {
                 error_code: group_code(&error),
-                error_message: Some(explain(&error)),
+                error_message: Some(error.describe()),
                 ..answer
             },
         });

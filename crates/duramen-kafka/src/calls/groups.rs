@@ -15,7 +15,7 @@ use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 use super::{consumers, distinct, epoch, operations, share, term};
 use crate::consumer;
 use crate::context::Context;
-use crate::error::{code, describe, group_code, refusal_code};
+use crate::error::{code, group_code, refusal_code};
 use crate::format::RequestHeader;
 use crate::format::signed;
 use crate::messages::*;
@@ -353,7 +353,7 @@ pub(super) async fn describe_groups(
             },
             Err(error) => DescribedGroup {
                 error_code: group_code(&error),
-                error_message: Some(describe(&error)),
+                error_message: Some(error.describe()),
                 ..answer
             },
         });

@@ -19,7 +19,7 @@ use super::node_id;
 use crate::address::{address_of, split_address};
 use crate::consumer;
 use crate::context::Context;
-use crate::error::{classic_code, code, describe, group_code};
+use crate::error::{classic_code, code, group_code};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
@@ -75,7 +75,7 @@ async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
     match found {
         // librdkafka retries after other codes until its call times out.
         Err(error @ BrokerError::Plan(PlanError::LevelTooLow { .. })) => {
-            refused(key, code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, describe(&error))
+            refused(key, code::TRANSACTIONAL_ID_AUTHORIZATION_FAILED, error.describe())
         }
         Ok(found) => match split_address(address_of(&found.node, context.side)) {
             Some((host, port)) => Coordinator {
@@ -91,9 +91,9 @@ async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
             }
         },
         Err(error @ BrokerError::Denied { .. }) => {
-            refused(key, group_code(&error), describe(&error))
+            refused(key, group_code(&error), error.describe())
         }
-        Err(error) => refused(key, code::COORDINATOR_NOT_AVAILABLE, describe(&error)),
+        Err(error) => refused(key, code::COORDINATOR_NOT_AVAILABLE, error.describe()),
     }
 }
 

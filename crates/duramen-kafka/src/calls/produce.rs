@@ -24,7 +24,7 @@ use super::{Answer, epoch, node_id, transactions};
 use crate::address::{address_of, split_address};
 use crate::api::Api;
 use crate::context::Context;
-use crate::error::{Rejected, code, describe, topic_code};
+use crate::error::{Rejected, code, topic_code};
 use crate::faults::{self, ResponseFault};
 use crate::format::signed;
 use crate::format::{Reader, RequestHeader, Wire as _, response};
@@ -176,7 +176,7 @@ fn partition(
         },
         Err(Failure::Broker(error)) => PartitionProduceResponse {
             error_code: topic_code(&error, topic_id),
-            error_message: Some(describe(&error)),
+            error_message: Some(error.describe()),
             current_leader: current_leader(&error),
             // With a log start, clients continue with a new epoch. Without one, they only retry.
             log_start_offset: if matches!(error, BrokerError::UnknownProducer) { 0 } else { -1 },

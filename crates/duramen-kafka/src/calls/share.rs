@@ -14,7 +14,7 @@ use duramen_metadata::Refusal;
 use duramen_types::{TopicId, TopicPartition};
 
 use crate::context::Context;
-use crate::error::{Failure, code, describe, group_code};
+use crate::error::{Failure, code, group_code};
 use crate::settings;
 use crate::share::MemberKey;
 
@@ -44,7 +44,7 @@ fn member_key(group: Option<&str>, member: Option<&str>) -> Result<MemberKey, i1
 }
 
 fn failure(error: BrokerError) -> Failure {
-    (group_code(&error), describe(&error))
+    (group_code(&error), error.describe())
 }
 
 /// Groups results by topic. `convert` receives the number of a partition and its result.

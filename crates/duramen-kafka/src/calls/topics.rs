@@ -10,7 +10,7 @@ use futures::future::join_all;
 
 use super::configs::described_settings;
 use crate::context::Context;
-use crate::error::{Failure, admin_code, code, describe};
+use crate::error::{Failure, admin_code, code};
 use crate::format::RequestHeader;
 use crate::messages::*;
 
@@ -20,7 +20,7 @@ fn nodes(ids: &[i32]) -> Vec<NodeId> {
 }
 
 fn failure(error: &BrokerError) -> Failure {
-    (admin_code(error), describe(error))
+    (admin_code(error), error.describe())
 }
 
 pub(super) async fn create_topics(
@@ -153,7 +153,7 @@ pub(super) async fn create_partitions(
         let added = context.broker.add_partitions(&caller, more, validate_only).await;
         let (error_code, error_message) = match added {
             Ok(_) => (code::NONE, None),
-            Err(error) => (admin_code(&error), Some(describe(&error))),
+            Err(error) => (admin_code(&error), Some(error.describe())),
         };
         let result = CreatePartitionsTopicResult { name: name.clone(), error_code, error_message };
         results.insert(name, result);

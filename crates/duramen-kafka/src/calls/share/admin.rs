@@ -10,7 +10,7 @@ use super::members::{has_members, state_name};
 use super::{by_topic, create_or_alter, failure};
 use crate::calls::{distinct, places};
 use crate::context::Context;
-use crate::error::{Failure, admin_code, code, describe, partition_code};
+use crate::error::{Failure, admin_code, code, partition_code};
 use crate::format::RequestHeader;
 use crate::format::signed;
 use crate::messages::*;
@@ -62,9 +62,9 @@ pub(crate) async fn configure(
     edit.dry_run = validate_only || (is_missing && edit.set.is_empty());
     create_or_alter(context, edit).await.map_err(|error| match error {
         BrokerError::Queue(QueueError::Invalid { .. } | QueueError::UnknownSetting { .. }) => {
-            (code::INVALID_CONFIG, describe(&error))
+            (code::INVALID_CONFIG, error.describe())
         }
-        _ => (admin_code(&error), describe(&error)),
+        _ => (admin_code(&error), error.describe()),
     })
 }
 

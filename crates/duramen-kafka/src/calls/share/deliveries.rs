@@ -17,7 +17,7 @@ use futures::future::join_all;
 
 use super::{by_topic, member_key};
 use crate::context::Context;
-use crate::error::{code, describe};
+use crate::error::code;
 use crate::format::{Records, RequestHeader};
 use crate::messages::*;
 use crate::share::{Acknowledgement, MemberKey, acquired_ranges, build_batches};
@@ -254,7 +254,7 @@ impl<'a> SessionCall<'a> {
             Ok(received) => self.deliver(received?).await,
             // An error of one partition is enough for the client to refresh its metadata.
             Err(error) => {
-                let (error_code, error_message) = (share_code(&error), Some(describe(&error)));
+                let (error_code, error_message) = (share_code(&error), Some(error.describe()));
                 Some((
                     first,
                     ShareFetchedPartition { error_code, error_message, ..Default::default() },

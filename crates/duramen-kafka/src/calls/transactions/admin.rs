@@ -11,7 +11,7 @@ use super::producer_fields;
 use crate::calls::distinct;
 use crate::calls::offsets::partition_name;
 use crate::context::Context;
-use crate::error::{self, code, group_code, partition_code};
+use crate::error::{code, group_code, partition_code};
 use crate::format::{RequestHeader, signed};
 use crate::limits;
 use crate::messages::*;
@@ -151,7 +151,7 @@ pub(in crate::calls) async fn describe_producers(
                 false => Err(BrokerError::Overloaded),
             };
             let error_code = found.as_ref().err().map_or(code::NONE, partition_code);
-            let error_message = found.as_ref().err().map(error::describe);
+            let error_message = found.as_ref().err().map(BrokerError::describe);
             let active_producers: Vec<_> = found.iter().flatten().map(active).collect();
             count += active_producers.len();
             partitions.push(ProducersPartition {
