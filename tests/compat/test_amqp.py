@@ -372,13 +372,16 @@ def test_records_that_amqp_cannot_express_do_not_block_a_queue(cluster, sender, 
 
 
 def test_unread_deliveries_do_not_block_answers(sender, receiver, name):
-    for queue, bodies in (name, ["held"]), (f"{name}.large", [bytes(8 << 20)] * 2):
+    large = f"{name}.large"
+    for queue in name, large:
         sender.queue_declare(queue)
-        for body in bodies:
-            sender.basic_publish("", queue, body)
+    sender.basic_publish("", name, "held")
     tag = receiver.basic_get(name)[0].delivery_tag
-    Consumer(receiver, f"{name}.large", auto_ack=True)
-    wait_for(lambda: ready(sender, f"{name}.large") == 0)
+    Consumer(receiver, large, auto_ack=True)
+    # The first message fills the socket, and the second one the outbox. Both fit the memory of a connection.
+    for size in 6 << 20, 512 << 10:
+        sender.basic_publish("", large, bytes(size))
+        wait_for(lambda: ready(sender, large) == 0)
     receiver.basic_reject(tag)
     wait_for(lambda: ready(sender, name) == 1, patience=20)
 
