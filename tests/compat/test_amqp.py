@@ -15,6 +15,7 @@ import pytest
 from pika import BasicProperties as Properties
 from pika.exceptions import AMQPError, ChannelClosedByBroker, ConnectionClosedByBroker, UnroutableError
 from protocols.amqp import Client
+from conftest import Cluster
 from secured import HOST, PATIENCE, PROGRAM, Servers, free_ports, wait_for
 
 
@@ -384,6 +385,17 @@ def test_unread_deliveries_do_not_block_answers(sender, receiver, name):
         wait_for(lambda: ready(sender, large) == 0)
     receiver.basic_reject(tag)
     wait_for(lambda: ready(sender, name) == 1, patience=20)
+
+
+def test_new_cluster_accepts_its_first_connections():
+    # About every second start has a node that is not ready yet.
+    for _ in range(5):
+        started = Cluster(3)
+        try:
+            for address in addresses(started):
+                connect(address).close()
+        finally:
+            started.stop()
 
 
 def test_each_consumer_is_a_worker_of_its_own(cluster, sender, receiver, name):

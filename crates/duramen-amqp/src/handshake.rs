@@ -38,8 +38,7 @@ pub(crate) async fn run(
     }
     send(stream, start(remote)).await?;
     let Method::StartOk(login) = receive(stream).await? else { return Err(out_of_order()) };
-    // A node that has not caught up may not know all users and bindings.
-    broker.ready().map_err(|reason| Code::ConnectionForced.because(reason))?;
+    wait_until_ready(broker).await?;
     let caller = Box::pin(log_in(broker, remote, &login)).await?;
     let (channel_max, frame_max) = (limits::CHANNELS_MAX, limits::FRAME_BYTES_MAX);
     let tune = Tune { channel_max, frame_max, heartbeat: limits::HEARTBEAT_SECONDS };
@@ -89,6 +88,19 @@ fn start(remote: &Remote) -> Method {
 fn has_capability(properties: &FieldTable, name: &str) -> bool {
     matches!(properties.inner().get("capabilities"), Some(AMQPValue::FieldTable(all))
         if all.inner().get(name) == Some(&AMQPValue::Boolean(true)))
+}
+
+/// A node that has not caught up may not know all users and bindings. Most clients do not repeat a
+/// refused connection, so a node that has just started lets them wait.
+async fn wait_until_ready(broker: &Broker) -> Result<(), Failure> {
+    let deadline = tokio::time::Instant::now() + limits::READY_WAIT;
+    while let Err(reason) = broker.ready() {
+        if broker.is_stopping() || tokio::time::Instant::now() >= deadline {
+            return Err(Code::ConnectionForced.because(reason));
+        }
+        tokio::time::sleep(limits::READY_INTERVAL).await;
+    }
+    Ok(())
 }
 
 async fn log_in(broker: &Broker, remote: &Remote, login: &StartOk) -> Result<Caller, Failure> {

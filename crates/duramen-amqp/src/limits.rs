@@ -118,3 +118,9 @@ pub(crate) const CLOSE_WAIT: Duration = Duration::from_secs(120);
 
 /// How long a client has to read the reason for the end of its connection.
 pub(crate) const CLOSE_LINGER: Duration = Duration::from_secs(1);
+
+/// How long a new connection waits for the node to be ready: half of the time for a login.
+pub(crate) const READY_WAIT: Duration = Duration::from_secs(5);
+
+/// How often such a connection checks the node.
+pub(crate) const READY_INTERVAL: Duration = Duration::from_millis(50);
