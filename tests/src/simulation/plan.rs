@@ -14,6 +14,9 @@ const FAULTS_MIN: Duration = Duration::from_secs(62);
 /// Simulated time with faults for [`Load::Group`] and [`Load::Transactions`].
 const SHORT_FAULTS: Duration = Duration::from_secs(25);
 
+/// Long enough for a coordinator to fail to send a verdict, and for the next transaction to time out.
+const LONG_OUTAGE: Duration = Duration::from_secs(18);
+
 /// Retention of a queue's topic. Many messages stay open for longer, and must be carried forward.
 pub(super) const QUEUE_RETENTION_MS: u64 = 3_000;
 
@@ -267,7 +270,8 @@ impl Plan {
         }
     }
 
-    /// Creates the plan of a seed for transactions and compaction.
+    /// Creates the plan of a seed for transactions and compaction. In every tenth seed, the plain
+    /// topic has one replica, so that participants are unavailable while their coordinator works.
     pub(super) fn draw_transactions(seed: u64, kinds: &[FaultKind]) -> Self {
         let topic = |name: &str, partitions, settings: &[(&'static str, &str)]| {
             let sizes = [("max.message.bytes", "60000"), ("segment.bytes", "65536")];
@@ -284,7 +288,7 @@ impl Plan {
             ("max.compaction.lag.ms", Rng::new(seed, 8).pick(&["1", "1", "3000"])),
             ("delete.retention.ms", "0"),
         ];
-        Self {
+        let mut plan = Self {
             topics: vec![
                 topic(TRANSFERS, TRANSFER_PARTITIONS, &[]),
                 topic(BALANCES, 1, &compaction),
@@ -292,7 +296,15 @@ impl Plan {
             producers: Vec::new(),
             load: Load::Transactions,
             ..Self::draw_group(seed, kinds)
+        };
+        if seed.is_multiple_of(10) && kinds.contains(&FaultKind::CutLeader) {
+            plan.topics[0].replication = 1;
+            plan.episodes.retain(|episode| !destroys_data(episode.kind));
+            let at = Duration::from_millis(Rng::new(seed, 9).of(500..=2_500));
+            plan.episodes.retain(|episode| episode.at > at + LONG_OUTAGE);
+            plan.episodes.insert(0, Episode { at, lasts: LONG_OUTAGE, kind: FaultKind::CutLeader });
         }
+        plan
     }
 
     /// Whether the nodes have a Kafka listener.
@@ -426,8 +438,11 @@ fn is_once(kind: FaultKind) -> bool {
 }
 
 fn excludes(done: FaultKind, kind: FaultKind) -> bool {
-    let loses = |kind| matches!(kind, FaultKind::Wipe | FaultKind::BitFlip);
-    done == kind || (loses(done) && loses(kind))
+    done == kind || (destroys_data(done) && destroys_data(kind))
+}
+
+fn destroys_data(kind: FaultKind) -> bool {
+    matches!(kind, FaultKind::Wipe | FaultKind::BitFlip)
 }
 
 #[cfg(test)]
