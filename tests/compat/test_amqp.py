@@ -338,6 +338,17 @@ def test_queue_of_the_command_is_usable_and_keeps_its_topic(cluster, sender, rec
         sender.basic_publish("", f"{name}.other", "lost")
 
 
+def test_labels_of_a_queue_do_not_make_the_node_delete_a_durable_topic(cluster, sender, name):
+    sender.queue_declare(name, durable=True)
+    sender.basic_publish("", name, "kept")
+    gone = sender.queue_declare(f"{name}.gone", auto_delete=True).method.queue
+    for queue in name, gone:
+        duramen(cluster, f"queue alter {queue} --set label.amqp.consumed=true")
+        wait_for(lambda: not exists(sender, queue))
+    topics = duramen(cluster, "topic list --json")
+    assert f'"{name}"' in topics and gone not in topics
+
+
 def test_priority_queue_keeps_its_messages_after_losing_one_topic(cluster, sender, name):
     arguments = {"x-max-priority": 1}
     sender.queue_declare(name, arguments=arguments)

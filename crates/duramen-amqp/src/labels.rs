@@ -44,6 +44,8 @@ pub(crate) const BINDING: &str = "label.amqp.to.";
 
 /// Of a topic: the queue for which the listener created it.
 pub(crate) const TOPIC_OF: &str = "label.amqp.queue";
+/// Of a topic: that queue was temporary, so a node may delete the topic in its own name.
+pub(crate) const TEMPORARY: &str = "label.amqp.temporary";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;
 

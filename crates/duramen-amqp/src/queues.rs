@@ -16,8 +16,8 @@ use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
     self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELETING, DELIVERY_LIMIT, DURABLE,
-    Declared, EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TOPIC_OF, USED_AT,
-    topic_name,
+    Declared, EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TEMPORARY, TOPIC_OF,
+    USED_AT, topic_name,
 };
 use crate::node::{Node, with_retries};
 use crate::{arguments, limits};
@@ -132,7 +132,7 @@ impl Client {
         self.authorize(Operation::Create, name)?;
         // A client whose node has died declares its exclusive queues again at another node.
         if let Some(left) = found {
-            node.delete_queue(&node.own, &left).await?;
+            node.delete_abandoned(&left).await?;
         }
         match node.create_queue(&self.caller, name, wanted).await {
             Ok(()) | Err(BrokerError::Refused(Refusal::QueueExists)) => {}
@@ -184,7 +184,9 @@ impl Client {
         if delete.if_empty && counts.ready > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' not empty")));
         }
-        with_retries(|| node.delete_queue(&self.caller, &queue)).await.map(|()| counts.ready)
+        with_retries(|| node.delete_queue(&self.caller, &queue, |_| true))
+            .await
+            .map(|()| counts.ready)
     }
 
     /// Deletes the queues of a closed connection. After an error, the sweeper deletes them.
@@ -194,7 +196,7 @@ impl Client {
         }
         let all = self.node.all_known().into_iter().flatten();
         for queue in all.filter(|it| it.owner() == Some(self.owner)).collect::<Vec<_>>() {
-            if Box::pin(self.node.delete_queue(&self.node.own, &queue)).await.is_err() {
+            if Box::pin(self.node.delete_abandoned(&queue)).await.is_err() {
                 return;
             }
         }
@@ -229,16 +231,19 @@ impl Node {
         for topic in &topics {
             self.broker.authorize(caller, Operation::Read, Resource::Topic(topic))?;
         }
-        let created =
-            try_join_all(topics.iter().map(|it| self.create_topic(caller, it, name))).await?;
         let is_temporary = [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it));
+        let mut marks = labels::flags([(TEMPORARY, is_temporary)]);
+        marks.insert(TOPIC_OF.to_owned(), name.to_owned());
+        let created =
+            try_join_all(topics.iter().map(|it| self.create_topic(caller, it, marks.clone())))
+                .await?;
         let mut lag = Duration::ZERO;
         for (topic, _) in topics.iter().zip(&created).filter(|(_, is_new)| !**is_new) {
             if self.broker.known_topic(&self.own, topic)?.is_none_or(|it| is_topic_of(&it, name)) {
                 // Another client may be declaring the same queue.
                 lag = limits::CLOCK_LAG;
                 if is_temporary {
-                    // The node will delete the topic with the queue, in its own name.
+                    // The node may delete the topic with the queue, in its own name.
                     self.broker.authorize(caller, Operation::Delete, Resource::Topic(topic))?;
                 }
             }
@@ -263,18 +268,17 @@ impl Node {
         &self,
         caller: &Caller,
         topic: &str,
-        queue: &str,
+        mut settings: Settings,
     ) -> Result<bool, BrokerError> {
         if self.broker.known_topic(&self.own, topic)?.is_some() {
             return Ok(false);
         }
-        let settings = [
-            (TOPIC_OF, queue),
+        let fixed = [
             // Retention must not delete a confirmed message before its delivery.
             ("retention.hold.bytes", "unlimited"),
             ("max.message.bytes", &limits::TOPIC_MESSAGE_BYTES.to_string()),
         ];
-        let settings = settings.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        settings.extend(fixed.map(|(key, value)| (key.to_owned(), value.to_owned())));
         let request = TopicRequest { name: topic.to_owned(), settings, ..TopicRequest::default() };
         match Box::pin(self.broker.create_topic(caller, request, false)).await {
             Ok(_) => Ok(true),
@@ -286,19 +290,26 @@ impl Node {
         }
     }
 
+    /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
+    /// topics, so only those that were created as temporary are deleted with it.
+    pub(crate) async fn delete_abandoned(&self, queue: &Declared) -> Result<(), Failure> {
+        self.delete_queue(&self.own, queue, |topic| topic.settings.contains_key(TEMPORARY)).await
+    }
+
     /// Deletes a queue, its bindings, and the topics that were created for it and that no other
     /// queue reads. The topics come first, so that the queue names them if this is interrupted.
-    pub(crate) async fn delete_queue(
+    async fn delete_queue(
         &self,
         caller: &Caller,
         queue: &Declared,
+        may_delete: fn(&Topic) -> bool,
     ) -> Result<(), Failure> {
         let mut topics = Vec::new();
         for name in (0..queue.levels()).map(|level| topic_name(queue.name(), level)) {
             let Some(topic) = self.broker.known_topic(&self.own, &name)? else { continue };
             let is_own = queue.is_from_amqp() && is_topic_of(&topic, queue.name());
             let readers = self.all_known()?.filter(|it| it.0.topics.contains_key(&topic.id));
-            if is_own && readers.map(|it| it.id()).eq([queue.id()]) {
+            if is_own && may_delete(&topic) && readers.map(|it| it.id()).eq([queue.id()]) {
                 self.broker.authorize(caller, Operation::Delete, Resource::Topic(&name))?;
                 topics.push(topic);
             }

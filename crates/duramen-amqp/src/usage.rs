@@ -208,7 +208,7 @@ impl Node {
         match self.next_step(&queue, gone) {
             Step::Nothing => Ok(()),
             Step::Relabel { set, unset } => self.relabel(&self.own, &queue, set, unset).await,
-            Step::Delete => Box::pin(self.delete_queue(&self.own, &queue)).await,
+            Step::Delete => Box::pin(self.delete_abandoned(&queue)).await,
         }
     }
 
