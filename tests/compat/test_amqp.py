@@ -363,7 +363,7 @@ def test_priority_queue_keeps_its_messages_after_losing_one_topic(cluster, sende
 
 
 def test_queue_starts_before_its_creation_if_another_client_has_created_its_topic(cluster, sender, name):
-    duramen(cluster, f"topic create {name} --config label.amqp.queue={name}")
+    duramen(cluster, f"topic create {name} --config label.created-for-queue={name}")
     sender.queue_declare(name)
     settings = json.loads(duramen(cluster, f"queue describe {name} --json"))["settings"]
     [start] = [it["value"] for it in settings if it["name"] == "start"]
@@ -563,7 +563,7 @@ def test_secured_node(tmp_path):
             with refused(403, "no permission"):
                 call(fresh(shop))
         # The node would delete this topic with the temporary queue.
-        servers.json("topic create left --config label.amqp.queue=left")
+        servers.json("topic create left --config label.created-for-queue=left")
         servers.json("acl add --for shop --allow read --topic left")
         servers.json("acl add --for shop --allow all --queue left")
         with refused(403, "no permission"):

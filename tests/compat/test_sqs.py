@@ -284,6 +284,25 @@ def test_queue_of_the_command_is_shared_with_kafka_and_keeps_its_topic(cluster, 
     assert name in run(cluster, "topic list")
 
 
+def test_queue_on_an_existing_topic_starts_before_other_clients_can_find_it(sqs, cluster, name):
+    run(cluster, f"topic create {name}")
+    produce(cluster, name, b"earlier")
+    url = sqs.create_queue(QueueName=name)["QueueUrl"]
+    settings = json.loads(run(cluster, f"queue describe {name} --json"))["settings"]
+    [start] = [it["value"] for it in settings if it["name"] == "start"]
+    assert start.endswith("Z")
+    sqs.send_message(QueueUrl=url, MessageBody="later")
+    assert [it["Body"] for it in sqs.receive_message(QueueUrl=url, WaitTimeSeconds=20)["Messages"]] == ["later"]
+
+
+def test_queue_that_is_deleted_through_amqp_loses_its_topic(sqs, cluster):
+    queue = Queue(sqs)
+    host, port = cluster.nodes[1]["amqp"].rsplit(":", 1)
+    with pika.BlockingConnection(pika.ConnectionParameters(host, int(port))) as connection:
+        connection.channel().queue_delete(queue.name)
+    assert queue.name not in run(cluster, "topic list")
+
+
 def test_half_deleted_queue_must_be_deleted_before_it_is_created(sqs, cluster):
     queue = Queue(sqs)
     run(cluster, f"topic delete {queue.name} --yes")

@@ -42,9 +42,7 @@ pub(crate) const ALTERNATE: &str = "label.amqp.alternate-exchange";
 /// Followed by a hash: one binding of an exchange.
 pub(crate) const BINDING: &str = "label.amqp.to.";
 
-/// Of a topic: the queue for which the listener created it.
-pub(crate) const TOPIC_OF: &str = "label.amqp.queue";
-/// Of a topic: that queue was temporary, so a node may delete the topic in its own name.
+/// Of a topic: its queue was temporary, so a node may delete the topic in its own name.
 pub(crate) const TEMPORARY: &str = "label.amqp.temporary";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;

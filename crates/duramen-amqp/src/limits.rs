@@ -104,9 +104,6 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// suspect message cannot take another one, but it is notified of it again and again.
 pub(crate) const EMPTY_TAKE_PAUSE: Duration = Duration::from_millis(20);
 
-/// How far the clock of a topic's leader may lag while two clients declare its queue.
-pub(crate) const CLOCK_LAG: Duration = Duration::from_secs(1);
-
 /// The pause before a connection asks for memory again.
 pub(crate) const MEMORY_PAUSE: Duration = Duration::from_millis(5);
 

@@ -1,13 +1,11 @@
 //! Declares, purges and deletes queues.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, UNIX_EPOCH};
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
-use duramen_broker::{BrokerError, Caller, Operation, QueueEdit, Resource};
-use duramen_metadata::{PlanError, Refusal, Settings, Topic, TopicRequest};
+use duramen_broker::{BrokerError, Caller, Operation, QueueEdit, Resource, is_topic_of};
+use duramen_metadata::{Refusal, Settings, Topic};
 use duramen_queue::{Outcome, Start};
-use duramen_types::Timestamp;
 use futures::future::try_join_all;
 
 use crate::client::Client;
@@ -16,8 +14,8 @@ use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
     self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELETING, DELIVERY_LIMIT, DURABLE,
-    Declared, EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TEMPORARY, TOPIC_OF,
-    USED_AT, topic_name,
+    Declared, EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TEMPORARY, USED_AT,
+    topic_name,
 };
 use crate::node::{Node, with_retries};
 use crate::{arguments, limits};
@@ -232,62 +230,24 @@ impl Node {
             self.broker.authorize(caller, Operation::Read, Resource::Topic(topic))?;
         }
         let is_temporary = [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it));
-        let mut marks = labels::flags([(TEMPORARY, is_temporary)]);
-        marks.insert(TOPIC_OF.to_owned(), name.to_owned());
-        let created =
-            try_join_all(topics.iter().map(|it| self.create_topic(caller, it, marks.clone())))
-                .await?;
-        let mut lag = Duration::ZERO;
-        for (topic, _) in topics.iter().zip(&created).filter(|(_, is_new)| !**is_new) {
+        let mut further = labels::flags([(TEMPORARY, is_temporary)]);
+        further.insert("max.message.bytes".to_owned(), limits::TOPIC_MESSAGE_BYTES.to_string());
+        let create = |topic| self.broker.create_own_topic(caller, topic, name, further.clone());
+        let created = try_join_all(topics.iter().map(String::as_str).map(create)).await?;
+        let existing = topics.iter().zip(created).filter(|(_, is_new)| !is_new);
+        let existing: Vec<_> = existing.map(|(topic, _)| topic.as_str()).collect();
+        for topic in existing.iter().filter(|_| is_temporary) {
             if self.broker.known_topic(&self.own, topic)?.is_none_or(|it| is_topic_of(&it, name)) {
-                // Another client may be declaring the same queue.
-                lag = limits::CLOCK_LAG;
-                if is_temporary {
-                    // The node may delete the topic with the queue, in its own name.
-                    self.broker.authorize(caller, Operation::Delete, Resource::Topic(topic))?;
-                }
+                // The node may delete the topic with the queue, in its own name.
+                self.broker.authorize(caller, Operation::Delete, Resource::Topic(topic))?;
             }
         }
-        // Other clients can publish as soon as the queue is in the metadata. With `latest`, the
-        // queue would skip the messages that are stored before its ledgers begin.
-        let start = if created.iter().all(|is_new| *is_new) {
-            "earliest".to_owned()
-        } else {
-            let now = Duration::from_millis(self.env.clock.now().millis_since(Timestamp::EPOCH));
-            humantime::format_rfc3339_millis(UNIX_EPOCH + now.saturating_sub(lag)).to_string()
-        };
+        let start = self.broker.start_of_queue(name, existing)?;
         edit.set.insert("start".to_owned(), start);
         edit.topics = topics.into_iter().zip(limits::PRIORITY_WEIGHTS).collect();
         Box::pin(self.broker.create_queue(caller, QueueEdit { dry_run: false, ..edit }, 0))
             .await
             .map(drop)
-    }
-
-    /// Creates a topic for a queue, unless it exists. Returns whether it is new.
-    async fn create_topic(
-        &self,
-        caller: &Caller,
-        topic: &str,
-        mut settings: Settings,
-    ) -> Result<bool, BrokerError> {
-        if self.broker.known_topic(&self.own, topic)?.is_some() {
-            return Ok(false);
-        }
-        let fixed = [
-            // Retention must not delete a confirmed message before its delivery.
-            ("retention.hold.bytes", "unlimited"),
-            ("max.message.bytes", &limits::TOPIC_MESSAGE_BYTES.to_string()),
-        ];
-        settings.extend(fixed.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        let request = TopicRequest { name: topic.to_owned(), settings, ..TopicRequest::default() };
-        match Box::pin(self.broker.create_topic(caller, request, false)).await {
-            Ok(_) => Ok(true),
-            Err(
-                BrokerError::Plan(PlanError::TopicExists { .. })
-                | BrokerError::Refused(Refusal::TopicExists { .. }),
-            ) => Ok(false),
-            Err(error) => Err(error),
-        }
     }
 
     /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
@@ -307,7 +267,7 @@ impl Node {
         let mut topics = Vec::new();
         for name in (0..queue.levels()).map(|level| topic_name(queue.name(), level)) {
             let Some(topic) = self.broker.known_topic(&self.own, &name)? else { continue };
-            let is_own = queue.is_from_amqp() && is_topic_of(&topic, queue.name());
+            let is_own = is_topic_of(&topic, queue.name());
             let readers = self.all_known()?.filter(|it| it.0.topics.contains_key(&topic.id));
             if is_own && may_delete(&topic) && readers.map(|it| it.id()).eq([queue.id()]) {
                 self.broker.authorize(caller, Operation::Delete, Resource::Topic(&name))?;
@@ -354,11 +314,6 @@ impl Node {
         }
         Ok(counts)
     }
-}
-
-/// Whether the listener has created a topic for a queue of this name.
-fn is_topic_of(topic: &Topic, queue: &str) -> bool {
-    topic.settings.get(TOPIC_OF).is_some_and(|it| it == queue)
 }
 
 /// Checks that a repeated declaration has the labels of the first one.

@@ -99,7 +99,8 @@ pub use produce::{ProducePayload, ProduceRequest, Queued};
 pub use publish::Published;
 pub use queues::{
     Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest, QueueDefinition,
-    QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob, hashed_id, random_id,
+    QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob, hashed_id, is_topic_of,
+    random_id,
 };
 pub use record::PlainRecords;
 pub use restore::RestoreStep;

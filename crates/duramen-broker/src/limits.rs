@@ -2,12 +2,14 @@
 
 mod background;
 mod outputs;
+mod queues;
 mod schemas;
 
 use std::time::Duration;
 
 pub use self::background::*;
 pub use self::outputs::*;
+pub use self::queues::*;
 pub use self::schemas::*;
 
 /// Entries that a search by timestamp opens if compaction has removed the records that it looks for.
@@ -369,12 +371,6 @@ pub const TRANSACTIONS_IN_PARALLEL: usize = 256;
 
 /// Unfinished transactions that a shard lists for `duramen txn list`, the oldest first.
 pub const LISTED_TRANSACTIONS_MAX: usize = 250;
-
-/// Size of one page of the list of queues.
-pub const QUEUE_PAGE_BYTES: usize = 1 << 20;
-
-/// Pairs of a queue and a partition that have metrics on one node. Each has about ten series.
-pub const QUEUE_METRICS_MAX: usize = 2_000;
 
 /// Dispatchers of a node that run a round at the same time. Each may open a batch of 64 MiB.
 pub const ROUNDS_IN_PARALLEL: usize = 8;

@@ -20,6 +20,7 @@ pub use self::admin::{QueueDefinition, QueueEdit};
 pub use self::format::Receipt;
 pub use self::inspect::{Explained, PeekPage, PeekRequest};
 pub use self::jobs::{JobRequest, StartedJob};
+pub use self::own_topic::is_topic_of;
 pub use self::polling::{hashed_id, random_id};
 pub use self::receive::{ReceiveRequest, Received};
 pub use self::settle::OutputTopic;

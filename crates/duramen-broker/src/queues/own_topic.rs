@@ -1,12 +1,16 @@
 //! Queues that are created and deleted together with the topic of the same name, for protocols that
 //! have no topics.
 
-use duramen_metadata::{PlanError, Refusal, Settings, TopicRequest};
+use std::time::{Duration, UNIX_EPOCH};
+
+use duramen_metadata::{PlanError, Refusal, Settings, Topic, TopicRequest};
+use duramen_types::Timestamp;
 
 use super::admin::QueueEdit;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::limits;
 use crate::refresh::find_fresh;
 
 /// The label of a topic that was created for its queue.
@@ -46,9 +50,10 @@ impl Broker {
             self.admit(caller, Operation::Read, Resource::Topic(name))?;
             let checked = self.create_queue(caller, QueueEdit { dry_run: true, ..edit.clone() }, 0);
             if is_new(checked.await)? {
-                if self.create_own_topic(caller, name).await? {
-                    edit.set.insert("start".to_owned(), "earliest".to_owned());
-                }
+                let is_new_topic =
+                    self.create_own_topic(caller, name, name, Settings::new()).await?;
+                let existing = (!is_new_topic).then_some(name);
+                edit.set.insert("start".to_owned(), self.start_of_queue(name, existing)?);
                 edit.topics.push((name.to_owned(), 1));
                 if is_new(self.create_queue(caller, edit, 0).await)? {
                     return Ok(true);
@@ -60,14 +65,50 @@ impl Broker {
         Ok(false)
     }
 
-    async fn create_own_topic(&self, caller: &Caller, name: &str) -> Result<bool, BrokerError> {
-        if self.local()?.metadata().state().topic(name).is_some() {
+    /// Creates a topic for a queue, unless it exists. Returns whether it is new.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn create_own_topic(
+        &self,
+        caller: &Caller,
+        topic: &str,
+        queue: &str,
+        further: Settings,
+    ) -> Result<bool, BrokerError> {
+        if self.local()?.metadata().state().topic(topic).is_some() {
             return Ok(false);
         }
         let mut settings = to_settings(TOPIC_SETTINGS);
-        settings.insert(OWNER.to_owned(), name.to_owned());
-        let request = TopicRequest { name: name.to_owned(), settings, ..TopicRequest::default() };
-        is_new(self.create_topic(caller, request, false).await)
+        settings.extend(further);
+        settings.insert(OWNER.to_owned(), queue.to_owned());
+        let request = TopicRequest { name: topic.to_owned(), settings, ..TopicRequest::default() };
+        is_new(Box::pin(self.create_topic(caller, request, false)).await)
+    }
+
+    /// Returns the setting `start` for a new queue, given those of its topics that existed before.
+    ///
+    /// Other clients can publish as soon as the queue is in the metadata. With `latest`, the queue
+    /// would skip the messages that are stored before its ledgers begin.
+    ///
+    /// # Errors
+    /// [`BrokerError`], if the node is not ready.
+    pub fn start_of_queue<'a>(
+        &self,
+        queue: &str,
+        existing: impl IntoIterator<Item = &'a str>,
+    ) -> Result<String, BrokerError> {
+        let local = self.local()?;
+        let state = local.metadata().state();
+        // Another client may be creating the same queue.
+        let is_own = |name| state.topic(name).is_none_or(|topic| is_topic_of(topic, queue));
+        let lags = existing.into_iter().map(|name| match is_own(name) {
+            true => limits::QUEUE_CLOCK_LAG,
+            false => Duration::ZERO,
+        });
+        let Some(lag) = lags.max() else { return Ok("earliest".to_owned()) };
+        let now = Duration::from_millis(local.env.clock.now().millis_since(Timestamp::EPOCH));
+        Ok(humantime::format_rfc3339_millis(UNIX_EPOCH + now.saturating_sub(lag)).to_string())
     }
 
     /// Deletes a queue. Also deletes the topic that [`Self::create_queue_with_topic`] has created for
@@ -89,8 +130,7 @@ impl Broker {
         let own = {
             let state = local.metadata().state();
             let readers = |id| state.queues().of_topic(id).map(|(_, queue)| queue.name.as_str());
-            let is_own = |settings: &Settings| settings.get(OWNER).is_some_and(|it| it == name);
-            let topic = state.topic(name).filter(|topic| is_own(&topic.settings));
+            let topic = state.topic(name).filter(|topic| is_topic_of(topic, name));
             topic.map(|topic| topic.id).filter(|id| readers(*id).eq([name]))
         };
         // The queue is deleted last, so that an interrupted call can be repeated.
@@ -99,6 +139,12 @@ impl Broker {
         }
         self.delete_queue(caller, name).await
     }
+}
+
+/// Returns whether a topic was created for a queue of this name.
+#[must_use]
+pub fn is_topic_of(topic: &Topic, queue: &str) -> bool {
+    topic.settings.get(OWNER).is_some_and(|it| it == queue)
 }
 
 fn to_settings<const N: usize>(pairs: [(&str, &str); N]) -> Settings {

@@ -1,0 +1,12 @@
+//! Limits for creating, listing and measuring queues.
+
+use std::time::Duration;
+
+/// How far the clock of a topic's leader may lag while two clients create its queue.
+pub const QUEUE_CLOCK_LAG: Duration = Duration::from_secs(1);
+
+/// Size of one page of the list of queues.
+pub const QUEUE_PAGE_BYTES: usize = 1 << 20;
+
+/// Pairs of a queue and a partition that have metrics on one node. Each has about ten series.
+pub const QUEUE_METRICS_MAX: usize = 2_000;
