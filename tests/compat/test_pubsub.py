@@ -127,6 +127,11 @@ def other(connect, name):
     return connect(name, 1)
 
 
+def test_subscription_cannot_have_the_name_of_an_exchange(api, name):
+    with pytest.raises(exceptions.InvalidArgument, match="AMQP exchanges"):
+        api.create(name=f"{PROJECT}/subscriptions/amqp.exchange.{name}")
+
+
 def test_quick_start_works(cluster):
     env = {**os.environ, "PUBSUB_EMULATOR_HOST": cluster.nodes[1]["pubsub"]}
     printed = subprocess.check_output([sys.executable, "-c", example("Google Cloud Pub/Sub")], env=env, timeout=PATIENCE)

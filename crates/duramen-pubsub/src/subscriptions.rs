@@ -16,6 +16,10 @@ pub(crate) async fn create(
     wanted: v1::Subscription,
 ) -> Result<v1::Subscription, CallError> {
     let (project, name) = names::parse(SUBSCRIPTIONS, &wanted.name)?;
+    if name.starts_with(EXCHANGE_PREFIX) {
+        let rule = format_args!("must not start with {EXCHANGE_PREFIX}, which AMQP exchanges use");
+        return Err(CallError::invalid("name", rule));
+    }
     let (_, topic) = names::parse(TOPICS, &wanted.topic)?;
     let mut changes = settings::initial(&wanted)?;
     fit_retention(&call, topic, &mut changes).await?;
