@@ -65,13 +65,7 @@ impl Client {
 
     /// Waits until the client is within a quota.
     pub(crate) async fn wait_for_quota(&self, kind: QuotaKind) {
-        loop {
-            let delay = self.node.broker.quota_delay(&self.caller, kind);
-            if delay.is_zero() {
-                return;
-            }
-            tokio::time::sleep(delay).await;
-        }
+        self.node.broker.wait_for_quota(&self.caller, kind).await;
     }
 
     pub(crate) fn charge_quota(&self, kind: QuotaKind, amount: usize) {

@@ -13,13 +13,12 @@ use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request};
 use prost::Message;
 use tokio::sync::watch;
-use tokio::time::sleep;
 use tonic::body::Body;
 
 use crate::decode::{Encoded, Shape};
 use crate::error::CallError;
+use crate::time;
 use crate::window::Windows;
-use crate::{limits, time};
 
 /// The state that all calls of a listener share.
 pub(crate) struct Node {
@@ -97,35 +96,13 @@ impl Call {
         Ok(self.broker().refresh_metadata().await?)
     }
 
-    /// Returns how long the caller's earlier usage delays it.
-    pub(crate) fn debt(&self, kind: QuotaKind) -> Duration {
-        self.broker().quota_delay(&self.caller, kind)
-    }
-
     pub(crate) fn count_usage(&self, kind: QuotaKind, amount: usize) {
         self.broker().charge_quota(&self.caller, kind, amount as u64);
     }
 
-    /// Delays a call for a short debt. For a long one, it rejects the call without counting it.
-    pub(crate) async fn admit_usage(
-        &self,
-        kind: QuotaKind,
-        amount: usize,
-    ) -> Result<(), CallError> {
-        let debt = self.debt(kind);
-        if debt > limits::CALL_DELAY_MAX {
-            return Err(BrokerError::Throttled(debt).into());
-        }
-        self.count_usage(kind, amount);
-        if !debt.is_zero() {
-            sleep(debt).await;
-        }
-        Ok(())
-    }
-
     /// Counts a request without a delay, up to a much longer debt than other calls may cause.
     pub(crate) fn admit_urgent(&self) -> Result<(), CallError> {
-        if self.debt(QuotaKind::Requests) >= DELAY_MAX {
+        if self.broker().quota_delay(&self.caller, QuotaKind::Requests) >= DELAY_MAX {
             return Err(BrokerError::Throttled(BURST).into());
         }
         self.count_usage(QuotaKind::Requests, 1);

@@ -91,9 +91,6 @@ pub(crate) const RETENTIONS: RangeInclusive<Duration> =
 /// The default retention of a subscription, and the longest life of a snapshot, as at Google.
 pub(crate) const WEEK: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// Longest delay of a call by one quota. A caller with a longer debt is rejected and retries.
-pub(crate) const CALL_DELAY_MAX: Duration = Duration::from_millis(500);
-
 /// Length at which the message of a failed call is cut. Escaping may triple it, and gRPC clients
 /// accept 8 KiB of trailers.
 pub(crate) const STATUS_MESSAGE_BYTES: usize = 1_024;

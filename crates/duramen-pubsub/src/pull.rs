@@ -34,7 +34,7 @@ pub(crate) async fn pull(
     let wait_max = if request.return_immediately { Duration::ZERO } else { limits::PULL_WAIT };
     // The response should arrive before the client gives up, or its messages would stay leased.
     let wait = call.timeout.map_or(wait_max, |timeout| wait_max.min(timeout / 4 * 3));
-    call.admit_usage(FetchBytes, 0).await?;
+    call.broker().pass_quota(&call.caller, FetchBytes, 0).await?;
     let leasing = lease(call, queue, Room { messages, bytes: usize::MAX }, wait, None);
     let Some(received) = call.until_ended(leasing).await? else {
         return Ok(Charged { message: v1::PullResponse::default(), charge: None });

@@ -76,7 +76,7 @@ async fn answer(node: Arc<Node>, request: Request<Body>) -> Answer {
         };
         return acknowledging.await.map_err(CallError::for_acknowledgement);
     }
-    call.admit_usage(duramen_auth::QuotaKind::Requests, 1).await?;
+    call.broker().pass_quota(&call.caller, duramen_auth::QuotaKind::Requests, 1).await?;
     route(call, method, body).await
 }
 

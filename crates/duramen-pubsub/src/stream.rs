@@ -11,7 +11,7 @@ use duramen_queue::{DeliveryId, Outcome, Settled};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::body::Body;
@@ -126,9 +126,7 @@ impl Stream<'_> {
             // Nothing is leased while the client has not read the previous response.
             drop(self.responses.reserve().await.map_err(|_| BrokerError::ShuttingDown)?);
             let room = self.wait_for_room(&mut checks).await?;
-            while let Some(debt) = Some(self.call.debt(FetchBytes)).filter(|debt| !debt.is_zero()) {
-                sleep(debt).await;
-            }
+            self.call.broker().wait_for_quota(&self.call.caller, FetchBytes).await;
             let lease = *self.lease.borrow();
             let leasing = pull::lease(self.call, &self.queue, room, limits::PULL_WAIT, lease);
             let Some(received) = leasing.await? else {

@@ -27,7 +27,7 @@ pub(crate) async fn publish(
 ) -> Result<v1::PublishResponse, CallError> {
     let (_, topic) = names::parse(TOPICS, &request.topic)?;
     check_count(request.messages.len())?;
-    call.admit_usage(ProduceBytes, request.encoded_len()).await?;
+    call.broker().pass_quota(&call.caller, ProduceBytes, request.encoded_len()).await?;
     let (random, now) = (&call.node.env.random, call.node.env.clock.now());
     let (high, low) = (random.next_u64(), random.next_u64());
     let id = |index| format!("{high:016x}{:016x}", low.wrapping_add(index as u64));

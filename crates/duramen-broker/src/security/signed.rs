@@ -57,6 +57,17 @@ impl Broker {
         self.accept_login(remote, login.identity)
     }
 
+    /// Waits until the caller is within a quota.
+    pub async fn wait_for_quota(&self, caller: &Caller, kind: QuotaKind) {
+        loop {
+            let delay = self.quota_delay(caller, kind);
+            if delay.is_zero() {
+                return;
+            }
+            tokio::time::sleep(delay).await;
+        }
+    }
+
     /// Counts usage against a quota, after a short delay if the caller has exceeded it.
     ///
     /// # Errors
