@@ -177,7 +177,8 @@ impl Channel {
                     message_count,
                 })
             };
-            if self.deliveries.deliver(taken, (!no_ack).then_some(None), method).await? {
+            let holder = if no_ack { Holder::None } else { Holder::Channel };
+            if self.deliveries.deliver(taken, holder, method).await? {
                 return Ok(true);
             }
         }
@@ -280,18 +281,27 @@ impl Feed {
                 routing_key,
             })
         };
-        self.deliveries.deliver(taken, self.needs_ack.then_some(Some(self.id)), method).await?;
+        let holder = if self.needs_ack { Holder::Consumer(self.id) } else { Holder::None };
+        self.deliveries.deliver(taken, holder, method).await?;
         Ok(has_more)
     }
 }
 
+/// The owner of a delivered message until the client acknowledges it.
+#[derive(Clone, Copy)]
+enum Holder {
+    /// The client sends no acknowledgement, so the message ends at once.
+    None,
+    Channel,
+    Consumer(ConsumerId),
+}
+
 impl Deliveries {
-    /// Sends messages. They end at once unless they have a `holder`, which may be a consumer.
-    /// Returns whether any message was sent.
+    /// Sends messages. Returns whether any message was sent.
     async fn deliver(
         &self,
         taken: Taken,
-        holder: Option<Option<ConsumerId>>,
+        holder: Holder,
         method: impl Fn(&Message, u64, bool) -> Basic,
     ) -> Result<bool, Failure> {
         let (mut settlements, mut bytes) = (Vec::new(), 0);
@@ -312,7 +322,11 @@ impl Deliveries {
                 }
             };
             let redelivered = lease.receipt.delivery.number > 1;
-            let held = holder.map(|consumer| (lease.clone(), consumer));
+            let held = match holder {
+                Holder::None => None,
+                Holder::Channel => Some((lease.clone(), None)),
+                Holder::Consumer(id) => Some((lease.clone(), Some(id))),
+            };
             settlements.extend(held.is_none().then_some((lease, Outcome::DONE)));
             let content = Content { properties: &properties, body: &message.body };
             self.send(held, |tag| method(&message, tag, redelivered), content);
