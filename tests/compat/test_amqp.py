@@ -326,7 +326,7 @@ def test_deleting_a_queue_cancels_its_consumers(sender, receiver, name):
         sender.basic_publish("amq.direct", name, "", mandatory=True)
 
 
-def test_queue_of_the_command_is_usable_and_keeps_its_topic(cluster, sender, receiver, name):
+def test_queue_created_by_the_cli_is_usable_and_keeps_its_topic(cluster, sender, receiver, name):
     duramen(cluster, f"queue create {name}")
     sender.queue_declare(name, durable=True)
     sender.basic_publish("", name, "shared")
@@ -459,7 +459,7 @@ def test_silent_client_gets_heartbeats_and_loses_its_messages(cluster, sender, n
     assert unread.startswith(b"\x08\0\0\0\0\0\0\xce")
 
 
-def test_other_protocols_are_told_the_version(cluster):
+def test_unsupported_protocol_header_gets_the_supported_version(cluster):
     with socket.create_connection(addresses(cluster)[0].rsplit(":", 1), PATIENCE) as raw:
         raw.sendall(b"AMQP\0\x01\0\0")
         assert raw.recv(100) == b"AMQP\0\0\x09\x01"

@@ -269,7 +269,7 @@ def test_queues_have_attributes_tags_and_pages(sqs):
     assert [page["QueueUrls"] for page in pages] == [[queue.url], [other]]
 
 
-def test_queue_of_the_command_is_shared_with_kafka_and_keeps_its_topic(cluster, name):
+def test_queue_created_by_the_cli_is_shared_with_kafka_and_keeps_its_topic(cluster, name):
     run(cluster, f"topic create {name} --partitions 3")
     run(cluster, f"queue create {name}")
     client = Client(cluster.nodes[1]["sqs"], name)

@@ -72,7 +72,7 @@ impl Client {
         self.node.broker.charge_quota(&self.caller, kind, amount as u64);
     }
 
-    /// Closes the connection. The client is told the first reason.
+    /// Closes the connection. Only the first failure is sent to the client.
     pub(crate) fn fail(&self, failure: Failure) {
         self.phase.send_modify(|phase| {
             if !matches!(phase, Phase::Failed(_)) {

@@ -358,7 +358,7 @@ impl Node {
             let (topic, receipt) = (Arc::clone(&source.topic), received.receipt(delivery.id));
             let lease = Lease { queue: queue.clone(), topic, receipt };
             let mut message = lease.message(&delivery.record);
-            match self.cause_of_death(queue, delivery, &message) {
+            match self.dead_letter_cause(queue, delivery, &message) {
                 Some(cause) => dead.push((Leased { lease, message }, cause)),
                 None => {
                     if queue.has(DELIVERY_LIMIT) && delivery.attempt > 1 {

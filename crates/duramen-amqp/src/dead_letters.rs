@@ -79,7 +79,7 @@ fn expiry(queue: &Declared, message: &Message, stored_at: Timestamp) -> Option<T
 
 impl Node {
     /// Returns why a leased message must not be delivered.
-    pub(crate) fn cause_of_death(
+    pub(crate) fn dead_letter_cause(
         &self,
         queue: &Declared,
         it: &Delivery,

@@ -71,18 +71,18 @@ impl Node {
     }
 
     /// Returns each queue that receives a message once, or `None` if its exchange does not exist.
-    /// With `must_be_sure`, a node that may be cut off from the cluster does not report "no queue".
+    /// With `needs_fresh_metadata`, a node that may be disconnected does not report "no queue".
     pub(crate) async fn find_queues(
         &self,
         message: &Message,
-        must_be_sure: bool,
+        needs_fresh_metadata: bool,
     ) -> Result<Option<Vec<Declared>>, Failure> {
         let started = Instant::now();
         let found = self.route(message)?;
         if started.elapsed() >= limits::ROUTING_SLICE {
             tokio::task::yield_now().await;
         }
-        if must_be_sure && found.as_ref().is_none_or(Vec::is_empty) && !self.is_fresh() {
+        if needs_fresh_metadata && found.as_ref().is_none_or(Vec::is_empty) && !self.is_fresh() {
             self.refresh().await?;
             return self.route(message);
         }

@@ -14,7 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits;
 
-/// A random name for one life of a queue or exchange. Unlike the queue's id, it survives a restore.
+/// A random id that distinguishes a queue or exchange from an earlier one with the same name. Unlike
+/// the queue's id, it survives a restore.
 pub(crate) const ID: &str = "label.amqp.id";
 pub(crate) const DURABLE: &str = "label.amqp.durable";
 pub(crate) const AUTO_DELETE: &str = "label.amqp.auto-delete";

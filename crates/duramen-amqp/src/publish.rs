@@ -78,7 +78,7 @@ impl Batch {
         for (topic, copies) in &self.topics {
             calls.push(async move {
                 let storing = node.broker.publish(caller, topic, copies.iter().map(copy).collect());
-                // A queue that is deleted meanwhile takes its messages with it.
+                // Messages for a queue that was deleted after routing are dropped.
                 (copies, ignore_missing(Box::pin(storing).await))
             });
         }
@@ -115,8 +115,8 @@ impl Node {
 }
 
 impl Channel {
-    /// Publishes messages. Returns how many precede the first one that was not stored, also with
-    /// an error.
+    /// Publishes messages. Returns the number of messages stored before the first failure. An
+    /// error contains that number too.
     pub(crate) async fn publish(
         &mut self,
         messages: Vec<(basic::Publish, Command)>,
@@ -182,11 +182,11 @@ impl Channel {
                 return Err(Code::AccessRefused.because("cannot publish to an internal exchange"));
             }
         }
-        let is_told = method.mandatory || self.published.is_some();
-        let mut queues = node.find_queues(&message, is_told).await?;
+        let needs_fresh_metadata = method.mandatory || self.published.is_some();
+        let mut queues = node.find_queues(&message, needs_fresh_metadata).await?;
         if queues.is_none() {
             node.refresh().await?;
-            queues = node.find_queues(&message, is_told).await?;
+            queues = node.find_queues(&message, needs_fresh_metadata).await?;
         }
         let queues = queues.ok_or_else(|| Failure::no_exchange(&message.exchange))?;
         batch.add(node, caller, message, &queues)?;

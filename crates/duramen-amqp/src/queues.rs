@@ -120,11 +120,11 @@ impl Client {
 
     async fn find_or_create(&self, name: &str, wanted: &Settings) -> Result<Declared, Failure> {
         let node = &self.node;
-        let is_left = |it: &Declared| {
+        let is_abandoned = |it: &Declared| {
             it.is_half_deleted() || it.owner().is_some_and(|it| !node.broker.is_reachable(it.node))
         };
         let found = node.known(name)?;
-        if let Some(queue) = found.as_ref().filter(|it| !is_left(it)) {
+        if let Some(queue) = found.as_ref().filter(|it| !is_abandoned(it)) {
             return Ok(queue.clone());
         }
         self.authorize(Operation::Create, name)?;
@@ -275,8 +275,8 @@ impl Node {
             }
         }
         if topics.len() > 1 {
-            // The label spares publishers the error for a missing topic. Deleting must also work
-            // if the cluster has no room for a label.
+            // With this label, publishers treat the queue as deleted and get no error for a missing
+            // topic. Deleting must also work if the cluster has no room for a label.
             let mark = labels::flags([(DELETING, true)]);
             drop(Box::pin(self.relabel(&self.own, queue, mark, Vec::new())).await);
         }

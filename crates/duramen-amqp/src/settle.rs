@@ -47,7 +47,7 @@ pub(crate) struct Answer {
     pub(crate) verdict: Verdict,
 }
 
-/// A leased message, and what becomes of it.
+/// A lease and its outcome.
 pub(crate) type Settlement = (Lease, Outcome<OutputTopic>);
 
 impl Deliveries {

@@ -106,7 +106,7 @@ impl Drop for Counted {
     }
 }
 
-/// What a queue needs.
+/// The sweeper's next action for a queue.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Nothing,

@@ -91,7 +91,8 @@ impl Queue {
         stored.filter(|it| number.range.contains(it)).unwrap_or(number.default)
     }
 
-    /// Returns the visibility timeout in seconds. Zero is a label beside the shortest lease.
+    /// Returns the visibility timeout in seconds. A timeout of 0 is stored as the shortest lease
+    /// and a label with the value 0.
     pub(crate) fn visibility(&self) -> u64 {
         let is_zero = self.policy.lease == LEASE_MIN && self.number(&VISIBILITY) == 0;
         if is_zero { 0 } else { self.policy.lease.as_secs() }

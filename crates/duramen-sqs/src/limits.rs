@@ -52,5 +52,5 @@ pub const MOVE_BATCH_MESSAGES: usize = 500;
 /// How often a move task stores its progress. Each time changes the cluster's metadata.
 pub const MOVE_SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A move task that has stored no progress for this long has lost its node.
+/// A move task that has stored no progress for this long counts as failed.
 pub const MOVE_SILENCE_MAX: Duration = Duration::from_secs(30);

@@ -68,7 +68,8 @@ impl Task {
             let silence_ms = u128::try_from(now_ms.saturating_sub(task.saved_ms)).unwrap_or(0);
             if silence_ms > limits::MOVE_SILENCE_MAX.as_millis() {
                 task.status = Status::Failed;
-                task.failure = Some("the task has lost its node: start another task".to_owned());
+                task.failure =
+                    Some("the node that ran the task has stopped: start another task".to_owned());
             } else if queue.label(CANCELED) == Some(&task.id) {
                 task.status = Status::Cancelling;
             }
@@ -200,7 +201,7 @@ impl Mover {
                 (self.task.status, self.task.failure) = (Status::Failed, Some(failure.message));
             }
         }
-        // Without this, clients see the task fail after a while.
+        // If this save fails, the task is reported as failed after `MOVE_SILENCE_MAX`.
         drop(self.save().await);
     }
 

@@ -110,7 +110,7 @@ impl Server {
         let bytes = announced.unwrap_or(usize::MAX).min(limits::BODY_BYTES_MAX);
         let verified = remote.attached::<Verified>();
         let _reserved = self.reserve(&verified, bytes).await;
-        // The signature covers the body, which may be larger than what strangers may send.
+        // The signature covers the body, which may exceed the limit for anonymous clients.
         remote.mark_authenticated();
         let body = request.read_body(bytes).await?;
         let caller = broker.finish_signed_login(&remote, login, |key| {
