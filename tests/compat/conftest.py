@@ -52,9 +52,9 @@ class Cluster:
         """The value of --servers for the duramen command."""
         return ",".join(node["grpc"] for node in self.nodes.values())
 
-    def stop(self):
+    def stop(self, patience=30):
         self.process.terminate()
-        self.process.wait(timeout=30)
+        self.process.wait(timeout=patience)
 
 
 @pytest.fixture(scope="session")

@@ -17,7 +17,8 @@ PATHS = "topics partitions partitions?unhealthy=true groups queues nodes cluster
 
 def test_lists_of_a_large_cluster_are_fast():
     partitions = size("HTTP_PARTITIONS")
-    topics, groups, cluster = partitions // PER_TOPIC, partitions // 5, Cluster(3)
+    # With four nodes, 5,000 partitions of three replicas fit a limit of 20,000 open files.
+    topics, groups, cluster = partitions // PER_TOPIC, partitions // 5, Cluster(4)
     try:
         api = Api(cluster.nodes[1]["http"])
         for number in range(topics):
@@ -41,4 +42,5 @@ def test_lists_of_a_large_cluster_are_fast():
                 assert response.status == 200, body
             print(f"{path:28} median {statistics.median(times):5.0f} ms, max {max(times):5.0f} ms, {len(body):7} bytes")
     finally:
-        cluster.stop()
+        # Closing 15,000 replicas at once takes half a minute on two cores.
+        cluster.stop(patience=120)
