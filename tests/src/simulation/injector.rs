@@ -192,6 +192,7 @@ impl Injector {
             if node.down_until.get().is_some_and(|until| until <= now) {
                 node.down_until.set(None);
                 node.started.set(now);
+                self.world.witness.borrow_mut().with_open_partitions.remove(&node.id());
                 self.losses.restarts += 1;
                 self.world.note(format_args!("{} starts", node.name));
                 sim.bounce(node.name.as_str());

@@ -30,6 +30,8 @@ pub(super) struct Witness {
     /// [`Witness::take_synced_leader`].
     leader_synced: Option<NodeId>,
     openings: u64,
+    /// The nodes that have opened a replica of a partition since their last start.
+    pub(super) with_open_partitions: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -103,6 +105,7 @@ impl Witness {
             }
             ReplicaEvent::Opened { node, start, end, terms, vote } => {
                 self.openings += 1;
+                self.with_open_partitions.extend((name != METADATA).then_some(node));
                 (book.node, book.opened) = (Some(node), self.openings);
                 book.reset_to = None;
                 if let Err(lost) = book.compare(start, end, &terms) {

@@ -155,7 +155,9 @@ impl Injector {
     fn sync_error(&mut self, now: Duration) {
         let Some(node) = self.target(60) else { return };
         let is_watched = self.watched.iter().any(|watched| watched.node.number == node.number);
-        if is_watched || now < node.started.get() + OPEN_AFTER {
+        // A node opens its partitions only after the metadata has a leader.
+        let is_open = self.world.witness.borrow().with_open_partitions.contains(&node.id());
+        if is_watched || !is_open || now < node.started.get() + OPEN_AFTER {
             return;
         }
         // Only syncs of a log or of the votes matter, because a node survives all other failed
