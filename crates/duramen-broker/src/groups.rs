@@ -316,11 +316,16 @@ impl Broker {
         let act = format!("remove {:?} from the group {:?}", member.as_str(), group.as_str());
         self.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
         let led = self.group_led(caller, Operation::Read, group).await?;
-        let epoch = {
+        let unknown = || BrokerError::Group(Refusal::UnknownMember);
+        let (epoch, is_classic) = {
             let state = led.shard.state();
             let found = state.group(group).ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
-            found.member(&member).ok_or(BrokerError::Group(Refusal::UnknownMember))?.epoch
+            (found.member(&member).ok_or_else(unknown)?.epoch, found.generation().is_some())
         };
+        if is_classic {
+            let left = self.leave_classic(caller, group, &[(Some(member), None)]).await?;
+            return left.into_iter().collect::<Result<(), _>>().map_err(|_| unknown());
+        }
         let action = Action::Expire { member, epoch, cause: ExpiryCause::Session };
         led.shard.propose(led.term, group, action).await.map(drop)
     }

@@ -1,5 +1,8 @@
 """Explains the lag of groups, and resets their offsets."""
 
+import pytest
+from confluent_kafka import Consumer
+from secured import wait_for
 from selenium.webdriver import Keys
 
 
@@ -73,6 +76,23 @@ def test_member_is_removed_and_its_group_deleted(page, nodes, group):
     page.fill(confirmation=group)
     page.confirm("Delete the group", "Deleted")
     assert group not in nodes.command("group list")
+
+
+@pytest.fixture
+def kafka_member(nodes, group):
+    """A member of the classic protocol. It no longer polls, so it does not join again."""
+    consumer = Consumer({**nodes.kafka(), "group.id": group, "enable.auto.commit": False})
+    consumer.subscribe(["orders"])
+    wait_for(lambda: consumer.poll(0.1))
+    yield
+    consumer.close()
+
+
+def test_kafka_member_is_removed(page, nodes, group, kafka_member):
+    page.open(f"groups/{group}", "orders 0-1")
+    page.click("Remove")
+    page.confirm("Remove the member", "Removed")
+    wait_for(lambda: nodes.query(f"group members {group}") == [])
 
 
 def test_explain_gives_the_answer_of_the_command(page, nodes, group):
