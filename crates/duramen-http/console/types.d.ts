@@ -216,6 +216,7 @@ export interface Group {
 }
 export interface Plan {
   members: number;
+  members_must_stop: boolean;
   skipped: (NamedPartition & { reason: string })[];
   partitions: (NamedPartition & {
     now: Figure;

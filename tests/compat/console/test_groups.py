@@ -88,6 +88,15 @@ def kafka_member(nodes, group):
     consumer.close()
 
 
+def test_preview_of_a_reset_says_that_kafka_members_must_stop(page, group, kafka_member):
+    page.open(f"groups/{group}", "orders 0-1")
+    page.click("Reset offsets")
+    page.fill(to="The first record")
+    assert previewed(page, "the group reads 100 records again") == {0: 0, 1: 0}
+    assert "Stop the group's consumers first" in page.text()
+    assert page.run("return scope.querySelector('[type=submit]').disabled")
+
+
 def test_kafka_member_is_removed(page, nodes, group, kafka_member):
     page.open(f"groups/{group}", "orders 0-1")
     page.click("Remove")

@@ -74,9 +74,16 @@ export function resetOffsets({ group, partitions }) {
   /** @param {Plan | null} next @param {import("../html.js").Content} content */
   const offer = (next, content) => {
     plan = next;
-    find(form, "[type=submit]").toggleAttribute("disabled", !plan?.partitions.length);
+    find(form, "[type=submit]").toggleAttribute("disabled", !plan?.partitions.length || plan.members_must_stop);
     render(region, content);
   };
+  const blocked = () =>
+    notice(
+      "critical",
+      "Stop the group's consumers first",
+      "They use Kafka's classic protocol, and would overwrite the new offsets. The table Members lists them.",
+      button("Preview again", preview, "small"),
+    );
   function preview() {
     const started = ++round;
     const isValid = form.checkValidity();
@@ -92,7 +99,8 @@ export function resetOffsets({ group, partitions }) {
     timer = setTimeout(
       () =>
         send(request.method, request.path, request.body).then(
-          (answer) => started === round && offer(answer, [drawPlan(answer), terminal]),
+          (answer) =>
+            started === round && offer(answer, [answer.members_must_stop && blocked(), drawPlan(answer), terminal]),
           (error) => started === round && offer(null, failure(error, button("Preview again", preview))),
         ),
       TYPING_MS,
@@ -135,7 +143,7 @@ function describe(group, { to, time, offset, shift, topic, partition }) {
 }
 
 /** Shows the old and the new offsets side by side. @param {Plan} plan */
-function drawPlan({ partitions, skipped, members }) {
+function drawPlan({ partitions, skipped, members, members_must_stop: mustStop }) {
   const change = (/** @type {Plan["partitions"][0]} */ { now, then }) => (now == null ? null : then - now);
   const changes = partitions.map(change).filter((records) => records != null);
   const [again, passed] = [-(sum(changes.filter((it) => it < 0)) ?? 0), sum(changes.filter((it) => it > 0)) ?? 0];
@@ -162,7 +170,7 @@ function drawPlan({ partitions, skipped, members }) {
       ? text
       : `${text}; ${one.asked_for > one.then ? "the partition ends here" : "earlier records do not exist"}`;
   };
-  return html`${notice(passed > 0 ? "warning" : "note", `Preview: ${title}`, `Nothing has changed yet.${members ? " Stop members that use Kafka clients first. Other members continue at the new offsets." : ""}`)}
+  return html`${notice(passed > 0 ? "warning" : "note", `Preview: ${title}`, `Nothing has changed yet.${members && !mustStop ? " The members will continue at the new offsets." : ""}`)}
     ${
       partitions.length > 0 &&
       table("Preview", partitions, [

@@ -71,6 +71,10 @@ pub(super) struct Health(Vec<String>);
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Describe(String);
 
+/// Asks whether a group has members of Kafka's classic protocol.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct IsClassic(pub(super) String);
+
 /// Changes the group with this name.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Act {
@@ -210,6 +214,15 @@ impl Question for Describe {
 
     fn timeout(&self) -> Duration {
         limits::WORK_TIMEOUT
+    }
+}
+
+impl Question for IsClassic {
+    const NAME: &str = "group-is-classic";
+    type Answer = bool;
+
+    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<bool> {
+        Ok(broker.has_classic_members(caller, &group_name(&self.0)?).await?)
     }
 }
 

@@ -136,6 +136,7 @@ async fn dispatch(broker: &Broker, caller: &Caller, question: &[u8]) -> Reply<By
         groups::Act::NAME => answer::<groups::Act>,
         groups::Describe::NAME => answer::<groups::Describe>,
         groups::Health::NAME => answer::<groups::Health>,
+        groups::IsClassic::NAME => answer::<groups::IsClassic>,
         groups::List::NAME => answer::<groups::List>,
         history::History::NAME => answer::<history::History>,
         nodes::HandOver::NAME => answer::<nodes::HandOver>,

@@ -56,6 +56,9 @@ pub(super) struct Plan {
     /// Changes with the members and with each reset. Null if the group does not exist.
     fence: Option<u64>,
     members: usize,
+    /// Whether the members use Kafka's classic protocol. They must stop before the plan is applied.
+    #[serde(default)]
+    members_must_stop: bool,
     partitions: Vec<Step>,
     skipped: Vec<Skipped>,
 }
@@ -124,11 +127,16 @@ async fn apply(context: &Context, question: Apply) -> Reply<Plan> {
 
 async fn plan(context: &Context, name: &str, to: &Target, scope: &Reset) -> Reply<Plan> {
     let group = groups::describe(context, name).await?;
+    let members = group.as_ref().map_or(0, |group| group.members.len());
+    let question = groups::IsClassic(name.to_owned());
+    let members_must_stop =
+        members > 0 && context.ask_coordinator(&group_name(name)?, &question).await?;
     let mut plan = Plan {
         group: name.to_owned(),
         applied: false,
         fence: group.as_ref().map(|group| group.fence),
-        members: group.as_ref().map_or(0, |group| group.members.len()),
+        members,
+        members_must_stop,
         partitions: Vec::new(),
         skipped: Vec::new(),
     };

@@ -217,6 +217,21 @@ impl Broker {
         Ok(offsets)
     }
 
+    /// Returns whether a group has members of the classic protocol, which prevent a reset.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn has_classic_members(
+        &self,
+        caller: &Caller,
+        group: &GroupName,
+    ) -> Result<bool, BrokerError> {
+        let Led { shard, .. } = self.group_led(caller, Operation::Describe, group).await?;
+        let state = shard.state();
+        let generation = state.group(group).and_then(duramen_group::Group::generation);
+        Ok(generation.is_some_and(|it| !it.members.is_empty()))
+    }
+
     /// Describes a group of any protocol in the terms of the classic one.
     ///
     /// # Errors
