@@ -132,7 +132,7 @@ function draw(group, history, pagers) {
     ["Lag in records", count(isLagKnown ? group.lag_records : null)],
     ["Lag in time", duration(isLagKnown ? group.lag_ms_max : null)],
     ["Members", count(members.length)],
-    ["Phase", group.phase],
+    ["Assignment", group.phase],
     ["Coordinator", group.coordinator == null ? "–" : `Node ${group.coordinator}`],
   ])}${charts([
     { title: "Lag in records", series: [toSeries("All partitions", history, history.lag_records)], format: rate },
@@ -186,7 +186,7 @@ function removeMember(group, member) {
     title: "Remove the member?",
     action: "Remove the member",
     isDestructive: true,
-    body: html`<p>Other members take over the partitions of <code>${member}</code>. If its process still runs, it joins again.</p>`,
+    body: html`<p>The partitions of <code>${member}</code> go to the remaining members, if there are any. If its process still runs, it joins again.</p>`,
     run: () => send("DELETE", api(["groups", group, "members", member])).then(() => "Removed the member."),
   });
 }

@@ -131,7 +131,7 @@ class Browser {
     const last = query.last ?? Math.max(1, Math.floor(PAGE_ROWS / (query.partition ? 1 : partitions)));
     return html`<form class="card stack" @submit=${submits(() => run(false))}>
       <div class="fields">
-        ${field("Key", input("key", query.key, { placeholder: "Any" }))}
+        ${field("Key, of any age", input("key", query.key, { placeholder: "Any" }))}
         ${field("Filter", input("filter", query.filter, { placeholder: FILTERS[0] }))}
         ${field("Start at", select("from", STARTS, query.from ?? (query.key || query.filter ? "first" : "last")))}
         <fieldset data-when="from=last">${field("Per partition", numberInput("last", last))}</fieldset>
@@ -239,7 +239,7 @@ class Browser {
       );
     if (state === "end" || remaining === 0) {
       const scope =
-        this.fields.from === "last"
+        this.fields.from === "last" && examined >= Number(this.fields.last)
           ? ` Only the newest ${count(Number(this.fields.last))} of each partition were read.`
           : " The end was reached.";
       return line(html`<span role="status">${found}${isNewestFirst && ", newest first"}.${scope}</span>`);

@@ -22,8 +22,9 @@ export function show(page) {
   page.live(
     () => page.get(api(["problems"])),
     (/** @type {{findings: import("../types").Finding[]}} */ { findings }) => {
+      // Problems of partitions show what a failed node affects.
       const ofNodes = findings.filter(({ subjects }) =>
-        subjects.some(({ node, topic }) => node != null && topic == null),
+        subjects.some(({ node, partition }) => node != null || partition != null),
       );
       return ofNodes.length > 0 && section("Problems", findingList(ofNodes));
     },
@@ -95,7 +96,7 @@ function remove({ node, replicas }) {
     action: "Remove the node",
     isDestructive: true,
     typed: String(node),
-    body: html`<p>Its ${counted(replicas ?? 0, "replica")} move to the other nodes first. You can cancel the removal until then.</p>`,
+    body: html`<p>Its ${counted(replicas ?? 0, "replica")} move to the other nodes first. The request is rejected if fewer nodes remain than a topic has replicas. You can cancel the removal until then.</p>`,
     run: () => send("DELETE", api(["nodes", node])).then(() => `Node ${node} is leaving.`),
   });
 }

@@ -1,6 +1,6 @@
 // One queue: its counts, its messages in each state, and its dead letters.
 
-import { ask, checkbox, field, input, numberInput, openDialog } from "../dialog.js";
+import { ask, checkbox, field, input, numberInput, openDialog, snippet } from "../dialog.js";
 import { find, html, render } from "../html.js";
 import { Pager, addList, settingsTable, tabs } from "../list.js";
 import { api, send } from "../page.js";
@@ -75,7 +75,11 @@ export async function show(page, name, chosen) {
   ];
   page.add(tabs(all.map(([key, title]) => [title, route(["queues", name, key]), key === tab])));
   if (Object.hasOwn(STATES, tab)) return addMessages(page, name, tab);
-  if (tab === "settings") return page.add(settingsTable(queue.settings));
+  if (tab === "settings")
+    return page.add([
+      settingsTable(queue.settings),
+      section("To change a setting", snippet("duramen queue alter NAME --set KEY=VALUE")),
+    ]);
   const pager = new Pager(() => live.redraw());
   // Describing a queue needs fewer permissions than explaining it.
   let mayExplain = true;
@@ -104,15 +108,17 @@ function drawCounts(queue) {
       () => toast("Stopped the job."),
       (error) => toast(error.message),
     );
+  const workers = new Set(partitions.flatMap((partition) => partition.workers ?? [])).size;
+  const isUnserved = workers === 0 && silent === 0 && Boolean(total(queue, "backlog") || total(queue, "ready"));
   return html`${stats([
-    ["Backlog", html`<a href=${route(["queues", name, "ready"])}>${count(total(queue, "backlog"))}</a>`],
+    ["Unread backlog", html`<a href=${route(["queues", name, "ready"])}>${count(total(queue, "backlog"))}</a>`],
     ["Ready", linked("ready")],
     ["Leased", linked("leased")],
     ["Waiting", linked("waiting")],
     ["Dead letters", linked("dead"), Boolean(total(queue, "dead")) && "critical"],
-    ["Workers", count(new Set(partitions.flatMap(({ workers }) => workers ?? [])).size)],
+    ["Workers", count(workers)],
     ["Oldest", age(Number.isFinite(oldest) ? oldest : null)],
-  ])}${silent > 0 && notice("warning", `No answer from ${counted(silent, "partition")}`, "The counts are incomplete.")}${
+  ])}${isUnserved && notice("note", "No worker is connected", "The messages wait until a worker starts.")}${silent > 0 && notice("warning", `No answer from ${counted(silent, "partition")}`, "The counts are incomplete.")}${
     job?.state === "running" &&
     notice(
       "note",

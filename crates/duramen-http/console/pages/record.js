@@ -49,7 +49,7 @@ function partOf(text, start) {
 }
 
 /** @param {LogRecord} record @param {string} [download] */
-function valueViewer({ value, value_encoding: encoding, decoded }, download) {
+function valueViewer({ topic, partition, offset, value, value_encoding: encoding, decoded }, download) {
   if (!value) return section("Value", html`<p class="value">${preview({ text: value })}</p>`);
   /** The possible views, the most readable one first. @type {Map<string, () => string | Uint8Array>} */
   const views = new Map();
@@ -82,7 +82,7 @@ function valueViewer({ value, value_encoding: encoding, decoded }, download) {
         html`
       <div class="switch" role="group" aria-label="View">${[...views.keys()].map(choice)}</div>
       ${copyButton(() => (view === "Decoded" ? String(content) : value), encoding && view !== "Decoded" ? "Copy base64" : "Copy")}
-      ${download && html`<a class="button small" href=${download} download>Download</a>`}`,
+      ${download && html`<a class="button small" href=${download} download=${`${topic}-${partition}-${offset}`}>Download</a>`}`,
       ),
     );
   };

@@ -61,7 +61,7 @@ function draw(topic, history, pager) {
     ["Partitions", count(partitions.length)],
     ["Replicas", count(topic.replication_factor)],
     [
-      "Partitions in sync",
+      "Partitions with all replicas in sync",
       `${count(partitions.length - unhealthy)} of ${count(partitions.length)}`,
       unhealthy > 0 && "warning",
     ],

@@ -16,7 +16,7 @@ const CHECKS: [(&str, &str); 6] = [
     ("kept", "Is it still kept?"),
     ("partition", "In which partition is it?"),
     ("subscribed", "Does the group read that partition?"),
-    ("passed", "Has the group passed the record?"),
+    ("passed", "Is the record still ahead of the group?"),
     ("delay", "What delays the group?"),
 ];
 
@@ -307,11 +307,11 @@ impl Case<'_> {
     ) -> Check {
         let Self { topic, name, .. } = self;
         let Some((committed, at)) = found.committed.zip(found.committed_at) else {
-            return Check::new("ok", "no: the group has committed nothing in this partition");
+            return Check::new("ok", "yes: the group has committed nothing in this partition");
         };
         let evidence = format!("the group committed offset {committed} at {}", show(at));
         if committed <= offset {
-            return Check::new("ok", format!("no: {evidence}"));
+            return Check::new("ok", format!("yes: {evidence}"));
         }
         if committed > bounds.high_watermark {
             let text = format!("{evidence}, but the partition ends at {}", bounds.high_watermark);
@@ -321,7 +321,7 @@ impl Case<'_> {
                 None,
             );
         }
-        Check::new("problem", format!("yes: {evidence}")).answers(
+        Check::new("problem", format!("no: {evidence}")).answers(
             "passed",
             format!("The group {name} passed the record by {}: it has read it, or it started or was reset after it.", show(at)),
             format!(
