@@ -73,8 +73,6 @@ def librdkafka_cases(protocol):
             "TEST_SCENARIO": "default" if creates else "noautocreate",
             "TEST_CONSUMER_GROUP_PROTOCOL": protocol,
         }
-        if number == "0061":
-            variables["SUBTESTS"] = "without transactions"
         if number not in SPLIT:
             yield Case(number if creates else f"{number}-noautocreate", command, variables, options)
             continue
