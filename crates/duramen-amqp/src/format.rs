@@ -269,6 +269,13 @@ mod tests {
     }
 
     #[test]
+    fn largest_properties_fill_exactly_one_frame() {
+        let (mut bytes, properties) = (Vec::new(), vec![0; limits::PROPERTIES_BYTES_MAX]);
+        put_content(&mut bytes, 1, Content { properties: &properties, body: b"" }, 10);
+        assert_eq!(bytes.len(), limits::FRAME_BYTES_MAX as usize);
+    }
+
+    #[test]
     fn deep_nesting_and_false_lengths_are_rejected() {
         assert!(decode_properties(&nested(63)).is_ok());
         assert!(decode_properties(&nested(65)).is_err());
