@@ -28,7 +28,7 @@ TIMEOUT_SECONDS = 900
 SPLIT = ["0011", "0081", "0113", "0137"]
 
 # These tests expect members that start together to join the same first rebalance.
-DELAYED = ["0089", "0102", "0113"]
+DELAYED = ["0089", "0102", "0113", "0118"]
 
 # These tests run as the administrator of a secured cluster.
 SECURED = re.compile(r"0135|0081-do_test_(\w+Acls|UserScramCredentials)")
