@@ -1,6 +1,6 @@
 """Measures one listener with its official Python client: sends messages, then receives and acknowledges them.
 
-    python benches/protocols.py amqp 127.0.0.1:5672
+    python benches/listeners.py amqp 127.0.0.1:5672
 
 The address may also be that of RabbitMQ, moto or another emulator. The clients are those of
 tests/compat/requirements.txt. One client process rarely saturates a server, so --pid also reports
