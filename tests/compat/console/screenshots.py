@@ -89,7 +89,9 @@ def take_shop(camera, nodes):
     take("phone-messages", "messages?topic=payments", "newest first", size=PHONE)
     take("phone-group", "groups/billing", "stopped committing", size=PHONE)
     nodes.kill(3)
-    take("nodes", "nodes", "Nodes are down")
+    page.open("nodes", "Nodes are down")
+    page.until(lambda: "no leader" not in page.text())
+    take("nodes")
     take("partitions", "partitions?search=orders", "3 out")
     take("partition", "partitions/orders/0")
 
