@@ -8,6 +8,7 @@ import socket
 import ssl
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pika
@@ -347,6 +348,23 @@ def test_labels_of_a_queue_do_not_make_the_node_delete_a_durable_topic(cluster, 
         wait_for(lambda: not exists(sender, queue))
     topics = duramen(cluster, "topic list --json")
     assert f'"{name}"' in topics and gone not in topics
+
+
+def test_queue_that_is_declared_during_its_deletion_keeps_its_messages(sender, receiver, name):
+    arguments = {"x-max-priority": 2}
+    receiver.queue_declare(name, arguments=arguments)
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(20):
+            deleted = pool.submit(receiver.queue_delete, name)
+            # A pause between the checks would miss the deletion.
+            deadline = time.monotonic() + PATIENCE
+            while exists(sender, name):
+                assert time.monotonic() < deadline
+            sender.queue_declare(name, arguments=arguments)
+            for priority in range(3):
+                sender.basic_publish("", name, str(priority), Properties(priority=priority))
+            deleted.result()
+            assert sorted(drain(sender, name)) == ["0", "1", "2"]
 
 
 def test_priority_queue_keeps_its_messages_after_losing_one_topic(cluster, sender, name):

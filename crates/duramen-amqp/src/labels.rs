@@ -43,7 +43,7 @@ pub(crate) const ALTERNATE: &str = "label.amqp.alternate-exchange";
 /// Followed by a hash: one binding of an exchange.
 pub(crate) const BINDING: &str = "label.amqp.to.";
 
-/// Of a topic: its queue was temporary, so a node may delete the topic in its own name.
+/// Of a topic: its queue is temporary or being deleted, so a node may delete it in its own name.
 pub(crate) const TEMPORARY: &str = "label.amqp.temporary";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
 use duramen_broker::{BrokerError, Caller, Operation, QueueEdit, Resource, is_topic_of};
-use duramen_metadata::{Refusal, Settings, Topic};
+use duramen_metadata::{Refusal, Settings, Topic, TopicEdit};
 use duramen_queue::{Outcome, Start};
 use futures::future::try_join_all;
 
@@ -250,8 +250,19 @@ impl Node {
             .map(drop)
     }
 
+    /// Sets whether a node may delete a topic in its own name.
+    async fn set_temporary(&self, topic: &Topic, is_temporary: bool) -> Result<(), BrokerError> {
+        if topic.settings.contains_key(TEMPORARY) == is_temporary {
+            return Ok(());
+        }
+        let set = labels::flags([(TEMPORARY, is_temporary)]);
+        let unset = if is_temporary { Vec::new() } else { vec![TEMPORARY.to_owned()] };
+        let edit = TopicEdit { name: topic.name.clone(), set, unset, ..TopicEdit::default() };
+        Box::pin(self.broker.alter_topic(&self.own, &edit, false)).await.map(drop)
+    }
+
     /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
-    /// topics, so only those that were created as temporary are deleted with it.
+    /// topics, so only those with the label [`TEMPORARY`] are deleted with it.
     pub(crate) async fn delete_abandoned(&self, queue: &Declared) -> Result<(), Failure> {
         self.delete_queue(&self.own, queue, |topic| topic.settings.contains_key(TEMPORARY)).await
     }
@@ -277,8 +288,13 @@ impl Node {
         if topics.len() > 1 {
             // With this label, publishers treat the queue as deleted and get no error for a missing
             // topic. Deleting must also work if the cluster has no room for a label.
-            let mark = labels::flags([(DELETING, true)]);
-            drop(Box::pin(self.relabel(&self.own, queue, mark, Vec::new())).await);
+            // A client that declares the queue again must be able to finish the deletion. Otherwise
+            // its new queue would read the topics that are about to be deleted.
+            let marks = topics.iter().map(|it| self.set_temporary(it, true));
+            if try_join_all(marks).await.is_ok() {
+                let mark = labels::flags([(DELETING, true)]);
+                drop(Box::pin(self.relabel(&self.own, queue, mark, Vec::new())).await);
+            }
         }
         for it in topics {
             ignore_missing(Box::pin(self.broker.delete_topic(caller, &it.name, it.id)).await)?;
