@@ -350,6 +350,16 @@ def test_labels_of_a_queue_do_not_make_the_node_delete_a_durable_topic(cluster, 
     assert f'"{name}"' in topics and gone not in topics
 
 
+def test_topic_of_an_earlier_temporary_queue_becomes_durable_with_the_next_queue(cluster, sender, name):
+    sender.queue_declare(name, auto_delete=True)
+    duramen(cluster, f"queue delete {name} --yes")
+    wait_for(lambda: not exists(sender, name))
+    sender.queue_declare(name, durable=True)
+    duramen(cluster, f"queue alter {name} --set label.amqp.consumed=true")
+    wait_for(lambda: not exists(sender, name))
+    assert f'"{name}"' in duramen(cluster, "topic list --json")
+
+
 def test_queue_that_is_declared_during_its_deletion_keeps_its_messages(sender, receiver, name):
     arguments = {"x-max-priority": 2}
     receiver.queue_declare(name, arguments=arguments)

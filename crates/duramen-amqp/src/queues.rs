@@ -236,10 +236,15 @@ impl Node {
         let created = try_join_all(topics.iter().map(String::as_str).map(create)).await?;
         let existing = topics.iter().zip(created).filter(|(_, is_new)| !is_new);
         let existing: Vec<_> = existing.map(|(topic, _)| topic.as_str()).collect();
-        for topic in existing.iter().filter(|_| is_temporary) {
-            if self.broker.known_topic(&self.own, topic)?.is_none_or(|it| is_topic_of(&it, name)) {
+        for topic in &existing {
+            match self.broker.known_topic(&self.own, topic)? {
+                Some(found) if !is_topic_of(&found, name) => {}
                 // The node may delete the topic with the queue, in its own name.
-                self.broker.authorize(caller, Operation::Delete, Resource::Topic(topic))?;
+                _ if is_temporary => {
+                    self.broker.authorize(caller, Operation::Delete, Resource::Topic(topic))?;
+                }
+                Some(found) => self.set_temporary(&found, false).await?,
+                None => {}
             }
         }
         let start = self.broker.start_of_queue(name, existing)?;
