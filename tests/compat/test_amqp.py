@@ -393,9 +393,10 @@ def test_priority_queue_keeps_its_messages_after_losing_one_topic(cluster, sende
 def test_queue_starts_before_its_creation_if_another_client_has_created_its_topic(cluster, sender, name):
     duramen(cluster, f"topic create {name} --config label.created-for-queue={name}")
     sender.queue_declare(name)
+    declared_at = time.time()
     settings = json.loads(duramen(cluster, f"queue describe {name} --json"))["settings"]
     [start] = [it["value"] for it in settings if it["name"] == "start"]
-    assert start.endswith("Z")
+    assert datetime.datetime.fromisoformat(start.replace("Z", "+00:00")).timestamp() <= declared_at - 1
 
 
 def test_records_that_amqp_cannot_express_do_not_block_a_queue(cluster, sender, name):
