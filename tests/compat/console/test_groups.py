@@ -79,9 +79,10 @@ def test_member_is_removed_and_its_group_deleted(page, nodes, group):
 
 
 @pytest.fixture
-def kafka_member(nodes, group):
-    """A member of the classic protocol. It no longer polls, so it does not join again."""
-    consumer = Consumer({**nodes.kafka(), "group.id": group, "enable.auto.commit": False})
+def kafka_member(request, nodes, group):
+    """A member, by default of the classic protocol. It no longer polls, so it does not join again."""
+    protocol = getattr(request, "param", "classic")
+    consumer = Consumer({**nodes.kafka(), "group.id": group, "enable.auto.commit": False, "group.protocol": protocol})
     consumer.subscribe(["orders"])
     wait_for(lambda: consumer.poll(0.1))
     yield
@@ -95,6 +96,14 @@ def test_preview_of_a_reset_says_that_kafka_members_must_stop(page, group, kafka
     assert previewed(page, "the group reads 100 records again") == {0: 0, 1: 0}
     assert "Stop the group's consumers first" in page.text()
     assert page.run("return scope.querySelector('[type=submit]').disabled")
+
+
+@pytest.mark.parametrize("kafka_member", ["consumer"], indirect=True)
+def test_preview_of_a_reset_warns_about_members_of_kafkas_new_protocol(page, group, kafka_member):
+    page.open(f"groups/{group}", "orders 0-1")
+    page.click("Reset offsets")
+    page.see("Preview: ")
+    assert "Stop members that use Kafka clients first" in page.text()
 
 
 def test_kafka_member_is_removed(page, nodes, group, kafka_member):

@@ -170,7 +170,7 @@ function drawPlan({ partitions, skipped, members, members_must_stop: mustStop })
       ? text
       : `${text}; ${one.asked_for > one.then ? "the partition ends here" : "earlier records do not exist"}`;
   };
-  return html`${notice(passed > 0 ? "warning" : "note", `Preview: ${title}`, `Nothing has changed yet.${members && !mustStop ? " The members will continue at the new offsets." : ""}`)}
+  return html`${notice(passed > 0 ? "warning" : "note", `Preview: ${title}`, `Nothing has changed yet.${members && !mustStop ? " Stop members that use Kafka clients first. Other members continue at the new offsets." : ""}`)}
     ${
       partitions.length > 0 &&
       table("Preview", partitions, [
