@@ -109,7 +109,6 @@ function drawCounts(queue) {
       (error) => toast(error.message),
     );
   const workers = new Set(partitions.flatMap((partition) => partition.workers ?? [])).size;
-  const isUnserved = workers === 0 && silent === 0 && Boolean(total(queue, "backlog") || total(queue, "ready"));
   return html`${stats([
     ["Unread backlog", html`<a href=${route(["queues", name, "ready"])}>${count(total(queue, "backlog"))}</a>`],
     ["Ready", linked("ready")],
@@ -118,7 +117,7 @@ function drawCounts(queue) {
     ["Dead letters", linked("dead"), Boolean(total(queue, "dead")) && "critical"],
     ["Workers", count(workers)],
     ["Oldest", age(Number.isFinite(oldest) ? oldest : null)],
-  ])}${isUnserved && notice("note", "No worker is connected", "The messages wait until a worker starts.")}${silent > 0 && notice("warning", `No answer from ${counted(silent, "partition")}`, "The counts are incomplete.")}${
+  ])}${silent > 0 && notice("warning", `No answer from ${counted(silent, "partition")}`, "The counts are incomplete.")}${
     job?.state === "running" &&
     notice(
       "note",
