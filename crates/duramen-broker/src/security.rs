@@ -15,6 +15,7 @@ pub use self::signed::SignedLogin;
 use crate::authorize::{Caller, Event};
 use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::limits;
 use crate::metrics::THROTTLED;
 
 impl Broker {
@@ -79,6 +80,38 @@ impl Broker {
     #[must_use]
     pub fn quota_delay(&self, caller: &Caller, kind: QuotaKind) -> Duration {
         self.charge_quota(caller, kind, 0)
+    }
+
+    /// Waits until the caller is within a quota.
+    pub async fn wait_for_quota(&self, caller: &Caller, kind: QuotaKind) {
+        loop {
+            let delay = self.quota_delay(caller, kind);
+            if delay.is_zero() {
+                return;
+            }
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// Counts usage against a quota, after a short delay if the caller has exceeded it.
+    ///
+    /// # Errors
+    /// [`BrokerError::Throttled`] instead of a long delay. The usage is then not counted.
+    pub async fn pass_quota(
+        &self,
+        caller: &Caller,
+        kind: QuotaKind,
+        amount: usize,
+    ) -> Result<(), BrokerError> {
+        let debt = self.quota_delay(caller, kind);
+        if debt > limits::QUOTA_DELAY_MAX {
+            return Err(BrokerError::Throttled(debt));
+        }
+        self.charge_quota(caller, kind, amount as u64);
+        if !debt.is_zero() {
+            tokio::time::sleep(debt).await;
+        }
+        Ok(())
     }
 
     /// Counts usage against the caller's quota. Returns the new [`Self::quota_delay`].

@@ -1,14 +1,13 @@
-//! Logins and quotas of protocols whose clients sign each request with an API key.
+//! Logins of protocols whose clients sign each request with an API key.
 
 use duramen_auth::limits::SIGNATURE_SKEW_MAX;
-use duramen_auth::{Identity, KeyId, QuotaKind, Secret};
+use duramen_auth::{Identity, KeyId, Secret};
 use duramen_net::Remote;
 use duramen_types::Timestamp;
 
 use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::limits;
 
 /// A login whose key exists, but whose signature is not verified yet.
 pub struct SignedLogin {
@@ -55,37 +54,5 @@ impl Broker {
             return Err(self.reject_login(remote, &login.identity.name, "the signature is wrong"));
         }
         self.accept_login(remote, login.identity)
-    }
-
-    /// Waits until the caller is within a quota.
-    pub async fn wait_for_quota(&self, caller: &Caller, kind: QuotaKind) {
-        loop {
-            let delay = self.quota_delay(caller, kind);
-            if delay.is_zero() {
-                return;
-            }
-            tokio::time::sleep(delay).await;
-        }
-    }
-
-    /// Counts usage against a quota, after a short delay if the caller has exceeded it.
-    ///
-    /// # Errors
-    /// [`BrokerError::Throttled`] instead of a long delay. The usage is then not counted.
-    pub async fn pass_quota(
-        &self,
-        caller: &Caller,
-        kind: QuotaKind,
-        amount: usize,
-    ) -> Result<(), BrokerError> {
-        let debt = self.quota_delay(caller, kind);
-        if debt > limits::QUOTA_DELAY_MAX {
-            return Err(BrokerError::Throttled(debt));
-        }
-        self.charge_quota(caller, kind, amount as u64);
-        if !debt.is_zero() {
-            tokio::time::sleep(debt).await;
-        }
-        Ok(())
     }
 }

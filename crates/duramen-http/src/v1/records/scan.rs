@@ -1,7 +1,6 @@
 //! Fetches records from any node, and examines them outside the async threads.
 
 use duramen_auth::QuotaKind;
-use duramen_broker::limits::QUOTA_DELAY_MAX;
 use duramen_broker::{BrokerError, FetchLimits, PlainRecord, PlainRecords, Position};
 use duramen_env::Tasks;
 use duramen_metadata::Topic;
@@ -48,13 +47,7 @@ pub(in crate::v1) async fn fetch(
     bytes: usize,
 ) -> Result<(PlainRecords, Thread), BrokerError> {
     let Context { broker, caller, .. } = context;
-    let debt = broker.quota_delay(caller, QuotaKind::FetchBytes);
-    if debt > QUOTA_DELAY_MAX {
-        return Err(BrokerError::Throttled(debt));
-    }
-    if !debt.is_zero() {
-        tokio::time::sleep(debt).await;
-    }
+    broker.pass_quota(caller, QuotaKind::FetchBytes, 0).await?;
     let name = partition_name(&topic.name, topic.id, partition);
     let wanted = FetchLimits { bytes_max: bytes as u64, ..FetchLimits::default() };
     let start = (&name, Position::Offset(Offset::new(offset)));
