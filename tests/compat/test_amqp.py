@@ -4,6 +4,7 @@ import datetime
 import decimal
 import json
 import os
+import signal
 import socket
 import ssl
 import subprocess
@@ -360,21 +361,30 @@ def test_topic_of_an_earlier_temporary_queue_becomes_durable_with_the_next_queue
     assert f'"{name}"' in duramen(cluster, "topic list --json")
 
 
-def test_queue_that_is_declared_during_its_deletion_keeps_its_messages(sender, receiver, name):
-    arguments = {"x-max-priority": 2}
-    receiver.queue_declare(name, arguments=arguments)
-    with ThreadPoolExecutor(1) as pool:
-        for _ in range(20):
-            deleted = pool.submit(receiver.queue_delete, name)
-            # A pause between the checks would miss the deletion.
-            deadline = time.monotonic() + PATIENCE
-            while exists(sender, name):
-                assert time.monotonic() < deadline
-            sender.queue_declare(name, arguments=arguments)
-            for priority in range(3):
-                sender.basic_publish("", name, str(priority), Properties(priority=priority))
-            deleted.result()
-            assert sorted(drain(sender, name)) == ["0", "1", "2"]
+def test_queue_that_is_declared_during_its_deletion_gets_new_topics():
+    arguments, cluster = {"x-max-priority": 2}, Cluster(3)
+    topic_ids = lambda: {it["id"] for it in json.loads(duramen(cluster, "topic list --json"))}
+    try:
+        declarer, deleter = (connect(addresses(cluster)[at]).channel() for at in (0, 2))
+        declarer.confirm_delivery()
+        deleter.queue_declare("jobs", arguments=arguments)
+        # In a single round, the node may finish the deletion before it is paused.
+        for _ in range(3):
+            old = topic_ids()
+            with ThreadPoolExecutor(1) as pool:
+                deleted, deadline = pool.submit(deleter.queue_delete, "jobs"), time.monotonic() + PATIENCE
+                while exists(declarer, "jobs"):
+                    assert time.monotonic() < deadline
+                os.kill(cluster.nodes[3]["pid"], signal.SIGSTOP)
+                try:
+                    declarer.queue_declare("jobs", arguments=arguments)
+                finally:
+                    os.kill(cluster.nodes[3]["pid"], signal.SIGCONT)
+                deleted.result()
+            new = topic_ids()
+            assert len(new) == 3 and new.isdisjoint(old) and exists(declarer, "jobs")
+    finally:
+        cluster.stop()
 
 
 def test_priority_queue_keeps_its_messages_after_losing_one_topic(cluster, sender, name):

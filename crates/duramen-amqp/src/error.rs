@@ -3,7 +3,7 @@
 use std::fmt;
 
 use duramen_broker::BrokerError;
-use duramen_metadata::Refusal;
+use duramen_metadata::{PlanError, Refusal};
 use duramen_queue::QueueError;
 use duramen_types::ErrorKind;
 
@@ -97,7 +97,10 @@ impl From<BrokerError> for Failure {
                 | BrokerError::UnknownTopic { .. }
                 | BrokerError::TopicReplaced { .. }
                 | BrokerError::Queue(QueueError::UnknownLedger)
-                | BrokerError::Refused(Refusal::UnknownQueue | Refusal::UnknownTopic),
+                | BrokerError::Plan(PlanError::UnknownTopic { .. } | PlanError::TopicReplaced { .. })
+                | BrokerError::Refused(
+                    Refusal::UnknownQueue | Refusal::UnknownTopic | Refusal::TopicReplaced { .. },
+                ),
                 _,
             ) => Code::NotFound,
             (_, ErrorKind::Invalid) => Code::PreconditionFailed,
