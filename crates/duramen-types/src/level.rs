@@ -17,6 +17,7 @@ use std::fmt;
 /// | 4 | Balancing, preferred leaders, external addresses, restored partitions, recovery. |
 /// | 5 | Compacted topics and transactions. |
 /// | 6 | Labels, the history of nodes, and commits with outputs. |
+/// | 7 | Compaction that removes whole entries, and owners of dead-letter settings. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.
@@ -38,8 +39,10 @@ impl FeatureLevel {
     pub const FIVE: Self = Self(5);
     /// The level that adds labels, the history of nodes, and commits with outputs.
     pub const SIX: Self = Self(6);
+    /// The level at which compaction removes whole entries.
+    pub const SEVEN: Self = Self(7);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::SIX;
+    pub const NEWEST: Self = Self::SEVEN;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]
