@@ -4,7 +4,7 @@ use bytes::Bytes;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use crate::error::FrameFault;
-use crate::format::frame::chain_after;
+use crate::format::frame::{chain_after, check_gap};
 use crate::frame::{FrameHeader, FrameKind, NewFrame};
 
 /// The summary of all frames before a log index.
@@ -38,7 +38,7 @@ impl Boundary {
     /// Returns the boundary after a frame, without checking the frame's header.
     pub(crate) fn after(header: &FrameHeader) -> Self {
         Self {
-            index: header.index.saturating_add(1),
+            index: header.end_index(),
             offset: header.end_offset(),
             term: Some(header.term),
             chain: header.chain,
@@ -67,7 +67,7 @@ impl Boundary {
     }
 
     /// Checks that a frame continues the log at this boundary. Returns the boundary after the
-    /// frame.
+    /// frame. The chain hash of a gap cannot be checked, but the next frame depends on it.
     pub(crate) fn follow(&self, header: &FrameHeader) -> Result<Self, FrameFault> {
         if header.index != self.index {
             return Err(FrameFault::Index { found: header.index, expected: self.index });
@@ -78,7 +78,9 @@ impl Boundary {
             return Err(FrameFault::Offset { found: header.base_offset, expected: self.offset });
         }
         self.check_order(header)?;
-        if header.chain != chain_after(self.chain, header) {
+        if header.is_gap() {
+            check_gap(header)?;
+        } else if header.chain != chain_after(self.chain, header) {
             return Err(FrameFault::Chain);
         }
         Ok(Self::after(header))
@@ -90,7 +92,7 @@ impl Boundary {
         if self.term.is_some_and(|term| header.term < term) {
             return Err(FrameFault::Term { found: header.term });
         }
-        if header.kind != FrameKind::Data && header.records != 0 {
+        if matches!(header.kind, FrameKind::Internal(_)) && header.records != 0 {
             return Err(FrameFault::InternalRecords);
         }
         Ok(())

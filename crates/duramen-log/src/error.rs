@@ -72,6 +72,9 @@ pub enum FrameFault {
     /// The frame is missing.
     #[error("the frame is missing")]
     Missing,
+    /// A gap is empty, too large, has a payload, or is not allowed at its position.
+    #[error("the gap is invalid at this position")]
+    Gap,
 }
 
 impl FrameFault {

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use duramen_types::{LogIndex, NodeId, Offset, Term, Timestamp};
 
+use crate::boundary::Boundary;
 use crate::error::FrameFault;
 use crate::format;
-use crate::limits::CANONICAL_HEADER_BYTES;
+use crate::limits::{CANONICAL_HEADER_BYTES, GAP_RECORDS_MAX};
 
 /// The kind of data in a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,6 +16,12 @@ pub enum FrameKind {
     /// An entry of the consensus layer without records. The log does not interpret the number,
     /// which distinguishes kinds of entries.
     Internal(u8),
+    /// Stands for consecutive entries of one term that a rewrite has removed, and for their offsets.
+    /// It has no payload. Its append time and chain hash are those of the last entry.
+    Gap {
+        /// The index after the last entry.
+        end: LogIndex,
+    },
 }
 
 /// A frame that a leader appends. The log sets the remaining header fields.
@@ -107,10 +114,57 @@ impl FrameHeader {
         self.base_offset.saturating_add(u64::from(self.records))
     }
 
-    /// Whether the frame contains records for clients.
+    /// The index of the next frame.
+    #[must_use]
+    pub const fn end_index(&self) -> LogIndex {
+        match self.kind {
+            FrameKind::Gap { end } => end,
+            FrameKind::Data | FrameKind::Internal(_) => self.index.saturating_add(1),
+        }
+    }
+
+    /// Whether the frame contains records for clients, or is a gap that stands for some.
     #[must_use]
     pub fn is_data(&self) -> bool {
-        self.kind == FrameKind::Data
+        self.kind == FrameKind::Data || (self.is_gap() && self.records > 0)
+    }
+
+    /// Whether the frame stands for removed entries.
+    #[must_use]
+    pub const fn is_gap(&self) -> bool {
+        matches!(self.kind, FrameKind::Gap { .. })
+    }
+
+    /// Returns the gap that stands for this frame, unless it has too many records.
+    pub(crate) fn to_gap(self) -> Option<Self> {
+        (self.records <= GAP_RECORDS_MAX).then_some(Self {
+            kind: FrameKind::Gap { end: self.end_index() },
+            max_timestamp: Timestamp::MIN,
+            payload_len: 0,
+            payload_crc: 0,
+            compacted: None,
+            ..self
+        })
+    }
+
+    /// Returns one gap for this gap and the next frame, if there can be one.
+    pub(crate) fn joined(&self, next: &Self) -> Option<Self> {
+        let records = self.records.checked_add(next.records).filter(|it| *it <= GAP_RECORDS_MAX)?;
+        let (index, base_offset) = (self.index, self.base_offset);
+        (next.is_gap() && next.term == self.term).then_some(Self {
+            index,
+            base_offset,
+            records,
+            ..*next
+        })
+    }
+
+    /// Returns the part of a gap after a boundary within it.
+    pub(crate) fn rest_of_gap(&self, from: &Boundary) -> Option<Self> {
+        let passed = from.offset.get().checked_sub(self.base_offset.get())?;
+        let records = self.records.checked_sub(u32::try_from(passed).ok()?)?;
+        let is_within = self.index < from.index && from.index < self.end_index();
+        is_within.then_some(Self { index: from.index, base_offset: from.offset, records, ..*self })
     }
 
     /// The size of the frame in a segment, including padding, in bytes.
@@ -127,6 +181,21 @@ pub struct Frame {
     pub header: FrameHeader,
     /// The payload. Its checksum was verified.
     pub payload: Bytes,
+}
+
+impl Frame {
+    /// Checks a payload that has not been read from a segment.
+    pub(crate) fn check_payload(&self) -> Result<(), FrameFault> {
+        let PayloadSum { len, crc } = self.header.stored();
+        if self.payload.len() != len as usize {
+            return Err(FrameFault::PayloadLength);
+        }
+        if crc32fast::hash(&self.payload) == crc {
+            Ok(())
+        } else {
+            Err(FrameFault::PayloadChecksum)
+        }
+    }
 }
 
 /// A frame that can be appended, new or received.

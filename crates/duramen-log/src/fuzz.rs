@@ -68,7 +68,11 @@ pub const DECODERS: &[Decoder] = &[
     Decoder {
         name: "log-start",
         run: |bytes| round_trip(bytes, |bytes| start::decode(bytes).ok(), start::encode),
-        seeds: || vec![start::encode(&start_file())],
+        seeds: || {
+            let with_replay = StartFile::new(identity(), LogStart::origin());
+            let with_replay = StartFile { replay: Some(start_file().start), ..with_replay };
+            vec![start::encode(&start_file()), start::encode(&with_replay)]
+        },
         seal: Some(seal::start),
         memory: MemoryLimit::FIELDS,
     },
@@ -119,7 +123,7 @@ fn meta_record() -> MetaRecord {
 fn start_file() -> StartFile {
     let state = Bytes::from_static(b"state of the caller");
     let start = LogStart { state, ..LogStart::at(base()) };
-    StartFile { identity: identity(), start, reset: true }
+    StartFile { reset: true, ..StartFile::new(identity(), start) }
 }
 
 fn frame_head(bytes: &[u8]) -> Verdict {

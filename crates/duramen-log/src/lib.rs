@@ -6,14 +6,17 @@
 //! caller can run them on a separate thread.
 //!
 //! ```text
-//! log start <= committed end <= log end
-//! log start <= durable end   <= log end        (ends are exclusive)
+//! log start <= replay start <= committed end <= log end
+//! log start <= replay start <= durable end   <= log end        (ends are exclusive)
 //! ```
 //!
 //! - A frame is readable as soon as it is appended, and durable after [`Log::sync`] returns. Until
 //!   then, it may exist only in memory, where readers find it.
 //! - Committed frames are never truncated. A [`Rewrite`] may replace their payloads, but never their
 //!   canonical headers.
+//! - The caller's state at the *replay start* summarizes all earlier entries. So a rewrite may
+//!   replace these frames with *gaps*, each of which stands for a run of entries. A log with gaps is
+//!   copied by an [`Import`], and not by appends.
 //! - Damage at or below the durable index is corruption. It is reported and never truncated. Damage
 //!   above it is a torn write, which is truncated when the log is opened.
 //! - Only sealed, completely committed segments are mapped. Everything else is read from memory or
@@ -53,7 +56,7 @@ mod window;
 pub use error::{FrameFault, LogError, OpenError};
 pub use frame::{Frame, FrameHeader, FrameKind, NewFrame, PayloadSum};
 pub use limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES, STATE_BYTES_MAX};
-pub use log::{Log, Rewrite};
+pub use log::{Fate, Import, Log, Rewrite};
 pub use options::{LogIdentity, LogOptions};
 pub use report::{DamagedRange, Recovery, TornTail};
 pub use segment::SegmentInfo;

@@ -79,6 +79,9 @@ pub(crate) const CHECKED_RANGES_MAX: usize = 64;
 /// Distance between read-aheads: half of the range that was fetched before.
 pub(crate) const AHEAD_STEP_BYTES: u64 = AHEAD_BYTES / 2;
 
+/// Offsets that one gap stands for at most, so that one record batch can cover them.
+pub(crate) const GAP_RECORDS_MAX: u32 = i32::MAX.unsigned_abs();
+
 /// A rewritten segment is synced after this many bytes. A single sync of the whole segment would
 /// delay the syncs of appends.
 pub(crate) const REWRITE_SYNC_BYTES: u64 = 4 << 20;

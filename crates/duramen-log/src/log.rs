@@ -2,6 +2,8 @@
 
 mod append;
 mod cached;
+mod import;
+mod new_segment;
 mod open;
 mod plan;
 mod read;
@@ -20,7 +22,8 @@ use duramen_env::panics::poisoned;
 use duramen_env::{Disk, Random};
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
-pub use self::rewrite::Rewrite;
+pub use self::import::Import;
+pub use self::rewrite::{Fate, Rewrite};
 use crate::boundary::Boundary;
 use crate::error::LogError;
 use crate::meta::MetaFile;
@@ -64,6 +67,8 @@ pub struct Log {
 struct State {
     options: LogOptions,
     start: LogStart,
+    /// The replay start, if it is after the log start.
+    replay: Option<LogStart>,
     segments: VecDeque<Segment>,
     end: Boundary,
     cache: TailCache,
@@ -91,6 +96,10 @@ struct State {
 }
 
 impl State {
+    fn replay_start(&self) -> &LogStart {
+        self.replay.as_ref().unwrap_or(&self.start)
+    }
+
     /// Returns the position in `segments` of the segment that contains an index.
     fn segment_at(&self, index: LogIndex) -> Option<usize> {
         let at = self.segments.partition_point(|segment| segment.summary.end.index <= index);
@@ -178,10 +187,17 @@ impl Log {
         self.state().end.chain
     }
 
-    /// The log start with the caller's state.
+    /// The log start. It has the caller's state, unless the replay start is later.
     #[must_use]
     pub fn start(&self) -> LogStart {
         self.state().start.clone()
+    }
+
+    /// The position from which every entry has its own frame, with the caller's state there. This is
+    /// the log start, unless [`Log::trim_keeping`] or an [`Import`] has set a later one.
+    #[must_use]
+    pub fn replay_start(&self) -> LogStart {
+        self.state().replay_start().clone()
     }
 
     /// The last durable index. Trimmed frames count as durable.

@@ -221,7 +221,7 @@ fn read_from(log: &Log, index: u64) -> Result<Vec<Frame>, LogError> {
     let mut next = LogIndex::new(index);
     while next < log.end_index() {
         frames.extend(log.read(next, log.end_index(), u64::MAX)?);
-        next = frames.last().map_or(next, |frame| frame.header.index.next());
+        next = frames.last().map_or(next, |frame| frame.header.end_index());
     }
     Ok(frames)
 }

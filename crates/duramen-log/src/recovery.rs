@@ -34,7 +34,7 @@ use crate::limits::HEADER_CHUNK_BYTES;
 use crate::options::LogOptions;
 use crate::report::{DamagedRange, Recovery, TornTail};
 use crate::scan::{BadSpot, ScanFrom, ScanRequest, scan};
-use crate::segment::{Segment, SegmentFile, Summary, log_name, parse_name};
+use crate::segment::{IMPORT_EXTENSION, Segment, SegmentFile, Summary, log_name, parse_name};
 use crate::sparse::{Target, seek};
 use crate::start::LogStart;
 use crate::window::Window;
@@ -113,7 +113,7 @@ impl Recover<'_> {
 
     /// Checks a log start within a segment against the frame before it. If the segment begins at
     /// the log start, its frames are checked instead. If the frame before the log start is damaged,
-    /// the log start is trusted.
+    /// or the log starts within a gap, the log start is trusted.
     fn check_start(&self, pieces: &[Piece]) -> Result<(), OpenError> {
         let start = self.start.boundary();
         let Some(last) = start.index.prev() else { return Ok(()) };
@@ -128,10 +128,10 @@ impl Recover<'_> {
         let file = piece.file.file().map_err(OpenError::io("read a segment"))?;
         let mut window = Window::of_file(file, bytes, HEADER_CHUNK_BYTES);
         while let Ok((_, header)) = window.head(position) {
-            if header.index == last && Boundary::after(&header) != start {
+            if header.end_index() == start.index && Boundary::after(&header) != start {
                 return Err(OpenError::StartLost);
             }
-            if header.index >= last {
+            if header.end_index() >= start.index {
                 break;
             }
             position += header.frame_bytes();
@@ -154,7 +154,7 @@ impl Recover<'_> {
         for entry in &entries {
             let orphan = parse_name(&entry.name, ".index")
                 .is_some_and(|first| firsts.binary_search(&first).is_err());
-            if orphan || entry.name.ends_with(".tmp") {
+            if orphan || entry.name.ends_with(".tmp") || entry.name.ends_with(IMPORT_EXTENSION) {
                 self.remove(&entry.name)?;
             }
         }

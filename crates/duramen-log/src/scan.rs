@@ -196,7 +196,7 @@ impl Scanner {
 
     fn take(&mut self, header: &FrameHeader) {
         self.outcome.summary.push(header, self.position, self.spacing);
-        self.outcome.compacted |= header.compacted.is_some();
+        self.outcome.compacted |= header.compacted.is_some() || header.is_gap();
         self.spacing.force_entry = false;
         self.position += header.frame_bytes();
     }
@@ -232,8 +232,7 @@ impl Scanner {
         self.generation_before = found;
         if found == self.generation {
             self.outcome.durable_end = self.outcome.durable_end.max(envelope.durable_end);
-            let next = header.index.saturating_add(1);
-            self.outcome.current_end = self.outcome.current_end.max(next);
+            self.outcome.current_end = self.outcome.current_end.max(header.end_index());
         }
         Ok(header)
     }
@@ -251,7 +250,7 @@ impl Scanner {
         let is_damage = self.is_written(position, fault, header.as_ref());
         let spot = BadSpot { index, next: None, position, fault, is_damage };
         if let Some(header) = header {
-            let next = Some(header.index.saturating_add(1));
+            let next = Some(header.end_index());
             let until = position + header.frame_bytes();
             self.note(BadSpot { next, ..spot }, until);
             self.take(&header);

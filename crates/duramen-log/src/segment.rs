@@ -174,6 +174,9 @@ impl Segment {
     }
 }
 
+/// Replaces `.log` in the name of a segment that is being imported.
+pub(crate) const IMPORT_EXTENSION: &str = ".import";
+
 /// Returns the name of a segment's file.
 pub(crate) fn log_name(first_index: LogIndex) -> String {
     format!("{first_index:020}.log")

@@ -5,6 +5,7 @@ mod concurrency;
 mod crash;
 mod damage;
 mod faults;
+mod gaps;
 mod golden;
 mod model;
 mod rewrite;
@@ -144,7 +145,7 @@ pub(crate) fn all(log: &Log) -> Vec<Frame> {
     while next < log.end_index() {
         let read = log.read(next, log.end_index(), 300).unwrap();
         assert_eq!(read[0].header.index, next);
-        next = read.last().unwrap().header.index.next();
+        next = read.last().unwrap().header.end_index();
         frames.extend(read);
     }
     frames

@@ -125,13 +125,16 @@ pub fn verify_dir(
         return Err(OpenError::Missing.into());
     }
     let record = meta::peek(disk.as_ref(), dir)?;
-    let start = start::load(disk.as_ref(), dir, record.identity)?.start;
+    let file = start::load(disk.as_ref(), dir, record.identity)?;
+    // The frames of an interrupted import have other names until the next open.
+    let synced_end = if file.import { file.start.first_index } else { file.replay_index() };
+    let start = file.start;
     let mut walk = Walk {
         disk,
         dir,
         before: start.boundary(),
         generation: record.generation,
-        durable_end: record.durable_end.max(start.first_index),
+        durable_end: record.durable_end.max(synced_end),
         seen: Vec::new(),
         frames: 0,
         bytes: 0,

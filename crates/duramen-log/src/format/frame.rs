@@ -27,6 +27,8 @@
 //!
 //! A compacted frame has version 2. Its generation has 4 bytes, 28..32 is the length of the
 //! compacted payload, and 44..48 is the CRC of that payload.
+//!
+//! A gap has kind 3. Bytes 56..64 of its canonical header are the index after its last entry.
 
 use duramen_types::{LogIndex, NodeId, Offset, Term, Timestamp};
 use xxhash_rust::xxh3::xxh3_64;
@@ -47,6 +49,7 @@ pub(crate) const FRAME_ALIGN: u64 = 8;
 
 const KIND_DATA: u8 = 1;
 const KIND_INTERNAL: u8 = 2;
+const KIND_GAP: u8 = 3;
 
 /// The part of a frame that is specific to this replica and its segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,9 +78,11 @@ pub(crate) fn padding(header: &FrameHeader) -> &'static [u8] {
 /// Encodes a canonical header.
 pub(crate) fn encode_canonical(header: &FrameHeader) -> [u8; CANONICAL_HEADER_BYTES] {
     let mut out = Output::<CANONICAL_HEADER_BYTES>::new();
-    let (kind, subkind) = match header.kind {
-        FrameKind::Data => (KIND_DATA, 0),
-        FrameKind::Internal(subkind) => (KIND_INTERNAL, subkind),
+    let payload = u64::from(header.payload_crc) << 32 | u64::from(header.payload_len);
+    let (kind, subkind, payload_or_end) = match header.kind {
+        FrameKind::Data => (KIND_DATA, 0, payload),
+        FrameKind::Internal(subkind) => (KIND_INTERNAL, subkind, payload),
+        FrameKind::Gap { end } => (KIND_GAP, 0, end.get()),
     };
     out.put([kind, subkind, 0, 0])
         .put(header.records.to_le_bytes())
@@ -87,8 +92,7 @@ pub(crate) fn encode_canonical(header: &FrameHeader) -> [u8; CANONICAL_HEADER_BY
         .put(header.base_offset.get().to_le_bytes())
         .put(header.append_time.as_millis().to_le_bytes())
         .put(header.max_timestamp.as_millis().to_le_bytes())
-        .put(header.payload_len.to_le_bytes())
-        .put(header.payload_crc.to_le_bytes())
+        .put(payload_or_end.to_le_bytes())
         .put(header.chain.to_le_bytes());
     out.finish()
 }
@@ -99,14 +103,9 @@ pub(crate) fn decode_canonical(
 ) -> Result<FrameHeader, FrameFault> {
     fn read(mut input: Input<'_>) -> Option<Result<FrameHeader, FrameFault>> {
         let [kind, subkind, zero_1, zero_2] = input.take()?;
-        let kind = match (kind, subkind, zero_1, zero_2) {
-            (KIND_DATA, 0, 0, 0) => FrameKind::Data,
-            (KIND_INTERNAL, subkind, 0, 0) => FrameKind::Internal(subkind),
-            _ => return Some(Err(FrameFault::Kind(kind))),
-        };
         let records = input.u32()?;
-        Some(Ok(FrameHeader {
-            kind,
+        let header = FrameHeader {
+            kind: FrameKind::Data,
             records,
             term: Term::new(input.u64()?),
             leader: NodeId::new(input.u64()?),
@@ -118,9 +117,28 @@ pub(crate) fn decode_canonical(
             payload_crc: input.u32()?,
             chain: input.u64()?,
             compacted: None,
-        }))
+        };
+        Some(match (kind, subkind, zero_1, zero_2) {
+            (KIND_DATA, 0, 0, 0) => Ok(header),
+            (KIND_INTERNAL, subkind, 0, 0) => {
+                Ok(FrameHeader { kind: FrameKind::Internal(subkind), ..header })
+            }
+            (KIND_GAP, 0, 0, 0) => {
+                let end = u64::from(header.payload_crc) << 32 | u64::from(header.payload_len);
+                let kind = FrameKind::Gap { end: LogIndex::new(end) };
+                let gap = FrameHeader { kind, payload_len: 0, payload_crc: 0, ..header };
+                check_gap(&gap).map(|()| gap)
+            }
+            _ => Err(FrameFault::Kind(kind)),
+        })
     }
     read(Input(bytes)).unwrap_or(Err(FrameFault::Short))
+}
+
+/// Checks that a gap stands for at least one entry, and has no payload.
+pub(crate) fn check_gap(gap: &FrameHeader) -> Result<(), FrameFault> {
+    let is_valid = gap.index < gap.end_index() && gap.to_gap() == Some(*gap);
+    if is_valid { Ok(()) } else { Err(FrameFault::Gap) }
 }
 
 /// Computes the chain hash of a frame. The header's own chain field is ignored.

@@ -34,7 +34,7 @@ pub(crate) const INDEX_HEAD_BYTES: usize = 160;
 pub(crate) const TERM_BYTES: usize = 16;
 /// The length of one sparse entry.
 pub(crate) const ENTRY_BYTES: usize = 48;
-const BOUNDARY_BYTES: usize = 40;
+pub(super) const BOUNDARY_BYTES: usize = 40;
 const MAGIC: [u8; 8] = *b"DURINDEX";
 const VERSION: u32 = 1;
 const SEALED: u32 = 1;
@@ -211,7 +211,7 @@ fn decode_terms(bytes: &[u8], count: usize) -> Option<Vec<(Term, LogIndex)>> {
         .collect()
 }
 
-fn encode_boundary(boundary: &Boundary) -> [u8; BOUNDARY_BYTES] {
+pub(super) fn encode_boundary(boundary: &Boundary) -> [u8; BOUNDARY_BYTES] {
     let mut out = Output::<BOUNDARY_BYTES>::new();
     out.put(boundary.index.get().to_le_bytes())
         .put(boundary.offset.get().to_le_bytes())
@@ -221,7 +221,7 @@ fn encode_boundary(boundary: &Boundary) -> [u8; BOUNDARY_BYTES] {
     out.finish()
 }
 
-fn decode_boundary(input: &mut Input<'_>, has_term: bool) -> Option<Boundary> {
+pub(super) fn decode_boundary(input: &mut Input<'_>, has_term: bool) -> Option<Boundary> {
     let index = LogIndex::new(input.u64()?);
     let offset = Offset::new(input.u64()?);
     let term = Term::new(input.u64()?);

@@ -119,12 +119,7 @@ impl Log {
             let header = frame.header;
             expect_next(end, header.index)?;
             let diverged = |fault| LogError::Diverged { index: header.index, fault };
-            if frame.payload.len() != header.stored().len as usize {
-                return Err(diverged(FrameFault::PayloadLength));
-            }
-            if crc32fast::hash(&frame.payload) != header.stored().crc {
-                return Err(diverged(FrameFault::PayloadChecksum));
-            }
+            frame.check_payload().map_err(diverged)?;
             if !is_planted(Planted::SkipChainCheck) {
                 end.follow(&header).map_err(diverged)?;
             }
@@ -146,6 +141,9 @@ impl Log {
         let mut end = before.end;
         for frame in frames {
             let header = head(&end, frame)?;
+            if header.is_gap() {
+                return Err(LogError::BadFrame { index: header.index, fault: FrameFault::Gap });
+            }
             end = Boundary::after(&header);
             headers.push(header);
         }

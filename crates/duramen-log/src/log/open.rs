@@ -9,6 +9,7 @@ use duramen_env::{Disk, Random};
 use duramen_types::LogIndex;
 
 use super::append::Writer;
+use super::import::adopt;
 use super::{Log, State, lock};
 use crate::boundary::Boundary;
 use crate::error::{OpenError, is_full};
@@ -42,8 +43,7 @@ impl Log {
         if meta_there || !segment_firsts(disk.as_ref(), dir)?.is_empty() {
             return Err(OpenError::Exists);
         }
-        let start = LogStart::origin();
-        let file = StartFile { identity, start: start.clone(), reset: false };
+        let file = StartFile::new(identity, LogStart::origin());
         start::prepare(disk.as_ref(), dir, &file)
             .and_then(|()| start::publish(disk.as_ref(), dir))
             .map_err(OpenError::io("write the log start"))?;
@@ -58,7 +58,7 @@ impl Log {
             report: Recovery::default(),
         };
         let place = Place { disk, random, dir, options };
-        place.log(meta, start, recovered).map(Arc::new)
+        place.log(meta, file, recovered).map(Arc::new)
     }
 
     /// Opens and recovers the log in a directory. A torn tail is truncated, and the rest is durable
@@ -95,10 +95,16 @@ impl Log {
         } else if let Some(end) = meta.record().cut_end {
             place.finish_truncate(&mut meta, end)?;
         }
-        let record = *meta.record();
-        let start = file.start;
+        if file.import {
+            adopt(disk.as_ref(), dir, &file).map_err(OpenError::io("finish an import"))?;
+        }
+        let mut record = *meta.record();
+        if let Some(replay) = &file.replay {
+            record.durable_end = record.durable_end.max(replay.first_index);
+            record.committed_end = record.committed_end.max(replay.first_index);
+        }
         let recovered =
-            Recover { disk, dir, start: &start, meta: &record, options: &options }.run()?;
+            Recover { disk, dir, start: &file.start, meta: &record, options: &options }.run()?;
         let report = recovered.report.clone();
         if !report.clean {
             // The recovered frames were synced, so later damage to them is not a torn write.
@@ -111,7 +117,7 @@ impl Log {
                 _ => {}
             }
         }
-        let log = place.log(meta, start, recovered)?;
+        let log = place.log(meta, file, recovered)?;
         log.write_indexes();
         Ok((Arc::new(log), report))
     }
@@ -126,7 +132,8 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    fn log(&self, meta: MetaFile, start: LogStart, recovered: Recovered) -> Result<Log, OpenError> {
+    fn log(&self, meta: MetaFile, file: StartFile, recovered: Recovered) -> Result<Log, OpenError> {
+        let StartFile { start, replay, .. } = file;
         let Recovered { segments, end, report } = recovered;
         let writer = Writer::resume(segments.back());
         let committed_end = report.committed.map_or(LogIndex::ZERO, LogIndex::next);
@@ -137,6 +144,7 @@ impl Place<'_> {
             unwritten: Vec::new(),
             written_end: end.index,
             start,
+            replay,
             segments,
             end,
             cache: TailCache::new(self.options.tail_cache_bytes),

@@ -195,7 +195,7 @@ impl Plan {
         if self.term_at(header.index).is_some_and(|term| term != header.term) {
             return Err(bad(FrameFault::Term { found: header.term }));
         }
-        *due = Some(header.index.saturating_add(1));
+        *due = Some(header.end_index());
         Ok((envelope, header))
     }
 

@@ -43,18 +43,20 @@ struct Frames {
     frames: Vec<Frame>,
     bytes: u64,
     bytes_max: u64,
-    /// The time of a consumer's read, which returns only data frames; `None` for other reads.
-    data_at: Option<Duration>,
+    /// Whether frames without offsets are left out.
+    only_data: bool,
+    /// The time of the read, if recently verified payloads need no further check.
+    now: Option<Duration>,
     done: bool,
 }
 
 impl Frames {
-    fn new(bytes_max: u64, data_at: Option<Duration>) -> Self {
-        Self { frames: Vec::new(), bytes: 0, bytes_max, data_at, done: false }
+    fn new(bytes_max: u64) -> Self {
+        Self { frames: Vec::new(), bytes: 0, bytes_max, only_data: false, now: None, done: false }
     }
 
     fn is_wanted(&self, header: &FrameHeader) -> bool {
-        self.data_at.is_none() || header.is_data()
+        !self.only_data || header.is_data()
     }
 
     /// Whether a frame is wanted and fits. The first one always fits.
@@ -99,7 +101,7 @@ impl Collect for Frames {
     }
 
     fn now(&self) -> Option<Duration> {
-        self.data_at
+        self.now
     }
 
     fn chunk(&self) -> usize {
@@ -142,7 +144,7 @@ impl Collect for Headers {
 impl Log {
     /// Reads frames from `start` to `end` (exclusive) or to the log end. Returns at least one frame
     /// and otherwise as many as fit into `bytes_max`, including headers. The first frame is the one
-    /// at `start`. Payloads from sealed segments are slices of a mapping. Reading stops before a
+    /// at `start`, or the gap that contains it. Payloads from sealed segments are slices of a mapping. Reading stops before a
     /// damaged frame. An empty range returns no frames.
     ///
     /// # Errors
@@ -154,7 +156,7 @@ impl Log {
         end: LogIndex,
         bytes_max: u64,
     ) -> Result<Vec<Frame>, LogError> {
-        let mut frames = Frames::new(bytes_max, None);
+        let mut frames = Frames::new(bytes_max);
         self.collect(start, end, &mut frames)?;
         Ok(frames.frames)
     }
@@ -177,9 +179,9 @@ impl Log {
 
     /// Reads data frames, starting with the one that contains `offset` and ending before the log
     /// index `below`. Returns at least one frame if there is one, and otherwise as many as fit into
-    /// `bytes_max`. Returns no frames if the offset is not below `below` yet. Payloads in mapped
-    /// segments are not verified again if another such read did so less than a minute before `now`,
-    /// which can be from any monotonic clock.
+    /// `bytes_max`. Returns no frames if the offset is not below `below` yet. With a time `now` of
+    /// any monotonic clock, payloads in mapped segments are not verified again if another such read
+    /// did so less than a minute before.
     ///
     /// # Errors
     /// [`LogError::OffsetOutOfRange`] if the offset is below the log start offset or above the log
@@ -189,18 +191,18 @@ impl Log {
         offset: Offset,
         below: LogIndex,
         bytes_max: u64,
-        now: Duration,
+        now: impl Into<Option<Duration>>,
     ) -> Result<Vec<Frame>, LogError> {
         let Some(header) = self.frame_for_offset(offset)? else { return Ok(Vec::new()) };
         if header.index >= below {
             return Ok(Vec::new());
         }
-        let mut frames = Frames::new(bytes_max, Some(now));
+        let mut frames = Frames { only_data: true, now: now.into(), ..Frames::new(bytes_max) };
         self.collect(header.index, below, &mut frames)?;
         Ok(frames.frames)
     }
 
-    /// Reads the header of one frame.
+    /// Reads the header of one frame, or of the gap that contains its index.
     ///
     /// # Errors
     /// The same as [`Log::read`].
@@ -367,13 +369,13 @@ impl Log {
             if header.index > *next {
                 return Err(Fault::Frame { index: *next, position, fault: FrameFault::Missing });
             }
-            if header.index == *next {
+            if header.end_index() > *next {
                 into.take_from(&mut window, position, &header).map_err(|fault| Fault::Frame {
                     index: *next,
                     position,
                     fault,
                 })?;
-                *next = next.saturating_add(1);
+                *next = header.end_index();
             }
             position += header.frame_bytes();
         }

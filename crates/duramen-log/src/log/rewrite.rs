@@ -1,35 +1,46 @@
-//! Replaces payloads in a sealed segment, and merges two segments, for compaction.
+//! Replaces payloads and removes frames in a sealed segment, and merges two segments, for compaction.
 //!
 //! ```text
-//! read until a payload changes ─▶ write all frames to N.log.tmp ─▶ sync ─▶ rename to N.log
+//! read until a frame changes ─▶ write all frames to N.log.tmp ─▶ sync ─▶ rename to N.log
 //! ```
-//! - The new file has the same frames with the same canonical headers, and a new segment id.
+//! - The new file covers the same indexes and offsets, and has a new segment id. The frames that
+//!   remain keep their canonical headers.
 //! - After a crash, the name refers to the old file or to the complete new one. An index of the
 //!   other file has the wrong id and is ignored.
 //! - A merge deletes the second file last. Until then, recovery ignores the copies of its frames,
 //!   because it reads each segment only up to the start of the next one.
 //! - The old file is never changed. Readers that have started on it keep it open or mapped.
 
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_env::{DiskFile, OpenMode};
 use duramen_types::LogIndex;
 
+use super::new_segment::NewSegment;
 use super::plan::{Fault, Plan};
 use super::{Log, lock};
 use crate::boundary::Boundary;
 use crate::error::{LogError, is_full};
-use crate::format::frame::{Envelope, encode_head, padding};
-use crate::format::segment::{self, SEGMENT_HEAD_BYTES, SegmentHead};
+use crate::format::frame::Envelope;
+use crate::format::segment::SEGMENT_HEAD_BYTES;
 use crate::frame::{Frame, FrameHeader, PayloadSum};
-use crate::limits::{PAYLOAD_BYTES_MAX, REWRITE_SYNC_BYTES, SCAN_CHUNK_BYTES, WRITE_BYTES};
-use crate::segment::{Segment, SegmentFile, Spacing, Summary, log_name, remove_if_there};
+use crate::limits::{PAYLOAD_BYTES_MAX, SCAN_CHUNK_BYTES};
+use crate::segment::{Segment, log_name, remove_if_there};
 use crate::segment_id::SegmentId;
 use crate::sparse::Target;
 use crate::window::Window;
+
+/// What a rewrite does with a frame.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// The frame stays as it is.
+    Keep,
+    /// The frame gets this payload.
+    Replace(Bytes),
+    /// The frame becomes part of a gap. It must be before the [replay start](Log::replay_start).
+    Remove,
+}
 
 const FIRST_POSITION: u64 = SEGMENT_HEAD_BYTES as u64;
 
@@ -47,14 +58,16 @@ pub struct Rewrite {
     next: (u64, LogIndex),
     /// The frames of the first source before this index are known to stay as they are.
     unchanged_end: LogIndex,
-    /// The new file. A single segment needs it only when a payload changes.
-    output: Option<Output>,
+    /// The new file. A single segment needs it only when a frame changes.
+    output: Option<NewSegment>,
 }
 
 /// An old segment.
 struct Source {
     id: SegmentId,
     base: Boundary,
+    /// The index of the replay start when the segment was opened.
+    replay_index: LogIndex,
     plan: Plan,
     window: Window,
 }
@@ -63,17 +76,6 @@ impl std::fmt::Debug for Rewrite {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Rewrite").field("next", &self.next).finish_non_exhaustive()
     }
-}
-
-/// The new file.
-struct Output {
-    file: Arc<dyn DiskFile>,
-    id: SegmentId,
-    summary: Summary,
-    spacing: Spacing,
-    /// The end of the segment so far, which is not written yet.
-    buffer: Vec<u8>,
-    synced_bytes: u64,
 }
 
 impl Log {
@@ -98,13 +100,13 @@ impl Log {
             return Ok(None);
         }
         let mut rewrite = Rewrite::new(self, vec![one, other]);
-        rewrite.output = Some(rewrite.create().map_err(write_error)?);
+        rewrite.output = Some(rewrite.create()?);
         Ok(Some(rewrite))
     }
 
     fn source(&self, first: LogIndex) -> Result<Option<Source>, LogError> {
         self.check_usable()?;
-        let (id, base, plan) = {
+        let (id, base, replay_index, plan) = {
             let state = self.state();
             let end = state.committed_end.min(state.durable_end);
             let segment = state.segment_at(first).and_then(|at| state.segments.get(at));
@@ -114,10 +116,11 @@ impl Log {
             }) else {
                 return Ok(None);
             };
-            (segment.id, segment.summary.base, state.plan(segment, Target::Index(first)))
+            let plan = state.plan(segment, Target::Index(first));
+            (segment.id, segment.summary.base, state.replay_start().first_index, plan)
         };
         let window = self.settle(&plan, plan.unmapped_window(SCAN_CHUNK_BYTES))?;
-        Ok(window.map(|window| Source { id, base, plan, window }))
+        Ok(window.map(|window| Source { id, base, replay_index, plan, window }))
     }
 }
 
@@ -138,38 +141,54 @@ impl Rewrite {
         self.sources.last().is_none_or(|last| self.next.1 >= last.plan.end())
     }
 
-    /// Processes the next frame. `replace` returns its new payload, or `None` to keep it. It may be
-    /// called again for a frame. Returns the number of bytes that were read.
+    /// Processes the next frame. `decide` may be called again for a frame, and is not called for a
+    /// gap. Returns the number of bytes that were read.
     ///
     /// # Errors
-    /// The error of `replace`, [`LogError::Corrupt`] for a damaged frame, [`LogError::Full`] or
+    /// The error of `decide`, [`LogError::Corrupt`] for a damaged frame, [`LogError::Full`] or
     /// [`LogError::Io`]. None of them poisons the log.
     pub fn step<E: From<LogError>>(
         &mut self,
-        replace: impl FnOnce(&Frame) -> Result<Option<Bytes>, E>,
+        decide: impl FnOnce(&Frame) -> Result<Fate, E>,
     ) -> Result<u64, E> {
         let (envelope, mut frame) = self.read()?;
         let (index, bytes) = (frame.header.index, frame.header.frame_bytes());
-        self.next = (self.next.0 + bytes, index.next());
+        self.next = (self.next.0 + bytes, frame.header.end_index());
         if index >= self.unchanged_end
-            && let Some(payload) = replace(&frame)?
+            && !frame.header.is_gap()
+            && let Some(changed) = self.changed(frame.header, decide(&frame)?)?
         {
             if self.output.is_none() {
-                self.output = Some(self.create().map_err(write_error)?);
+                self.output = Some(self.create()?);
                 (self.next, self.unchanged_end) = ((FIRST_POSITION, self.first_index()), index);
                 return Ok(bytes);
             }
-            frame = compacted(frame.header, payload)?;
+            frame = changed;
         }
         if let Some(output) = &mut self.output {
-            output.push(envelope, &frame).map_err(write_error)?;
+            output.push(envelope, &frame)?;
         }
         Ok(bytes)
+    }
+
+    /// Returns what takes the place of a frame, if it changes.
+    fn changed(&self, header: FrameHeader, fate: Fate) -> Result<Option<Frame>, LogError> {
+        match fate {
+            Fate::Keep => Ok(None),
+            Fate::Replace(payload) => compacted(header, payload).map(Some),
+            Fate::Remove => {
+                let replay_index = self.sources[self.current].replay_index;
+                assert!(header.index < replay_index, "the caller's state needs {header:?}");
+                Ok(header.to_gap().map(|header| Frame { header, payload: Bytes::new() }))
+            }
+        }
     }
 
     fn read(&mut self) -> Result<(Envelope, Frame), LogError> {
         if self.sources.get(self.current + 1).is_some_and(|next| next.base.index == self.next.1) {
             (self.current, self.next.0) = (self.current + 1, FIRST_POSITION);
+            // Until the second file is deleted, recovery needs a frame that starts where it does.
+            self.output.as_mut().map_or(Ok(()), NewSegment::end_gap)?;
         }
         let (position, index) = self.next;
         let Source { plan, window, .. } = &mut self.sources[self.current];
@@ -186,18 +205,8 @@ impl Rewrite {
         self.log.dir.join(format!("{}.tmp", log_name(self.first_index())))
     }
 
-    fn create(&self) -> io::Result<Output> {
-        let (disk, path) = (self.log.disk.as_ref(), self.temporary());
-        remove_if_there(disk, &path)?;
-        let (id, base) = (self.log.draw_segment_id(), self.sources[0].base);
-        Ok(Output {
-            file: disk.open(&path, OpenMode::CreateNew)?,
-            id,
-            summary: Summary::new(base),
-            spacing: Spacing { bytes: self.log.options().index_interval_bytes, force_entry: false },
-            buffer: segment::encode(&SegmentHead { id, base, compacted: true }).to_vec(),
-            synced_bytes: 0,
-        })
+    fn create(&self) -> Result<NewSegment, LogError> {
+        NewSegment::create(&self.log, &self.temporary(), self.sources[0].base)
     }
 
     /// Replaces the old segments durably. Returns by how many bytes the log has shrunk. Does nothing
@@ -209,15 +218,14 @@ impl Rewrite {
     pub fn finish(mut self) -> Result<u64, LogError> {
         assert!(self.is_read(), "a rewritten segment must have all frames");
         let Some(output) = &mut self.output else { return Ok(0) };
-        output.write().and_then(|()| output.file.sync_data()).map_err(write_error)?;
-        let (id, summary) = (output.id, output.summary.clone());
+        let segment = output.seal(&self.log)?;
         let old_bytes: u64 = self.sources.iter().map(|source| source.plan.bytes()).sum();
-        let freed = old_bytes.saturating_sub(summary.bytes);
-        Ok(if self.install(id, summary)? { freed } else { 0 })
+        let freed = old_bytes.saturating_sub(segment.summary.bytes);
+        Ok(if self.install(segment)? { freed } else { 0 })
     }
 
     /// Replaces the old segments. Returns `false` if they no longer exist.
-    fn install(&self, id: SegmentId, summary: Summary) -> Result<bool, LogError> {
+    fn install(&self, segment: Segment) -> Result<bool, LogError> {
         let (log, first) = (&self.log, self.first_index());
         // This excludes trims, resets and the writing of indexes.
         let _one = lock(&log.syncing);
@@ -228,7 +236,7 @@ impl Rewrite {
             let Some(at) = state.segment_at(first).filter(is_source) else { return Ok(false) };
             let place = at..at + self.sources.len();
             let last = &state.segments[place.end - 1].summary;
-            assert_eq!(last.end, summary.end, "a rewrite must not change the history");
+            assert_eq!(last.end, segment.summary.end, "a rewrite must not change the history");
             let files = state.segments.range(place.clone()).map(|it| Arc::clone(&it.file));
             (place, files.collect::<Vec<_>>())
         };
@@ -244,19 +252,9 @@ impl Rewrite {
         let generation = {
             let mut state = log.state();
             // A new replica must not receive records from memory that the file no longer has.
-            state.cache.trim(summary.end.index);
+            state.cache.trim(segment.summary.end.index);
             let damaged = state.segments.drain(place.clone()).any(|segment| segment.damaged);
-            let segment = Segment {
-                file: Arc::new(SegmentFile::new(&log.disk, &log.dir, first)),
-                id,
-                written_bytes: summary.bytes,
-                summary,
-                sealed: true,
-                indexed: false,
-                damaged,
-                dirty: None,
-            };
-            state.segments.insert(place.start, segment);
+            state.segments.insert(place.start, Segment { damaged, ..segment });
             state.generation
         };
         log.write_index(first, generation);
@@ -274,30 +272,6 @@ impl Drop for Rewrite {
     }
 }
 
-impl Output {
-    fn push(&mut self, envelope: Envelope, frame: &Frame) -> io::Result<()> {
-        let envelope = Envelope { segment: self.id, ..envelope };
-        self.buffer.extend_from_slice(&encode_head(&envelope, &frame.header));
-        self.buffer.extend_from_slice(&frame.payload);
-        self.buffer.extend_from_slice(padding(&frame.header));
-        self.summary.push(&frame.header, self.summary.bytes, self.spacing);
-        if self.buffer.len() >= WRITE_BYTES {
-            self.write()?;
-            if self.summary.bytes - self.synced_bytes >= REWRITE_SYNC_BYTES {
-                self.file.sync_data()?;
-                self.synced_bytes = self.summary.bytes;
-            }
-        }
-        Ok(())
-    }
-
-    fn write(&mut self) -> io::Result<()> {
-        self.file.write_at(&self.buffer, self.summary.bytes - self.buffer.len() as u64)?;
-        self.buffer.clear();
-        Ok(())
-    }
-}
-
 /// Returns the frame with this header and another payload.
 fn compacted(header: FrameHeader, payload: Bytes) -> Result<Frame, LogError> {
     let (bytes, bytes_max) = (payload.len() as u64, PAYLOAD_BYTES_MAX as u64);
@@ -305,10 +279,6 @@ fn compacted(header: FrameHeader, payload: Bytes) -> Result<Frame, LogError> {
     let len = len.ok_or(LogError::TooLarge { bytes, bytes_max })?;
     let compacted = Some(PayloadSum { len, crc: crc32fast::hash(&payload) });
     Ok(Frame { header: FrameHeader { compacted, ..header }, payload })
-}
-
-fn write_error(error: io::Error) -> LogError {
-    if is_full(&error) { LogError::Full } else { LogError::io("rewrite a segment")(error) }
 }
 
 #[cfg(test)]
@@ -327,7 +297,7 @@ mod tests {
         let mut merge = log.merge(at(0)).unwrap().unwrap();
         log.shed();
         while !merge.is_read() {
-            merge.step(|_| Ok::<_, LogError>(Some(Bytes::from_static(b"short")))).unwrap();
+            merge.step(|_| Ok::<_, LogError>(Fate::Replace(Bytes::from_static(b"short")))).unwrap();
         }
         merge.finish().unwrap();
         for (plan, target) in plans.iter().zip(targets) {

@@ -1,9 +1,11 @@
 //! Trims and resets the log. The new log start is made durable before any files are deleted.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use duramen_types::LogIndex;
 
+use super::append::Writer;
 use super::{Log, lock};
 use crate::boundary::Boundary;
 use crate::error::{LogError, is_full};
@@ -15,7 +17,8 @@ use crate::start::{self, LogStart};
 
 impl Log {
     /// Returns the log start at `first_index` with an empty state. For the current log start,
-    /// returns the current state. May read a header.
+    /// returns the current state. For an index within a gap, returns the start of the gap, but nothing
+    /// before the current log start. May read headers.
     ///
     /// # Errors
     /// [`LogError::OutOfRange`] if the index is outside the log. Otherwise the same as
@@ -38,6 +41,9 @@ impl Log {
             }
         }
         let header = self.header_at(first_index.saturating_sub(1))?;
+        if header.end_index() > first_index {
+            return self.log_start_at(header.index.max(self.start().first_index));
+        }
         Ok(LogStart::at(Boundary::after(&header)))
     }
 
@@ -47,32 +53,36 @@ impl Log {
     /// replaced.
     ///
     /// # Errors
-    /// [`LogError::BadStart`] if the new start is before the current one, after the committed end,
+    /// [`LogError::BadStart`] if the new start is before the replay start, after the committed end,
     /// or contradicts the log. [`LogError::TooLarge`] if the state is too large.
     /// [`LogError::Full`]. These errors have no side effects. Any other error poisons the log.
     pub fn trim_to(&self, start: LogStart) -> Result<(), LogError> {
+        self.trim_keeping(start.clone(), start)
+    }
+
+    /// Like [`Log::trim_to`] with `replay`, but keeps the frames from `start` on, whose state is
+    /// ignored. Rewrites may remove those before `replay`. Versions without gaps cannot open the log
+    /// while the two positions differ.
+    ///
+    /// # Errors
+    /// The same as [`Log::trim_to`], for both positions.
+    pub fn trim_keeping(&self, start: LogStart, replay: LogStart) -> Result<(), LogError> {
         let _one = lock(&self.syncing);
         self.check_usable()?;
-        check_state(&start)?;
+        check_state(&replay)?;
         let index = start.first_index;
-        let (current, committed_end, durable_end) = {
+        let (current, current_replay, committed_end, durable_end) = {
             let state = self.state();
-            (state.start.first_index, state.committed_end, state.durable_end)
+            let replay = state.replay_start().first_index;
+            (state.start.first_index, replay, state.committed_end, state.durable_end)
         };
-        if index < current || index > committed_end.max(current) {
-            return Err(LogError::BadStart { index });
-        }
-        match self.log_start_at(index) {
-            Ok(known) if known.boundary() == start.boundary() => {}
-            // A damaged frame cannot be compared with the new start.
-            Err(LogError::Corrupt { .. }) => {}
-            Ok(_) => return Err(LogError::BadStart { index }),
-            Err(error) => return Err(error),
-        }
-        if durable_end < index {
+        self.check_position(&replay, current_replay..=committed_end.max(current_replay))?;
+        self.check_position(&start, current..=replay.first_index)?;
+        if durable_end < replay.first_index {
             self.sync_locked()?;
         }
-        self.store_start(&start, false)?;
+        let file = self.start_file(start, replay);
+        self.store_start(&file)?;
         // A deleted file must not be written to or kept open.
         let mut segment_writer = lock(&self.segment_writer);
         segment_writer.shed();
@@ -89,8 +99,27 @@ impl Log {
         for range in &mut state.damaged {
             range.first = range.first.max(index);
         }
-        state.start = start;
+        (state.start, state.replay) = (file.start, file.replay);
         Ok(())
+    }
+
+    /// Checks that a position is in a range, and matches the frames before it.
+    fn check_position(
+        &self,
+        position: &LogStart,
+        allowed: RangeInclusive<LogIndex>,
+    ) -> Result<(), LogError> {
+        let index = position.first_index;
+        if !allowed.contains(&index) {
+            return Err(LogError::BadStart { index });
+        }
+        match self.log_start_at(index) {
+            Ok(known) if known.boundary() == position.boundary() => Ok(()),
+            // A damaged frame cannot be compared with the position.
+            Err(LogError::Corrupt { .. }) => Ok(()),
+            Ok(_) => Err(LogError::BadStart { index }),
+            Err(error) => Err(error),
+        }
     }
 
     /// Deletes the files of trimmed segments. Returns their number. This may take long, so do not
@@ -115,15 +144,23 @@ impl Log {
     /// and the next open finishes the reset.
     pub fn reset_to(&self, start: LogStart) -> Result<(), LogError> {
         let _one = lock(&self.syncing);
-        let mut writer = lock(&self.writer);
+        self.reset_locked(&mut lock(&self.writer), &StartFile::new(self.identity, start))
+    }
+
+    /// Stores a new log start and empties the log. The caller holds `syncing`.
+    pub(super) fn reset_locked(
+        &self,
+        writer: &mut Writer,
+        file: &StartFile,
+    ) -> Result<(), LogError> {
         self.check_usable()?;
-        check_state(&start)?;
-        let end = start.first_index;
+        check_state(file.replay.as_ref().unwrap_or(&file.start))?;
         let committed_end = self.state().committed_end;
-        if end < committed_end {
-            return Err(LogError::Committed { end, committed_end });
+        if file.replay_index() < committed_end {
+            return Err(LogError::Committed { end: file.replay_index(), committed_end });
         }
-        self.store_start(&start, true)?;
+        self.store_start(&StartFile { reset: true, ..file.clone() })?;
+        let end = file.start.first_index;
         writer.set_active(None);
         let mut meta = lock(&self.meta);
         let record = MetaRecord {
@@ -137,16 +174,14 @@ impl Log {
         meta.store(record).map_err(self.poison("write the metadata"))?;
         let mut segment_writer = lock(&self.segment_writer);
         segment_writer.shed();
-        let obsolete = self.replace(start.clone(), record.generation);
+        let obsolete = self.replace(file.start.clone(), record.generation);
         drop(segment_writer);
         obsolete
             .iter()
             .rev()
             .try_for_each(|file| file.remove())
             .and_then(|()| self.disk.sync_dir(&self.dir))
-            .and_then(|()| {
-                start::prepare(self.disk.as_ref(), &self.dir, &self.start_file(&start, false))
-            })
+            .and_then(|()| start::prepare(self.disk.as_ref(), &self.dir, file))
             .and_then(|()| start::publish(self.disk.as_ref(), &self.dir))
             .map_err(self.poison("reset the log"))
     }
@@ -169,17 +204,21 @@ impl Log {
         state.end_lost = None;
         state.settled_end = LogIndex::ZERO;
         state.cache.clear();
-        state.start = start;
+        (state.start, state.replay) = (start, None);
         obsolete
     }
 
-    fn start_file(&self, start: &LogStart, reset: bool) -> StartFile {
-        StartFile { identity: self.identity, start: start.clone(), reset }
+    pub(super) fn start_file(&self, start: LogStart, replay: LogStart) -> StartFile {
+        if start.first_index == replay.first_index {
+            return StartFile::new(self.identity, replay);
+        }
+        let start = LogStart::at(start.boundary());
+        StartFile { replay: Some(replay), ..StartFile::new(self.identity, start) }
     }
 
     /// Stores a new log start durably. A full disk has no side effects.
-    fn store_start(&self, start: &LogStart, reset: bool) -> Result<(), LogError> {
-        match start::prepare(self.disk.as_ref(), &self.dir, &self.start_file(start, reset)) {
+    fn store_start(&self, file: &StartFile) -> Result<(), LogError> {
+        match start::prepare(self.disk.as_ref(), &self.dir, file) {
             Err(error) if is_full(&error) => return Err(LogError::Full),
             other => other.map_err(self.poison("write the log start"))?,
         }

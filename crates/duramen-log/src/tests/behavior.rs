@@ -506,12 +506,10 @@ fn log_works_on_a_real_disk() {
     assert_eq!(report.chain, log.chain_at_end());
 }
 
-/// Verified payloads are returned to consumers without another check, but only for a short time and
-/// never to replicas.
 #[test]
-fn mapped_payload_is_verified_once_a_minute_for_consumers_and_always_for_replicas() {
+fn mapped_payload_is_always_verified_unless_a_recent_check_is_enough() {
     use std::os::unix::fs::FileExt as _;
-    for is_replica in [true, false] {
+    for reader in ["replica", "consumer", "verifying consumer"] {
         let dir = tempfile::tempdir().unwrap();
         let world = World::on_real_disk(dir.path());
         let log = world.create();
@@ -526,7 +524,11 @@ fn mapped_payload_is_verified_once_a_minute_for_consumers_and_always_for_replica
         let payload = SEGMENT_HEAD_BYTES + FRAME_OVERHEAD_BYTES;
         file.write_at(&[!sound], payload as u64).unwrap();
         assert_eq!(read(64).unwrap()[0].payload[0], !sound);
-        let found = if is_replica { log.read(at(0), at(1), 1) } else { read(65) };
+        let found = match reader {
+            "replica" => log.read(at(0), at(1), 1),
+            "consumer" => log.read_at_offset(Offset::ZERO, at(1), 1, None),
+            _ => read(65),
+        };
         assert_eq!(found.unwrap_err().kind(), ErrorKind::Corrupt);
     }
 }

@@ -167,7 +167,7 @@ fn meta_slot_has_the_documented_layout() {
 #[test]
 fn log_start_has_the_documented_layout() {
     let start = LogStart { state: Bytes::from_static(b"state"), ..LogStart::at(boundary()) };
-    let file = StartFile { identity: identity(1), start, reset: true };
+    let file = StartFile { reset: true, ..StartFile::new(identity(1), start) };
     let bytes = start::encode(&file);
     check(
         &bytes,
@@ -187,6 +187,41 @@ fn log_start_has_the_documented_layout() {
         ],
     );
     assert_eq!(start::decode(&bytes), Ok(file));
+}
+
+#[test]
+fn log_start_with_a_replay_start_has_the_documented_layout() {
+    let replay = LogStart { state: Bytes::from_static(b"state"), ..LogStart::at(boundary()) };
+    let plain = StartFile::new(identity(1), LogStart::origin());
+    let file = StartFile { replay: Some(replay), import: true, ..plain };
+    let bytes = start::encode(&file);
+    check(&bytes[8..16], &["0200000004000000"]);
+    check(&bytes[80..84], &["2d000000"]);
+    check(
+        &bytes[88..],
+        &[
+            "0100000000000000",
+            "0200000000000000",
+            "0300000000000000",
+            "0400000000000000",
+            "0500000000000000",
+            "7374617465",
+        ],
+    );
+    assert_eq!(start::decode(&bytes), Ok(file));
+}
+
+#[test]
+fn gap_has_its_end_in_place_of_a_payload() {
+    let kind = FrameKind::Gap { end: LogIndex::new(0x0102_0304_0506_0708) };
+    let gap = FrameHeader { kind, ..header().to_gap().unwrap() };
+    let (bytes, original) = (gap.encode(), header().encode());
+    check(&bytes[..4], &["03000000"]);
+    check(&bytes[48..64], &["0000000000000080", "0807060504030201"]);
+    assert_eq!((&bytes[4..48], &bytes[64..]), (&original[4..48], &original[64..]));
+    assert_eq!(FrameHeader::decode(&bytes), Ok(gap));
+    let empty = FrameHeader { kind: FrameKind::Gap { end: gap.index }, ..gap };
+    assert_eq!(FrameHeader::decode(&empty.encode()), Err(FrameFault::Gap));
 }
 
 #[test]

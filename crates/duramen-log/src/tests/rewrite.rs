@@ -10,7 +10,7 @@ use duramen_env::{Corruption, CrashMode, DiskCall, Fault};
 use duramen_types::{Offset, Timestamp};
 
 use super::{World, all, append, at, data, start_at};
-use crate::{Frame, FrameHeader, Log, LogError, NewFrame, Rewrite, verify_dir};
+use crate::{Fate, Frame, FrameHeader, Log, LogError, NewFrame, Rewrite, verify_dir};
 
 const FRAMES: u64 = 30;
 
@@ -37,7 +37,8 @@ fn shorten(frame: &Frame) -> Option<Bytes> {
 
 fn read(rewrite: &mut Rewrite, replace: impl Fn(&Frame) -> Option<Bytes>) -> Result<(), LogError> {
     while !rewrite.is_read() {
-        rewrite.step(|frame| Ok::<_, LogError>(replace(frame)))?;
+        rewrite
+            .step(|frame| Ok::<_, LogError>(replace(frame).map_or(Fate::Keep, Fate::Replace)))?;
     }
     Ok(())
 }

@@ -74,7 +74,7 @@ fn files_of_a_newer_version_are_not_taken_for_damaged_ones() {
     assert!(matches!(verified, VerifyError::Open(OpenError::Version { found: 2 })));
     let start = log_with("log-start", |bytes| {
         let len = bytes.len();
-        patch(bytes, (8, 2), &[0..84, 88..len], 84);
+        patch(bytes, (8, 3), &[0..84, 88..len], 84);
     });
     check_newer(&start, "log-start");
     check_newer(
@@ -91,7 +91,7 @@ fn files_of_a_newer_version_are_not_taken_for_damaged_ones() {
 #[test]
 fn frames_of_a_newer_version_are_not_truncated() {
     // The first frame follows the segment's head. Its version is at 4 and its kind at 48.
-    for (at, value) in [(4, 3), (48, 3)] {
+    for (at, value) in [(4, 3), (48, 4)] {
         let world = log_with("00000000000000000000.log", |bytes| {
             patch(&mut bytes[128..], (at, value), &[0..40, 44..120], 40);
         });
