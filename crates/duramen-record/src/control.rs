@@ -8,12 +8,12 @@
 //! ```
 
 use bytes::Bytes;
-use duramen_types::{ProducerEpoch, ProducerId, Sequence, Timestamp};
+use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Term, Timestamp};
 
 use crate::limits::HEADER_BYTES;
 use crate::{
-    Attributes, BatchBuilder, BatchHeader, BatchView, BuildError, Compression, ProducerStamp,
-    RecordRef, stamp,
+    Attributes, BatchBuilder, BatchError, BatchHeader, BatchView, BuildError, Compression,
+    ProducerStamp, RecordRef, stamp,
 };
 
 /// The end of a transaction in a partition.
@@ -80,10 +80,32 @@ impl BatchHeader {
     }
 }
 
+/// Builds a batch without records and without a producer for `count` offsets, at least one.
+///
+/// # Errors
+/// [`BatchError::BadField`] if a number exceeds its field.
+pub fn empty_batch(base_offset: Offset, count: u32, epoch: Term) -> Result<Bytes, BatchError> {
+    let last_offset_delta = count.checked_sub(1).filter(|delta| i32::try_from(*delta).is_ok());
+    let bad = BatchError::BadField { field: "last offset delta", value: i64::from(count) - 1 };
+    let header = BatchHeader {
+        base_offset: Offset::ZERO,
+        size_bytes: HEADER_BYTES,
+        leader_epoch: None,
+        crc: 0,
+        attributes: Attributes::default(),
+        last_offset_delta: last_offset_delta.ok_or(bad)?,
+        base_timestamp: Timestamp::MIN,
+        max_timestamp: Timestamp::MIN,
+        producer: None,
+        record_count: 0,
+    };
+    let mut batch = header.empty_batch();
+    stamp(&mut batch, base_offset, epoch)?;
+    Ok(Bytes::copy_from_slice(&batch))
+}
+
 #[cfg(test)]
 mod tests {
-    use duramen_types::{Offset, Term};
-
     use super::*;
 
     const MARKER: Marker =
@@ -99,6 +121,20 @@ mod tests {
         assert_eq!(Marker::read(&bytes), Some(MARKER), "Kafka's sequence number is -1");
         bytes[22] = 0x10;
         assert_eq!(Marker::read(&bytes), None);
+    }
+
+    #[test]
+    fn empty_batch_covers_up_to_two_billion_offsets() {
+        let build = |count| empty_batch(Offset::new(7), count, Term::new(3));
+        for count in [1, 1 << 31] {
+            let bytes = build(count).unwrap();
+            let batch = BatchView::parse(&bytes).unwrap();
+            batch.validate().unwrap();
+            let BatchHeader { record_count, leader_epoch, .. } = *batch.header();
+            assert_eq!(batch.header().next_offset(), Offset::new(7 + u64::from(count)));
+            assert_eq!((record_count, leader_epoch), (0, Some(Term::new(3))));
+        }
+        assert!(build(0).is_err() && build((1 << 31) + 1).is_err());
     }
 
     #[test]

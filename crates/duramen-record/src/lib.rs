@@ -38,7 +38,7 @@ pub use compression::Decoders;
 pub use compression::{Compression, UnknownCompression};
 #[cfg(feature = "server")]
 pub use contents::Opened;
-pub use control::Marker;
+pub use control::{Marker, empty_batch};
 pub use error::{BatchError, BuildError};
 pub use format::{Attributes, BatchHeader, ProducerStamp, restamp_producer, stamp};
 pub use limits::{BATCH_BYTES_MAX, HEADER_BYTES, RECORDS_MAX};
