@@ -140,7 +140,8 @@ impl Driver {
             for dir in replica_dirs(&machine.disk) {
                 let mut frames = Vec::new();
                 let report = verify_dir(&disk, &dir, &mut |it| {
-                    frames.push((*it.header, it.payload.to_vec()))
+                    // Gaps end where the segments do, which differ between replicas.
+                    frames.extend((!it.header.is_gap()).then(|| (*it.header, it.payload.to_vec())));
                 });
                 replicas.push(report.is_ok_and(|it| it.problems.is_empty()).then_some(frames));
             }

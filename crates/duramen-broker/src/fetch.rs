@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_log::LogError;
 use duramen_net::{Account, Charge};
-use duramen_raft::{FetchedBatches, Progress, RaftGroup};
+use duramen_raft::{Checksums, FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
 use duramen_transaction::AbortedRanges;
 use duramen_types::{
@@ -188,6 +188,7 @@ pub struct Reader {
     topic_id: TopicId,
     term: Term,
     isolation: Isolation,
+    checksums: Checksums,
 }
 
 impl Reader {
@@ -206,11 +207,22 @@ impl Reader {
             topic_id: found.id.topic,
             term,
             isolation: Isolation::default(),
+            checksums: Checksums::default(),
         })
     }
 
     pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
         Self { isolation, ..self }
+    }
+
+    /// Declares whether the client verifies the checksum of every batch.
+    pub const fn set_verified_by_client(&mut self, is_verified: bool) {
+        self.checksums = if is_verified { Checksums::Client } else { Checksums::Node };
+    }
+
+    /// Continues with a reader that was opened later for the same client.
+    pub fn replace(&mut self, later: Self) {
+        *self = Self { isolation: self.isolation, checksums: self.checksums, ..later };
     }
 
     /// Returns the offset after the last record that this reader may see.
@@ -229,7 +241,7 @@ impl Reader {
     ) -> Result<FetchedBatches, BrokerError> {
         let group = self.group();
         let read = match self.isolation {
-            Isolation::Filtered => group.read_filtered(offset, bytes_max).await,
+            Isolation::Filtered => group.read_filtered(offset, bytes_max, self.checksums).await,
             Isolation::Committed => group.read_stable(offset, bytes_max).await,
             Isolation::Uncommitted => group.read(offset, bytes_max).await,
         };
@@ -460,9 +472,7 @@ fn search(group: &RaftGroup, time: Timestamp, begin: Offset) -> Result<Found, Lo
         let base_offset = frame.header.base_offset;
         entries_left -= 1;
         match first_record_since(frame.payload, time, begin) {
-            Ok(None) if base_offset >= begin && entries_left > 0 => {
-                from = frame.header.index.next()
-            }
+            Ok(None) if base_offset >= begin && entries_left > 0 => from = frame.header.end_index(),
             Ok(None) => return Ok(Ok(Some((base_offset.max(begin), time)))),
             found => return Ok(found),
         }

@@ -48,6 +48,9 @@ pub struct Entry {
     pub chain: u64,
     /// The checksum of its payload.
     pub payload_crc: u32,
+    /// If it stands for a run of removed entries, the index after them. It then has the sum of their
+    /// records, and the hash of the last one.
+    pub removed_end: Option<u64>,
 }
 
 /// An event in a consumer group.

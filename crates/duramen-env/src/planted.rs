@@ -65,11 +65,13 @@ pub enum Planted {
     CompactByAbortedRecords,
     /// Tombstones are removed without waiting for the other replicas.
     RemoveTombstonesEarly,
+    /// Compaction keeps old ledger entries with their outputs.
+    KeepLedgerEntries,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 30] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -99,6 +101,7 @@ impl Planted {
         Self::CompactOpenTransactions,
         Self::CompactByAbortedRecords,
         Self::RemoveTombstonesEarly,
+        Self::KeepLedgerEntries,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -134,6 +137,7 @@ impl Planted {
             Self::CompactOpenTransactions => "compact-open-transactions",
             Self::CompactByAbortedRecords => "compact-by-aborted-records",
             Self::RemoveTombstonesEarly => "remove-tombstones-early",
+            Self::KeepLedgerEntries => "keep-ledger-entries",
         }
     }
 

@@ -176,6 +176,8 @@ impl Session {
         let position = translate::position(self.start.position)?;
         let name = partition_name(&self.start)?;
         let mut reader = broker.reader(caller, &name).await?;
+        // Plain records have no checksum.
+        reader.set_verified_by_client(self.start.format() != v1::FetchFormat::Records);
         let mut offset = reader.locate(position).await?.offset;
         let mut last_sent = None;
         let mut open = true;
@@ -283,13 +285,13 @@ async fn fetch_next(
         // There is a new leader, the same leader has a later term, or the topic was deleted. Look
         // up the topic again.
         Err(BrokerError::NoLeader) => {
-            *reader = broker.reader(caller, name).await?;
+            reader.replace(broker.reader(caller, name).await?);
             reader.fetch(offset, wanted, account).await
         }
         fetched => {
             // Checks whether the topic still exists and the caller is still authorized.
             if fetched.as_ref().is_ok_and(|fetched| fetched.batches.is_empty()) {
-                *reader = broker.reader(caller, name).await?;
+                reader.replace(broker.reader(caller, name).await?);
             }
             fetched
         }

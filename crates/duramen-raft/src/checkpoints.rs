@@ -41,6 +41,12 @@ pub(crate) fn save(
     Ok(())
 }
 
+/// Removes the checkpoints below an index.
+pub(crate) fn remove_below(disk: &dyn Disk, dir: &Path, below: LogIndex) -> io::Result<()> {
+    let mut outdated = list(disk, dir)?.into_iter().filter(|index| *index < below);
+    outdated.try_for_each(|index| disk.remove_file(&dir.join(name(index))))
+}
+
 /// Reads the newest checkpoint below an index that `accept` confirms.
 pub(crate) fn newest(
     disk: &dyn Disk,

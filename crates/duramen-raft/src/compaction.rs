@@ -7,9 +7,15 @@
 //!
 //! ```text
 //! plan.tombstones ≤ plan.clean ≤ plan.end ≤ last stable offset
+//!           plan.replay.offset ≤ plan.end
 //! ```
 //! A tombstone is removed only after every member has removed the records that it supersedes.
 //! Otherwise a replica could get such a record without its tombstone, and keep it forever.
+//!
+//! For the same reason, the marker of an aborted transaction is removed only after every member has
+//! removed its records. The leader then moves the [`ReplayStart`]. Each replica saves its state
+//! there, and replaces the earlier entries without records by gaps. So the log's size follows its
+//! live records, and not its history.
 
 mod filter;
 mod keys;
@@ -26,9 +32,9 @@ use std::sync::Arc;
 use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::LogError;
-use duramen_types::{LogIndex, Offset, ReplicaId, Term, Timestamp};
+use duramen_types::{FeatureLevel, LogIndex, Offset, ReplicaId, Term, Timestamp};
 
-pub use self::plan::{CompactionPlan, CompactionRules};
+pub use self::plan::{CompactionPlan, CompactionRules, ReplayStart};
 pub(crate) use self::progress::Compacted;
 use self::round::Task;
 pub use self::round::{CompactionError, CompactionRound, StepDone};
@@ -95,6 +101,35 @@ impl RaftGroup {
         needed.into_iter().fold(progress.last_stable_offset, Offset::min)
     }
 
+    /// Returns the offset from which tombstones must stay for a queue. It advances by segments, so
+    /// that a working queue causes few rewrites.
+    #[must_use]
+    pub fn tombstones_needed_from(&self, plan: &CompactionPlan) -> Offset {
+        let needed = self.compactable_end();
+        if needed >= plan.clean {
+            return needed;
+        }
+        let ends = self.segments().into_iter().map(|segment| segment.end_offset);
+        ends.take_while(|end| *end <= needed).last().unwrap_or_default()
+    }
+
+    /// Returns a later replay start than that of a plan, if all members have compacted their logs up
+    /// to `clean`. It stops at the first entry that a queue needs, and at the first one that a member
+    /// lacks, which would then have to copy the whole log. `None` on a follower.
+    #[must_use]
+    pub fn next_replay_start(&self, plan: &CompactionPlan, clean: Offset) -> Option<ReplayStart> {
+        if self.cluster_level() < FeatureLevel::SEVEN {
+            return None;
+        }
+        let replicated_end = self.replication()?.values().map(|it| it.matched).min()??.next();
+        let needed = self.with_ledgers(|ledgers| ledgers.needed(Offset::ZERO));
+        let entries = needed.attachment.into_iter().chain(needed.output);
+        let index = entries.map(|it| LogIndex::new(it.get())).fold(replicated_end, LogIndex::min);
+        let limit = ReplayStart { index, offset: clean.min(plan.end) };
+        ReplayStart::after_segments(&self.segments(), limit)
+            .filter(|it| it.index > plan.replay.index)
+    }
+
     /// Proposes a plan and waits until it is committed.
     ///
     /// # Errors
@@ -129,6 +164,10 @@ impl RaftGroup {
         if let Some(last) = LogIndex::prev(self.progress().borrow().applied_end) {
             // After a restart, the log may know less than the checkpoint.
             replica.log.set_committed(last);
+        }
+        if plan.replay.index > replica.log.replay_start().first_index {
+            // A later round removes the entries, after Raft has purged them.
+            replica.set_replay_target(plan.replay.index);
         }
         let mut secret = [0; 16];
         replica.env.random.fill(&mut secret);

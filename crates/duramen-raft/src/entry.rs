@@ -15,8 +15,12 @@
 //! | internal,             | a step of a transaction that needs no     | 0       |
 //! | `TRANSACTION`         | marker                                    |         |
 //! | data                  | empty: offsets that a restore skips       | ≥ 1     |
+//! | gap                   | empty: entries that compaction has        | any     |
+//! |                       | removed; never an entry of Raft           |         |
 
+use bytes::Bytes;
 use duramen_log::{Frame, FrameKind};
+use duramen_record::empty_batch;
 use duramen_types::LogIndex;
 
 use crate::types::{Entry, LogPayload, log_id};
@@ -33,20 +37,22 @@ pub(crate) const RESTORED: u8 = 6;
 pub(crate) const COMPACT: u8 = 7;
 pub(crate) const TRANSACTION: u8 = 17;
 
-/// Encodes a frame kind for messages between nodes: 0 is data, other values are internal kinds plus
-/// one.
+/// Encodes a frame kind for messages between nodes: 0 is data or a gap, other values are internal
+/// kinds plus one.
 pub(crate) fn kind_to_wire(kind: FrameKind) -> u32 {
     match kind {
-        FrameKind::Data => 0,
+        FrameKind::Data | FrameKind::Gap { .. } => 0,
         FrameKind::Internal(kind) => u32::from(kind) + 1,
     }
 }
 
 /// The inverse of [`kind_to_wire`].
-pub(crate) fn kind_from_wire(kind: u32) -> Option<FrameKind> {
-    match kind.checked_sub(1) {
-        None => Some(FrameKind::Data),
-        Some(kind) => u8::try_from(kind).ok().map(FrameKind::Internal),
+pub(crate) fn kind_from_wire(kind: u32, gap_end: Option<u64>) -> Option<FrameKind> {
+    match (kind.checked_sub(1), gap_end) {
+        (None, None) => Some(FrameKind::Data),
+        (None, Some(end)) => Some(FrameKind::Gap { end: LogIndex::new(end) }),
+        (Some(kind), None) => u8::try_from(kind).ok().map(FrameKind::Internal),
+        (Some(_), Some(_)) => None,
     }
 }
 
@@ -67,14 +73,24 @@ pub(crate) fn from_frame(frame: Frame) -> Result<Entry, WireError> {
             COMMAND | LOG_START | REJECTED | LEDGER | RESTORED | COMPACT | TRANSACTION,
         ) => LogPayload::Stored,
         FrameKind::Internal(kind) => return Err(NewerVersion::of_entry(kind).into()),
+        FrameKind::Gap { .. } => return Err(WireError::Invalid { part: "frame kind" }),
     };
     let id = log_id(frame.header.term, frame.header.index);
     Ok(Entry { log_id: id, payload, frame: Some(frame) })
 }
 
+/// Returns the batches of a data frame. A gap appears as one batch without records.
+pub(crate) fn batches_of(Frame { header, payload }: Frame) -> Bytes {
+    if !header.is_gap() {
+        return payload;
+    }
+    // The log limits the offsets of a gap, and its term has fitted into the removed batches.
+    empty_batch(header.base_offset, header.records, header.term).unwrap_or_default()
+}
+
 /// Encodes the payload of a `LOG_START` frame.
-pub(crate) fn encode_log_start(index: LogIndex) -> bytes::Bytes {
-    bytes::Bytes::copy_from_slice(&index.get().to_le_bytes())
+pub(crate) fn encode_log_start(index: LogIndex) -> Bytes {
+    Bytes::copy_from_slice(&index.get().to_le_bytes())
 }
 
 /// Decodes the payload of a `LOG_START` frame.

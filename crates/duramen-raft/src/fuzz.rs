@@ -15,7 +15,7 @@ use duramen_types::{
 };
 use openraft::vote::leader_id_std::LeaderId;
 
-use crate::compaction::{Compacted, CompactionPlan};
+use crate::compaction::{Compacted, CompactionPlan, ReplayStart};
 use crate::hard_state::format::{Head, Owner, Record};
 use crate::hard_state::{recover, scan};
 use crate::producers::{BatchId, Check};
@@ -94,7 +94,16 @@ pub const DECODERS: &[Decoder] = &[
     Decoder {
         name: "raft-compaction-progress",
         run: |bytes| round_trip(bytes, Compacted::decode, Compacted::encode),
-        seeds: || vec![Compacted { clean: plan().end, tombstones: plan().tombstones }.encode()],
+        seeds: || {
+            vec![
+                Compacted {
+                    clean: plan().end,
+                    tombstones: plan().tombstones,
+                    replay: LogIndex::new(25),
+                }
+                .encode(),
+            ]
+        },
         seal: None,
         memory: MemoryLimit::FIELDS,
     },
@@ -139,7 +148,8 @@ fn stored_membership() -> StoredMembership {
 
 fn plan() -> CompactionPlan {
     let [tombstones, clean, end] = [20, 40, 60].map(Offset::new);
-    CompactionPlan { end, clean, clean_at: Timestamp::from_millis(1_000), tombstones }
+    let replay = ReplayStart { index: LogIndex::new(25), offset: clean };
+    CompactionPlan { end, clean, clean_at: Timestamp::from_millis(1_000), tombstones, replay }
 }
 
 fn tracker() -> Tracker {
@@ -175,6 +185,7 @@ fn snapshot_file() -> SnapshotFile {
         chain: 7,
         append_time: Timestamp::from_millis(1_700_000_000_000),
         state: tracker().encode(),
+        keeps_records: true,
     }
 }
 

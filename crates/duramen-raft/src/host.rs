@@ -291,8 +291,7 @@ impl RaftHost {
         let members = Arc::new(RwLock::new(spec.members));
         let network = GroupNetworkFactory::new(
             Arc::clone(&self.links),
-            id,
-            spec.replica,
+            Arc::clone(&replica),
             Arc::clone(&members),
         );
         let acknowledged = network.acknowledged();

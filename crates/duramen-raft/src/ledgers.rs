@@ -71,22 +71,27 @@ impl RaftGroup {
     /// # Errors
     /// [`LogError`].
     pub fn read_for_queue(&self, offset: Offset) -> Result<Vec<StoredBatches>, LogError> {
-        let Progress { applied_end: below, last_stable_offset, .. } =
-            *self.replica.progress.borrow();
-        let now = self.replica.env.clock.monotonic();
-        let frames =
-            unless_trimmed(self.replica.log.read_at_offset(offset, below, READ_BYTES, now))?;
-        let start = frames.first().map_or(offset, |frame| frame.header.base_offset);
-        let end = frames.last().map_or(offset, |frame| frame.header.end_offset());
-        let aborted = self.read_aborted(start..end.min(last_stable_offset))?;
-        let stored = frames.into_iter().map(|frame| {
-            let mut batches = before(frame.payload, last_stable_offset);
-            if self.has_transactions() {
-                batches = hide_aborted(batches, &aborted);
+        loop {
+            let known_from = self.aborted_known_from();
+            let Progress { applied_end: below, last_stable_offset, .. } =
+                *self.replica.progress.borrow();
+            let frames =
+                unless_trimmed(self.replica.log.read_at_offset(offset, below, READ_BYTES, None))?;
+            let start = frames.first().map_or(offset, |frame| frame.header.base_offset);
+            let end = frames.last().map_or(offset, |frame| frame.header.end_offset());
+            let aborted = self.read_aborted(start..end.min(last_stable_offset))?;
+            let stored = frames.into_iter().map(|frame| {
+                let append_time = frame.header.append_time;
+                let mut batches = before(entry::batches_of(frame), last_stable_offset);
+                if self.has_transactions() {
+                    batches = hide_aborted(batches, &aborted);
+                }
+                StoredBatches { append_time, batches }
+            });
+            if self.aborted_known_from() == known_from {
+                return Ok(stored.collect());
             }
-            StoredBatches { append_time: frame.header.append_time, batches }
-        });
-        Ok(stored.collect())
+        }
     }
 
     /// Reads the append time of a record. Blocks.
@@ -105,7 +110,7 @@ impl RaftGroup {
     pub fn read_ledger_entry(&self, entry: LedgerEntry) -> Result<Option<Bytes>, LogError> {
         let index = LogIndex::new(entry.get());
         let mut frames = unless_trimmed(self.replica.log.read(index, index.saturating_add(1), 0))?;
-        Ok(frames.pop().map(|frame| frame.payload))
+        Ok(frames.pop().filter(|frame| !frame.header.is_gap()).map(|frame| frame.payload))
     }
 
     /// Passes a limited number of the committed ledger entries after a record to `visit`, with
@@ -129,7 +134,7 @@ impl RaftGroup {
         loop {
             let headers = unless_trimmed(log.read_headers(next, end, 1_024))?;
             let Some(last) = headers.last() else { return Ok(()) };
-            next = last.index.next();
+            next = last.end_index();
             for header in headers.iter().filter(|it| it.kind == FrameKind::Internal(entry::LEDGER))
             {
                 let payload = self.read_ledger_entry(LedgerEntry::new(header.index.get()))?;

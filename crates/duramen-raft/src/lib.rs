@@ -28,6 +28,7 @@ mod host;
 mod ledgers;
 mod level;
 pub mod limits;
+mod log_transfer;
 mod machine;
 mod membership;
 pub mod metrics;
@@ -52,7 +53,9 @@ mod types;
 mod version;
 mod wire;
 
-pub use compaction::{CompactionError, CompactionPlan, CompactionRound, CompactionRules, StepDone};
+pub use compaction::{
+    CompactionError, CompactionPlan, CompactionRound, CompactionRules, ReplayStart, StepDone,
+};
 pub use disk_room::{DiskRoom, keep_spare, release_spare};
 pub use fail_stop::FailStop;
 pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};
@@ -63,7 +66,7 @@ pub use level::ClusterLevel;
 pub use membership::{ChangeError, GroupMembers, ReplicaLag, TransferError};
 pub use network::service::PeerHandler;
 pub use network::{Loss, NodeIdentity};
-pub use partition::{Expiry, FetchedBatches, TrimTarget};
+pub use partition::{Checksums, Expiry, FetchedBatches, TrimTarget};
 pub use producers::{BatchId, Check};
 pub use proposal::{BatchSummary, Batches, Proposal, Restored};
 pub use replica::Progress;

@@ -85,6 +85,7 @@ impl Machine {
             FrameKind::Internal(kind) => {
                 return Err(self.replica.bad_entry(NewerVersion::of_entry(kind).into()));
             }
+            FrameKind::Gap { .. } => return Err(io::Error::other("a removed entry was applied")),
         }
         let (base_offset, append_time) = (header.base_offset, header.append_time);
         let rejected = header.kind == FrameKind::Internal(entry::REJECTED);
@@ -214,12 +215,18 @@ fn install(replica: &Replica, snapshot: &SnapshotFile) -> io::Result<()> {
         let last = snapshot.end_index().prev().unwrap_or_default();
         lock(machine).advanced(MetadataIndex::new(last.get()));
     }
-    replica.save_snapshot(snapshot, &snapshot.state.clone().into())?;
-    let first = snapshot.end_index();
-    if replica.log.end_index() < first {
-        return store::reset(replica, snapshot);
+    let is_ahead = replica.log.end_index() < snapshot.end_index();
+    if !snapshot.keeps_records {
+        replica.save_snapshot(snapshot, &snapshot.state.clone().into())?;
+        if is_ahead {
+            return store::reset(replica, snapshot);
+        }
+    } else if is_ahead {
+        replica.log_inbox.install(replica, snapshot)?;
+    } else {
+        replica.log.sync().map_err(|error| replica.io_error(error))?;
     }
-    // The log has entries beyond the snapshot and keeps them. openraft purges the others.
+    // The log keeps its entries beyond the snapshot. openraft purges the others.
     let stable = replica.lock_tracker(|it| it.transactions.advance(snapshot.next_offset));
     replica.progress.send_modify(|progress| {
         progress.high_watermark = progress.high_watermark.max(snapshot.next_offset);
@@ -241,21 +248,18 @@ impl SnapshotBuilder {
     /// reads it when it needs it.
     fn build(&self) -> io::Result<SnapshotFile> {
         let replica = &self.replica;
-        let (snapshot, state) = match &self.state {
-            Some(state) => (self.at.clone(), state.clone()),
-            None => {
-                let start = replica.log.start();
-                let target = replica.log_start_target().unwrap_or(start.first_index);
-                if target <= start.first_index {
-                    return SnapshotFile::of_log_start(&start).map_err(io::Error::other);
-                }
-                let start = replica.log_start_at(target)?;
-                let snapshot = SnapshotFile::of_log_start(&start).map_err(io::Error::other)?;
-                let state = snapshot.state.clone().into();
-                (snapshot, state)
-            }
+        if let Some(state) = &self.state {
+            replica.save_snapshot(&self.at, state)?;
+            return Ok(self.at.clone());
+        }
+        let Some(target) = replica.snapshot_target() else {
+            return replica.snapshot_at(replica.purged_end(), None);
         };
-        replica.save_snapshot(&snapshot, &state)?;
+        let snapshot = replica.snapshot_at(target, None)?;
+        // Otherwise, nothing is deleted until the log has stored the state as its replay start.
+        if !snapshot.keeps_records {
+            replica.save_snapshot(&snapshot, &snapshot.state.clone().into())?;
+        }
         Ok(snapshot)
     }
 }

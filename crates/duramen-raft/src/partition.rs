@@ -10,6 +10,7 @@ use duramen_transaction::AbortedRanges;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
+use crate::entry;
 use crate::group::RaftGroup;
 use crate::producers::{BatchId, Check};
 
@@ -23,6 +24,16 @@ pub struct FetchedBatches {
     pub next_offset: Offset,
     /// The aborted transactions among the batches. Only [`RaftGroup::read_stable`] sets them.
     pub aborted: AbortedRanges,
+}
+
+/// Who verifies the checksums of records in mapped segments.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Checksums {
+    /// The node verifies them at every read.
+    #[default]
+    Node,
+    /// The client verifies every batch, so the node does it only once a minute.
+    Client,
 }
 
 /// A possible new log start for retention.
@@ -60,6 +71,15 @@ impl RaftGroup {
     /// # Errors
     /// [`LogError`]; an offset below the log start is `OffsetOutOfRange`.
     pub async fn read(&self, offset: Offset, bytes_max: u64) -> Result<FetchedBatches, LogError> {
+        self.read_with(offset, bytes_max, Checksums::Node).await
+    }
+
+    pub(crate) async fn read_with(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+        checksums: Checksums,
+    ) -> Result<FetchedBatches, LogError> {
         let mut progress = *self.progress().borrow();
         if is_planted(Planted::ServeAboveHighWatermark) {
             progress.high_watermark = self.replica.log.end_offset();
@@ -70,9 +90,11 @@ impl RaftGroup {
         }
         let below = progress.applied_end;
         let replica = Arc::clone(&self.replica);
-        let now = replica.env.clock.monotonic();
+        let now = (checksums == Checksums::Client).then(|| replica.env.clock.monotonic());
         let log = &replica.log;
-        let frames = if log.is_offset_cached(offset) || log.is_offset_warm(offset, now) {
+        let frames = if log.is_offset_cached(offset)
+            || now.is_some_and(|now| log.is_offset_warm(offset, now))
+        {
             log.read_at_offset(offset, below, bytes_max, now)
         } else {
             let reading = move || replica.log.read_at_offset(offset, below, bytes_max, now);
@@ -185,6 +207,7 @@ impl RaftGroup {
         let mut offset = self.replica.log.start().base_offset;
         while let Ok(Some(header)) = self.replica.log.frame_for_offset(offset)
             && header.payload_len == 0
+            && !header.is_gap()
             && header.index.next() < applied_end
         {
             self.replica.set_log_start_target(header.index.next());
@@ -249,7 +272,7 @@ impl RaftGroup {
                 return Ok(Some(from));
             }
             let frames = replica.log.read(from, end.min(committed), bytes_max)?;
-            Ok(frames.last().map(|frame| frame.header.index.next()))
+            Ok(frames.last().map(|frame| frame.header.end_index()))
         };
         self.replica.env.tasks.blocking("scrub", reading).await
     }
@@ -275,7 +298,7 @@ impl RaftGroup {
 
 pub(crate) fn fetched(offset: Offset, frames: Vec<Frame>) -> FetchedBatches {
     let next_offset = frames.last().map_or(offset, |frame| FrameHeader::end_offset(&frame.header));
-    let batches = frames.into_iter().map(|frame| frame.payload).collect();
+    let batches = frames.into_iter().map(entry::batches_of).collect();
     FetchedBatches { batches, next_offset, aborted: AbortedRanges::default() }
 }
 

@@ -11,6 +11,7 @@
 
 mod progress;
 mod snapshots;
+mod trim;
 
 use std::io;
 use std::path::PathBuf;
@@ -35,6 +36,7 @@ use crate::group_commit::GroupCommit;
 use crate::hard_state::HardState;
 use crate::level::ClusterLevel;
 use crate::limits;
+use crate::log_transfer::LogInbox;
 use crate::state_machine::StateMachine;
 use crate::state_transfer::StateInbox;
 use crate::time::ClusterTime;
@@ -69,6 +71,8 @@ pub(crate) struct Replica {
     pub(crate) is_snapshot_due: AtomicBool,
     /// Receives a large state from the leader.
     pub(crate) inbox: StateInbox,
+    /// Receives the records before a partition's snapshot from the leader.
+    pub(crate) log_inbox: LogInbox,
     /// Leader and append time of the group's first entry, if several replicas may create it.
     pub(crate) first_entry: OnceLock<(NodeId, Timestamp)>,
     pub(crate) fail_stop: FailStop,
@@ -93,6 +97,8 @@ struct State {
     /// the last.
     checkpoints: Vec<Checkpoint>,
     log_start_target: Option<LogIndex>,
+    /// The replay start of a committed plan of compaction.
+    replay_target: LogIndex,
     /// The last entry that Raft has purged. The log is trimmed later.
     purged: Option<LogId>,
     /// Why the replica needs repair, if it does.
@@ -151,6 +157,7 @@ impl Replica {
             time: parts.time,
             is_snapshot_due: AtomicBool::new(false),
             inbox: StateInbox::default(),
+            log_inbox: LogInbox::default(),
             first_entry: OnceLock::new(),
             fail_stop: parts.fail_stop,
             compacted: Mutex::default(),
@@ -184,7 +191,9 @@ impl Replica {
     }
 
     fn open_partition(&self) -> io::Result<SnapshotFile> {
-        let start = SnapshotFile::of_log_start(&self.log.start()).map_err(io::Error::other)?;
+        self.resume_trim()?;
+        let start =
+            SnapshotFile::of_log_start(&self.log.replay_start()).map_err(io::Error::other)?;
         let start = SnapshotFile { state: Bytes::new(), ..start };
         let checkpoint = self.best_checkpoint(self.log.end_index())?;
         Ok(checkpoint.map_or(start.clone(), |checkpoint| SnapshotFile {
@@ -226,7 +235,7 @@ impl Replica {
 
     /// The newest checkpoint of this log's own history that lies below an index.
     fn best_checkpoint(&self, below: LogIndex) -> io::Result<Option<Checkpoint>> {
-        let start = self.log.start().first_index;
+        let start = self.log.replay_start().first_index;
         let (disk, owner) = (&*self.env.disk, self.log.identity());
         checkpoints::newest(disk, &self.dir, owner, below, |checkpoint| {
             let index = checkpoint.index();
@@ -238,20 +247,32 @@ impl Replica {
         })
     }
 
-    /// Returns the tracked state before the entry at an index. Reads the disk.
+    /// Returns the tracked state before the entry at an index, which must not be before the replay
+    /// start. Reads the disk.
     pub(crate) fn tracker_before(&self, end: LogIndex) -> io::Result<Tracker> {
+        loop {
+            let start = self.log.replay_start();
+            let tracker = self.replay(&start, end);
+            // Otherwise, the entries may have been trimmed or compacted while they were read.
+            if self.log.replay_start().first_index == start.first_index {
+                return tracker;
+            }
+        }
+    }
+
+    fn replay(&self, start: &LogStart, end: LogIndex) -> io::Result<Tracker> {
+        if end < start.first_index {
+            let (index, start, end) = (end, start.first_index, self.log.end_index());
+            return Err(io::Error::other(LogError::OutOfRange { index, start, end }));
+        }
         let (mut next, mut tracker) = match self.best_checkpoint(end)? {
             Some(checkpoint) => (checkpoint.index().next(), checkpoint.tracker),
-            None => {
-                let start = self.log.start();
-                let tracker = Tracker::decode(&start.state).map_err(io::Error::other)?;
-                (start.first_index, tracker)
-            }
+            None => (start.first_index, Tracker::decode(&start.state).map_err(io::Error::other)?),
         };
         while next < end {
             for frame in self.log.read(next, end, SCAN_BYTES).map_err(io::Error::other)? {
                 tracker.appended(&frame).map_err(io::Error::other)?;
-                next = frame.header.index.next();
+                next = frame.header.end_index();
             }
         }
         Ok(tracker)
@@ -338,78 +359,13 @@ impl Replica {
             return Ok(());
         }
         if let Some(last) = self.log.end_index().prev()
-            && last >= self.log.start().first_index
+            && last >= self.log.replay_start().first_index
         {
             let header = self.log.header_at(last).map_err(io::Error::other)?;
             let tracker = self.lock().tracker.clone();
             self.offer_checkpoint(Checkpoint::at(&header, tracker));
         }
         self.save_checkpoints()
-    }
-
-    /// Records that Raft no longer needs the entries up to a committed one. The log is trimmed in
-    /// the background.
-    pub(crate) fn purge(&self, id: LogId) {
-        // After a crash, the commit index in the log may be lower than the end of the snapshot.
-        self.log.set_committed(LogIndex::new(id.index));
-        let mut state = self.lock();
-        state.purged = state.purged.max(Some(id));
-        drop(state);
-        self.wake.notify_one();
-    }
-
-    /// The last entry that Raft has purged, even if the log is not trimmed yet.
-    pub(crate) fn purged(&self) -> Option<LogId> {
-        log_id_before(&self.log.start()).max(self.lock().purged)
-    }
-
-    /// Trims the log up to where Raft has purged it, and deletes the files of that part. Accesses
-    /// the disk.
-    pub(crate) fn trim(&self) -> io::Result<()> {
-        let Some(id) = self.purged() else { return Ok(()) };
-        let first = LogIndex::new(id.index + 1);
-        if self.log.start().first_index < first {
-            match self.log.trim_to(self.purged_start(first)?) {
-                // A snapshot was installed meanwhile.
-                Err(_) if self.log.start().first_index >= first => {}
-                Err(LogError::Closed) => return Ok(()),
-                trimmed => trimmed.map_err(|error| self.io_error(error))?,
-            }
-            self.log_start_moved();
-        }
-        self.log.remove_garbage().map(drop).map_err(|error| self.io_error(error))
-    }
-
-    /// The log start after a purge. The snapshot that allowed a partition's purge contains it.
-    fn purged_start(&self, first: LogIndex) -> io::Result<LogStart> {
-        let snapshot = if self.machine.is_none() { self.snapshot()? } else { None };
-        match snapshot.filter(|snapshot| snapshot.end_index() == first) {
-            Some(snapshot) => Ok(snapshot.log_start(true)),
-            None => self.log_start_at(first),
-        }
-    }
-
-    pub(crate) fn log_start_target(&self) -> Option<LogIndex> {
-        self.lock().log_start_target
-    }
-
-    /// Sets the first index to keep. The log is trimmed in the background.
-    pub(crate) fn set_log_start_target(&self, index: LogIndex) {
-        let mut state = self.lock();
-        state.log_start_target = state.log_start_target.max(Some(index));
-        drop(state);
-        self.wake.notify_one();
-    }
-
-    /// Publishes the new log start. Wakes the background work, because there may be a newer target.
-    pub(crate) fn log_start_moved(&self) {
-        self.wake.notify_one();
-        let log_start_offset = self.log.start().base_offset;
-        self.progress.send_modify(|progress| {
-            progress.log_start_offset = log_start_offset;
-            progress.last_stable_offset = progress.last_stable_offset.max(log_start_offset);
-            progress.high_watermark = progress.high_watermark.max(log_start_offset);
-        });
     }
 
     /// Returns why the replica needs repair, if it does: Raft could not read the log, or its leader
@@ -421,6 +377,13 @@ impl Replica {
     /// Records why the replica needs repair. Only the first reason is kept.
     pub(crate) fn note_damage(&self, what: &dyn std::fmt::Display) {
         self.lock().damage.get_or_insert_with(|| what.to_string());
+    }
+
+    /// Records that the replica needs repair, if the error means that its log is damaged.
+    pub(crate) fn note_if_corrupt(&self, error: &LogError) {
+        if error.kind() == ErrorKind::Corrupt {
+            self.note_damage(error);
+        }
     }
 
     /// Whether an entry is in the log, or was committed and trimmed.
@@ -457,9 +420,7 @@ impl Replica {
             let group = self.group;
             self.fail_stop.fail(format!("the log of {group} cannot be written: {error}"));
         }
-        if error.kind() == ErrorKind::Corrupt {
-            self.note_damage(&error);
-        }
+        self.note_if_corrupt(&error);
         if matches!(error, LogError::Full) {
             return io::Error::new(io::ErrorKind::StorageFull, error);
         }

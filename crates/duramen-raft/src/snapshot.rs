@@ -1,7 +1,7 @@
 //! Snapshots on disk and in messages.
 //!
-//! A partition's snapshot is the small state at the log's start, so a follower that installs it
-//! receives all retained records afterwards. A state machine's snapshot is its full state after the
+//! A partition's snapshot is the small state at the log's replay start. A follower receives the records
+//! before it first (`log_transfer.rs`), and the later ones by appends. A state machine's snapshot is its full state after the
 //! last applied entry.
 
 use std::io::{self, Write as _};
@@ -36,6 +36,7 @@ impl SnapshotFile {
             chain: start.prev_chain,
             append_time: start.prev_append_time,
             state: start.state.clone(),
+            keeps_records: false,
         })
     }
 
@@ -116,6 +117,7 @@ impl SnapshotFile {
             chain: self.chain,
             append_time: self.append_time.as_millis(),
             state: self.state.clone(),
+            keeps_records: self.keeps_records,
         };
         file.encode_to_vec().into()
     }
@@ -130,6 +132,7 @@ impl SnapshotFile {
             chain: file.chain,
             append_time: Timestamp::from_millis(file.append_time),
             state: file.state,
+            keeps_records: file.keeps_records,
         })
     }
 }
@@ -163,6 +166,7 @@ mod tests {
                 chain: 7,
                 append_time: Timestamp::from_millis(9),
                 state: state.into(),
+                keeps_records: false,
             };
             let dir = tempfile::tempdir().unwrap();
             let image = StateImage::from(snapshot.state.clone());

@@ -255,7 +255,7 @@ impl LogStore {
 
     /// The first index that Raft has not purged.
     fn first_index(&self) -> u64 {
-        self.replica.purged().map_or(0, |id| id.index + 1)
+        self.replica.purged_end().get()
     }
 
     fn range<R: RangeBounds<u64>>(&self, range: &R) -> (u64, u64) {

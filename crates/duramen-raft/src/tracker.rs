@@ -58,6 +58,8 @@ pub(crate) enum TrackError {
     Transaction { index: LogIndex },
     #[error("could not read the compaction plan of log index {index}")]
     Compaction { index: LogIndex },
+    #[error("log index {index} was removed, but no saved state includes it")]
+    Gap { index: LogIndex },
     #[error("could not read the saved state of a replica")]
     State,
 }
@@ -102,13 +104,16 @@ impl Tracker {
             }
             FrameKind::Internal(entry::COMPACT) => {
                 let plan = CompactionPlan::decode(&frame.payload);
-                let plan = plan.filter(|plan| plan.end <= header.base_offset);
+                let plan =
+                    plan.filter(|it| it.end <= header.base_offset && it.replay.index <= index);
                 let plan = plan.ok_or(TrackError::Compaction { index })?;
                 let plan = self.compaction.map_or(plan, |(before, _)| before.followed_by(plan));
                 self.compaction = Some((plan, index));
+                self.transactions.forget_aborted(plan.replay.offset);
                 Ok(())
             }
             FrameKind::Internal(_) => Ok(()),
+            FrameKind::Gap { .. } => Err(TrackError::Gap { index }),
         }
     }
 

@@ -1,7 +1,7 @@
 //! A partition's log as transactions and their readers see it.
 //!
 //! The last stable offset is in [`Progress`](crate::Progress). The state of transactions is derived
-//! from their steps and markers, so a log must keep both as long as it keeps their entries.
+//! from their steps and markers, so compaction removes them only before the replay start.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use duramen_transaction::{AbortedRange, AbortedRanges, PartitionTransactions};
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 use crate::group::RaftGroup;
-use crate::partition::{FetchedBatches, fetched};
+use crate::partition::{Checksums, FetchedBatches, fetched};
 use crate::replica::Replica;
 
 /// Bytes that the search for markers reads at a time.
@@ -64,10 +64,19 @@ impl RaftGroup {
         Ok(aborted)
     }
 
+    /// Aborted transactions before this offset are forgotten, because no replica has their records.
+    /// If it changes while batches are read, they may be older than that, and must be read again.
+    pub(crate) fn aborted_known_from(&self) -> Offset {
+        let plan = self.replica.lock_tracker(|tracker| tracker.compaction);
+        plan.map_or(Offset::ZERO, |(plan, _)| plan.replay.offset)
+    }
+
     /// Returns the aborted transactions in the index, and the offsets to search for further ones.
     fn indexed(&self, offsets: &Range<Offset>) -> (AbortedRanges, Range<Offset>) {
         let (aborted, all) = self.with_transactions(|it| (it.aborted(offsets), it.unindexed()));
-        (aborted, all.start.max(offsets.start)..all.end)
+        // Earlier batches are committed. Their markers may be gone, and a later one is not theirs.
+        let replay = self.replica.log.replay_start().base_offset.max(self.aborted_known_from());
+        (aborted, all.start.max(offsets.start).max(replay)..all.end)
     }
 
     /// Like [`Self::read`], but stops at the last stable offset and lists the aborted transactions.
@@ -79,7 +88,31 @@ impl RaftGroup {
         offset: Offset,
         bytes_max: u64,
     ) -> Result<FetchedBatches, LogError> {
-        let mut read = self.read(offset, bytes_max).await?;
+        self.read_stable_with(offset, bytes_max, Checksums::Node).await
+    }
+
+    async fn read_stable_with(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+        checksums: Checksums,
+    ) -> Result<FetchedBatches, LogError> {
+        loop {
+            let known_from = self.aborted_known_from();
+            let read = self.read_with(offset, bytes_max, checksums).await?;
+            let stable = self.stable_part(offset, read).await?;
+            if self.aborted_known_from() == known_from {
+                return Ok(stable);
+            }
+        }
+    }
+
+    /// Cuts batches at the last stable offset, and lists their aborted transactions.
+    async fn stable_part(
+        &self,
+        offset: Offset,
+        mut read: FetchedBatches,
+    ) -> Result<FetchedBatches, LogError> {
         if !self.has_transactions() {
             return Ok(read);
         }
@@ -111,8 +144,9 @@ impl RaftGroup {
         &self,
         offset: Offset,
         bytes_max: u64,
+        checksums: Checksums,
     ) -> Result<FetchedBatches, LogError> {
-        let mut read = self.read_stable(offset, bytes_max).await?;
+        let mut read = self.read_stable_with(offset, bytes_max, checksums).await?;
         if self.has_transactions() {
             let aborted = std::mem::take(&mut read.aborted);
             read.batches = read.batches.into_iter().map(|it| hide_aborted(it, &aborted)).collect();
@@ -120,10 +154,16 @@ impl RaftGroup {
         Ok(read)
     }
 
-    /// Whether a committed marker has this offset. May read the disk.
+    /// Whether a committed marker has this offset, or the empty batch that has replaced one. May read
+    /// the disk.
     pub async fn is_marker(&self, offset: Offset) -> bool {
-        let is_marker =
-            |read: FetchedBatches| read.batches.first().and_then(|it| Marker::read(it)).is_some();
+        let is_marker = |read: FetchedBatches| {
+            let batches = read.batches.into_iter().flat_map(split_batches).flatten();
+            let mut later = batches.filter(|batch| batch.header().next_offset() > offset);
+            later.next().is_some_and(|it| {
+                it.header().record_count == 0 || it.header().attributes.is_control()
+            })
+        };
         self.has_transactions() && self.read(offset, 0).await.is_ok_and(is_marker)
     }
 
@@ -151,8 +191,8 @@ fn search(
     aborted: &mut AbortedRanges,
 ) -> Result<(), LogError> {
     let read = |offset| {
-        let (below, now) = (replica.progress.borrow().applied_end, replica.env.clock.monotonic());
-        let frames = replica.log.read_at_offset(offset, below, SEARCH_BYTES, now)?;
+        let below = replica.progress.borrow().applied_end;
+        let frames = replica.log.read_at_offset(offset, below, SEARCH_BYTES, None)?;
         Ok(fetched(offset, frames))
     };
     search_with(read, offsets, end, aborted)

@@ -5,6 +5,7 @@
 
 mod clocks;
 mod cluster;
+mod compaction;
 mod conformance;
 mod content;
 mod crash_points;

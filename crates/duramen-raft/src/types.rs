@@ -38,6 +38,8 @@ pub(crate) struct SnapshotFile {
     pub(crate) chain: u64,
     pub(crate) append_time: Timestamp,
     pub(crate) state: Bytes,
+    /// Whether the log has records before the snapshot, which a follower needs as well.
+    pub(crate) keeps_records: bool,
 }
 
 /// The instantiation of openraft.

@@ -186,14 +186,19 @@ pub(crate) fn frame_to_wire(frame: &Frame) -> pb::LogEntry {
         compacted: header
             .compacted
             .map(|sum| pb::CompactedPayload { original_len: header.payload_len, crc: sum.crc }),
+        gap_end: header.is_gap().then(|| header.end_index().get()),
     }
 }
 
 pub(crate) fn entry_from_wire(wire: pb::LogEntry) -> Result<Entry, WireError> {
+    entry::from_frame(frame_from_wire(wire)?)
+}
+
+pub(crate) fn frame_from_wire(wire: pb::LogEntry) -> Result<Frame, WireError> {
     log_id_from_wire(pb::LogId { term: wire.term, index: wire.index })?;
     let len = u32::try_from(wire.payload.len()).map_err(|_| invalid("payload"))?;
     let header = FrameHeader {
-        kind: entry::kind_from_wire(wire.kind).ok_or(invalid("frame kind"))?,
+        kind: entry::kind_from_wire(wire.kind, wire.gap_end).ok_or(invalid("frame kind"))?,
         term: Term::new(wire.term),
         leader: NodeId::new(wire.leader),
         index: LogIndex::new(wire.index),
@@ -206,7 +211,7 @@ pub(crate) fn entry_from_wire(wire: pb::LogEntry) -> Result<Entry, WireError> {
         chain: wire.chain,
         compacted: wire.compacted.map(|compacted| PayloadSum { len, crc: compacted.crc }),
     };
-    entry::from_frame(Frame { header, payload: wire.payload })
+    Ok(Frame { header, payload: wire.payload })
 }
 
 pub(crate) fn append_result_to_wire(

@@ -134,6 +134,17 @@ impl PartitionTransactions {
         }
     }
 
+    /// Forgets the aborted transactions that have ended before an offset. No replica may have their
+    /// records, because all transactional batches before it then count as committed.
+    pub fn forget_aborted(&mut self, before: Offset) {
+        let Stored { aborted, unindexed, .. } = &mut self.stored;
+        aborted.drain(..aborted.partition_point(|it| it.marker_offset < before));
+        unindexed.start = unindexed.start.max(before);
+        if unindexed.is_empty() {
+            *unindexed = Range::default();
+        }
+    }
+
     /// Records that the log is committed up to the high watermark. Returns the last stable offset.
     pub fn advance(&mut self, high_watermark: Offset) -> Offset {
         while let Some(&(first, marker)) = self.uncommitted.front()

@@ -29,7 +29,8 @@ pub(super) fn different_payloads(world: &World, nodes: &[Rc<Node>]) -> Option<u3
     let payloads = |(node, dir): &(&Rc<Node>, PathBuf)| {
         let (disk, mut all): (Arc<dyn Disk>, _) = (Arc::new(node.disk.clone()), Vec::new());
         let report = verify_dir(&disk, dir, &mut |sight| {
-            all.extend(sight.header.is_data().then(|| sight.payload.to_vec()));
+            let has_batches = sight.header.is_data() && !sight.header.is_gap();
+            all.extend(has_batches.then(|| sight.payload.to_vec()));
         });
         report.is_ok().then_some(all)
     };
@@ -95,7 +96,7 @@ fn dump(
     if let Some(problem) = report.problems.first() {
         return Err(format!("{problem:?}").into());
     }
-    entries.retain(|entry| entry.index >= report.start_index.get());
+    entries.retain(|it| it.removed_end.unwrap_or(it.index + 1) > report.start_index.get());
     let VerifyReport { start_offset, end_index, .. } = report;
     Ok(ReplicaDump {
         key,
@@ -114,5 +115,6 @@ fn entry(header: &FrameHeader) -> Entry {
         records: header.records,
         chain: header.chain,
         payload_crc: header.payload_crc,
+        removed_end: header.is_gap().then(|| header.end_index().get()),
     }
 }

@@ -10,7 +10,7 @@ use duramen_client::{
     ProducerOptions, ProducerRecord, QueueChange, Settled, Start, Timestamp,
 };
 use duramen_tests::processes::{Cluster, Outcome, eventually};
-use duramen_tests::queues::steps::{settle, take};
+use duramen_tests::queues::steps::{self, settle, take, until_done};
 
 use crate::{cluster_with, program, small_segments, verify_all};
 
@@ -167,7 +167,10 @@ async fn readers_skip_removed_records() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn search_by_timestamp_ends_in_a_long_range_of_removed_records() {
-    let (cluster, client) = single_node().await.unwrap();
+    let (mut cluster, client) = cluster_with(compacted(TOPIC)).await.unwrap();
+    // The emptied entries stay while a replica is away.
+    let follower = cluster.leader(TOPIC, PARTITION).await.unwrap().0 % 3 + 1;
+    cluster.node(follower).kill().await.unwrap();
     let options = ProducerOptions { linger: Duration::ZERO, ..ProducerOptions::default() };
     let producer = client.producer(TOPIC, options).await.unwrap();
     let last = u64::from(TIMESTAMP_SEARCH_ENTRIES_MAX);
@@ -176,11 +179,15 @@ async fn search_by_timestamp_ends_in_a_long_range_of_removed_records() {
         producer.send_now(ProducerRecord::new("").key("k").timestamp(time)).await.unwrap();
     }
     wait_for(&client, &[(last, ("k".into(), Some(Bytes::new())))].into()).await.unwrap();
-    for (time, offset) in [(1, last - 1), (2, last)] {
+    let search = async |time| -> Outcome<u64> {
         let asked = [(PARTITION, Start::Timestamp(Timestamp::from_millis(time)))].into();
-        let found = client.admin().list_offsets(TOPIC, &asked).await.unwrap();
-        assert_eq!(found[&PARTITION].offset.get(), offset);
-    }
+        Ok(client.admin().list_offsets(TOPIC, &asked).await?[&PARTITION].offset.get())
+    };
+    assert_eq!([search(1).await.unwrap(), search(2).await.unwrap()], [last - 1, last]);
+
+    cluster.node(follower).start().unwrap();
+    let is_exact = async || Ok((search(1).await? == last).then_some(()).ok_or("not yet")?);
+    eventually("the entries are removed", is_exact).await.unwrap();
     cluster.passed();
 }
 
@@ -319,6 +326,61 @@ async fn dead_letter_survives_compaction() {
 
     queue.delete().await.unwrap();
     wait_for(&client, &last_values(&all)).await.unwrap();
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tombstone_stays_while_a_queue_needs_it() {
+    let (cluster, client) = single_node().await.unwrap();
+    set(&client, TOPIC, "delete.retention.ms", "1d").await.unwrap();
+    let mut all = Records::new();
+    write(&client, &mut all, [1], Some("old")).await.unwrap();
+    write(&client, &mut all, [1], None).await.unwrap();
+    write(&client, &mut all, [2], Some("last")).await.unwrap();
+    wait_for(&client, &last_records(&all)).await.unwrap();
+
+    let queue = client.queue("jobs");
+    queue.create(QueueChange::default().topic(TOPIC).set("start", "earliest")).await.unwrap();
+    let taken = take(&queue, 2).await.unwrap();
+    settle(&queue, [taken[0].settled(Settled::reject("broken")), taken[1].done()]).await.unwrap();
+    set(&client, TOPIC, "delete.retention.ms", "0").await.unwrap();
+    pass_two_compactions(&client).await.unwrap();
+    assert_eq!(read(&client).await.unwrap(), last_records(&all));
+
+    queue.delete().await.unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outputs_of_a_queue_are_removed_once_they_are_sent() {
+    let (cluster, client) = single_node().await.unwrap();
+    client.admin().create_topic(NewTopic::new("results")).await.unwrap();
+    let (queue, mut all) = (client.queue("jobs"), Records::new());
+    queue.create(QueueChange::default().topic(TOPIC)).await.unwrap();
+    write(&client, &mut all, [1; 30], Some("value")).await.unwrap();
+    let output = || Settled::done().send("results", ProducerRecord::new("secret".repeat(1_000)));
+    settle(&queue, take(&queue, 30).await.unwrap().iter().map(|it| it.settled(output())))
+        .await
+        .unwrap();
+    until_done(&queue, 30).await.unwrap();
+    assert_eq!(steps::read(&client, "results").await.unwrap().len(), 30);
+    client.admin().delete_topic("results").await.unwrap();
+
+    eventually("no file has an output", async || {
+        for dir in cluster.nodes[0].replica_dirs()? {
+            for file in std::fs::read_dir(dir)? {
+                let path = file?.path();
+                if std::fs::read(&path)?.windows(12).any(|bytes| bytes == b"secretsecret") {
+                    return Err(path.display().to_string().into());
+                }
+            }
+        }
+        Ok(())
+    })
+    .await
+    .unwrap();
+    assert_eq!(read(&client).await.unwrap(), last_values(&all));
     cluster.passed();
 }
 

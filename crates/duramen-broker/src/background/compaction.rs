@@ -68,12 +68,21 @@ async fn advance(local: &LocalNode, led: &Led) -> Option<()> {
     let Led { id, group, term, config, .. } = led;
     // The sizes of the segments tell little until this replica has executed the last plan.
     let last = group.compaction_plan().filter(|_| !group.has_compaction_work())?;
-    let mut plan = last.expire_tombstones(config.tombstone_ms, local.host.time().confirmed()?);
-    if plan.awaits_replicas()
-        && let Some(clean) = clean_everywhere(local, led).await.filter(|it| *it > plan.clean)
+    // It is unknown which records a new queue needs until its ledger has begun.
+    let known = group.with_ledgers(Ledgers::metadata_index).get();
+    if local.metadata().state().queues().of_topic(id.topic).any(|(it, _)| it.get() > known) {
+        return None;
+    }
+    let (now, needed) = (local.host.time().confirmed()?, group.tombstones_needed_from(&last));
+    let mut plan = last.expire_tombstones(config.tombstone_ms, now, needed);
+    if (plan.awaits_replicas() || group.next_replay_start(&plan, plan.end).is_some())
+        && let Some(clean) = clean_everywhere(local, led).await
     {
-        let clean_at = local.host.time().confirmed()?;
-        plan = CompactionPlan { clean: clean.min(plan.end), clean_at, ..plan };
+        plan.replay = group.next_replay_start(&plan, clean).unwrap_or(plan.replay);
+        if plan.awaits_replicas() && clean > plan.clean {
+            let clean_at = local.host.time().confirmed()?;
+            plan = CompactionPlan { clean: clean.min(plan.end), clean_at, ..plan };
+        }
     }
     plan.end = next_end(local, led, local.host.time().confirmed()?).unwrap_or(plan.end);
     if plan != last
@@ -85,11 +94,6 @@ async fn advance(local: &LocalNode, led: &Led) -> Option<()> {
 }
 
 fn next_end(local: &LocalNode, led: &Led, now: Timestamp) -> Option<Offset> {
-    // It is unknown which records a new queue needs until its ledger has begun.
-    let known = led.group.with_ledgers(Ledgers::metadata_index).get();
-    if local.metadata().state().queues().of_topic(led.id.topic).any(|(it, _)| it.get() > known) {
-        return None;
-    }
     let CompactionConfig { dirty_ratio, lag_ms_min, lag_ms_max, .. } = led.config;
     let lag_ms_min = lag_ms_min.max(duplicate_window_ms(local, led.id));
     let rules = CompactionRules { dirty_ratio, lag_ms_min, lag_ms_max, segment_ms: led.segment_ms };

@@ -7,7 +7,7 @@ use crate::anomaly::Anomaly;
 use crate::event::{Entry, ReplicaDump};
 use crate::history::Key;
 
-/// The committed entries of a key, each with the first replica that has it.
+/// The committed entries of a key by their last index, each with the first replica that has it.
 type Reference = BTreeMap<u64, (Entry, u64)>;
 
 pub(super) fn check(pass: &mut Pass<'_>) {
@@ -16,7 +16,8 @@ pub(super) fn check(pass: &mut Pass<'_>) {
         check_one(pass, dump);
         let reference = references.entry(dump.key).or_default();
         for entry in dump.entries.iter().filter(|entry| entry.index < dump.committed_end) {
-            let (other, first) = *reference.entry(entry.index).or_insert((*entry, dump.replica));
+            let last = end(entry) - 1;
+            let (other, first) = *reference.entry(last).or_insert((*entry, dump.replica));
             compare(pass, dump, entry, &other, first);
         }
     }
@@ -36,22 +37,33 @@ fn check_one(pass: &mut Pass<'_>, dump: &ReplicaDump) {
             break;
         }
         let expected = entry.base_offset + u64::from(entry.records);
-        if next.index != entry.index + 1 {
-            pass.add(Anomaly::ReplicaHole { key, replica, index: entry.index + 1 });
+        if next.index != end(entry) {
+            pass.add(Anomaly::ReplicaHole { key, replica, index: end(entry) });
         } else if next.base_offset != expected {
             let (index, base) = (next.index, next.base_offset);
             let other = replica;
             pass.add(Anomaly::OffsetMapDiffers { key, index, replica, base, other, expected });
         }
     }
-    if last.index + 1 < dump.committed_end {
-        pass.add(Anomaly::ReplicaHole { key, replica, index: last.index + 1 });
+    if end(last) < dump.committed_end {
+        pass.add(Anomaly::ReplicaHole { key, replica, index: end(last) });
     }
+}
+
+/// The index of the next entry.
+fn end(entry: &Entry) -> u64 {
+    entry.removed_end.unwrap_or(entry.index + 1)
 }
 
 fn compare(pass: &mut Pass<'_>, dump: &ReplicaDump, entry: &Entry, other: &Entry, first: u64) {
     let (key, index) = (dump.key, entry.index);
-    if (entry.base_offset, entry.records) != (other.base_offset, other.records) {
+    if entry.removed_end.or(other.removed_end).is_some() {
+        // Replicas remove entries at their own pace, so only the ends can be compared.
+        let at_end = |it: &Entry| (it.term, it.base_offset + u64::from(it.records), it.chain);
+        if at_end(entry) != at_end(other) {
+            pass.add(Anomaly::ReplicasDiffer { key, index, first, second: dump.replica });
+        }
+    } else if (entry.base_offset, entry.records) != (other.base_offset, other.records) {
         pass.add(Anomaly::OffsetMapDiffers {
             key,
             index,

@@ -346,7 +346,16 @@ impl World {
                 u32::try_from(self.script.end(key) - base_offset).expect("histories are small");
             let records = self.random.random_range(0..4).min(left);
             let (term, chain) = (1 + index / 10, index * 0x9e37_79b9);
-            entries.push(Entry { index, term, base_offset, records, chain, payload_crc: records });
+            let (payload_crc, removed_end) = (records, None);
+            entries.push(Entry {
+                index,
+                term,
+                base_offset,
+                records,
+                chain,
+                payload_crc,
+                removed_end,
+            });
             base_offset += u64::from(records);
             index += 1;
         }

@@ -6,19 +6,24 @@
 //! | aborted | never | no |
 //! | tombstone | until it is superseded or expires | yes |
 //! | any other | until it is superseded | yes |
+//!
+//! Before the replay start, nothing else remains: no markers, no headers of emptied batches, and no
+//! entries without records.
 
 use std::ops::Range;
 
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_log::{Frame, LogError};
-use duramen_record::{BatchHeader, RecordView, remove_records, retain_records, split_batches};
+use duramen_log::{Fate, Frame, FrameHeader, FrameKind, LogError};
+use duramen_record::{
+    BatchError, BatchHeader, RecordView, empty_batch, remove_records, retain_records, split_batches,
+};
 use duramen_transaction::AbortedRanges;
-use duramen_types::Offset;
+use duramen_types::{LogIndex, Offset};
 
 use super::CompactionError;
 use super::keys::LastOffsets;
-use crate::limits;
+use crate::{entry, limits};
 
 /// Offsets whose aborted transactions are in memory at a time.
 const ABORTED_OFFSETS: u64 = 1 << 16;
@@ -33,6 +38,8 @@ pub(super) struct Filter {
     pub(super) end: Offset,
     /// See [`CompactionPlan::tombstones`](super::CompactionPlan::tombstones).
     pub(super) tombstones: Offset,
+    /// The index of the log's replay start.
+    pub(super) replay: LogIndex,
     read_aborted: ReadAborted,
     /// The last argument and result of `read_aborted`.
     aborted: (Range<Offset>, AbortedRanges),
@@ -51,9 +58,10 @@ impl Filter {
         keys: LastOffsets,
         end: Offset,
         tombstones: Offset,
+        replay: LogIndex,
         read_aborted: ReadAborted,
     ) -> Self {
-        Self { keys, end, tombstones, read_aborted, aborted: Default::default() }
+        Self { keys, end, tombstones, replay, read_aborted, aborted: Default::default() }
     }
 
     fn treatment(&mut self, batch: &BatchHeader) -> Result<Treatment, LogError> {
@@ -107,8 +115,33 @@ impl Filter {
         !is_expired && !self.keys.has_later(key, record.offset)
     }
 
-    /// Returns the new payload of a frame, if it changes. Counts the decompressed bytes.
+    /// Decides what remains of a frame. Counts the decompressed bytes.
     pub(super) fn apply(
+        &mut self,
+        frame: &Frame,
+        opened: &mut u64,
+    ) -> Result<Fate, CompactionError> {
+        let (header, retained) = (&frame.header, self.retain(frame, opened)?);
+        // A data frame without a payload marks the offsets that a restore has skipped.
+        let is_kept = header.index >= self.replay
+            || (header.is_data() && frame.payload.is_empty())
+            || (header.kind == FrameKind::Internal(entry::LEDGER)
+                && is_planted(Planted::KeepLedgerEntries));
+        if is_kept {
+            return Ok(retained.map_or(Fate::Keep, Fate::Replace));
+        }
+        if !header.is_data() {
+            return Ok(Fate::Remove);
+        }
+        Ok(match only_records(header, retained.unwrap_or_else(|| frame.payload.clone()))? {
+            None => Fate::Remove,
+            Some(payload) if payload == frame.payload => Fate::Keep,
+            Some(payload) => Fate::Replace(payload),
+        })
+    }
+
+    /// Returns the payload of a frame without its obsolete records, if it has any.
+    fn retain(
         &mut self,
         frame: &Frame,
         opened: &mut u64,
@@ -137,4 +170,31 @@ impl Filter {
         }
         Ok(is_changed.then(|| batches.into()))
     }
+}
+
+/// Replaces each run of markers and empty batches with one empty batch. Returns `None` if there are
+/// no other batches.
+fn only_records(frame: &FrameHeader, payload: Bytes) -> Result<Option<Bytes>, BatchError> {
+    let (mut kept, mut next) = (Vec::new(), frame.base_offset);
+    let fill = |kept: &mut Vec<u8>, from: Offset, to: Offset| {
+        let count = u32::try_from(to.distance_from(from)).unwrap_or(u32::MAX);
+        if count > 0 {
+            kept.extend_from_slice(&empty_batch(from, count, frame.term)?);
+        }
+        Ok::<_, BatchError>(())
+    };
+    for batch in split_batches(payload) {
+        let batch = batch?;
+        let header = batch.header();
+        if header.record_count > 0 && !header.attributes.is_control() {
+            fill(&mut kept, next, header.base_offset)?;
+            kept.extend_from_slice(batch.bytes());
+            next = header.next_offset();
+        }
+    }
+    if kept.is_empty() {
+        return Ok(None);
+    }
+    fill(&mut kept, next, frame.end_offset())?;
+    Ok(Some(kept.into()))
 }

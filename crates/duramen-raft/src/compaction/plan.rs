@@ -5,8 +5,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use duramen_log::SegmentInfo;
 use duramen_proto::internal as pb;
-use duramen_types::{Offset, Timestamp};
+use duramen_types::{LogIndex, Offset, Timestamp};
 use prost::Message as _;
+
+use crate::limits;
 
 /// How far all replicas compact their logs. Its offsets never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -20,26 +22,48 @@ pub struct CompactionPlan {
     /// Before this offset, tombstones are removed, except at the last one. So a log always ends with
     /// a record, and a consumer that commits the offset after it has no lag.
     pub tombstones: Offset,
+    /// Before this position, only entries with records remain.
+    pub replay: ReplayStart,
+}
+
+/// The position at which replicas save their state, so that they need no earlier entry to rebuild it.
+/// Every member had compacted its log up to there, so no replica has an aborted record before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ReplayStart {
+    /// The first entry that is not included in the state.
+    pub index: LogIndex,
+    /// Its base offset.
+    pub offset: Offset,
+}
+
+impl ReplayStart {
+    /// Returns the end of the last sealed segment that ends at or before both limits.
+    pub(super) fn after_segments(segments: &[SegmentInfo], limit: Self) -> Option<Self> {
+        let end = |it: &SegmentInfo| Self { index: it.last_index.next(), offset: it.end_offset };
+        let ends = segments.iter().filter(|it| it.sealed).map(end);
+        ends.take_while(|it| it.index <= limit.index && it.offset <= limit.offset).last()
+    }
 }
 
 impl CompactionPlan {
     pub(super) fn is_valid(&self) -> bool {
-        self.tombstones <= self.clean && self.clean <= self.end
+        self.tombstones <= self.clean && self.clean.max(self.replay.offset) <= self.end
     }
 
     /// Returns the plan after another one. A delayed proposal cannot take anything back.
     pub(crate) fn followed_by(self, next: Self) -> Self {
         let Self { clean, clean_at, .. } = if next.clean > self.clean { next } else { self };
         let (end, tombstones) = (self.end.max(next.end), self.tombstones.max(next.tombstones));
-        Self { end, clean, clean_at, tombstones }
+        Self { end, clean, clean_at, tombstones, replay: self.replay.max(next.replay) }
     }
 
     /// Returns the plan that also removes the tombstones before `clean`, if they were kept for long
-    /// enough.
+    /// enough. Those from `needed` on stay.
     #[must_use]
-    pub fn expire_tombstones(self, kept_ms: u64, now: Timestamp) -> Self {
+    pub fn expire_tombstones(self, kept_ms: u64, now: Timestamp, needed: Offset) -> Self {
         let is_due = now.millis_since(self.clean_at) >= kept_ms;
-        if is_due { Self { tombstones: self.clean, ..self } } else { self }
+        let tombstones = needed.clamp(self.tombstones, self.clean);
+        if is_due { Self { tombstones, ..self } } else { self }
     }
 
     /// Whether `clean` may advance. It stays while earlier tombstones wait for their removal.
@@ -54,6 +78,8 @@ impl CompactionPlan {
             clean_offset: self.clean.get(),
             clean_at: self.clean_at.as_millis(),
             tombstone_offset: self.tombstones.get(),
+            replay_index: self.replay.index.get(),
+            replay_offset: self.replay.offset.get(),
         }
     }
 
@@ -63,6 +89,10 @@ impl CompactionPlan {
             clean: Offset::new(wire.clean_offset),
             clean_at: Timestamp::from_millis(wire.clean_at),
             tombstones: Offset::new(wire.tombstone_offset),
+            replay: ReplayStart {
+                index: LogIndex::new(wire.replay_index),
+                offset: Offset::new(wire.replay_offset),
+            },
         };
         plan.is_valid().then_some(plan)
     }
@@ -90,11 +120,12 @@ pub struct CompactionRules {
 }
 
 impl CompactionRules {
-    /// Whether the last segment must be sealed, so that its records can be compacted.
+    /// Whether the last segment must be sealed, so that its entries can be compacted.
     pub(super) fn must_seal(&self, last: &SegmentInfo, now: Timestamp) -> bool {
         let is_old =
             now.millis_since(last.first_append_time) >= self.segment_ms.min(self.lag_ms_max);
-        !last.sealed && last.end_offset > last.base_offset && is_old
+        let has_records = last.end_offset > last.base_offset;
+        !last.sealed && is_old && (has_records || last.bytes > limits::COMPACTION_IDLE_BYTES)
     }
 
     /// Returns the end of the next plan, if a compaction is due. `new` starts at the end of the last
@@ -126,8 +157,6 @@ fn bytes(segments: &[SegmentInfo]) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use duramen_types::LogIndex;
-
     use super::*;
 
     const RULES: CompactionRules = CompactionRules {
@@ -161,7 +190,8 @@ mod tests {
 
     fn plan(tombstones: u64, clean: u64, clean_at: i64, end: u64) -> CompactionPlan {
         let [tombstones, clean, end] = [tombstones, clean, end].map(Offset::new);
-        CompactionPlan { end, clean, clean_at: Timestamp::from_millis(clean_at), tombstones }
+        let (clean_at, replay) = (Timestamp::from_millis(clean_at), ReplayStart::default());
+        CompactionPlan { end, clean, clean_at, tombstones, replay }
     }
 
     #[test]
@@ -186,15 +216,47 @@ mod tests {
         let rules = CompactionRules { lag_ms_max: 100, ..RULES };
         let must_seal = |last, now| rules.must_seal(&last, Timestamp::from_millis(now));
         assert!(must_seal(segment(4), 500) && !must_seal(segment(4), 499));
-        assert!(!must_seal(SegmentInfo { end_offset: Offset::new(40), ..segment(4) }, 500));
+        let without_records =
+            |bytes| SegmentInfo { end_offset: Offset::new(40), bytes, ..segment(4) };
+        assert!(!must_seal(without_records(1_024), 500) && must_seal(without_records(1_025), 500));
     }
 
     #[test]
     fn tombstones_expire_after_all_replicas_have_kept_them_for_long_enough() {
         let waiting = plan(0, 20, 1_000, 30);
-        let at = |now| waiting.expire_tombstones(500, Timestamp::from_millis(now));
+        let at = |now| waiting.expire_tombstones(500, Timestamp::from_millis(now), Offset::new(30));
         assert_eq!([0, 1_499, 1_500].map(at), [waiting, waiting, plan(20, 20, 1_000, 30)]);
         assert!(!waiting.awaits_replicas() && at(1_500).awaits_replicas());
+    }
+
+    #[test]
+    fn tombstones_that_a_queue_needs_do_not_expire() {
+        let expired =
+            |needed| plan(5, 20, 0, 30).expire_tombstones(0, Timestamp::EPOCH, Offset::new(needed));
+        assert_eq!([0, 10, 25].map(|needed| expired(needed).tombstones.get()), [5, 10, 20]);
+        assert!(!expired(10).awaits_replicas(), "the rest keeps its time");
+    }
+
+    fn replay(index: u64, offset: u64) -> ReplayStart {
+        ReplayStart { index: LogIndex::new(index), offset: Offset::new(offset) }
+    }
+
+    #[test]
+    fn replay_start_follows_sealed_segments_within_both_limits() {
+        let segments = [0, 1, 2, 3, 4].map(segment);
+        let after = |(index, offset)| ReplayStart::after_segments(&segments, replay(index, offset));
+        assert_eq!(
+            [(9, 99), (29, 99), (99, 30), (99, 99)].map(after),
+            [None, Some(replay(20, 20)), Some(replay(30, 30)), Some(replay(40, 40))]
+        );
+    }
+
+    #[test]
+    fn replay_start_has_fixed_bytes_and_only_advances() {
+        let with = |replay| CompactionPlan { replay, ..plan(0, 0, 0, 4) };
+        assert_eq!(with(replay(9, 3)).encode(), [8, 4, 40, 9, 48, 3][..]);
+        assert_eq!(CompactionPlan::decode(&with(replay(9, 5)).encode()), None);
+        assert_eq!(with(replay(9, 3)).followed_by(with(replay(8, 3))), with(replay(9, 3)));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::io;
 
 use duramen_env::panics::lock;
 use duramen_proto::internal as pb;
-use duramen_types::Offset;
+use duramen_types::{LogIndex, Offset};
 use prost::Message as _;
 
 use super::CompactionPlan;
@@ -20,11 +20,18 @@ pub(crate) struct Compacted {
     pub(crate) clean: Offset,
     /// The part of [`CompactionPlan::tombstones`] that is executed.
     pub(crate) tombstones: Offset,
+    /// Entries without records are removed before this index.
+    pub(crate) replay: LogIndex,
 }
 
 impl Compacted {
     /// Whether nothing of a plan is left to do.
     pub(crate) fn covers(&self, plan: &CompactionPlan) -> bool {
+        self.covers_records(plan) && self.replay >= plan.replay.index
+    }
+
+    /// Whether a plan removes no further records.
+    pub(crate) fn covers_records(&self, plan: &CompactionPlan) -> bool {
         self.clean >= plan.end && self.tombstones >= plan.tombstones
     }
 
@@ -35,6 +42,7 @@ impl Compacted {
             Ok(payload) => payload
                 .and_then(|payload| Self::decode(&payload))
                 .filter(|done| done.clean <= log.end_offset())
+                .filter(|done| done.replay <= log.replay_start().first_index)
                 .unwrap_or_default(),
             Err(error) => {
                 tracing::warn!(group = %replica.group, %error, "compaction starts from the beginning");
@@ -53,13 +61,15 @@ impl Compacted {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let (clean_offset, tombstone_offset) = (self.clean.get(), self.tombstones.get());
-        pb::CompactionProgress { clean_offset, tombstone_offset }.encode_to_vec()
+        let replay_index = self.replay.get();
+        pb::CompactionProgress { clean_offset, tombstone_offset, replay_index }.encode_to_vec()
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let wire = pb::CompactionProgress::decode(bytes).ok()?;
         let (clean, tombstones) =
             (Offset::new(wire.clean_offset), Offset::new(wire.tombstone_offset));
-        (tombstones <= clean).then_some(Self { clean, tombstones })
+        let replay = LogIndex::new(wire.replay_index);
+        (tombstones <= clean).then_some(Self { clean, tombstones, replay })
     }
 }

@@ -7,13 +7,15 @@
 //! ```
 //! A round reads the keys of new records until its table is full. Then it rewrites the segments,
 //! oldest first, and saves its progress. An interrupted round is repeated, and only reads the
-//! segments that it has already replaced. At its end, a round merges small segments.
+//! segments that it has already replaced. If only the replay start has moved, a round reads only the
+//! segments that it has passed. At its end, a round merges small segments.
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_log::{Log, LogError, Rewrite, SegmentInfo};
+use duramen_log::{Fate, Log, LogError, Rewrite, SegmentInfo};
 use duramen_record::{BatchError, RetainError};
 use duramen_types::{ErrorKind, LogIndex, Offset};
 
@@ -120,21 +122,29 @@ impl CompactionRound {
         Task { plan, done, secret, keys_max, may_merge, read_aborted }: Task,
         save: Save,
     ) -> Result<Option<Self>, CompactionError> {
-        if done.covers(&plan) {
+        let replay = log.replay_start().first_index;
+        if done.covers_records(&plan) && done.replay >= replay {
             return Ok(None);
         }
-        // Without new records, only the segments with expired tombstones are read.
-        let (from, until) = match done.clean < plan.end {
-            true => (Offset::ZERO, plan.end),
-            false => (done.tombstones.saturating_sub(1), plan.tombstones),
+        let offsets = if done.clean < plan.end {
+            Offset::ZERO..plan.end
+        } else if done.tombstones < plan.tombstones {
+            // Without new records, only the segments with expired tombstones are read.
+            done.tombstones.saturating_sub(1)..plan.tombstones
+        } else {
+            Range::default()
+        };
+        let is_due = |it: &SegmentInfo| {
+            (it.end_offset > offsets.start && it.base_offset < offsets.end)
+                || (it.last_index >= done.replay && it.first_index < replay && done.replay < replay)
         };
         // The leader's segments may end elsewhere.
-        if log.segments().last().is_some_and(|last| !last.sealed && last.base_offset < until) {
+        if log.segments().last().is_some_and(|last| !last.sealed && is_due(last)) {
             log.roll()?;
         }
         log.sync()?;
         let mut segments = VecDeque::from(log.segments());
-        segments.retain(|it| it.end_offset > from && it.base_offset < until);
+        segments.retain(is_due);
         let is_final = |it: &SegmentInfo| it.sealed && Some(it.last_index) <= log.committed_index();
         if !segments.iter().all(is_final) {
             return Ok(None);
@@ -142,7 +152,7 @@ impl CompactionRound {
         let new_records = usize::try_from(plan.end.distance_from(done.clean)).unwrap_or(usize::MAX);
         let keys = LastOffsets::new(keys_max.min(new_records), &secret);
         let (end, tombstones) = (plan.end.max(done.clean), plan.tombstones.max(done.tombstones));
-        let filter = Filter::new(keys, end, tombstones, read_aborted);
+        let filter = Filter::new(keys, end, tombstones, replay, read_aborted);
         let (next_key, save) = (done.clean, Some(save));
         Ok(Some(Self { log, filter, next_key, segments, rewrite: None, save, may_merge }))
     }
@@ -189,19 +199,20 @@ impl CompactionRound {
         } else if let Some(rewrite) = &mut self.rewrite {
             let (mut opened_bytes, is_merge) = (0, self.save.is_none());
             step.read_bytes += rewrite.step(|frame| match is_merge {
-                true => Ok(None),
+                true => Ok(Fate::Keep),
                 false => self.filter.apply(frame, &mut opened_bytes),
             })?;
             step.read_bytes += opened_bytes;
-        } else if let Some(next) = self.segments.pop_front_if(|it| it.base_offset < self.filter.end)
-        {
+        } else if let Some(next) = self.segments.pop_front_if(|it| {
+            it.base_offset < self.filter.end || it.first_index < self.filter.replay
+        }) {
             self.rewrite = self.log.rewrite(next.first_index)?;
             if self.rewrite.is_none() && next.last_index >= self.log.start().first_index {
                 return Err(CompactionError::Segment { first: next.first_index });
             }
         } else if let Some(save) = self.save.take() {
-            let Filter { end, tombstones, .. } = self.filter;
-            save(Compacted { clean: end, tombstones: tombstones.min(end) })
+            let Filter { end, tombstones, replay, .. } = self.filter;
+            save(Compacted { clean: end, tombstones: tombstones.min(end), replay })
                 .map_err(CompactionError::Save)?;
         } else {
             self.rewrite = self.next_merge()?;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use duramen_env::panics::lock;
 use duramen_env::{CrashMode, Disk, Random, SeededRandom, SimDisk};
-use duramen_log::{Frame, FrameKind, Log, LogIdentity, LogOptions, NewFrame};
+use duramen_log::{Frame, FrameKind, Log, LogIdentity, LogOptions, LogStart, NewFrame};
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef, split_batches};
 use duramen_transaction::{AbortedRange, AbortedRanges};
 use duramen_types::{
@@ -17,7 +17,7 @@ use duramen_types::{
 };
 
 use super::round::Task;
-use super::{Compacted, CompactionError, CompactionPlan, CompactionRound};
+use super::{Compacted, CompactionError, CompactionPlan, CompactionRound, ReplayStart};
 use crate::proposal::Batches;
 use crate::tracker::Tracker;
 use crate::wire;
@@ -57,8 +57,30 @@ impl Member {
         self.log.read(LogIndex::ZERO, self.log.end_index(), u64::MAX).unwrap()
     }
 
+    /// The frames without the gaps, which depend on the replica's segments.
+    fn entries(&self) -> Vec<Frame> {
+        self.frames().into_iter().filter(|frame| !frame.header.is_gap()).collect()
+    }
+
+    fn tracker_before(&self, end: LogIndex) -> Result<Tracker, CompactionError> {
+        let start = self.log.replay_start();
+        let frames = self.log.read(start.first_index, end, u64::MAX)?;
+        Ok(tracked(Tracker::decode(&start.state).unwrap(), &frames))
+    }
+
     /// Receives up to `count` frames from another replica, in the form of the peer protocol.
     fn copy(&self, from: &Self, count: u64) {
+        let replay = from.log.replay_start();
+        if self.log.end_index() < replay.first_index {
+            let mut import = self.log.import(&from.log.start()).unwrap();
+            for frame in from.log.read(LogIndex::ZERO, replay.first_index, u64::MAX).unwrap() {
+                import
+                    .append(&wire::frame_from_wire(wire::frame_to_wire(&frame)).unwrap())
+                    .unwrap();
+            }
+            import.seal().unwrap();
+            import.install(replay.state).unwrap();
+        }
         let start = self.log.end_index();
         let end = from.log.end_index().min(start.saturating_add(count));
         for frame in from.log.read(start, end, u64::MAX).unwrap() {
@@ -71,6 +93,11 @@ impl Member {
     /// Runs one round. Returns whether there was one.
     fn compact(&self, plan: CompactionPlan, keys_max: usize) -> Result<bool, CompactionError> {
         self.log.set_committed(self.log.end_index());
+        if plan.replay.index > self.log.replay_start().first_index {
+            let state = self.tracker_before(plan.replay.index)?.encode();
+            let replay = LogStart { state, ..self.log.log_start_at(plan.replay.index)? };
+            self.log.trim_keeping(self.log.start(), replay)?;
+        }
         let read_aborted = Box::new(|Range { start, end }| {
             let mut aborted = AbortedRanges::default();
             aborted.insert(AbortedRange {
@@ -191,7 +218,10 @@ impl World {
         let last = self.plan_of(leader);
         let clean = self.members[..asked].iter().map(|it| lock(&it.done).clean).min().unwrap();
         let end = leader.log.end_offset().saturating_sub(self.random.below(20));
-        let next = CompactionPlan { end, clean, ..last.expire_tombstones(0, Timestamp::EPOCH) };
+        let limit = ReplayStart { index: leader.log.end_index(), offset: clean };
+        let replay = ReplayStart::after_segments(&leader.log.segments(), limit).unwrap_or_default();
+        let expired = last.expire_tombstones(0, Timestamp::EPOCH, clean);
+        let next = CompactionPlan { end, clean, replay, ..expired };
         self.plans.push((leader.log.end_index(), last.followed_by(next)));
     }
 
@@ -261,15 +291,14 @@ fn expected(mut all: Records, plan: CompactionPlan) -> Records {
     all
 }
 
-fn tracked(frames: &[Frame]) -> Tracker {
-    let mut tracker = Tracker::default();
+fn tracked(mut tracker: Tracker, frames: &[Frame]) -> Tracker {
     frames.iter().for_each(|frame| tracker.appended(frame).unwrap());
     tracker
 }
 
 #[test]
 fn replicas_end_with_the_same_frames_and_never_lose_a_last_value() {
-    let mut tombstones = Offset::ZERO;
+    let (mut tombstones, mut removed) = (Offset::ZERO, 0);
     for seed in 0..30 {
         let mut world = World::new(seed);
         for step in 0..300 {
@@ -281,11 +310,18 @@ fn replicas_end_with_the_same_frames_and_never_lose_a_last_value() {
         }
         let plan = world.settle();
         tombstones = tombstones.max(plan.tombstones);
-        let frames = world.members[0].frames();
-        assert!(world.members.iter().all(|member| member.frames() == frames), "seed {seed}");
+        let frames = world.members[0].entries();
+        assert!(world.members.iter().all(|member| member.entries() == frames), "seed {seed}");
         assert_eq!(records(&frames), expected(records(&world.originals), plan), "seed {seed}");
-        assert_eq!(tracked(&frames), tracked(&world.originals), "seed {seed}");
+        let mut early = frames.iter().filter(|frame| frame.header.index < plan.replay.index);
+        assert!(early.all(|frame| !records(std::slice::from_ref(frame)).is_empty()), "seed {seed}");
+        removed += world.originals.len() - frames.len();
+        for member in &world.members {
+            let tracker = member.tracker_before(member.log.end_index()).unwrap();
+            assert_eq!(tracker, tracked(Tracker::default(), &world.originals), "seed {seed}");
+        }
     }
+    assert!(removed > 300, "few entries were removed: {removed}");
     assert!(tombstones > Offset::new(100), "few tombstones were removed: {tombstones}");
 }
 

@@ -16,6 +16,7 @@ use prost::Message as _;
 
 use super::{membership, partition, snapshot_file, stored_membership, vote};
 use crate::hibernation::follower::call_from_wire;
+use crate::log_transfer::LogPart;
 use crate::network::receiver::append_request;
 use crate::state_transfer::StatePart;
 use crate::tracker::Tracker;
@@ -154,6 +155,13 @@ fn call(call: Call) -> Verdict {
             Ok(read) if read.to_wire() == part => Verdict::Accepted,
             Ok(_) => LOSSY,
         },
+        Call::LogPart(part) => match LogPart::from_wire(part) {
+            Err(_) => Verdict::Refused,
+            Ok(read) if LogPart::from_wire(read.to_wire()).as_ref() == Ok(&read) => {
+                Verdict::Accepted
+            }
+            Ok(_) => LOSSY,
+        },
         Call::Snapshot(call) => {
             let stored = call.membership.map(wire::membership_from_wire);
             let (Some(Ok(stored)), Ok(_)) = (stored, wire::vote_from_wire(call.vote)) else {
@@ -193,7 +201,7 @@ fn reply(reply: Reply) -> Verdict {
                 Verdict::Refused
             }
         }
-        Reply::Refused(_) | Reply::SnapshotPart(_) => Verdict::Accepted,
+        Reply::Refused(_) | Reply::SnapshotPart(_) | Reply::LogPart(_) => Verdict::Accepted,
     }
 }
 
@@ -290,6 +298,13 @@ fn calls() -> Vec<Frame> {
         position: 3,
         data: Bytes::from_static(b"state"),
     };
+    let gap = pb::LogEntry { term: 3, index: 2, gap_end: Some(39), ..pb::LogEntry::default() };
+    let frames = pb::LogPart {
+        vote: vote_of_leader,
+        last_log_id,
+        start: Some(pb::LogPosition { previous: last_log_id, ..pb::LogPosition::default() }),
+        entries: [gap].into_iter().chain(entries()).collect(),
+    };
     let lost = pb::LostCall { vote: vote_of_leader, missing: last_log_id };
     let transfer = pb::TransferCall { from_leader: vote_of_leader, to: 2, last_log_id };
     let transferred =
@@ -301,6 +316,8 @@ fn calls() -> Vec<Frame> {
         call(Call::Lost(lost)),
         call(Call::Snapshot(snapshot)),
         call(Call::SnapshotPart(part)),
+        call(Call::LogPart(frames)),
+        reply(Reply::LogPart(pb::LogPartReply { next_index: 39 })),
         reply(Reply::Vote(vote_reply)),
         reply(Reply::Snapshot(pb::SnapshotReply { vote: vote_of_leader })),
         reply(Reply::SnapshotPart(pb::SnapshotPartReply { next_position: 8 })),

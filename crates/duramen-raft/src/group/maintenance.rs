@@ -16,6 +16,7 @@ pub(super) async fn maintain(replica: Arc<Replica>, raft: RaftHandle) {
             if working.is_to_shed.swap(false, Ordering::Relaxed) {
                 working.log.shed();
             }
+            working.log_inbox.clear_if_passed(&working);
             (working.save_checkpoints(), working.trim())
         };
         let (saved, trimmed) = replica.env.tasks.blocking("group-maintenance", work).await;
@@ -27,9 +28,8 @@ pub(super) async fn maintain(replica: Arc<Replica>, raft: RaftHandle) {
             tokio::time::sleep(limits::NO_ROOM_WAIT).await;
             replica.wake.notify_one();
         }
-        let target = replica.log_start_target();
         let is_due = replica.is_snapshot_due.swap(false, Ordering::Relaxed);
-        if (is_due || target.is_some_and(|target| target > replica.log.start().first_index))
+        if (is_due || replica.snapshot_target().is_some())
             && raft.trigger().snapshot().await.is_err()
         {
             return;

@@ -1,14 +1,15 @@
 //! openraft's network traits, implemented with links.
 
+mod snapshot;
+
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use duramen_env::panics::poisoned;
 use duramen_proto::internal as pb;
-use duramen_types::{FeatureLevel, NodeId, ReplicaId};
+use duramen_types::{NodeId, ReplicaId};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -23,7 +24,7 @@ use super::append_stream::pipelined;
 use super::link::{Link, LinkError};
 use super::links::Links;
 use crate::limits;
-use crate::state_transfer::{StateId, StatePart, install_timeout};
+use crate::replica::Replica;
 use crate::types::{GroupId, LogId, RaftNodeId, Snapshot, SnapshotFile, TypeConfig, Vote};
 use crate::wire;
 
@@ -40,24 +41,18 @@ pub(super) fn distrusted(distrust: &Distrust) -> RPCError<TypeConfig> {
 }
 
 /// Creates the network clients of one group.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct GroupNetworkFactory {
     links: Arc<Links>,
-    group: GroupId,
-    replica: ReplicaId,
+    replica: Arc<Replica>,
     members: Members,
     acknowledged: Arc<Acknowledged>,
 }
 
 impl GroupNetworkFactory {
-    pub(crate) fn new(
-        links: Arc<Links>,
-        group: GroupId,
-        replica: ReplicaId,
-        members: Members,
-    ) -> Self {
-        let acknowledged = Arc::new(Acknowledged::new(group));
-        Self { links, group, replica, members, acknowledged }
+    pub(crate) fn new(links: Arc<Links>, replica: Arc<Replica>, members: Members) -> Self {
+        let acknowledged = Arc::new(Acknowledged::new(replica.group));
+        Self { links, replica, members, acknowledged }
     }
 
     /// What the other replicas have acknowledged to this one.
@@ -67,8 +62,9 @@ impl GroupNetworkFactory {
 
     fn client(&self, target: RaftNodeId, heartbeat: bool) -> GroupNetwork {
         let to = ReplicaId::new(target);
-        let target = Target { group: self.group, from: self.replica, to };
+        let target = Target { group: self.replica.group, from: self.replica.id, to };
         GroupNetwork {
+            replica: Arc::clone(&self.replica),
             links: Arc::clone(&self.links),
             members: Arc::clone(&self.members),
             acknowledged: Arc::clone(&self.acknowledged),
@@ -135,8 +131,8 @@ impl Target {
 }
 
 /// A connection to one replica of a group.
-#[derive(Debug)]
 pub(crate) struct GroupNetwork {
+    replica: Arc<Replica>,
     links: Arc<Links>,
     members: Members,
     acknowledged: Arc<Acknowledged>,
@@ -222,64 +218,6 @@ impl GroupNetwork {
             Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
         }
     }
-}
-
-impl GroupNetwork {
-    /// Sends a snapshot. A large state is sent in parts, before the rest.
-    async fn send_snapshot(
-        &self,
-        vote: Vote,
-        snapshot: Snapshot,
-    ) -> Result<pb::raft_reply::Reply, RPCError<TypeConfig>> {
-        let (meta, mut file) = (snapshot.meta, snapshot.snapshot);
-        let (mut class, mut timeout) = (pb::LinkClass::Urgent, limits::CALL_TIMEOUT);
-        let mut sent = None;
-        let level = self.link(pb::LinkClass::Urgent)?.level().unwrap_or(FeatureLevel::BASE);
-        if file.state.len() > whole_state_bytes(level) {
-            let state = std::mem::take(&mut file.state);
-            let bytes = state.len() as u64;
-            (class, timeout) = (pb::LinkClass::Bulk, install_timeout(bytes));
-            let id = StateId { vote, last: meta.last_log_id, bytes };
-            sent = Some(pb::SentState { bytes, crc32: self.send_state(id, &state).await? });
-        }
-        let call = pb::raft_call::Call::Snapshot(pb::SnapshotCall {
-            vote: Some(wire::vote_to_wire(&vote)),
-            last_log_id: meta.last_log_id.map(wire::log_id_to_wire),
-            membership: Some(wire::membership_to_wire(&meta.last_membership)),
-            data: file.encode(),
-            sent,
-        });
-        self.call_on(class, call, timeout).await
-    }
-
-    /// Sends a state in parts, starting with the first one that the replica lacks. Returns the
-    /// checksum of the whole state.
-    async fn send_state(&self, id: StateId, state: &Bytes) -> Result<u32, RPCError<TypeConfig>> {
-        let mut crc = crc32fast::Hasher::new();
-        let (mut position, mut wanted) = (0, 0);
-        while position < state.len() {
-            let end = state.len().min(position + limits::SNAPSHOT_PART_BYTES);
-            let data = state.slice(position..end);
-            crc.update(&data);
-            if wanted < end as u64 {
-                let part = StatePart { state: id, position: position as u64, data };
-                let call = pb::raft_call::Call::SnapshotPart(part.to_wire());
-                let reply = self.call_on(pb::LinkClass::Bulk, call, limits::CALL_TIMEOUT).await?;
-                let pb::raft_reply::Reply::SnapshotPart(reply) = reply else {
-                    return Err(unreachable("the replica sent an unexpected response"));
-                };
-                wanted = reply.next_position;
-                if wanted < end as u64 {
-                    return Err(unreachable("the replica lost the parts of a state"));
-                }
-            } else {
-                // The replica has this part from an earlier attempt.
-                tokio::task::yield_now().await;
-            }
-            position = end;
-        }
-        Ok(crc.finalize())
-    }
 
     /// Tells the replica that it lacks an entry which it acknowledged, because it cannot know this
     /// itself. This is repeated with every heartbeat until the replica stops.
@@ -292,12 +230,6 @@ impl GroupNetwork {
             tracing::debug!(replica = %self.target.to, %error, "reported a loss to the replica");
         }
     }
-}
-
-/// The largest state that is sent in one message to a node with this feature level. Nodes of an
-/// earlier version do not accept parts.
-fn whole_state_bytes(level: FeatureLevel) -> usize {
-    if level >= FeatureLevel::ONE { limits::SNAPSHOT_PART_BYTES } else { limits::ENTRY_BYTES_MAX }
 }
 
 /// Returns a stream that fails after its first request. openraft backs off only after it has made a
@@ -446,12 +378,6 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn nodes_of_an_earlier_version_get_a_state_in_one_message() {
-        assert_eq!(whole_state_bytes(FeatureLevel::BASE), limits::ENTRY_BYTES_MAX);
-        assert_eq!(whole_state_bytes(FeatureLevel::ONE), limits::SNAPSHOT_PART_BYTES);
-    }
 
     #[test]
     fn a_stream_that_cannot_be_opened_fails_only_once_a_request_was_made() {

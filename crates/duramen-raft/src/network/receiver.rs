@@ -27,6 +27,7 @@ use crate::condition::NodeCondition;
 use crate::group::RaftGroup;
 use crate::hibernation::follower::Sleepers;
 use crate::limits;
+use crate::log_transfer::LogPart;
 use crate::registry::RaftGroups;
 use crate::state_transfer::{StateId, StatePart, install_timeout};
 use crate::types::{LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
@@ -308,6 +309,14 @@ pub(crate) async fn answer(
             let next_position = taken.map_err(text)?;
             Ok(Reply::SnapshotPart(pb::SnapshotPartReply { next_position }))
         }
+        Call::LogPart(_) if !group.stores_records() => Err("the disk is full".to_owned()),
+        Call::LogPart(part) => {
+            let part = LogPart::from_wire(part).map_err(text)?;
+            let replica = Arc::clone(&group.replica);
+            let taking = move || replica.log_inbox.take_part(&replica, &part);
+            let taken = group.replica.env.tasks.blocking("log-part", taking).await;
+            Ok(Reply::LogPart(pb::LogPartReply { next_index: taken.map_err(text)?.get() }))
+        }
         Call::Snapshot(call) => {
             let vote = wire::vote_from_wire(call.vote).map_err(text)?;
             let snapshot = read_snapshot(group, vote, call).await?;
@@ -319,7 +328,7 @@ pub(crate) async fn answer(
     }
 }
 
-/// Decodes the snapshot of a call. A large state was sent before it.
+/// Decodes the snapshot of a call. Its records and a large state were sent before it.
 async fn read_snapshot(
     group: &RaftGroup,
     vote: Vote,
@@ -335,7 +344,11 @@ async fn read_snapshot(
             replica.inbox.take_state(id, sent.crc32)
         });
         let state = state.transpose().map_err(text)?;
-        replica.read_snapshot(call.data, state, last).map_err(text)
+        let snapshot = replica.read_snapshot(call.data, state, last).map_err(text)?;
+        if snapshot.keeps_records {
+            replica.log_inbox.seal(&replica, &snapshot).map_err(text)?;
+        }
+        Ok::<_, String>(snapshot)
     };
     let snapshot = group.replica.env.tasks.blocking("snapshot-check", reading).await?;
     Ok(Snapshot { meta: SnapshotMeta { last_log_id: last, last_membership }, snapshot })

@@ -30,19 +30,18 @@ pub(super) struct MappedSnapshot {
 }
 
 impl Replica {
-    /// Returns the current snapshot. For a partition, this can be the state at the log start
+    /// Returns the current snapshot. For a partition, this can be the state at the replay start
     /// instead of the stored snapshot. Reads from disk.
     pub(crate) fn snapshot(&self) -> io::Result<Option<SnapshotFile>> {
         // In this order: Raft purges only entries that the stored snapshot covers.
-        let first = self.purged().map_or(LogIndex::ZERO, |id| LogIndex::new(id.index + 1));
+        let first = self.purged_end();
         let stored = self.stored_snapshot()?;
         let stored_end = stored.as_ref().map_or(LogIndex::ZERO, SnapshotFile::end_index);
         if stored_end < first {
             if self.machine.is_some() {
                 return Err(lost("the snapshot that the log continues from is missing"));
             }
-            let start = self.log_start_at(first)?;
-            return SnapshotFile::of_log_start(&start).map(Some).map_err(io::Error::other);
+            return self.snapshot_at(first, stored.as_ref()).map(Some);
         }
         if let Some(snapshot) = &stored {
             self.check_history(snapshot)?;
@@ -50,7 +49,20 @@ impl Replica {
         Ok(stored)
     }
 
-    fn stored_snapshot(&self) -> io::Result<Option<SnapshotFile>> {
+    /// Derives a partition's snapshot from its log, which must have the entries from the replay start
+    /// up to `end`. Reads from disk.
+    pub(crate) fn snapshot_at(
+        &self,
+        end: LogIndex,
+        stored: Option<&SnapshotFile>,
+    ) -> io::Result<SnapshotFile> {
+        let keeps_records = self.kept_from(end, stored) < end;
+        let start = self.replay_start_at(end, keeps_records)?;
+        let snapshot = SnapshotFile::of_log_start(&start).map_err(io::Error::other)?;
+        Ok(SnapshotFile { keeps_records, ..snapshot })
+    }
+
+    pub(super) fn stored_snapshot(&self) -> io::Result<Option<SnapshotFile>> {
         let now = self.env.clock.monotonic();
         let replaced = {
             let mapped = lock(&self.mapped);
@@ -74,7 +86,7 @@ impl Replica {
 
     /// Checks that a snapshot belongs to the history of this log, as far as the log can tell. The
     /// file could be from another replica.
-    fn check_history(&self, snapshot: &SnapshotFile) -> io::Result<()> {
+    pub(super) fn check_history(&self, snapshot: &SnapshotFile) -> io::Result<()> {
         let end = snapshot.end_index();
         let Some(last) = end.prev().filter(|_| end <= self.log.end_index()) else { return Ok(()) };
         let chain = match self.log.header_at(last) {
@@ -150,7 +162,9 @@ impl Replica {
             snapshot.state = state;
         }
         let is_state = match &self.machine {
-            Some(machine) => lock(machine).check(&snapshot.state).is_ok(),
+            Some(machine) => {
+                !snapshot.keeps_records && lock(machine).check(&snapshot.state).is_ok()
+            }
             None => Tracker::decode(&snapshot.state).is_ok(),
         };
         if is_state && snapshot.last_log_id == last { Ok(snapshot) } else { Err(invalid) }

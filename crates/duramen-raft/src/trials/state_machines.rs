@@ -307,6 +307,7 @@ fn unreadable_snapshot_is_rejected_and_the_group_continues() {
             chain: 7,
             append_time: Timestamp::EPOCH,
             state: Bytes::from_static(&[0xff; 9]),
+            keeps_records: false,
         };
         let earlier = LogId::new_term_index(vote.leader_id.term, tip + 9);
         let other =

@@ -91,3 +91,19 @@ fn staged_offsets_are_limited_and_end_with_their_transaction() {
     assert_eq!(staged.stage(&first, "g", offsets(0, 0)), Err(NotOpen));
     assert_eq!((staged.pending("g").count(), staged.bytes()), (0, 0));
 }
+
+#[test]
+fn aborted_transactions_before_an_offset_are_forgotten() {
+    let mut log = PartitionTransactions::default();
+    for number in 0..limits::ABORTED_MAX as u64 + 2 {
+        write(&mut log, 1, number + 1, 2 * number);
+        log.add_marker(ProducerId::new(1), Abort, at(2 * number + 1));
+    }
+    let markers = |log: &PartitionTransactions| -> Vec<_> {
+        log.aborted(&(at(0)..at(10))).iter().map(|it| it.marker_offset.get()).collect()
+    };
+    log.forget_aborted(at(2));
+    assert_eq!((log.unindexed(), markers(&log)), (at(2)..at(4), vec![5, 7, 9]));
+    log.forget_aborted(at(7));
+    assert_eq!((log.unindexed(), markers(&log)), (at(0)..at(0), vec![7, 9]));
+}

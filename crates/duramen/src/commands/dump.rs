@@ -44,6 +44,9 @@ struct FrameJson {
     kind: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     internal_kind: Option<u8>,
+    /// The index after the entries that a gap stands for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    end_index: Option<u64>,
     base_offset: u64,
     records: u32,
     append_time: i64,
@@ -230,6 +233,7 @@ fn kind_name(kind: FrameKind) -> (&'static str, Option<u8>) {
     match kind {
         FrameKind::Data => ("data", None),
         FrameKind::Internal(number) => ("internal", Some(number)),
+        FrameKind::Gap { .. } => ("gap", None),
     }
 }
 
@@ -243,6 +247,7 @@ fn frame_json(position: u64, header: &FrameHeader, batches: Vec<BatchJson>) -> F
         leader: header.leader.get(),
         kind,
         internal_kind,
+        end_index: header.is_gap().then(|| header.end_index().get()),
         base_offset: header.base_offset.get(),
         records: header.records,
         append_time: header.append_time.as_millis(),
@@ -257,6 +262,7 @@ fn frame_json(position: u64, header: &FrameHeader, batches: Vec<BatchJson>) -> F
 
 fn frame_text(position: u64, header: &FrameHeader) -> String {
     let kind = match kind_name(header.kind) {
+        (name, None) if header.is_gap() => format!("{name}(..{})", header.end_index()),
         (name, None) => name.to_owned(),
         (name, Some(number)) => format!("{name}({number})"),
     };

@@ -193,11 +193,12 @@ fn contents(compacted: &[(LogIndex, u64)], report: &VerifyReport) -> u64 {
 impl Walk {
     fn see(&mut self, frame: &FrameSight<'_>) {
         let header = frame.header;
-        self.chains.insert(header.index, (header.term, header.chain));
+        // The chain hash of a gap is that of its last entry.
+        self.chains.insert(header.end_index().saturating_sub(1), (header.term, header.chain));
         if header.compacted.is_some() {
             self.compacted.push((header.index, xxh3_64_with_seed(frame.payload, header.chain)));
         }
-        // A data frame without a payload stands for offsets that a restore has skipped.
+        // A data frame without a payload stands for offsets that are skipped or compacted away.
         if !header.is_data() || frame.payload.is_empty() {
             return;
         }

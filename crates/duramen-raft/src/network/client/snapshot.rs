@@ -1,0 +1,119 @@
+//! Sends a snapshot to a replica that cannot catch up by appends.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_proto::internal as pb;
+use duramen_types::{FeatureLevel, LogIndex};
+use openraft::errors::{RPCError, Unreachable};
+
+use super::{GroupNetwork, unreachable};
+use crate::limits;
+use crate::log_transfer::{LogPart, LogTransferError, end_of};
+use crate::state_transfer::{StateId, StatePart, install_timeout};
+use crate::types::{LogId, Snapshot, TypeConfig, Vote};
+use crate::wire;
+
+impl GroupNetwork {
+    /// Sends a snapshot. Its records and a large state are sent in parts, before the rest.
+    pub(super) async fn send_snapshot(
+        &self,
+        vote: Vote,
+        snapshot: Snapshot,
+    ) -> Result<pb::raft_reply::Reply, RPCError<TypeConfig>> {
+        let (meta, mut file) = (snapshot.meta, snapshot.snapshot);
+        let (mut class, mut timeout) = (pb::LinkClass::Urgent, limits::CALL_TIMEOUT);
+        let mut sent = None;
+        if let Some(last) = meta.last_log_id.filter(|_| file.keeps_records) {
+            self.send_records(vote, last).await?;
+        }
+        let level = self.link(pb::LinkClass::Urgent)?.level().unwrap_or(FeatureLevel::BASE);
+        if file.state.len() > whole_state_bytes(level) {
+            let state = std::mem::take(&mut file.state);
+            let bytes = state.len() as u64;
+            (class, timeout) = (pb::LinkClass::Bulk, install_timeout(bytes));
+            let id = StateId { vote, last: meta.last_log_id, bytes };
+            sent = Some(pb::SentState { bytes, crc32: self.send_state(id, &state).await? });
+        }
+        let call = pb::raft_call::Call::Snapshot(pb::SnapshotCall {
+            vote: Some(wire::vote_to_wire(&vote)),
+            last_log_id: meta.last_log_id.map(wire::log_id_to_wire),
+            membership: Some(wire::membership_to_wire(&meta.last_membership)),
+            data: file.encode(),
+            sent,
+        });
+        self.call_on(class, call, timeout).await
+    }
+
+    /// Sends a state in parts, starting with the first one that the replica lacks. Returns the
+    /// checksum of the whole state.
+    async fn send_state(&self, id: StateId, state: &Bytes) -> Result<u32, RPCError<TypeConfig>> {
+        let mut crc = crc32fast::Hasher::new();
+        let (mut position, mut wanted) = (0, 0);
+        while position < state.len() {
+            let end = state.len().min(position + limits::SNAPSHOT_PART_BYTES);
+            let data = state.slice(position..end);
+            crc.update(&data);
+            if wanted < end as u64 {
+                let part = StatePart { state: id, position: position as u64, data };
+                let call = pb::raft_call::Call::SnapshotPart(part.to_wire());
+                let reply = self.call_on(pb::LinkClass::Bulk, call, limits::CALL_TIMEOUT).await?;
+                let pb::raft_reply::Reply::SnapshotPart(reply) = reply else {
+                    return Err(unreachable("the replica sent an unexpected response"));
+                };
+                wanted = reply.next_position;
+                if wanted < end as u64 {
+                    return Err(unreachable("the replica lost the parts of a state"));
+                }
+            } else {
+                // The replica has this part from an earlier attempt.
+                tokio::task::yield_now().await;
+            }
+            position = end;
+        }
+        Ok(crc.finalize())
+    }
+
+    /// Sends the frames up to a snapshot's last entry, starting with the first one that the replica
+    /// lacks.
+    async fn send_records(&self, vote: Vote, last: LogId) -> Result<(), RPCError<TypeConfig>> {
+        let mut next = None;
+        while next < Some(end_of(last)) {
+            let replica = Arc::clone(&self.replica);
+            let reading = move || LogPart::read(&replica, (vote, last), next);
+            let part = self.replica.env.tasks.blocking("log-part", reading).await;
+            let part = part.map_err(|error| {
+                if let LogTransferError::Log(error) = &error {
+                    self.replica.note_if_corrupt(error);
+                }
+                RPCError::Unreachable(Unreachable::new(&error))
+            })?;
+            let call = pb::raft_call::Call::LogPart(part.to_wire());
+            let reply = self.call_on(pb::LinkClass::Bulk, call, limits::CALL_TIMEOUT).await?;
+            let pb::raft_reply::Reply::LogPart(reply) = reply else {
+                return Err(unreachable("the replica sent an unexpected response"));
+            };
+            if next.replace(LogIndex::new(reply.next_index)) >= next {
+                return Err(unreachable("the replica lost the parts of a log"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The largest state that is sent in one message to a node with this feature level. Nodes of an
+/// earlier version do not accept parts.
+fn whole_state_bytes(level: FeatureLevel) -> usize {
+    if level >= FeatureLevel::ONE { limits::SNAPSHOT_PART_BYTES } else { limits::ENTRY_BYTES_MAX }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_of_an_earlier_version_get_a_state_in_one_message() {
+        assert_eq!(whole_state_bytes(FeatureLevel::BASE), limits::ENTRY_BYTES_MAX);
+        assert_eq!(whole_state_bytes(FeatureLevel::ONE), limits::SNAPSHOT_PART_BYTES);
+    }
+}
