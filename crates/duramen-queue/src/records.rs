@@ -62,7 +62,7 @@ impl EntryContents {
 
 #[derive(Debug)]
 pub(crate) struct Records {
-    /// The batches by their base offset.
+    /// The batches by their base offset. An empty batch may be listed under a later one of its offsets.
     batches: BTreeMap<Offset, Cached<OpenBatch>>,
     entries: BTreeMap<LedgerEntry, Cached<EntryContents>>,
     bytes: usize,
@@ -112,14 +112,24 @@ impl Records {
         self.make_room();
         for stored in log.read(offset)? {
             for batch in split_batches(stored.batches) {
-                self.insert(batch.map_err(ReadError::new)?, stored.append_time);
+                let batch = batch.map_err(ReadError::new)?;
+                let (base, end) = (batch.header().base_offset, batch.header().next_offset());
+                // Compaction joins empty batches, so this one may overlap some that are cached.
+                let is_joined = batch.header().record_count == 0 && (base..end).contains(&offset);
+                self.insert(if is_joined { offset } else { base }, batch, stored.append_time);
             }
         }
         Ok(self.cached_record(offset)?.unwrap_or(Found::Trimmed))
     }
 
-    fn insert(&mut self, batch: Batch, append_time: Timestamp) {
-        if let Entry::Vacant(vacant) = self.batches.entry(batch.header().base_offset) {
+    /// Returns the end of the empty batch in which [`Self::record`] has just found an offset.
+    pub(crate) fn empty_until(&self, offset: Offset) -> Option<Offset> {
+        let header = self.batches.range(..=offset).next_back()?.1.value.batch.header();
+        (header.record_count == 0 && offset < header.next_offset()).then(|| header.next_offset())
+    }
+
+    fn insert(&mut self, from: Offset, batch: Batch, append_time: Timestamp) {
+        if let Entry::Vacant(vacant) = self.batches.entry(from) {
             let bytes = batch.bytes().len() + BATCH_OVERHEAD_BYTES;
             let value = OpenBatch {
                 batch,

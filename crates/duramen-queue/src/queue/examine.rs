@@ -30,13 +30,27 @@ impl Queue {
             && is_needed(self, next)
         {
             self.examine_one(round, next)?;
-            next = next.next();
+            next = self.pass_removed(round, next);
         }
         if next > self.ledger.frontier {
             self.write(round, LedgerChange::Frontier(next));
             self.duplicates.iter_mut().for_each(|duplicates| duplicates.next = next);
         }
         Ok(())
+    }
+
+    /// Returns the offset to examine after another one. A long run of removed records is passed at once,
+    /// because an old compacted topic has billions of them.
+    fn pass_removed(&mut self, round: &mut Round<'_>, examined: Offset) -> Offset {
+        let next = examined.next();
+        let end =
+            round.records.empty_until(examined).map_or(next, |end| end.min(round.offsets.end));
+        let count = end.distance_from(next);
+        if count <= u8::MAX.into() {
+            return next;
+        }
+        self.write(round, LedgerChange::Count(End::Filtered, count));
+        end
     }
 
     /// Whether the queue may open another message.

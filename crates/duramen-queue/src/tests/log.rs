@@ -37,6 +37,15 @@ impl Log {
         self.offsets.end = base.saturating_add(batch.header().record_count.into());
     }
 
+    /// Replaces the batches at these offsets with one batch without records, as compaction does.
+    pub(super) fn remove(&mut self, offsets: Range<Offset>) {
+        let count = offsets.end.distance_from(offsets.start).try_into().unwrap();
+        let batches = duramen_record::empty_batch(offsets.start, count, Term::new(1)).unwrap();
+        self.batches.retain(|base, _| !offsets.contains(base));
+        self.batches.insert(offsets.start, StoredBatches { batches, append_time: START });
+        self.offsets.end = self.offsets.end.max(offsets.end);
+    }
+
     pub(super) fn append_entry(&mut self, payload: Bytes, time: Timestamp) -> LedgerEntry {
         let entry = LedgerEntry::new(self.next_entry);
         self.entries.insert(entry, (payload, time));

@@ -151,3 +151,23 @@ fn cancel_of_a_distant_record_succeeds_when_it_is_repeated() {
     assert_eq!(queue.call(Call::Cancel(last)), Err(QueueError::Examining(last)));
     assert_eq!(queue.call(Call::Cancel(last)), Ok(Reply::Removed(true)));
 }
+
+#[test]
+fn long_run_of_removed_records_is_passed_at_once() {
+    let mut queue = Harness::new("", &[]);
+    queue.log.remove(at(0)..at(2_000_000));
+    let entries = queue.log.entries.len();
+    queue.produce(&["a"]);
+    assert_eq!((queue.take(1), queue.ended(End::Filtered)), (vec![2_000_000], 2_000_000));
+    assert!(queue.log.entries.len() - entries < 5, "{}", queue.log.entries.len());
+}
+
+#[test]
+fn removed_record_is_filtered_although_an_earlier_one_of_its_run_is_cached() {
+    let mut queue = Harness::new("", &["a"]);
+    queue.produce(&["b"]);
+    assert_eq!(queue.work(2, Outcome::DONE), [0, 1]);
+    queue.log.remove(at(0)..at(5));
+    queue.produce(&["c"]);
+    assert_eq!((queue.take(1), queue.ended(End::Filtered)), (vec![5], 3));
+}
