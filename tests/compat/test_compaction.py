@@ -1,6 +1,8 @@
 """Checks compacted topics with Kafka clients."""
 
 import os
+import socket
+import struct
 import subprocess
 import time
 
@@ -149,6 +151,41 @@ def test_only_committed_values_replace_earlier_ones(cluster, name):
     producer.commit_transaction(60)
     wait_for(cluster, name, [(11, b"a", b"new")])
     assert read(cluster, name) == [(11, b"a", b"new")]
+
+
+def batches(cluster, name, offset):
+    """Sends one fetch of version 4 for at most one byte. Returns the base offset, the flag of markers and the
+    number of records of each batch."""
+    metadata = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka}).list_topics(name, 30)
+    leader = metadata.brokers[metadata.topics[name].partitions[0].leader]
+    topic = struct.pack(">ih", 1, len(name)) + name.encode() + struct.pack(">ii", 1, 0)
+    request = struct.pack(">hhihiiiib", 1, 4, 7, -1, -1, 0, 1, 1, 0) + topic + struct.pack(">qi", offset, 1)
+    with socket.create_connection((leader.host, leader.port), 30) as connection, connection.makefile("rb") as stream:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        response = stream.read(*struct.unpack(">i", stream.read(4)))[8 + len(topic) :]
+    assert response[:2] == b"\0\0"
+    found, rest = [], response[26:]
+    while rest:
+        base, size, attributes, count = struct.unpack(">qi9xh34xi", rest[:61])
+        found.append((base, attributes & 0x20 > 0, count))
+        rest = rest[12 + size :]
+    return found
+
+
+def test_fetch_skips_empty_batches_and_reaches_the_end(cluster, name):
+    create(cluster, name, EAGER)
+    producer = ck.Producer({"bootstrap.servers": cluster.kafka, "transactional.id": name})
+    producer.list_topics(name, 30)
+    producer.init_transactions(60)
+    for number in range(6):
+        producer.begin_transaction()
+        assert not produce(producer, name, [(b"key", b"%d" % number)])
+        producer.abort_transaction(60) if number == 5 else producer.commit_transaction(60)
+    deadline = time.monotonic() + 90
+    while (found := [batches(cluster, name, offset) for offset in (0, 3, 9)]) != [[(8, False, 1)]] * 2 + [[(11, True, 1)]]:
+        assert all(count > 0 for part in found for _, _, count in part), found
+        assert time.monotonic() < deadline, found
+    assert read(cluster, name) == [(8, b"key", b"4")]
 
 
 def test_policy_that_removes_more_records_needs_a_confirmation(cluster, name):

@@ -1,5 +1,7 @@
 //! Fetches from many partitions at once, and waits until one of them has new records.
 
+mod empty;
+
 use bytes::Bytes;
 use duramen_net::{Account, Charge};
 use duramen_raft::FetchedBatches;
@@ -31,7 +33,7 @@ pub struct FetchTarget {
 
 impl Broker {
     /// Reads from partitions in the given order, up to a total size. Waits if there are not enough
-    /// records. Returns a result for each partition. An error ends the wait.
+    /// records. Returns a result for each partition, without empty batches. An error ends the wait.
     pub async fn fetch_many(
         &self,
         caller: &Caller,
@@ -50,9 +52,10 @@ impl Broker {
         let mut cursors = Cursor::at_start(targets, &opened);
         // While the fetch waits, it only counts the new bytes, so that their memory is free for
         // other clients.
-        let mut counted = 0;
+        let (mut counted, mut skip_bytes) = (0, limits::FETCH_SKIP_BYTES_MAX);
         let mut parts = loop {
-            let (parts, bytes) = read_parts(&mut cursors, bytes_max - counted, account).await;
+            let (parts, bytes) =
+                read_parts(&mut cursors, bytes_max - counted, account, &mut skip_bytes).await;
             // If a partition has more records than the response may contain, waiting does not help.
             let is_final = |part: &Result<Fetched, BrokerError>| match part {
                 Ok(part) => part.next_offset < part.high_watermark,
@@ -72,7 +75,8 @@ impl Broker {
         if counted > 0 {
             drop(parts);
             cursors = Cursor::at_start(targets, &opened);
-            (parts, _) = read_parts(&mut cursors, bytes_max, account).await;
+            skip_bytes = limits::FETCH_SKIP_BYTES_MAX;
+            (parts, _) = read_parts(&mut cursors, bytes_max, account, &mut skip_bytes).await;
         }
         for (cursor, part) in cursors.iter().zip(&parts) {
             if let bytes @ 1.. =
@@ -120,11 +124,15 @@ async fn read_parts(
     cursors: &mut [Cursor<'_>],
     bytes_max: u64,
     account: &Account,
+    skip_bytes: &mut u64,
 ) -> (Vec<Result<Fetched, BrokerError>>, u64) {
     let (mut parts, mut total) = (Vec::with_capacity(cursors.len()), 0);
     for cursor in cursors {
         let left = cursor.bytes_left.min(bytes_max.saturating_sub(total));
-        let part = cursor.reader.read_part(cursor.offset, left, account, total == 0).await;
+        let part = cursor
+            .reader
+            .read_records((cursor.offset, left), account, total == 0, skip_bytes)
+            .await;
         if let Ok(part) = &part {
             let bytes = part.batches.iter().map(Bytes::len).sum::<usize>() as u64;
             cursor.offset = part.next_offset;

@@ -28,6 +28,13 @@ pub const FETCH_BYTES_DEFAULT: u64 = 1 << 20;
 /// is not worth the effort.
 pub const FETCH_BYTES_MIN: usize = 4 << 10;
 
+/// Bytes of empty batches that one fetch passes in search of records: more than a million entries,
+/// in about a second. Only a log whose entries are not removed yet has that many.
+pub const FETCH_SKIP_BYTES_MAX: u64 = 256 << 20;
+
+/// Bytes that this search reads at a time. They are not charged to the client's connection.
+pub const FETCH_SKIP_STEP_BYTES: u64 = 64 << 10;
+
 /// Records and headers in one response with plain records. A record of seven bytes in a batch needs
 /// a hundred bytes or more in memory, and a compressed batch may contain millions. The next
 /// response continues after the last record.
