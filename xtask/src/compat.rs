@@ -24,14 +24,15 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   sqs-azure   the clients of Amazon SQS and Azure Storage Queue for Node
   tools       Kafka's command-line tools and old Java clients; needs Maven
   frameworks  Kafka Streams and Kafka Connect; needs Maven
+  changelog   the size of a transactional changelog, and five clients that read it; needs Go, npm
+              and Maven
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
   librdkafka  the tests of librdkafka; needs a C++ compiler
   screenshots takes the pictures in docs/console; runs only if named; needs Chromium
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str =
-    "python,java,spring,go,node,pubsub-node,sqs-azure,tools,frameworks,rdkafka,librdkafka";
+const ALL: &str = "python,java,spring,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
@@ -83,7 +84,10 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         (install, command("", &python, arguments))
     };
     Some(match name {
-        "python" => python("-m pytest -q --ignore=tools --ignore=deploy --ignore=frameworks"),
+        "python" => python(
+            "-m pytest -q --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
+        ),
+        "changelog" => python("-m pytest -q -s changelog"),
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
