@@ -18,6 +18,8 @@ security: enforce
 tlsSecret: ""
 
 # Further keys of docs/configuration.md, such as `auto_create_topics: true`.
+# With `amqp_listen: 0.0.0.0:5672`, the services and the network policy also get that port. The same
+# holds for sqs_listen, pubsub_listen and azure_listen.
 settings: {}
 # Keep it 30 s longer than settings.stop_wait.
 terminationGracePeriodSeconds: 60

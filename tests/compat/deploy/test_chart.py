@@ -15,6 +15,7 @@ UNUSUAL = {
     "security": "insecure",
     "shareMachines": True,
     "networkPolicy": False,
+    "settings": {"amqp_listen": "0.0.0.0:5672"},
     "storage": {"className": "fast"},
     "external": {"host": "d-{id}.example.com", "annotations": {"name": "d-{id}"}},
     "volumes": [{"name": "cas", "configMap": {"name": "cas"}}],
@@ -33,6 +34,22 @@ def test_chart_matches_the_schemas(values):
 
 def test_pods_can_get_more_time_to_stop():
     assert "terminationGracePeriodSeconds: 330" in render({"terminationGracePeriodSeconds": 330})
+
+
+def test_listeners_for_other_queue_systems_are_reachable():
+    ports = {"amqp": 5672, "sqs": 9324, "pubsub": 8085, "azure": 10001}
+    for enabled in [ports, {"sqs": 80}]:
+        settings = {f"{name}_listen": f"0.0.0.0:{enabled[name]}" if name in enabled else "off" for name in ports}
+        values = {"settings": settings, "external": {"host": "d-{id}.example.com"}}
+        specs = {(it["kind"], it["metadata"]["name"]): it["spec"] for it in yaml.safe_load_all(render(values))}
+        container = specs["StatefulSet", "duramen"]["template"]["spec"]["containers"][0]
+        assert {it["name"]: it["containerPort"] for it in container["ports"] if it["name"] in ports} == enabled
+        for service in ["duramen", "duramen-3"]:
+            served = specs["Service", service]["ports"]
+            assert {it["targetPort"]: it["port"] for it in served if it["name"] in ports} == enabled
+        rules = [rule for rule in specs["NetworkPolicy", "duramen"]["ingress"] if "from" not in rule]
+        allowed = {it["port"] for rule in rules for it in rule["ports"]}
+        assert allowed == {7650, 7651, 7750, 9092, 9094, *enabled.values()}
 
 
 def test_plain_manifests_are_current():

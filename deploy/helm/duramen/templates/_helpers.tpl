@@ -45,3 +45,13 @@ servers: {{ $host }}:7650
 {{- define "duramen.value" -}}
 {{ if kindIs "float64" . }}{{ toJson . }}{{ else }}{{ join "," . }}{{ end }}
 {{- end }}
+
+{{/* The ports of the enabled listeners for other queue systems, by protocol. */}}
+{{- define "duramen.protocols" -}}
+{{- range list "amqp" "azure" "pubsub" "sqs" }}
+{{- $address := get $.Values.settings (print . "_listen") | toString }}
+{{- if regexMatch ":[0-9]+$" $address }}
+{{ . }}: {{ splitList ":" $address | last }}
+{{- end }}
+{{- end }}
+{{- end }}

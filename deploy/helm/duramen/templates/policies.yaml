@@ -20,6 +20,9 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 7650}, {port: 7651}, {port: 7750}, {port: 9092}, {port: 9094}]
+    {{- range $name, $port := include "duramen.protocols" . | fromYaml }}
+    - ports: [{port: {{ $port }}}]
+    {{- end }}
     - ports: [{port: 7652}]
       from:
         - podSelector:

@@ -9,6 +9,9 @@ spec:
   ports:
     - {name: grpc, port: 7650, targetPort: grpc}
     - {name: kafka, port: 9092, targetPort: kafka}
+    {{- range $name, $port := include "duramen.protocols" . | fromYaml }}
+    - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}}
+    {{- end }}
 ---
 # Gives each node a name. Nodes must find each other before they are ready.
 apiVersion: v1
@@ -46,5 +49,8 @@ spec:
   ports:
     - {name: grpc, port: 7650, targetPort: grpc-external}
     - {name: kafka, port: 9092, targetPort: kafka-external}
+    {{- range $name, $port := include "duramen.protocols" $ | fromYaml }}
+    - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}}
+    {{- end }}
 {{- end }}
 {{- end }}

@@ -78,6 +78,9 @@ spec:
             - {name: http, containerPort: 7651}
             - {name: peer, containerPort: 7652}
             - {name: kafka, containerPort: 9092}
+            {{- range $name, $port := include "duramen.protocols" . | fromYaml }}
+            - {name: {{ $name }}, containerPort: {{ $port }}}
+            {{- end }}
             {{- if .Values.external.host }}
             - {name: grpc-external, containerPort: 7750}
             - {name: kafka-external, containerPort: 9094}
