@@ -7,7 +7,9 @@
 //! using the file: the kernel may have dropped the dirty pages, and a second sync would report
 //! success without writing them.
 
+mod direct;
 mod faulty;
+mod file_system;
 mod open_files;
 mod real;
 mod sim;
@@ -19,6 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use direct::BufferedDisk;
 pub use faulty::{DiskFaults, FaultyDisk};
 pub use open_files::{open_files_max, raise_open_files};
 pub use real::{RealDisk, read_ahead};
@@ -63,7 +66,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// Opens an existing file for writes that bypass the page cache. The position, length and
     /// memory address of each write must be multiples of [`DIRECT_BYTES`]. Use another handle for
     /// everything else; it sees the written data. Returns `None` if the file system does not
-    /// support direct writes.
+    /// support direct writes. If it needs a larger alignment, the handle uses the page cache.
     ///
     /// # Errors
     /// Any error of the operating system.

@@ -104,6 +104,9 @@ pub(crate) struct ServerArgs {
     /// Stop accepting records when free disk space falls below this [default: 268435456]
     #[arg(long, value_name = "BYTES")]
     disk_reserve_bytes: Option<u64>,
+    /// Write segments without the page cache if the file system allows it [default: true]
+    #[arg(long, num_args = 0..=1, default_missing_value = "true")]
+    direct_writes: Option<bool>,
     /// Bytes per second that the balancer moves; 0 moves only leaders [default: 67108864]
     #[arg(long, value_name = "BYTES")]
     balance_bytes_per_second: Option<u64>,
@@ -200,6 +203,7 @@ impl ServerArgs {
             rack: self.rack,
             insecure: self.insecure,
             disk_reserve_bytes: self.disk_reserve_bytes,
+            direct_writes: self.direct_writes,
             balance_bytes_per_second: self.balance_bytes_per_second,
             compaction_bytes_per_second: self.compaction_bytes_per_second,
             group_assignor: self.group_assignor,

@@ -2,15 +2,15 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
-use rustix::fs::{FallocateFlags, FlockOperation, OFlags};
+use rustix::fs::{FallocateFlags, FlockOperation};
 
-use super::{DirLock, Disk, DiskFile, Entry, OpenMode};
+use super::{DirLock, Disk, DiskFile, Entry, OpenMode, direct, file_system};
 
 /// The machine's file system.
 #[derive(Debug)]
@@ -36,13 +36,7 @@ impl Disk for RealDisk {
     }
 
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        let flags = i32::try_from(OFlags::DIRECT.bits()).map_err(io::Error::other)?;
-        match OpenOptions::new().write(true).custom_flags(flags).open(path) {
-            Ok(file) => Ok(Some(Arc::new(RealFile(file)))),
-            // The file system does not support direct I/O, like some in-memory and FUSE ones.
-            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(direct::open(path)?.map(|file| Arc::new(RealFile(file)) as Arc<dyn DiskFile>))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -88,17 +82,7 @@ impl Disk for RealDisk {
     }
 
     fn unsuitable_file_system(&self, path: &Path) -> Option<&'static str> {
-        // The numbers are listed in statfs(2).
-        match i128::from(rustix::fs::statfs(path).ok()?.f_type) {
-            0x0102_1994 => Some("tmpfs"),
-            0x8584_58f6 => Some("ramfs"),
-            0x6969 => Some("NFS"),
-            0x517b | 0xfe53_4d42 | 0xff53_4d42 => Some("SMB"),
-            0x00c3_6400 => Some("CephFS"),
-            0x0102_1997 => Some("9p"),
-            0x6573_5546 => Some("FUSE"),
-            _ => None,
-        }
+        file_system::unsuitable(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
@@ -153,7 +137,7 @@ impl DiskFile for RealFile {
     }
 
     fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, position)
+        direct::write_or_fall_back(&self.0, bytes, position)
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -274,11 +258,5 @@ mod tests {
         assert_eq!(RealDisk.lock(&path).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         drop(first);
         RealDisk.lock(&path).unwrap();
-    }
-
-    #[test]
-    fn memory_file_system_is_recognized() {
-        assert_eq!(RealDisk.unsuitable_file_system(Path::new("/dev/shm")), Some("tmpfs"));
-        assert_eq!(RealDisk.unsuitable_file_system(Path::new("/proc")), None);
     }
 }

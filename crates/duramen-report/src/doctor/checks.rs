@@ -98,8 +98,8 @@ pub(super) const CERTIFICATE: Check = Check {
 pub(super) const FILE_SYSTEM: Check = Check {
     severity: Severity::Warning,
     name: "file-system",
-    problem: "data is on a network or memory file system",
-    advice: "move the data directory to a local disk or a block device",
+    problem: "data is on a network, memory or overlay file system",
+    advice: "move the data directory to a local disk or a block device; in a container, to a volume",
 };
 
 pub(super) const CLOCK: Check = Check {

@@ -41,7 +41,7 @@ const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
 const GROUP_RETENTION_DAYS: u64 = 100;
 
 /// The environment variables, in the order of the fields in [`Layer`].
-pub(crate) const ENVIRONMENT: [&str; 26] = [
+pub(crate) const ENVIRONMENT: [&str; 27] = [
     "DURAMEN_ID",
     "DURAMEN_DIR",
     "DURAMEN_LISTEN",
@@ -57,6 +57,7 @@ pub(crate) const ENVIRONMENT: [&str; 26] = [
     "DURAMEN_RACK",
     "DURAMEN_INSECURE",
     "DURAMEN_DISK_RESERVE_BYTES",
+    "DURAMEN_DIRECT_WRITES",
     "DURAMEN_BALANCE_BYTES_PER_SECOND",
     "DURAMEN_COMPACTION_BYTES_PER_SECOND",
     "DURAMEN_GROUP_ASSIGNOR",
@@ -90,6 +91,7 @@ pub(crate) struct Layer {
     pub(super) rack: Option<String>,
     pub(super) insecure: Option<bool>,
     pub(super) disk_reserve_bytes: Option<u64>,
+    pub(super) direct_writes: Option<bool>,
     pub(super) balance_bytes_per_second: Option<u64>,
     pub(super) compaction_bytes_per_second: Option<u64>,
     pub(super) group_assignor: Option<String>,
@@ -151,6 +153,7 @@ impl Layer {
             rack: text("DURAMEN_RACK"),
             insecure: flag("DURAMEN_INSECURE")?,
             disk_reserve_bytes: number("DURAMEN_DISK_RESERVE_BYTES")?,
+            direct_writes: flag("DURAMEN_DIRECT_WRITES")?,
             balance_bytes_per_second: number("DURAMEN_BALANCE_BYTES_PER_SECOND")?,
             compaction_bytes_per_second: number("DURAMEN_COMPACTION_BYTES_PER_SECOND")?,
             group_assignor: text("DURAMEN_GROUP_ASSIGNOR"),
@@ -213,6 +216,7 @@ impl Layer {
             rack: self.rack.or(below.rack),
             insecure: self.insecure.or(below.insecure),
             disk_reserve_bytes: self.disk_reserve_bytes.or(below.disk_reserve_bytes),
+            direct_writes: self.direct_writes.or(below.direct_writes),
             balance_bytes_per_second: self
                 .balance_bytes_per_second
                 .or(below.balance_bytes_per_second),
@@ -266,6 +270,8 @@ pub(crate) struct ServerConfig {
     pub(crate) rack: String,
     /// Reject records when fewer bytes are free on the disk.
     pub(crate) disk_reserve_bytes: u64,
+    /// Whether segments are written without the page cache.
+    pub(crate) direct_writes: bool,
     /// Bytes per second that the balancer moves on average; with 0 it moves only leaders.
     pub(crate) balance_bytes_per_second: u64,
     /// Bytes per second that compaction reads; 0 pauses it.
@@ -349,6 +355,7 @@ impl ServerConfig {
             seeds: seeds(layer.seed)?,
             rack: layer.rack.unwrap_or_default(),
             disk_reserve_bytes: layer.disk_reserve_bytes.unwrap_or(DISK_RESERVE_BYTES),
+            direct_writes: layer.direct_writes.unwrap_or(true),
             balance_bytes_per_second: layer
                 .balance_bytes_per_second
                 .unwrap_or(BALANCE_BYTES_PER_SECOND),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_broker::{Broker, SecurityOptions, StartOptions};
-use duramen_env::{Env, Listener, RealNet, TaskHandle};
+use duramen_env::{BufferedDisk, Env, Listener, RealNet, TaskHandle};
 use duramen_grpc::GrpcOptions;
 use duramen_http::{Api, Console};
 use duramen_kafka::KafkaOptions;
@@ -76,6 +76,9 @@ pub(super) async fn run(
     let mut env = context.env.clone();
     if let Some(source) = config.source() {
         env.net = Arc::new(RealNet::from_source(source));
+    }
+    if !config.direct_writes {
+        env.disk = Arc::new(BufferedDisk(env.disk));
     }
     let security = Security::open(&config, &mut env).await?;
     let faults = match stdin {
