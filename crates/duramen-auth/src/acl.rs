@@ -8,7 +8,7 @@ use std::ops::Bound;
 use serde::{Deserialize, Serialize};
 
 use crate::error::AccessError;
-use crate::identity::{check_name, check_user_name};
+use crate::identity::{check_caller_name, check_name};
 
 /// The user or the literal name that matches all others.
 pub const ANY: &str = "*";
@@ -197,7 +197,7 @@ impl Acl {
     /// [`AccessError`].
     pub fn check(&self) -> Result<(), AccessError> {
         if self.user != ANY {
-            check_user_name(&self.user)?;
+            check_caller_name(&self.user)?;
         }
         check_name(&self.name)
     }

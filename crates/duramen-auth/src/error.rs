@@ -24,8 +24,8 @@ pub enum AccessError {
     SetupDone,
     /// The name of a user is invalid.
     #[error(
-        "a user name has 1 to {NAME_BYTES_MAX} bytes without colons or control characters, and is \
-         neither * nor ANONYMOUS"
+        "a user name has 1 to {NAME_BYTES_MAX} bytes without control characters, and is neither * \
+         nor ANONYMOUS; only the user of a token may contain colons, and must not start with node:"
     )]
     InvalidUser,
     /// The name of a resource or a client id is invalid.

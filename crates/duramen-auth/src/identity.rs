@@ -13,6 +13,9 @@ use crate::secret::Digest;
 /// Kafka's name for a caller without an identity.
 const ANONYMOUS: &str = "ANONYMOUS";
 
+/// The start of the names of nodes.
+const NODE_PREFIX: &str = "node:";
+
 /// How strictly a node checks its callers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
@@ -84,15 +87,19 @@ impl fmt::Display for Proof {
     }
 }
 
-/// Checks the name of a user. Names with a colon are reserved for nodes, and HTTP's Basic scheme
-/// cannot carry them.
+/// Checks the name of a stored user or of a certificate's user. It has no colon, because HTTP's
+/// Basic scheme cannot carry one. So only a token can have a name with a colon.
 ///
 /// # Errors
 /// [`AccessError::InvalidUser`].
 pub fn check_user_name(name: &str) -> Result<(), AccessError> {
-    let is_valid =
-        check_name(name).is_ok() && !name.contains(':') && !matches!(name, "*" | ANONYMOUS);
-    if is_valid { Ok(()) } else { Err(AccessError::InvalidUser) }
+    if name.contains(':') { Err(AccessError::InvalidUser) } else { check_caller_name(name) }
+}
+
+/// Checks the name in a token or an ACL, such as `system:serviceaccount:shop:billing`.
+pub(crate) fn check_caller_name(name: &str) -> Result<(), AccessError> {
+    let is_reserved = matches!(name, "*" | ANONYMOUS) || name.starts_with(NODE_PREFIX);
+    if check_name(name).is_ok() && !is_reserved { Ok(()) } else { Err(AccessError::InvalidUser) }
 }
 
 pub(crate) fn check_name(name: &str) -> Result<(), AccessError> {

@@ -15,7 +15,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
 use self::public_key::PublicKey;
-use crate::identity::check_user_name;
+use crate::identity::check_caller_name;
 use crate::limits::{TOKEN_BYTES_MAX, TOKEN_KEYS_MAX};
 
 /// A new token must be usable at once, even if the issuer's clock is this far ahead.
@@ -33,7 +33,10 @@ pub enum JwtError {
     /// The token is malformed or too long, or it requires an extension.
     #[error("the token is not a signed JSON Web Token of at most {TOKEN_BYTES_MAX} bytes")]
     Malformed,
-    /// The key is unknown, the algorithm is not allowed, or the signature is wrong.
+    /// The token names a key that the set lacks. The issuer may have added it since.
+    #[error("the token names a key that the issuer has not published")]
+    UnknownKey,
+    /// The algorithm is not allowed, or the signature is wrong.
     #[error("the token is not signed with a known key of the issuer")]
     Signature,
     /// A claim is missing, or has a wrong type or value.
@@ -102,6 +105,9 @@ impl Verifier {
             return Err(JwtError::Malformed);
         };
         let signature = decode(signature)?;
+        if kid.is_some() && self.keys.iter().all(|key| key.id != kid) {
+            return Err(JwtError::UnknownKey);
+        }
         let mut keys = self.keys.iter().filter(|key| kid.is_none() || key.id == kid);
         if !keys.any(|key| key.verifies(&alg, signed.as_bytes(), &signature)) {
             return Err(JwtError::Signature);
@@ -131,7 +137,7 @@ impl Verifier {
                 return Err(JwtError::NotYetValid);
             }
         }
-        let name = claims[name_claim].as_str().filter(|name| check_user_name(name).is_ok());
+        let name = claims[name_claim].as_str().filter(|name| check_caller_name(name).is_ok());
         Ok(Claims { name: name.ok_or(JwtError::Claim("user name"))?.to_owned(), expires_at })
     }
 }

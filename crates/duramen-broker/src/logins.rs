@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use duramen_auth::limits::USERS_MAX;
@@ -11,6 +11,7 @@ use duramen_env::panics::lock;
 use duramen_env::{Env, Random};
 use duramen_net::counted_address;
 use duramen_types::Timestamp;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::compute::ComputeSlots;
@@ -20,8 +21,10 @@ type Counts = Arc<Mutex<BTreeMap<String, usize>>>;
 
 #[derive(Debug)]
 pub(crate) struct Logins {
-    /// The keys that verify JWTs, and when they were loaded.
-    token_verifier: Mutex<Option<(Arc<jwt::Verifier>, Instant)>>,
+    /// The keys that verify JWTs, and when their loading began.
+    token_verifier: watch::Sender<Option<(Arc<jwt::Verifier>, Instant)>>,
+    /// Signals that a token names a key that is not among them.
+    pub(crate) unknown_key: Notify,
     /// Whether the node has a source of those keys.
     pub(crate) expects_tokens: AtomicBool,
     /// Keyed hashes of verified passwords, by the fingerprints of their verifiers. They make it
@@ -46,7 +49,8 @@ pub(crate) struct UserConnection {
 impl Logins {
     pub(crate) fn new(env: &Env) -> Self {
         Self {
-            token_verifier: Mutex::default(),
+            token_verifier: watch::Sender::new(None),
+            unknown_key: Notify::new(),
             expects_tokens: AtomicBool::new(false),
             verified: Mutex::default(),
             key: random_digest(&*env.random),
@@ -65,18 +69,40 @@ impl Logins {
         &self.turns[usize::from(self.hash(counted_address(from).to_string().as_bytes()).0[0])]
     }
 
-    pub(crate) fn set_token_verifier(&self, verifier: jwt::Verifier) {
-        *lock(&self.token_verifier) = Some((Arc::new(verifier), Instant::now()));
+    pub(crate) fn set_token_verifier(&self, verifier: jwt::Verifier, as_of: Instant) {
+        self.token_verifier.send_replace(Some((Arc::new(verifier), as_of)));
     }
 
-    /// Verifies a JWT. Returns `None` if there are no current keys.
+    /// Verifies a JWT. Returns `None` if there are no current keys. If the token names an unknown
+    /// key, this waits without a limit until the keys were loaded again.
     pub(crate) async fn verify_token(
         &self,
         from: IpAddr,
         token: &str,
         now: Timestamp,
     ) -> Option<Result<jwt::Claims, jwt::JwtError>> {
-        let (verifier, loaded_at) = lock(&self.token_verifier).clone()?;
+        let asked_at = Instant::now();
+        let verified = self.verify_with_loaded_keys(from, token, now).await?;
+        if verified != Err(jwt::JwtError::UnknownKey)
+            || !self.expects_tokens.load(Ordering::Relaxed)
+        {
+            return Some(verified);
+        }
+        self.unknown_key.notify_one();
+        let mut keys = self.token_verifier.subscribe();
+        drop(
+            keys.wait_for(|keys| keys.as_ref().is_some_and(|(_, as_of)| *as_of >= asked_at)).await,
+        );
+        self.verify_with_loaded_keys(from, token, now).await
+    }
+
+    async fn verify_with_loaded_keys(
+        &self,
+        from: IpAddr,
+        token: &str,
+        now: Timestamp,
+    ) -> Option<Result<jwt::Claims, jwt::JwtError>> {
+        let (verifier, loaded_at) = self.token_verifier.borrow().clone()?;
         if loaded_at.elapsed() > limits::TOKEN_KEYS_LIFETIME {
             return None;
         }
@@ -166,12 +192,13 @@ mod tests {
         assert!(!logins.matches(from, verifier("new"), "old").await);
     }
 
-    fn load_keys(logins: &Logins) {
-        let keys = br#"{"keys": [{"kty": "OKP", "crv": "Ed25519",
-            "x": "RxNDb6WnYrlFEH3vHmYytCWQ3K5oF4C3OPobBGtZ6hM"}]}"#;
+    fn load_keys(logins: &Logins, id: &str, as_of: Instant) {
+        let keys = r#"{"keys": [{"kty": "OKP", "crv": "Ed25519", "kid": "ID",
+            "x": "RxNDb6WnYrlFEH3vHmYytCWQ3K5oF4C3OPobBGtZ6hM"}]}"#
+            .replace("ID", id);
         let [issuer, audience, name_claim] = ["a", "b", "sub"].map(str::to_owned);
         let expected = jwt::Expected { issuer, audience, name_claim };
-        logins.set_token_verifier(jwt::Verifier::new(keys, expected).unwrap());
+        logins.set_token_verifier(jwt::Verifier::new(keys.as_bytes(), expected).unwrap(), as_of);
     }
 
     async fn is_token_checked(logins: &Logins) -> bool {
@@ -184,7 +211,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn token_waits_for_the_slot() {
         let logins = Logins::new(&Env::real());
-        load_keys(&logins);
+        load_keys(&logins, "a", Instant::now());
         let slot = logins.hashing.reserve().await;
         tokio::time::timeout(limits::LOGIN_WAIT, is_token_checked(&logins)).await.unwrap_err();
         drop(slot);
@@ -195,11 +222,33 @@ mod tests {
     async fn token_keys_expire_unless_they_are_loaded_again() {
         let logins = Logins::new(&Env::real());
         for _ in 0..2 {
-            load_keys(&logins);
+            load_keys(&logins, "a", Instant::now());
             for is_current in [true, false] {
                 tokio::time::advance(limits::TOKEN_KEYS_LIFETIME * 2 / 3).await;
                 assert_eq!(is_token_checked(&logins).await, is_current);
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn token_with_an_unknown_key_waits_for_keys_that_are_loaded_after_it() {
+        // The header is {"alg":"EdDSA","kid":"b"}.
+        let token = "eyJhbGciOiJFZERTQSIsImtpZCI6ImIifQ.e30.AA";
+        for (published, error) in
+            [("a", jwt::JwtError::UnknownKey), ("b", jwt::JwtError::Signature)]
+        {
+            let (logins, before) = (Logins::new(&Env::real()), Instant::now());
+            logins.expects_tokens.store(true, Ordering::Relaxed);
+            load_keys(&logins, "a", before);
+            tokio::time::advance(limits::LOGIN_WAIT).await;
+            let loading = async {
+                logins.unknown_key.notified().await;
+                load_keys(&logins, "a", before);
+                tokio::time::sleep(limits::LOGIN_WAIT).await;
+                load_keys(&logins, published, Instant::now());
+            };
+            let login = logins.verify_token([10, 0, 0, 1].into(), token, Timestamp::from_millis(0));
+            assert_eq!(tokio::join!(login, loading).0, Some(Err(error)));
         }
     }
 

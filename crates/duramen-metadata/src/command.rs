@@ -89,7 +89,7 @@ impl Command {
     /// Returns the feature level that the cluster must have before the command may be proposed. New
     /// commands return the level of their version here.
     #[must_use]
-    pub const fn needs(&self) -> FeatureLevel {
+    pub fn needs(&self) -> FeatureLevel {
         match self {
             Self::KeepNode(_)
             | Self::ReplaceAutomatically(_)
@@ -97,6 +97,11 @@ impl Command {
             | Self::PreferLeaders(_) => FeatureLevel::FOUR,
             Self::RegisterNode(node) if !node.external.is_empty() => FeatureLevel::FOUR,
             Self::AddPartitions(new) if new.has_time() => FeatureLevel::FOUR,
+            Self::ChangeAccess(Change::AddAcls(acls))
+                if acls.iter().any(|acl| acl.user.contains(':')) =>
+            {
+                FeatureLevel::SEVEN
+            }
             Self::ChangeAccess(_) => FeatureLevel::THREE,
             Self::CreateQueue(_) | Self::AlterQueue(_) | Self::DeleteQueue { .. } => {
                 FeatureLevel::TWO

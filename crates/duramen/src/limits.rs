@@ -185,8 +185,12 @@ pub(crate) const JWKS_BYTES_MAX: usize = 1 << 20;
 /// Maximum time to read or fetch the key set.
 pub(crate) const JWKS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often the key set is fetched from a URL. Tokens with a new key are rejected until then.
+/// How often the key set is fetched from a URL. Tokens with a withdrawn key are accepted until then.
 pub(crate) const JWKS_FETCH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The least time between two loads of the key set, which anybody can cause with a forged token. A
+/// login can wait for the pause and a fetch.
+pub(crate) const JWKS_PAUSE: Duration = Duration::from_secs(3);
 
 /// How often the key set is read from a file, and how soon a failed fetch is retried.
 pub(crate) const JWKS_READ_INTERVAL: Duration = Duration::from_secs(5);

@@ -97,6 +97,7 @@ fn header_selects_a_key_but_cannot_supply_one() {
     let error = |seed, header| error(&sign(seed, &with(header, "alg", "EdDSA"), &claims()));
     assert_eq!(error(2, json!({"kid": "2"})), None);
     assert_eq!(error(2, json!({"kid": "1"})), Some(JwtError::Signature));
+    assert_eq!(error(3, json!({"kid": "3"})), Some(JwtError::UnknownKey));
     assert_eq!(error(3, json!({"jwk": key(3)})), Some(JwtError::Signature));
     assert_eq!(error(1, json!({"crit": ["b64"]})), Some(JwtError::Malformed));
 }
@@ -126,7 +127,7 @@ fn missing_mistyped_and_wrong_claims_are_rejected() {
         ("aud", "audience", json!([null, "duramen2", [], ["other"], [["duramen"]]])),
         ("exp", "expiry time", json!([null, "2000", true, [2000], -1, 1e300, u64::MAX])),
         ("nbf", "start time", json!([null, "5000", {}, 1e300])),
-        ("sub", "user name", json!([null, "", "*", 7, "a\nb", ["ada"]])),
+        ("sub", "user name", json!([null, "", "*", 7, "a\nb", ["ada"], "node:1", "ANONYMOUS"])),
     ] {
         let expected = Some(JwtError::Claim(name));
         for value in values.as_array().unwrap() {
@@ -156,4 +157,13 @@ fn tokens_and_key_sets_have_limits() {
     assert_eq!(error(&tokens.next().unwrap()), Some(JwtError::Malformed));
     verifier(&vec![key(1); TOKEN_KEYS_MAX]).unwrap();
     assert_eq!(verifier(&vec![key(1); TOKEN_KEYS_MAX + 1]).err(), Some(JwtError::KeySet));
+}
+
+#[test]
+fn name_with_colons_is_kept_and_belongs_to_no_other_credential() {
+    for name in ["system:serviceaccount:shop:admin", "spiffe://prod/admin", "admin:"] {
+        let token = token(&with(claims(), "sub", name));
+        assert_eq!(verifier(&[key(1)]).unwrap().verify(&token, NOW).unwrap().name, name);
+        crate::check_user_name(name).unwrap_err();
+    }
 }

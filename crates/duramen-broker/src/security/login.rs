@@ -13,7 +13,8 @@ use duramen_auth::{
 };
 use duramen_env::panics::lock;
 use duramen_net::Remote;
-use duramen_types::Timestamp;
+use duramen_types::{FeatureLevel, Timestamp};
+use tokio::time::Instant;
 
 use crate::authorize::{Caller, Event};
 use crate::broker::Broker;
@@ -56,7 +57,17 @@ impl Broker {
 
     /// Sets or replaces the keys that verify JWTs. They expire unless they are set again.
     pub fn set_token_verifier(&self, verifier: jwt::Verifier) {
-        self.logins.set_token_verifier(verifier);
+        self.set_token_verifier_as_of(verifier, Instant::now());
+    }
+
+    /// Like [`Self::set_token_verifier`], for keys whose loading began at `as_of`.
+    pub fn set_token_verifier_as_of(&self, verifier: jwt::Verifier, as_of: Instant) {
+        self.logins.set_token_verifier(verifier, as_of);
+    }
+
+    /// Completes when a token has named an unknown key. Its login waits for new keys.
+    pub async fn unknown_token_key(&self) {
+        self.logins.unknown_key.notified().await;
     }
 
     /// Returns the caller that the connection's certificate identifies, or an anonymous one.
@@ -271,9 +282,12 @@ impl Broker {
             self.guard.log.write(Event::LoginFailed, &Caller::anonymous(remote.address), &error);
             BrokerError::Unauthenticated { reason: "the token is invalid or has expired" }
         })?;
-        check_user_name(&claims.name).map_err(|_| {
-            self.reject_login(remote, "", "the name in the token is not a valid user name")
-        })?;
+        // Below this level, no ACL could deny such a name.
+        if claims.name.contains(':') && self.local()?.metadata().level() < FeatureLevel::SEVEN {
+            let reason =
+                "a name with a colon needs feature level 7: run `duramen cluster finalize`";
+            return Err(self.reject_login(remote, "", reason));
+        }
         Ok(Identity { name: claims.name, proof: Proof::Token(claims.expires_at) })
     }
 

@@ -88,7 +88,7 @@ impl Command {
     }
 
     /// Returns the format version. Nodes that do not support the level reject it.
-    const fn version(&self) -> u32 {
+    fn version(&self) -> u32 {
         version_for(match self {
             Self::FormCluster { level, .. } | Self::FinalizeLevel { level } => *level,
             _ => self.needs(),

@@ -13,6 +13,7 @@ use http::{Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncReadExt as _;
+use tokio::time::Instant;
 
 use crate::error::{CliError, full_text};
 use crate::limits;
@@ -81,12 +82,19 @@ impl Jwks {
         }
     }
 
-    /// Loads the keys periodically. After a failure, the previous keys are used until they expire.
-    pub(super) async fn refresh(self, env: Env, apply: impl Fn(Verifier) + Send) {
+    /// Loads the keys periodically, and when `unknown_key` completes. `apply` receives them with the
+    /// start of their loading. After a failure, the previous keys are used until they expire.
+    pub(super) async fn refresh<F: Future<Output = ()>>(
+        self,
+        env: Env,
+        unknown_key: impl Fn() -> F,
+        apply: impl Fn(Verifier, Instant),
+    ) {
         let mut reported = None;
         loop {
-            let loaded = self.load(&env).await;
-            let failure = loaded.map(&apply).err().map(|error| error.to_string());
+            let started = Instant::now();
+            let loaded = self.load(&env).await.map(|keys| apply(keys, started));
+            let failure = loaded.err().map(|error| error.to_string());
             if let Some(error) = failure.as_ref().filter(|_| failure != reported) {
                 tracing::warn!(%error, "the keys that verify tokens were not updated");
             }
@@ -94,7 +102,12 @@ impl Jwks {
             let wait =
                 if is_fetched { limits::JWKS_FETCH_INTERVAL } else { limits::JWKS_READ_INTERVAL };
             reported = failure;
-            tokio::time::sleep(wait).await;
+            tokio::time::sleep(limits::JWKS_PAUSE).await;
+            tokio::select! {
+                biased;
+                () = unknown_key() => {}
+                () = tokio::time::sleep(wait.saturating_sub(limits::JWKS_PAUSE)) => {}
+            }
         }
     }
 }
@@ -140,5 +153,26 @@ mod tests {
             let (body, ()) = tokio::join!(get(&env, Box::new(client), &url), answering);
             assert_eq!(body.ok().map(|body| body.len()), expected);
         }
+    }
+
+    /// Returns how often the keys are loaded in 29 seconds.
+    async fn loads<F: Future<Output = ()>>(unknown_key: impl Fn() -> F) -> usize {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let keys = r#"{"keys": [{"kty": "OKP", "crv": "Ed25519",
+            "x": "RxNDb6WnYrlFEH3vHmYytCWQ3K5oF4C3OPobBGtZ6hM"}]}"#;
+        std::fs::write(file.path(), keys).unwrap();
+        let [issuer, audience, name_claim] = ["a", "b", "sub"].map(str::to_owned);
+        let expected = Expected { issuer, audience, name_claim };
+        let jwks = Jwks { source: Source::File(file.path().into()), expected };
+        let count = std::cell::Cell::new(0);
+        let refresh = jwks.refresh(Env::real(), unknown_key, |_, _| count.set(count.get() + 1));
+        tokio::time::timeout(std::time::Duration::from_secs(29), refresh).await.unwrap_err();
+        count.get()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unknown_keys_cause_loads_at_a_limited_rate() {
+        assert_eq!(loads(std::future::pending).await, 6);
+        assert_eq!(loads(|| std::future::ready(())).await, 10);
     }
 }

@@ -73,8 +73,11 @@ impl Security {
         ];
         if let Some(jwks) = config.security.jwks.clone() {
             broker.expect_token_verifier();
-            let broker = Arc::clone(broker);
-            let refresh = jwks.refresh(env.clone(), move |keys| broker.set_token_verifier(keys));
+            let (broker, own) = (Arc::clone(broker), env.clone());
+            let refresh = async move {
+                let apply = |keys, as_of| broker.set_token_verifier_as_of(keys, as_of);
+                jwks.refresh(own, || broker.unknown_token_key(), apply).await;
+            };
             tasks.push(env.tasks.critical("jwks-refresh", refresh));
         }
         tasks

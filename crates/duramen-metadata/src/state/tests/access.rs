@@ -1,6 +1,6 @@
 //! Tests of the command for users and permissions.
 
-use duramen_auth::{AccessError, User};
+use duramen_auth::{AccessError, Acl, Operation, Pattern, Permission, ResourceKind, User};
 use duramen_proto::internal::MetadataSnapshot;
 use prost::Message;
 
@@ -32,4 +32,23 @@ fn snapshot_omits_unused_access_and_rejects_damaged_access() {
         State::decode(&snapshot.encode_to_vec()),
         Err(DecodeError::Field { field: "access" })
     );
+}
+
+#[test]
+fn acl_for_a_name_with_a_colon_needs_level_seven() {
+    let needs = |user: &str| {
+        let acl = Acl {
+            user: user.into(),
+            kind: ResourceKind::Topic,
+            name: "orders".into(),
+            pattern: Pattern::Literal,
+            operation: Operation::Read,
+            host: None,
+            permission: Permission::Allow,
+        };
+        acl.check().map(|()| Command::ChangeAccess(Change::AddAcls([acl].into())).needs())
+    };
+    assert_eq!(needs("shop"), Ok(FeatureLevel::THREE));
+    assert_eq!(needs("spiffe://prod/shop"), Ok(FeatureLevel::SEVEN));
+    assert_eq!(needs("node:1"), Err(AccessError::InvalidUser));
 }
