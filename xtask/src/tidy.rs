@@ -1,5 +1,6 @@
 //! Checks rules that neither the compiler nor clippy checks: layers, sizes, names and links.
 
+mod commands;
 mod documents;
 mod limits;
 mod packages;
@@ -63,6 +64,7 @@ pub(crate) fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
         findings.extend(source::check_text(file));
         if file.has_extension("rs") {
             findings.extend(source::check_rust(file));
+            findings.extend(commands::check(file));
         }
         if file.has_extension("toml") {
             findings.extend(packages::check_manifest(file));

@@ -1,6 +1,6 @@
 // Dialogs and forms: questions before changes, fields, and the commands of a page.
 
-import { find, html, render } from "./html.js";
+import { escaped, find, html, render } from "./html.js";
 import { failure, fullTime, toast, zone } from "./view.js";
 
 /** @typedef {import("./html.js").Content} Content */
@@ -184,15 +184,34 @@ export function parsePairs(text) {
     });
 }
 
-/** Quotes a word for a POSIX shell, if necessary. @param {string | number} word */
-export const quote = (word) =>
-  /^[\w@%+=:,./-]+$/.test(String(word)) ? String(word) : `'${String(word).replaceAll("'", "'\\''")}'`;
+/** Quotes a word for a shell, if necessary. The result has no hidden characters. @param {string | number} word */
+export function quote(word) {
+  const text = String(word);
+  if (/^[\w@%+:,./-][\w@%+=:,./-]*$/.test(text)) return text;
+  // Backslashes are outside of the quotes, because fish interprets them inside.
+  if (escaped(text) === text) return `'${text.replace(/['\\]/g, "'\\$&'")}'`;
+  const octal = (/** @type {number} */ byte) => `\\${byte.toString(8).padStart(3, "0")}`;
+  return `$'${text.replace(/[^\w./-]+/g, (part) => Array.from(new TextEncoder().encode(part), octal).join(""))}'`;
+}
 
-/** @typedef {string | number | false | null | undefined} Word */
+/**
+ * A part of a command. A name must be an operand or the value of an option, because it may start with a dash.
+ * @typedef {string | number | false | null | undefined | {operand: string} | {option: string, value: string | number}} Word
+ */
 
 /** Returns a command line. Missing words are left out. @param {(Word | Word[])[]} words */
-export const commandLine = (words) =>
-  ["duramen", ...words.flat()].flatMap((word) => (word === false || word == null ? [] : quote(word))).join(" ");
+export function commandLine(words) {
+  const all = words.flat();
+  const operands = all.flatMap((word) => (word instanceof Object && "operand" in word ? word.operand : []));
+  const last = operands.some((operand) => operand.startsWith("-")) ? ["--", ...operands.map(quote)] : [];
+  const text = (/** @type {Word} */ word) => {
+    if (word === false || word == null) return [];
+    if (typeof word !== "object") return quote(word);
+    if ("operand" in word) return last.length ? [] : quote(word.operand);
+    return word.option + (String(word.value).startsWith("-") ? "=" : " ") + quote(word.value);
+  };
+  return ["duramen", ...all.flatMap(text), ...last].join(" ");
+}
 
 /** @param {import("./page.js").Request} request */
 export function curlLine({ path, method, body }) {

@@ -1,7 +1,7 @@
 // Builds DOM nodes from tagged templates, and updates a page in place.
 //
 // Only the literal parts of a template are parsed as markup. A value becomes text, an attribute
-// (`name=${…}`), a property (`.name=${…}`) or an event handler (`@name=${…}`).
+// (`name=${…}`), a property (`.name=${…}`) or an event handler (`@name=${…}`). Hidden characters in text are escaped.
 
 /** @typedef {Node | string | number | boolean | null | undefined} Leaf */
 /** @typedef {Leaf | (Leaf | Leaf[])[]} Content */
@@ -9,6 +9,8 @@
 const MARKER = /\uE000(\d+)\uE001/g;
 const BOUND_ATTRIBUTE = /([@.\w-]+)=("[^"]*\uE000[^"]*"|\uE000\d+\uE001)/g;
 const PREFIX = "bound:";
+/** Characters that would be invisible, or would change the direction of the text around them. */
+export const HIDDEN = /([\0-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]+)/g;
 
 /** @type {WeakMap<TemplateStringsArray, DocumentFragment>} */
 const parsed = new WeakMap();
@@ -69,11 +71,17 @@ function bind(element, values) {
   }
 }
 
+/** Replaces hidden characters by escapes. @param {string} text */
+export function escaped(text) {
+  const escape = (/** @type {string} */ character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  return text.replace(HIDDEN, (hidden) => hidden.replace(/./gs, escape));
+}
+
 /** Converts a value to nodes. Booleans, null and undefined have none. @param {unknown} value @returns {Node[]} */
 function nodes(value) {
   if (Array.isArray(value)) return value.flatMap(nodes);
   if (value == null || typeof value === "boolean") return [];
-  return [value instanceof Node ? value : new Text(String(value))];
+  return [value instanceof Node ? value : new Text(escaped(String(value)))];
 }
 
 /**

@@ -1,13 +1,11 @@
 // Shows keys and values exactly as they are stored. JSON is never converted to numbers.
 
-import { html } from "./html.js";
+import { HIDDEN, escaped, html } from "./html.js";
 
 /** Characters of a value in a row of a table. */
 const PREVIEW_CHARS = 240;
 /** Deeper JSON is not indented further, so that the result cannot grow quadratically. */
 const DEPTH_MAX = 32;
-/** Characters that would be invisible, or would change the direction of the text around them. */
-const HIDDEN = /([\0-\x08\x0b-\x1f\x7f-\x9f\u200b\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]+)/;
 
 /** Text as the API sends it. The encoding is "base64" if the bytes are not UTF-8. @typedef {{text: string | null, encoding?: string | null}} Stored */
 
@@ -69,10 +67,7 @@ export function highlight(text) {
 
 /** Replaces invisible characters by marked escapes. @param {string} text */
 export function visible(text) {
-  const escape = (/** @type {string} */ character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;
-  return text
-    .split(HIDDEN)
-    .map((piece, at) => (at % 2 ? html`<span class="escape">${piece.replace(/./gs, escape)}</span>` : piece));
+  return text.split(HIDDEN).map((piece, at) => (at % 2 ? html`<span class="escape">${escaped(piece)}</span>` : piece));
 }
 
 /** @param {Uint8Array} bytes */

@@ -27,7 +27,7 @@ pub enum RemoveError {
     /// A topic has as many replicas as there are nodes.
     #[error(
         "topic {topic:?} has {replicas} replicas, and {left} nodes would be left: add a node first, \
-         or run `duramen topic alter {topic} --replicas {left}`"
+         or run `duramen topic alter --replicas {left} -- {topic}`"
     )]
     Needed {
         /// The topic.
@@ -207,7 +207,7 @@ mod tests {
     fn removal_is_rejected_if_too_few_nodes_would_remain() {
         let state = cluster(3);
         let refused = plan_remove_node(&state, NodeId::new(1), &BTreeSet::new()).unwrap_err();
-        assert!(refused.to_string().contains("topic alter a --replicas 2"), "{refused}");
+        assert!(refused.to_string().contains("topic alter --replicas 2 -- a"), "{refused}");
     }
 
     #[test]

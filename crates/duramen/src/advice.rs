@@ -1,6 +1,7 @@
 //! Suggests what to do after a failure of TLS, authentication or authorization.
 
 use duramen_client::{ClientError, TlsError};
+use duramen_report::shell::{Command, duramen};
 
 /// An operation, the kind of a resource, and its name.
 pub(crate) type Permission = (&'static str, &'static str, String);
@@ -33,54 +34,52 @@ pub(crate) fn grant_all(error: &ClientError, needed: &[Permission]) -> Option<St
     let ClientError::Denied { message } = error else { return None };
     let (user, _) = split_denial(message).filter(|_| !needed.is_empty())?;
     let commands = needed.iter().map(|(operation, kind, name)| {
-        format!("duramen acl add --for {user} --allow {operation} --{kind} {}", shell_word(name))
+        Some(grant(&user, operation).option(resource_option(kind)?, name).to_string())
     });
-    Some(format!("as an administrator: {}", commands.collect::<Vec<_>>().join(" && ")))
+    Some(format!("as an administrator: {}", commands.collect::<Option<Vec<_>>>()?.join(" && ")))
 }
 
-/// Splits a node's message into the user, quoted for a shell, and the permission.
+/// Splits a node's message into the user and the permission.
 fn split_denial(message: &str) -> Option<(String, &str)> {
     let (user, rest) = message.strip_prefix("user ")?.split_once(" has no permission for ")?;
-    Some((shell_word(&unquote(user)?), rest))
+    Some((unquote(user)?, rest))
 }
 
 fn unquote(text: &str) -> Option<String> {
     serde_json::from_str(text).ok()
 }
 
+fn grant(user: &str, operation: &str) -> Command {
+    duramen("acl add").option("--for", user).option("--allow", operation)
+}
+
+/// Returns the option of `acl add` for a kind of named resource.
+fn resource_option(kind: &str) -> Option<&'static str> {
+    let options = ["--topic", "--group", "--queue", "--transactional-id"];
+    options.into_iter().find(|option| option.strip_prefix("--") == Some(kind))
+}
+
 /// Returns the command that grants the permission in a node's message.
 fn missing_acl(message: &str) -> Option<String> {
     let (user, rest) = split_denial(message)?;
     let (operation, resource) = rest.split_once(" on ")?;
-    let mut resource = match resource.split_once(' ')? {
-        ("the", "cluster") => "--cluster".to_owned(),
-        (kind @ ("topic" | "group" | "queue" | "transactional-id"), name) => {
-            let name = unquote(name)?;
-            match name.strip_suffix('*') {
-                // The node hides the name, or the permission on any one topic is enough.
-                _ if name.is_empty() || name == "*" && operation == "write" => {
-                    format!("--{kind} NAME")
-                }
-                Some("") | None => format!("--{kind} {}", shell_word(&name)),
-                Some(prefix) => format!("--{kind} {} --prefixed", shell_word(prefix)),
-            }
+    let command = grant(&user, operation);
+    if resource == "the cluster" {
+        return Some(command.flags("--cluster").to_string());
+    }
+    let (kind, name) = resource.split_once(' ')?;
+    let (option, name) = (resource_option(kind)?, unquote(name)?);
+    let command = match name.strip_suffix('*') {
+        // The node hides the name, or the permission on any one topic is enough.
+        _ if name.is_empty() || name == "*" && operation == "write" => {
+            command.option(option, "NAME")
         }
-        _ => return None,
+        Some("") | None => command.option(option, &name),
+        Some(prefix) => command.option(option, prefix).flags("--prefixed"),
     };
-    if operation == "describe" && resource != "--cluster" {
-        resource.push_str("  # or read or write, which include describe");
-    }
-    let operation = shell_word(operation);
-    Some(format!("duramen acl add --for {user} --allow {operation} {resource}"))
-}
-
-/// Quotes a word for a shell if necessary.
-pub(crate) fn shell_word(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/@:".contains(&byte);
-    if !word.is_empty() && word.bytes().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    let remark =
+        if operation == "describe" { "  # or read or write, which include describe" } else { "" };
+    Some(format!("{command}{remark}"))
 }
 
 #[cfg(test)]
@@ -98,6 +97,7 @@ mod tests {
             (Write, Topic, "*", "write --topic NAME"),
             (Read, Topic, "shop.*", "read --topic shop. --prefixed"),
             (Read, Group, "it's on $x", r"read --group 'it'\''s on $x'"),
+            (Read, Group, "--cluster", "read --group=--cluster"),
             (Alter, Cluster, "", "alter --cluster"),
         ] {
             let denied =

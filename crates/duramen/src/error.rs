@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use duramen_client::{ClientError, ErrorCode};
 use duramen_log::VerifyError;
+use duramen_report::shell::duramen;
 
 use crate::{advice, output};
 
@@ -111,7 +112,7 @@ impl CliError {
         if matches!(self, Self::OutputClosed | Self::Reported) {
             return;
         }
-        output::note(&format!("error: {}", self.full_text()));
+        output::notes(&format!("error: {}", self.full_text()));
         if let Some(hint) = self.hint() {
             output::note(&format!("  try: {hint}"));
         }
@@ -139,10 +140,11 @@ impl CliError {
         }
         let hint = match error {
             ClientError::UnknownTopic { topic } => {
-                format!("duramen topic create {topic} --partitions 6, or see: duramen topic list")
+                let create = duramen("topic create").operand(topic).flags("--partitions 6");
+                format!("{create}, or see: duramen topic list")
             }
             ClientError::UnknownPartition { topic, .. } => {
-                format!("duramen topic describe {topic}")
+                duramen("topic describe").operand(topic).to_string()
             }
             ClientError::OffsetOutOfRange {
                 log_start_offset: Some(first),
@@ -157,7 +159,8 @@ impl CliError {
             }
             ClientError::GroupChanged { group } => {
                 format!(
-                    "the group is changing: retry or use --force; duramen group members {group}"
+                    "the group is changing: retry or use --force; {}",
+ duramen("group members").operand(group)
                 )
             }
             _ => return code_hint(error.code()?).map(str::to_owned),

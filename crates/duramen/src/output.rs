@@ -1,43 +1,68 @@
 //! The only module that writes to stdout and stderr. Results go to stdout, everything else to
 //! stderr.
+//!
+//! Text is escaped here, so that no name or error from a client can control the terminal.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
+use std::sync::LazyLock;
 
+use duramen_report::escape;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::Serialize;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::error::CliError;
 
-/// Writes bytes to stdout.
+/// Writes data, such as records, to stdout: unchanged to a file or a pipe, and escaped to a terminal.
 pub(crate) fn write(bytes: &[u8]) -> Result<(), CliError> {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    if *IS_TERMINAL { unescaped(escape::bytes(bytes).as_bytes()) } else { unescaped(bytes) }
+}
+
+/// Writes bytes to stdout that may control the terminal. The caller escapes all foreign text.
+pub(crate) fn unescaped(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(failed)
 }
 
-/// Writes a line to stdout.
+/// Writes a line to stdout. Line feeds are escaped, except for empty lines before and after it.
 pub(crate) fn line(text: &str) -> Result<(), CliError> {
-    write(format!("{text}\n").as_bytes())
+    lines(&one_line(text))
+}
+
+/// Writes several lines to stdout. The caller escapes the line feeds of foreign text.
+pub(crate) fn lines(text: &str) -> Result<(), CliError> {
+    unescaped(format!("{}\n", escape::lines(text)).as_bytes())
+}
+
+fn one_line(text: &str) -> String {
+    let (before, rest) = text.split_at(text.len() - text.trim_start_matches('\n').len());
+    let (line, after) = rest.split_at(rest.trim_end_matches('\n').len());
+    format!("{before}{}{after}", escape::line(line))
 }
 
 /// Writes a value to stdout as one line of JSON.
 pub(crate) fn json<T: Serialize + ?Sized>(value: &T) -> Result<(), CliError> {
-    let mut bytes = serde_json::to_vec(value).map_err(|error| failed(error.into()))?;
-    bytes.push(b'\n');
-    write(&bytes)
+    lines(&serde_json::to_string(value).map_err(|error| failed(error.into()))?)
 }
 
 /// Writes a line to stderr. Errors are ignored, because they could not be reported anywhere.
 pub(crate) fn note(text: &str) {
-    drop(writeln!(io::stderr().lock(), "{text}"));
+    notes(&one_line(text));
+}
+
+/// Writes several lines to stderr. Errors are ignored.
+pub(crate) fn notes(text: &str) {
+    drop(writeln!(io::stderr().lock(), "{}", escape::lines(text)));
 }
 
 /// Writes a question to stderr, without a line break. Errors are ignored.
 pub(crate) fn prompt(text: &str) {
-    drop(write!(io::stderr().lock(), "{text}"));
+    drop(write!(io::stderr().lock(), "{}", escape::line(text)));
 }
 
-/// Writes bytes to stderr without blocking other tasks if its reader is slow. Errors are ignored.
+/// Writes the output of the user's own program to stderr, unchanged and without blocking other
+/// tasks if its reader is slow. Errors are ignored.
 pub(crate) async fn forward(bytes: &[u8]) {
     let mut stderr = tokio::io::stderr();
     drop(stderr.write_all(bytes).await);
@@ -59,7 +84,13 @@ pub(crate) fn is_closed() -> bool {
         && polled[0].revents().contains(PollFlags::ERR)
 }
 
-/// Replaces line feeds and other control characters, which would disturb a terminal.
-pub(crate) fn printable(text: &str) -> String {
-    text.replace(char::is_control, " ")
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn name_cannot_start_a_line_of_its_own() {
+        assert_eq!(one_line("\na\n  try: b\x1b\n"), "\na\\n  try: b\\u001b\n");
+        assert_eq!(["", "\n"].map(one_line), ["", "\n"]);
+    }
 }

@@ -1,6 +1,7 @@
 //! Prints tables with plain columns, so that `cut` and `awk` can process them.
 
 use comfy_table::{Table, presets};
+use duramen_report::escape;
 pub(crate) use duramen_report::numbers::list;
 
 use crate::error::CliError;
@@ -11,8 +12,10 @@ pub(crate) fn print(header: &[&str], rows: Vec<Vec<String>>) -> Result<(), CliEr
     output::write(text(header, rows).as_bytes())
 }
 
-/// Formats a table, with a line break after each row.
+/// Formats a table, with a line break after each row. The cells are escaped.
 pub(crate) fn text(header: &[&str], rows: Vec<Vec<String>>) -> String {
+    let escaped = |row: Vec<String>| row.into_iter().map(|cell| escape::line(&cell).into_owned());
+    let rows = rows.into_iter().map(|row| escaped(row).collect::<Vec<_>>());
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_header(header).add_rows(rows);
     for column in table.column_iter_mut() {

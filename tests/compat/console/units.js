@@ -125,6 +125,15 @@ async function runUnitTests(load) {
     "commands are quoted for the shell"() {
       equal(commandLine(["group", false, ["a b", "it's", 0], "$(x)"]), "duramen group 'a b' 'it'\\''s' 0 '$(x)'");
     },
+    "names in commands are neither options nor hidden"() {
+      const line = (name) => commandLine(["consume", { operand: name }, { option: "--group", value: name }]);
+      equal(line("a"), "duramen consume a --group a");
+      equal(line("-a b"), "duramen consume --group='-a b' -- '-a b'");
+      equal(commandLine(["a\\'", "a\u202e'"]), String.raw`duramen 'a'\\''\''' $'a\342\200\256\047'`);
+    },
+    "hidden characters in text are escaped"() {
+      equal(draw(html`<p>${"a\u202e\x1b\nb"}</p>`).textContent, "a\\u202e\\u001b\nb");
+    },
     "pairs are split at the first equals sign"() {
       equal(parsePairs("a=b=c\n\nd="), [
         ["a", "b=c"],

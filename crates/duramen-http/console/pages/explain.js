@@ -49,9 +49,9 @@ export function show(page) {
   page.head("Explain");
   page.equivalent = () => {
     const { topic = "TOPIC", group = "GROUP", ...rest } = question();
-    const options = Object.entries(rest).flatMap(([name, value]) => (value ? [`--${name}`, value] : []));
+    const options = Object.entries(rest).flatMap(([name, value]) => (value ? { option: `--${name}`, value } : []));
     return {
-      commands: [["explain", topic, "--group", group, options]],
+      commands: [["explain", { operand: topic }, { option: "--group", value: group }, options]],
       requests: [{ path: api(["explain"], { topic, group, ...rest }) }],
     };
   };

@@ -60,8 +60,8 @@ export function show(page, name) {
   });
   page.equivalent = () => ({
     commands: [
-      ["group", "describe", name],
-      ["group", "explain", name],
+      ["group", "describe", { operand: name }],
+      ["group", "explain", { operand: name }],
     ],
     requests: [{ path }, { path: `${path}/history` }],
   });

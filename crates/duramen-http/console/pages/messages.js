@@ -326,7 +326,7 @@ function equivalent(topic, fields, isTail) {
       ]).flat();
     });
   return {
-    commands: [["consume", topic, options, partitions, isTail && "--follow", "--json"]],
+    commands: [["consume", { operand: topic }, options, partitions, isTail && "--follow", "--json"]],
     note:
       fields.key || fields.filter
         ? "The command does not filter. Use the request below to search on the node."

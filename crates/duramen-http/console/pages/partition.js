@@ -30,7 +30,7 @@ export function show(page, topic, number) {
       linkButton("Browse messages", route(["messages"], { topic, partition: number })),
     ],
   });
-  page.equivalent = () => ({ commands: [["topic", "describe", topic]], requests: [{ path }] });
+  page.equivalent = () => ({ commands: [["topic", "describe", { operand: topic }]], requests: [{ path }] });
   const load = async () => {
     const [found] = (await page.get(path)).partitions;
     if (!found) throw new ApiError({ error: "UNKNOWN_PARTITION", text: `there is no partition ${topic}/${number}` });

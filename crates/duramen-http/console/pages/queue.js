@@ -59,8 +59,8 @@ export async function show(page, name, chosen) {
   page.head(name, { parent: ["Queues", "#/queues"] });
   page.equivalent = () => ({
     commands: [
-      ["queue", "describe", name],
-      ["queue", "explain", name],
+      ["queue", "describe", { operand: name }],
+      ["queue", "explain", { operand: name }],
     ],
     requests: [{ path }, { path: `${path}/explain` }],
   });
@@ -183,8 +183,8 @@ function addMessages(page, queue, state) {
   page.equivalent = () => ({
     commands: [
       [
-        isDead ? ["dlq", "list", queue] : ["queue", "peek", queue, "--state", state],
-        page.query.filter ? ["--where", page.query.filter] : [],
+        isDead ? ["dlq", "list", { operand: queue }] : ["queue", "peek", { operand: queue }, "--state", state],
+        page.query.filter ? { option: "--where", value: page.query.filter } : [],
       ],
     ],
     requests: [{ path: path() }],

@@ -135,10 +135,21 @@ function describe(group, { to, time, offset, shift, topic, partition }) {
     topic: topic || undefined,
     partition: partition ? Number(partition) : undefined,
   };
-  const scope = [...(topic ? ["--topic", topic] : []), ...(partition ? ["--partition", partition] : [])];
+  const scope = [
+    ...(topic ? [{ option: "--topic", value: topic }] : []),
+    ...(partition ? ["--partition", partition] : []),
+  ];
   return {
     request: { method: "POST", path: api(["groups", group, "reset"], { dry_run: true }), body },
-    command: ["group", "reset", group, to === "shift" ? "--shift" : `--to-${to}`, value, scope, "--dry-run"],
+    command: [
+      "group",
+      "reset",
+      { operand: group },
+      to === "shift" ? "--shift" : `--to-${to}`,
+      value,
+      scope,
+      "--dry-run",
+    ],
   };
 }
 

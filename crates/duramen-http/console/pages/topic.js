@@ -35,7 +35,7 @@ export function show(page, name, tab) {
     ],
   });
   page.equivalent = () => ({
-    commands: [["topic", "describe", name]],
+    commands: [["topic", "describe", { operand: name }]],
     requests: [{ path }, { path: `${path}/history` }],
   });
   page.add(topicTabs(name, isSettings ? "Settings" : "Partitions"));

@@ -105,12 +105,12 @@ impl Findings {
     }
 
     /// Formats each finding with at most `examples` affected objects, which `escape` makes safe.
-    pub fn text(&self, examples: usize, escape: impl Fn(&str) -> String) -> String {
+    pub fn text(&self, examples: usize) -> String {
         let mut text = String::new();
         for (Check { severity, problem, advice, .. }, affected) in &self.0 {
             text += &format!("{severity:?}: {problem}\n");
             for (_, line) in affected.iter().take(examples) {
-                text += &format!("    {}\n", escape(line));
+                text += &format!("    {}\n", crate::escape::line(line));
             }
             if let more @ 1.. = affected.len().saturating_sub(examples) {
                 text += &format!("    and {} more; see --all\n", grouped(more as u64));

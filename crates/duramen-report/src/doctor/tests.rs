@@ -137,7 +137,7 @@ fn rack_with_a_majority_is_a_warning_only_if_it_is_avoidable() {
 fn thousands_of_partitions_give_a_short_report() {
     let mut nodes = healthy(5_000);
     stop(&mut nodes[2]);
-    let text = diagnose(&nodes, &[], &[]).text(5, str::to_owned);
+    let text = diagnose(&nodes, &[], &[]).text(5);
     assert!(text.lines().count() < 20 && text.contains("and 4,996 more"), "{text}");
 }
 

@@ -5,12 +5,12 @@ mod progress;
 
 use clap::{Args, Subcommand};
 use duramen_client::{MessageId, MessageState, PeekedMessage};
+use duramen_report::shell::duramen;
 
 use super::queue::message::{MessageJson, id_text, parse_id};
 use super::queue::{ChangeArgs, QueueArgs, explain, peek};
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::printable;
 use crate::render::text_or_base64;
 use crate::{output, table, time};
 
@@ -110,7 +110,7 @@ async fn show(args: &ShowArgs, context: &Context) -> Result<(), CliError> {
     for (name, text) in fields(&message) {
         for (number, line) in text.lines().enumerate() {
             let name = if number == 0 { name } else { "" };
-            output::line(&format!("{name:<12}{}", printable(line)))?;
+            output::line(&format!("{name:<12}{line}"))?;
         }
     }
     output::line("history")?;
@@ -142,5 +142,6 @@ fn fields(message: &PeekedMessage) -> Vec<(&'static str, String)> {
 
 fn not_dead(queue: &str, id: &MessageId) -> CliError {
     let id = id_text(id);
-    CliError::Failed(format!("{id} is not a dead letter; see: duramen queue explain {queue} {id}"))
+    let explain = duramen("queue explain").operand(queue).operand(&id);
+    CliError::Failed(format!("{id} is not a dead letter; see: {explain}"))
 }

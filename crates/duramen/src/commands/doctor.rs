@@ -62,12 +62,9 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
     let printed = if context.json {
         output::json(&findings.json(usize::MAX))
     } else {
-        output::line(&format!(
+        output::lines(&format!(
             "{}checked {}, {} and {}: {}",
-            findings.text(
-                if args.all { usize::MAX } else { limits::DOCTOR_EXAMPLES },
-                output::printable
-            ),
+            findings.text(if args.all { usize::MAX } else { limits::DOCTOR_EXAMPLES },),
             count(nodes.len() as u64, "node"),
             count(
                 nodes.iter().map(|it| it.partitions().count() as u64).max().unwrap_or(0),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
 use duramen_env::Connection;
+use duramen_report::escape;
 use duramen_report::objects::{ErrorJson, ExplanationJson};
 use http::header::{AUTHORIZATION, HOST};
 use http::{Request, StatusCode};
@@ -15,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::{CliError, full_text};
-use crate::output::{self, printable};
+use crate::output;
 use crate::table;
 use crate::time::TimeSpec;
 
@@ -69,7 +70,7 @@ pub(crate) async fn run(args: ExplainArgs, context: Context) -> Result<(), CliEr
     let asking = get(&context, connection, &address, args.path(&context));
     let timeout = args.client.timeout.saturating_add(Duration::from_secs(args.seconds));
     let answer = tokio::time::timeout(timeout, asking).await.unwrap_or_else(|it| Err(it.into()));
-    let failed = |text: String| CliError::Failed(format!("{address}: {}", printable(&text)));
+    let failed = |text: String| CliError::Failed(format!("{address}: {}", escape::line(&text)));
     let (status, body) = answer.map_err(|error| failed(full_text(&*error)))?;
     if let Ok(ErrorJson { text, hint, .. }) = serde_json::from_slice(&body) {
         return Err(failed(text + &hint.map(|hint| format!("; {hint}")).unwrap_or_default()));
@@ -80,13 +81,13 @@ pub(crate) async fn run(args: ExplainArgs, context: Context) -> Result<(), CliEr
     if context.json {
         return output::json(&found);
     }
-    output::line(&format!("{}\n", printable(&found.answer)))?;
+    output::line(&format!("{}\n", found.answer))?;
     let rows = found
         .checks
         .iter()
-        .map(|it| [&it.question, &it.result, &it.evidence].map(|it| printable(it)).into());
+        .map(|it| [&it.question, &it.result, &it.evidence].map(String::clone).into());
     table::print(&["CHECK", "RESULT", "EVIDENCE"], rows.collect())?;
-    found.advice.map_or(Ok(()), |advice| output::line(&format!("\ntry: {}", printable(&advice))))
+    found.advice.map_or(Ok(()), |advice| output::line(&format!("\ntry: {advice}")))
 }
 
 impl ExplainArgs {

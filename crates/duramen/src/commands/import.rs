@@ -9,6 +9,7 @@ use std::io::IsTerminal as _;
 use clap::{Args, Subcommand};
 use duramen_client::{Client, ClientError, ErrorCode, NewTopic};
 use duramen_kafka::KafkaSource;
+use duramen_report::escape;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
@@ -101,7 +102,7 @@ async fn import(args: &KafkaArgs, context: &Context) -> Result<(), CliError> {
     let bar = progress_bar();
     let mut copied = Vec::with_capacity(topics.len());
     for (name, partitions) in &topics {
-        bar.set_message(name.clone());
+        bar.set_message(escape::line(name).into_owned());
         copied.push(TopicCopy::run(&client, &source, (name, *partitions), &bar).await?);
     }
     bar.finish_and_clear();

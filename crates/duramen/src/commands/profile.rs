@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use duramen_report::shell::duramen;
 use serde_json::{Value, json};
 
 use crate::confirm::{ConfirmArgs, confirm};
@@ -99,7 +100,10 @@ pub(crate) fn run(command: ProfileCommand, context: &Context) -> Result<(), CliE
                 return Err(CliError::Failed(format!("profile {name} exists; add --replace")));
             }
             all.profiles.insert(name.clone(), build(servers, login)?);
-            let text = format!("created profile {name}; select it: duramen profile use {name}");
+            let text = format!(
+                "created profile {name}; select it: {}",
+                duramen("profile use").operand(&name)
+            );
             (json!({ "created": name }), text)
         }
         ProfileCommand::Use { name } => {

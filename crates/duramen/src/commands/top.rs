@@ -7,13 +7,13 @@ use std::time::Duration;
 use clap::Args;
 use console::Term;
 use duramen_proto::v1::DescribeNodeRequest;
+use duramen_report::escape;
 use tokio::time::MissedTickBehavior;
 
 use self::frame::Frame;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::printable;
 use crate::signals::Signals;
 use crate::survey::Surveyor;
 use crate::{output, time};
@@ -82,8 +82,8 @@ async fn watch(args: &TopArgs, context: &Context) -> Result<(), CliError> {
             (Some(screen), Ok(frame)) => screen.draw(|height| frame.text(height))?,
             (Some(screen), Err(error)) => screen.draw(|_| error)?,
             (None, Ok(frame)) if context.json => output::json(&frame)?,
-            (None, Ok(frame)) => output::line(&frame.text(usize::MAX))?,
-            (None, Err(error)) => output::note(&error),
+            (None, Ok(frame)) => output::lines(&frame.text(usize::MAX))?,
+            (None, Err(error)) => output::notes(&error),
         }
         if args.once {
             return Ok(());
@@ -103,7 +103,7 @@ impl Screen {
     const CLEAR_BELOW: &str = "\x1b[J";
 
     fn open() -> Result<Self, CliError> {
-        output::write(Self::ENTER.as_bytes()).map(|()| Self(Term::stdout()))
+        output::unescaped(Self::ENTER.as_bytes()).map(|()| Self(Term::stdout()))
     }
 
     /// Replaces the contents with the text for the current number of lines.
@@ -112,15 +112,15 @@ impl Screen {
         let [height, width] = [height, width].map(|size| usize::from(size.saturating_sub(1)));
         let mut contents = Self::HOME.to_owned();
         for line in text(height).lines().take(height) {
-            contents.extend(printable(line).chars().take(width));
+            contents.extend(escape::line(line).chars().take(width));
             contents.extend([Self::CLEAR_LINE, "\n"]);
         }
-        output::write((contents + Self::CLEAR_BELOW).as_bytes())
+        output::unescaped((contents + Self::CLEAR_BELOW).as_bytes())
     }
 }
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        drop(output::write(Self::LEAVE.as_bytes()));
+        drop(output::unescaped(Self::LEAVE.as_bytes()));
     }
 }

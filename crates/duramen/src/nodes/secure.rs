@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use duramen_client::{Client, ClientError, ErrorCode};
 use duramen_net::tls::{CA_FILE, Subject};
+use duramen_report::shell;
 
 use super::{ClusterPlan, HOST, NodePlan};
-use crate::advice::shell_word;
 use crate::connect::connect;
 use crate::context::Context;
 use crate::error::CliError;
@@ -151,5 +151,5 @@ async fn client(context: &Context, plan: &ClusterPlan, login: Login) -> Result<C
 }
 
 fn word(path: &Path) -> String {
-    shell_word(&path.to_string_lossy())
+    shell::word(&path.to_string_lossy())
 }

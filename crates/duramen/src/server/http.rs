@@ -13,6 +13,7 @@ use duramen_broker::{Broker, BrokerError, Operation, Resource};
 use duramen_env::{Connection, Env, Listener, TaskHandle};
 use duramen_http::{Api, Body, Client, Console};
 use duramen_net::{Acceptor, Account, Remote, counted_address};
+use duramen_report::escape;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -237,7 +238,9 @@ fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Resp
         return text(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported\n".into());
     }
     match Page::at(path) {
-        Some(Page::Metrics) => text(StatusCode::OK, pages.metrics.render()),
+        Some(Page::Metrics) => {
+            text(StatusCode::OK, escape::metrics(&pages.metrics.render()).into_owned())
+        }
         Some(Page::Live) => text(StatusCode::OK, "live\n".into()),
         Some(Page::Ready) => match (pages.ready)() {
             Ok(()) => text(StatusCode::OK, "ready\n".into()),

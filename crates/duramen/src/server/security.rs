@@ -7,6 +7,7 @@ use duramen_auth::Mode;
 use duramen_broker::{Broker, SecurityOptions};
 use duramen_env::{Env, TaskHandle};
 use duramen_net::tls::{NodeTls, Plaintext};
+use duramen_report::shell::duramen;
 
 use super::config::ServerConfig;
 use super::jwks::Source;
@@ -96,9 +97,10 @@ async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf) {
         let (token, file) = (token.expose(), path.display());
         let stored = private_file::write(&path, &format!("{token}\n"));
         tracing::info!(%file, "the cluster has no administrator: create one with the setup token");
-        stored.and(output::line(&format!(
+        let create = duramen("user create admin --admin").option("--token-file", &file);
+        stored.and(output::lines(&format!(
             "The cluster has no administrator. This token creates the first one:\n  {token}\n\
-             Run:\n  duramen user create admin --admin --token-file {file}"
+             Run:\n  {create}"
         )))
     };
     if let Err(error) = env.tasks.blocking("setup-token", offer).await {

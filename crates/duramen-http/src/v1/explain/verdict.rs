@@ -6,6 +6,7 @@ use duramen_report::numbers::{count, grouped};
 use duramen_report::objects::{
     CheckJson, ExplainedRecordJson, ExplanationJson, GroupJson, GroupPartitionJson, ReasonJson,
 };
+use duramen_report::shell::{Command, duramen, first_command};
 use duramen_report::time;
 use duramen_types::Timestamp;
 
@@ -116,8 +117,7 @@ impl Case<'_> {
         let verdict = checks.iter().find_map(|check| check.verdict.clone());
         let Verdict { reason, answer, advice } =
             verdict.expect("the last check that ran has a verdict");
-        let command =
-            advice.as_deref().and_then(|text| text[text.find("duramen ")?..].split(';').next());
+        let command = advice.as_deref().and_then(first_command);
         let record = match finding {
             Finding::Record(Record { partition, offset, timestamp, presence, .. })
                 if presence != Presence::NotYet =>
@@ -252,12 +252,22 @@ impl Case<'_> {
     fn kept(&self, &Record { presence, bounds, .. }: &Record) -> Check {
         let kept = format!("the partition keeps the offsets from {} on", bounds.log_start);
         match presence {
-            Presence::Deleted => Check::new("problem", kept)
-                .answers("deleted", "The record was removed by retention or by a request to delete records.", self.retention_advice()),
-            Presence::Compacted => Check::new("problem", format!("the partition is compacted up to offset {}", bounds.compacted)).answers(
+            Presence::Deleted => Check::new("problem", kept).answers(
+                "deleted",
+                "The record was removed by retention or by a request to delete records.",
+                self.retention_advice(),
+            ),
+            Presence::Compacted => Check::new(
+                "problem",
+                format!("the partition is compacted up to offset {}", bounds.compacted),
+            )
+            .answers(
                 "compacted",
                 "Compaction has removed the record, or it was part of an aborted transaction.",
-                format!("a compacted topic keeps only the newest record of each key: duramen topic describe {}", self.topic),
+                format!(
+                    "a compacted topic keeps only the newest record of each key: {}",
+                    self.describe_topic()
+                ),
             ),
             _ => Check::new("ok", kept),
         }
@@ -273,7 +283,7 @@ impl Case<'_> {
 
     fn subscribed(&self, found: Option<&GroupPartitionJson>, partition: Option<u32>) -> Check {
         let Self { topic, name, .. } = self;
-        let start = format!("start a consumer: duramen consume {topic} --group {name}");
+        let start = self.advice("no-members", None, None);
         let Some(group) = self.group else {
             let advice = format!("check the name: duramen group list; or {start}");
             return Check::new("problem", format!("there is no group {name}")).answers(
@@ -325,8 +335,13 @@ impl Case<'_> {
             "passed",
             format!("The group {name} passed the record by {}: it has read it, or it started or was reset after it.", show(at)),
             format!(
-                "to deliver it and all later records again: duramen group reset {name} --topic {topic} \
-                 --partition {partition} --to-offset {offset} --dry-run"
+                "to deliver it and all later records again: {}",
+                duramen("group reset")
+                    .operand(name)
+                    .option("--topic", topic)
+                    .option("--partition", partition)
+                    .option("--to-offset", offset)
+                    .flags("--dry-run")
             ),
         )
     }
@@ -386,25 +401,21 @@ impl Case<'_> {
     }
 
     fn advice(&self, code: &str, partition: Option<u32>, member: Option<&str>) -> String {
-        let partition = partition.map(|id| format!(" --partition {id}")).unwrap_or_default();
-        let (place, member) = (format!("--topic {}{partition}", self.topic), || {
-            member.unwrap_or("MEMBER").to_owned()
-        });
-        for_group(
-            code,
-            &Names { name: self.name, topic: self.topic, place: &place, member: &member },
-        )
+        let member = || member.unwrap_or("MEMBER").to_owned();
+        for_group(code, &Names { name: self.name, topic: self.topic, partition, member: &member })
     }
 
     fn producer_advice(&self) -> String {
-        format!(
-            "check the producer's errors and its topic; the newest records: duramen consume {} --last 5 --print-key",
-            self.topic
-        )
+        let consume = duramen("consume").operand(self.topic).flags("--last 5 --print-key");
+        format!("check the producer's errors and its topic; the newest records: {consume}")
     }
 
     fn retention_advice(&self) -> String {
-        format!("check retention.ms and retention.bytes: duramen topic describe {}", self.topic)
+        format!("check retention.ms and retention.bytes: {}", self.describe_topic())
+    }
+
+    fn describe_topic(&self) -> Command {
+        duramen("topic describe").operand(self.topic)
     }
 }
 

@@ -8,6 +8,7 @@ use duramen_client::{
     Admin, Client, ClientError, GroupConsumer, GroupEvent, GroupOptions, GroupPhase, GroupRecord,
     GroupSubscription, NamedPartition, Processing, RebalanceListener, Start, Ticket,
 };
+use duramen_report::shell::duramen;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::ConsumeArgs;
@@ -251,9 +252,8 @@ impl Reader<'_> {
         let is_over = described.phase == GroupPhase::Stable && is_told;
         if is_over && assigned.is_empty() && !self.quiet {
             let group = self.group;
-            output::note(&format!(
-                "group {group}: nothing to read; see: duramen group explain {group}"
-            ));
+            let explain = duramen("group explain").operand(group);
+            output::note(&format!("group {group}: nothing to read; see: {explain}"));
         }
         Ok(is_over)
     }

@@ -151,7 +151,7 @@ impl Reporter {
 }
 
 fn line(text: &str) {
-    drop(output::line(text));
+    drop(output::lines(text));
 }
 
 fn event(event: Value) {

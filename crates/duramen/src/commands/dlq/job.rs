@@ -2,6 +2,8 @@
 
 use clap::Args;
 use duramen_client::{JobAction, JobOptions, MessageId, Queue, StartedJob};
+use duramen_report::escape;
+use duramen_report::shell::duramen;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
@@ -100,7 +102,8 @@ async fn run(args: JobArgs, options: JobOptions, context: &Context) -> Result<()
         None if total == 0 => output::line(&format!("no dead letters to {action}")),
         None if dry_run => output::line(&format!("would {action} {letters}")),
         None => {
-            output::line(&format!("started to {action} {letters}; see: duramen dlq status {name}"))
+            let status = duramen("dlq status").operand(name);
+            output::line(&format!("started to {action} {letters}; see: {status}"))
         }
     }?;
     if job.is_some_and(|job| job.state == State::Stopped) {
@@ -124,9 +127,9 @@ fn check(queue: &str, message: Option<&MessageId>, started: StartedJob) -> Resul
 }
 
 fn note_job_continues(queue: &str) {
+    let [status, stop] = ["dlq status", "dlq stop"].map(|it| duramen(it).operand(queue));
     output::note(&format!(
-        "a started job continues in the cluster; see `duramen dlq status {queue}`, or end it with \
-         `duramen dlq stop {queue}`"
+        "a started job continues in the cluster; see `{status}`, or end it with `{stop}`"
     ));
 }
 
@@ -146,11 +149,12 @@ async fn wait(queue: &Queue, started: StartedJob) -> Result<Progress, CliError> 
             None if problem.is_some() => {}
             None => {
                 return Err(CliError::Failed(format!(
-                    "a reset or a newer job replaced this job; see: duramen dlq status {name}"
+                    "a reset or a newer job replaced this job; see: {}",
+                    duramen("dlq status").operand(name)
                 )));
             }
         }
-        bar.set_message(problem.unwrap_or_default());
+        bar.set_message(escape::line(&problem.unwrap_or_default()).into_owned());
         tokio::time::sleep(limits::JOB_INTERVAL).await;
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use duramen_client::{GroupDescription, GroupMember, GroupPartition, GroupReason};
 use duramen_report::objects::{GroupJson, GroupPartitionJson, MemberJson, ReasonJson};
+use duramen_report::shell::duramen;
 
 use super::{NameArgs, count, phase, place_json};
 use crate::context::Context;
@@ -35,7 +36,7 @@ pub(super) async fn run(args: &NameArgs, context: &Context) -> Result<(), CliErr
         for reason in &group.reasons {
             output::line(&format!("{}: {}", reason.code, reason.text))?;
         }
-        output::line(&format!("what to do: duramen group explain {}", group.group))?;
+        output::line(&format!("what to do: {}", duramen("group explain").operand(&group.group)))?;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use duramen_client::{GroupDescription, GroupReason, NamedPartition};
 use duramen_report::advice::{Names, for_group};
 use duramen_report::objects::PlaceJson;
+use duramen_report::shell::duramen;
 use serde::Serialize;
 
 use super::{ExplainArgs, phase, place_json};
@@ -73,8 +74,8 @@ fn causes(
     if topic.is_some() && !found_any {
         let name = &group.group;
         return Err(CliError::Failed(format!(
-            "{name} neither reads this nor has committed offsets for it; see: duramen group \
-             describe {name}"
+            "{name} neither reads this nor has committed offsets for it; see: {}",
+            duramen("group describe").operand(name)
         )));
     }
     Ok(causes)
@@ -111,15 +112,12 @@ fn hint(group: &GroupDescription, cause: &Cause) -> String {
     let name = &group.group;
     let first = cause.partitions.first().or_else(|| said_of(group, &cause.reason));
     let topic = first.map_or_else(|| subscribed(group), topic_text);
-    let place = match first {
-        Some(named) => format!("--topic {topic} --partition {}", named.partition),
-        None => format!("--topic {topic}"),
-    };
+    let partition = first.map(|named| named.partition.get());
     let member = || {
         let named = group.members.iter().find(|it| cause.reason.text.contains(&it.member_id));
         named.map_or("MEMBER", |member| &member.member_id).to_owned()
     };
-    for_group(&cause.reason.code, &Names { name, topic: &topic, place: &place, member: &member })
+    for_group(&cause.reason.code, &Names { name, topic: &topic, partition, member: &member })
 }
 
 /// Returns the partition that a group's reason is about, if a partition has the same reason.

@@ -1,6 +1,7 @@
 //! `duramen group delete` and `duramen group remove`.
 
 use duramen_client::{GroupDescription, NamedPartition, PartitionId};
+use duramen_report::shell::duramen;
 
 use super::{DeleteArgs, RemoveArgs, count, place_json};
 use crate::context::Context;
@@ -69,7 +70,8 @@ fn wanted(
     if found.is_empty() {
         let of = partition.map_or(String::new(), |partition| format!(" partition {partition}"));
         return Err(CliError::Failed(format!(
-            "{name} has no committed offsets in {topic}{of}; see: duramen group describe {name}",
+            "{name} has no committed offsets in {topic}{of}; see: {}",
+            duramen("group describe").operand(&group.group),
             name = group.group
         )));
     }
@@ -97,7 +99,8 @@ fn member_id<'a>(group: &'a GroupDescription, name: &str) -> Result<&'a str, Cli
     found.ok_or_else(|| {
         let group = &group.group;
         CliError::Failed(format!(
-            "{group} has no member {name:?}; see: duramen group members {group}"
+            "{group} has no member {name:?}; see: {}",
+            duramen("group members").operand(group)
         ))
     })
 }

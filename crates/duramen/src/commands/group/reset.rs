@@ -5,6 +5,7 @@ use duramen_client::{
     ResetStep, ResetTo, SkipReason,
 };
 use duramen_report::objects::PlaceJson;
+use duramen_report::shell::duramen;
 use serde::Serialize;
 
 use super::offsets;
@@ -103,7 +104,8 @@ fn check(plan: &ResetPlan) -> Result<(), CliError> {
     let Some((partition, reason)) = plan.skipped.first() else {
         return Err(CliError::Failed(format!(
             "{group} has no such partition to reset; use --topic for one that it has not read yet, \
-             or see: duramen group describe {group}"
+             or see: {}",
+            duramen("group describe").operand(group)
         )));
     };
     let others = match plan.skipped.len() - 1 {

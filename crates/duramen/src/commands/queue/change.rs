@@ -3,6 +3,7 @@
 use clap::Args;
 use duramen_client::{ErrorCode, NewTopic, QueueChange, QueueDefinition, QueueTopic};
 use duramen_queue::Policy;
+use duramen_report::shell::duramen;
 
 use super::ChangeArgs;
 use super::describe::{counts, definition_json, settings_text, topics_text};
@@ -109,7 +110,7 @@ pub(super) async fn alter(args: AlterArgs, context: &Context) -> Result<(), CliE
         notes.push(format!("{verb} {}, including dead letters", count(messages, "message")));
     }
     if change.set.contains_key("start") && change.topics.is_empty() {
-        let reset = format!("duramen queue reset {} --to earliest", queue.name());
+        let reset = duramen("queue reset").operand(queue.name()).flags("--to earliest");
         notes.push(format!("start applies only to new topics; to read older records: {reset}"));
     }
     let definition = queue.alter(change).await?;

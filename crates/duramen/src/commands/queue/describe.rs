@@ -9,7 +9,6 @@ use super::QueueArgs;
 use crate::connect::ClientArgs;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::printable;
 use crate::{numbers, output, table, time};
 
 /// Runs `list`.
@@ -36,7 +35,9 @@ pub(super) async fn run(args: &QueueArgs, context: &Context) -> Result<(), CliEr
     output::line(&format!("queue {} on {}\n", definition.name, topics_text(&definition)))?;
     let header = ["PARTITION", "BACKLOG", "READY", "LEASED", "WAITING", "DEAD", "PARKED", "OLDEST"];
     table::print(&header, partitions.iter().map(row).collect())?;
-    output::line(&format!("\n{}\n", summary(&partitions).join("\n")))?;
+    output::line("")?;
+    summary(&partitions).iter().try_for_each(|line| output::line(line))?;
+    output::line("")?;
     let rows = definition.settings.into_iter().map(|entry| {
         let origin = if entry.explicit { "queue" } else { "default" };
         vec![entry.name, entry.value, origin.into(), entry.documentation]
@@ -72,7 +73,7 @@ fn summary(partitions: &[QueuePartition]) -> Vec<String> {
             let total = totals.entry(&ended.reason).or_default();
             *total = total.saturating_add(ended.count);
         }
-        names.extend(workers.iter().map(|worker| printable(worker)));
+        names.extend(workers.iter().cloned());
     }
     let totals =
         totals.iter().map(|(reason, count)| format!("{} {reason}", numbers::grouped(*count)));

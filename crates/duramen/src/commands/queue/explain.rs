@@ -2,13 +2,13 @@
 
 use clap::Args;
 use duramen_client::{Explanation, MessageEvent, MessageId, Timestamp};
+use duramen_report::shell::duramen;
 use serde_json::{Value, json};
 
 use super::QueueArgs;
 use super::message::parse_id;
 use crate::context::Context;
 use crate::error::CliError;
-use crate::output::printable;
 use crate::{output, time};
 
 #[derive(Debug, Args)]
@@ -27,7 +27,7 @@ pub(super) async fn run(args: ExplainArgs, context: &Context) -> Result<(), CliE
     let topics: Vec<_> = explanations.iter().map(|it| it.topic.to_string()).collect();
     crate::held_back::note(&client.admin(), topics).await;
     if explanations.is_empty() {
-        let alter = format!("duramen queue alter {} --topic TOPIC", args.queue.name);
+        let alter = duramen("queue alter").operand(&args.queue.name).flags("--topic TOPIC");
         return Err(CliError::Failed(format!("the queue reads no topics; add one with: {alter}")));
     }
     for found in explanations {
@@ -41,7 +41,7 @@ pub(super) async fn run(args: ExplainArgs, context: &Context) -> Result<(), CliE
             }))?;
         } else {
             let offset = offset.map(|offset| format!("/{offset}")).unwrap_or_default();
-            output::line(&format!("{topic}/{partition}{offset}: {reason}: {}", printable(&text)))?;
+            output::line(&format!("{topic}/{partition}{offset}: {reason}: {text}"))?;
             print_history(&history)?;
         }
     }
@@ -57,6 +57,6 @@ pub(crate) fn history_json(history: &[MessageEvent]) -> Value {
 pub(crate) fn print_history(history: &[MessageEvent]) -> Result<(), CliError> {
     history.iter().try_for_each(|event| {
         let time = time::show(Timestamp::from_millis(event.time));
-        output::line(&format!("  {time}  {}", printable(&event.text)))
+        output::line(&format!("  {time}  {}", event.text))
     })
 }

@@ -1,9 +1,9 @@
 //! Parses and formats messages and their ids.
 
 use duramen_client::{MessageId, MessageState, PeekedMessage, Timestamp};
+use duramen_report::escape;
 use serde::Serialize;
 
-use crate::output::printable;
 use crate::render::{RecordJson, Shown};
 
 /// Characters of a key, value or error in a table.
@@ -41,8 +41,8 @@ pub(super) fn preview(bytes: Option<&[u8]>) -> String {
     let Some(bytes) = bytes.filter(|bytes| !bytes.is_empty()) else { return "-".into() };
     let text = String::from_utf8_lossy(bytes);
     match text.char_indices().nth(PREVIEW_CHARS) {
-        Some((end, _)) => printable(&text[..end]) + "…",
-        None => printable(&text),
+        Some((end, _)) => format!("{}…", escape::line(&text[..end])),
+        None => escape::line(&text).into_owned(),
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn preview_is_one_short_line() {
-        assert_eq!(preview(Some(b"a\nb\x1b[2J")), "a b [2J");
+        assert_eq!(preview(Some(b"a\nb\x1b[2J")), r"a\nb\u001b[2J");
         assert_eq!(preview(Some("é".repeat(100).as_bytes())), "é".repeat(PREVIEW_CHARS) + "…");
     }
 }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use duramen_client::{MessageId, QueueReset, QueueStart, Timestamp};
+use duramen_report::shell::duramen;
 use serde_json::{Value, json};
 
 use super::message::{id_text, parse_id};
@@ -105,7 +106,8 @@ pub(super) async fn cancel(args: CancelArgs, context: &Context) -> Result<(), Cl
     };
     if !was_open {
         return Err(CliError::Failed(format!(
-            "{id} is not an open message; see: duramen queue explain {name} {id}"
+            "{id} is not an open message; see: {}",
+            duramen("queue explain").operand(name).operand(&id)
         )));
     }
     if context.json {

@@ -8,7 +8,6 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 
 use crate::numbers::{float, grouped, grouped_rate};
-use crate::output::printable;
 use crate::survey::{SurveyedGroups, SurveyedNode};
 use crate::table::{self, or_dash};
 
@@ -158,7 +157,7 @@ impl Frame {
         let topics = topics.map(|row| [vec![row.topic.clone()], row.load.cells()].concat());
         let groups = self.groups.iter().take(room - topic_rows).map(|row| {
             let (members, age) = (row.members.to_string(), format!("{}s", row.lag_s));
-            vec![printable(&row.group), members, grouped(row.lag_records), age]
+            vec![row.group.clone(), members, grouped(row.lag_records), age]
         });
         let missing = if self.groups_incomplete { " (incomplete)" } else { "" };
         let (time, topic_count, group_count) = (&self.time, self.topics.len(), self.groups.len());
