@@ -1,0 +1,127 @@
+"""Opens data directories and backups that released versions wrote. old_data/generate.py made them."""
+
+import json
+import signal
+import subprocess
+from pathlib import Path
+
+import pika
+from old_data import contents, full_state
+from old_data.nodes import TLS, Nodes
+from protocols import sqs
+from secured import PATIENCE, PROGRAM, wait_for
+
+
+def unpack(commit, home):
+    archive = Path(contents.__file__).with_name(f"{commit}.tar.xz")
+    subprocess.run(["tar", "--extract", "--no-same-owner", "--file", archive], cwd=home, check=True)
+    return json.loads((home / "expected.json").read_text())
+
+
+def verify(nodes):
+    assert nodes.json("verify 1 2 3")["sound"]
+
+
+def check_producer_continues(nodes, kept):
+    def send(batch):
+        ack = nodes.call(
+            "Log", "Produce", nodes.leader("idempotent"), topic="idempotent", batches=bytes.fromhex(batch)
+        ).ack
+        return ack.base_offset, ack.duplicate
+
+    assert [send(kept["last"]), send(kept["next"])] == [(2, True), (3, False)]
+    assert nodes.call("Log", "InitProducer").producer_id != kept["producer"]
+
+
+def check_credentials(nodes, kept):
+    for kind, options in [("password", "--user shop --password-file"), ("key", "--token-file")]:
+        (nodes.home / kind).write_text(kept[kind])
+        assert "shop" in nodes.run(f"user whoami {TLS} {options} {kind}")
+    client = sqs.connect(nodes.address("sqs"), (kept["signing_id"], kept["signing"]), str(nodes.home / "certs/ca.pem"))
+    assert client.get_queue_url(QueueName="sqs-jobs")["QueueUrl"]
+
+
+def check_workers_continue(nodes, kept):
+    full_state.settle(nodes, "jobs", bytes.fromhex(kept["receipt"]))
+    nodes.run("dlq redrive carried")
+    assert nodes.run("queue work carried --count 1 -- cat") == "older than the log"
+    # The message passes an alternate exchange, a binding and a dead-letter exchange.
+    with full_state.amqp(nodes) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.basic_publish(
+            "shop-headers", "order.new", b"new order", pika.BasicProperties(priority=1), mandatory=True
+        )
+        for body in [b"old order", b"new order"]:
+            method, _, received = wait_for(lambda: (it := channel.basic_get("amqp@orders"))[0] and it)
+            assert received == body
+            channel.basic_reject(method.delivery_tag, requeue=False)
+            assert wait_for(lambda: channel.basic_get("amqp-dead", auto_ack=True)[2]) == body
+
+
+def write_more(nodes, expected):
+    """Appends to topics of each kind and resets a group. Updates the expected contents."""
+    records = dict(expected["records"])
+
+    def append(topic):
+        record = {"partition": 0, "timestamp": 1, "key": "new", "headers": [], "value": "new"}
+        nodes.produce(topic, [json.dumps(record)], "--format records")
+        end = expected["topics"][topic]["partitions"][0]["high_watermark"]
+        stored = record | {"topic": topic, "offset": end, "key_encoding": None, "value_encoding": None}
+        expected["topics"][topic]["partitions"][0]["high_watermark"] += 1
+        return sorted([*records[topic], stored], key=contents.place)
+
+    topics = ["plain", "segments", "trimmed", "moved", "late", "cut", "compacted", "changelog", "pending", "restored"]
+    expected["records"] |= contents.for_each(append, [topic for topic in topics if topic in expected["topics"]])
+    nodes.run("group reset halfway --topic segments --to-offset 60")
+    expected["groups"]["halfway"][0]["offset"] = 60
+
+
+def upgrade(nodes, expected, sections, options=""):
+    """Compares the contents before the upgrade is finalized, and after more writes and a restart."""
+    contents.check(contents.read(nodes, sections), expected)
+    nodes.run("cluster finalize")
+    write_more(nodes, expected)
+    nodes.stop([1], signal.SIGKILL)
+    nodes.stop([2, 3])
+    verify(nodes)
+    nodes.start(options=options)
+    contents.check(contents.read(nodes, sections), expected)
+
+
+def test_directories_of_2d001e1_open_whole(tmp_path):
+    old = unpack("2d001e1", tmp_path)
+    with Nodes(PROGRAM, tmp_path, full=False) as nodes:
+        verify(nodes)
+        options = "--group-retention-days 0 --balance-bytes-per-second 0"
+        nodes.start(options=options)
+        upgrade(nodes, old["contents"], contents.BASIC, options)
+        check_producer_continues(nodes, old["kept"])
+
+
+def test_directories_of_c73e512_open_whole(tmp_path):
+    old = unpack("c73e512", tmp_path)
+    with Nodes(PROGRAM, tmp_path) as nodes:
+        verify(nodes)
+        nodes.start()
+        wait_for(lambda: contents.has_settled(nodes))
+        # Level 6 keeps some hundred bytes of each transaction.
+        assert nodes.sealed_bytes("changelog") > 300 * full_state.TRANSACTIONS
+        upgrade(nodes, old["contents"], contents.EVERYTHING)
+        check_producer_continues(nodes, old["kept"])
+        check_credentials(nodes, old["kept"])
+        check_workers_continue(nodes, old["kept"])
+        producer = full_state.begin(nodes, "streams-0_0")
+        producer.produce("changelog", "newest", "k1")
+        producer.commit_transaction(PATIENCE)
+        wait_for(lambda: nodes.run("consume changelog").endswith("newest\n"))
+
+
+def test_backup_of_c73e512_is_restored_whole(tmp_path):
+    old = unpack("c73e512", tmp_path)
+    with Nodes(PROGRAM, tmp_path / "new") as nodes:
+        verified = nodes.json("verify ../backup")
+        assert verified["sound"] and len(verified["backups"]) == 2
+        nodes.start([1])
+        nodes.run("restore ../backup")
+        contents.check(contents.read_restored(nodes), old["restored"])
