@@ -47,6 +47,8 @@ impl Detector {
             | Planted::ReuseReplicaId
             | Planted::VoteWhenDamaged
             | Planted::ForgetVote
+            | Planted::TrustStaleMetadata
+            | Planted::CampaignOnlyAsEffectiveVoter
             | Planted::AcknowledgeWithoutMajority => Self::Simulation,
             Planted::TrimWithoutCarry
             | Planted::CheckpointWithoutLedger

@@ -67,11 +67,15 @@ pub enum Planted {
     RemoveTombstonesEarly,
     /// Compaction keeps old ledger entries with their outputs.
     KeepLedgerEntries,
+    /// A deletion is confirmed by the node's own copy of the metadata, however old that is.
+    TrustStaleMetadata,
+    /// A replica whose removal is appended but not committed starts no election.
+    CampaignOnlyAsEffectiveVoter,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 32] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -102,6 +106,8 @@ impl Planted {
         Self::CompactByAbortedRecords,
         Self::RemoveTombstonesEarly,
         Self::KeepLedgerEntries,
+        Self::TrustStaleMetadata,
+        Self::CampaignOnlyAsEffectiveVoter,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -138,6 +144,8 @@ impl Planted {
             Self::CompactByAbortedRecords => "compact-by-aborted-records",
             Self::RemoveTombstonesEarly => "remove-tombstones-early",
             Self::KeepLedgerEntries => "keep-ledger-entries",
+            Self::TrustStaleMetadata => "trust-stale-metadata",
+            Self::CampaignOnlyAsEffectiveVoter => "campaign-only-as-effective-voter",
         }
     }
 
