@@ -264,7 +264,8 @@ impl RaftGroup {
         to: &BTreeSet<ReplicaId>,
     ) -> Result<(), ChangeError> {
         self.awaken().await;
-        let seen = {
+        let voters: BTreeSet<u64> = to.iter().map(|id| id.get()).collect();
+        let (seen, is_appended) = {
             let metrics = self.server().borrow_watched();
             let stored = &metrics.membership_config;
             let is_known = stored.membership().get_joint_config().iter().all(|config| {
@@ -274,9 +275,13 @@ impl RaftGroup {
             if !is_known {
                 return Err(ChangeError::Outdated);
             }
-            *stored.log_id()
+            let configs = stored.membership().get_joint_config();
+            (*stored.log_id(), configs.iter().all(|config| *config == voters))
         };
-        let voters: BTreeSet<u64> = to.iter().map(|id| id.get()).collect();
+        if is_appended {
+            // A leader that has removed itself must not append another change.
+            return self.is_membership_settled().then_some(()).ok_or(ChangeError::InProgress);
+        }
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: seen };
         changed(self.raft().change_membership_if(voters, false, [unchanged]).await)
     }

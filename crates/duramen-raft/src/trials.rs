@@ -14,6 +14,7 @@ mod gate;
 mod hibernation;
 mod leadership;
 mod liars;
+mod moves;
 mod node;
 mod producers;
 mod replication;

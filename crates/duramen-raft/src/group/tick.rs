@@ -4,6 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use duramen_env::planted::{Planted, is_planted};
 use futures::FutureExt as _;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -37,14 +38,20 @@ impl RaftGroup {
         if self.is_stopped() {
             return false;
         }
-        let (is_leader, is_voter, alone) = {
+        let (is_leader, may_campaign, alone) = {
             let metrics = self.watched.server.borrow_watched();
             let membership = metrics.membership_config.membership();
             let mut voters = membership.voter_ids();
             let me = self.replica.id.get();
             let is_voter = membership.voter_ids().any(|id| id == me);
             let alone = is_voter && voters.all(|id| id == me);
-            (metrics.state == ServerState::Leader, is_voter, alone)
+            // Until its removal is committed, a voter may be the only one that has this entry. It
+            // then refuses its vote to the others, and must lead again to complete the change.
+            let committed = metrics.committed_membership_config.membership();
+            let is_leaving = !is_voter
+                && committed.voter_ids().any(|id| id == me)
+                && !is_planted(Planted::CampaignOnlyAsEffectiveVoter);
+            (metrics.state == ServerState::Leader, is_voter || is_leaving, alone)
         };
         if is_leader {
             self.heard_from_leader();
@@ -62,7 +69,7 @@ impl RaftGroup {
             self.hibernation.resign();
         }
         let timeout = if alone { 0 } else { timeout };
-        if is_voter && now.saturating_sub(heard) >= timeout {
+        if may_campaign && now.saturating_sub(heard) >= timeout {
             if !alone {
                 // It must campaign in the end, because it may have the only complete log.
                 let overdue = Duration::from_millis(now.saturating_sub(heard) - timeout);

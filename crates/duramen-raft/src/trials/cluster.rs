@@ -370,6 +370,14 @@ impl Cluster {
         }
     }
 
+    /// Drops the messages in flight from and to a node.
+    pub(super) fn lose_messages(&mut self, node: u64) {
+        for other in self.nodes.keys().filter(|other| **other != node) {
+            self.sim.partition(name(node), name(*other));
+            self.sim.repair(name(node), name(*other));
+        }
+    }
+
     /// Unblocks the traffic and delivers the blocked messages.
     pub(super) fn heal(&mut self, node: u64, others: &[u64]) {
         for other in others {
