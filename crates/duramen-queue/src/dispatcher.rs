@@ -216,13 +216,16 @@ impl Queues {
             self.waiting.remove(&id);
             self.inherited.insert(id, Arc::new(queue.close(round)));
         }
+        // A recovery of the cluster can lose the deletion of a queue whose ledger is gone. Such a
+        // queue begins again. Older metadata may only lack the deletion so far.
+        let is_current = new.index.get() >= self.newest.get();
         for (id, policy) in new.policies {
             if let Some(ledger) = self.inherited.remove(&id) {
                 let queue = Queue::new(id, Arc::unwrap_or_clone(ledger), &policy, round.now);
                 self.running.insert(id, Box::new(queue));
                 self.wake(id, round.now.monotonic);
-            } else if id > self.newest {
-                self.newest = id;
+            } else if id > self.newest || (is_current && !self.running.contains_key(&id)) {
+                self.newest = self.newest.max(id);
                 self.running.insert(id, Box::new(Queue::begin(round, id, &policy)?));
             }
             let Some(queue) = self.running.get_mut(&id) else { continue };

@@ -117,7 +117,7 @@ impl Ledgers {
         MetadataIndex::new(self.newest.get())
     }
 
-    /// Only ledgers with a higher id can still be created.
+    /// Metadata from before this index can only create ledgers with a higher id.
     pub(crate) const fn newest(&self) -> LedgerId {
         self.newest
     }

@@ -238,3 +238,24 @@ fn deleted_queue_rejects_its_calls_and_is_not_created_again() {
     assert_eq!(queue.call(Call::Describe), Err(QueueError::UnknownLedger));
     assert!(queue.follower.is_empty());
 }
+
+#[test]
+fn queue_whose_deletion_a_recovery_has_lost_begins_again() {
+    for (start, delivered) in [("latest", &[1][..]), ("earliest", &[0, 1])] {
+        let settings = format!("start={start}");
+        let mut queue = Harness::new(&settings, &["a"]);
+        queue.definitions.policies.clear();
+        queue.definitions.index = duramen_types::MetadataIndex::new(9);
+        queue.redefine();
+        assert!(queue.follower.is_empty());
+        queue.definitions.index = duramen_types::MetadataIndex::new(1 << 32);
+        queue.definitions.policies.insert(FIRST, policy(&settings).unwrap().into());
+        queue.change_leader();
+        queue.produce(&["b"]);
+        assert_eq!(queue.take(9), delivered);
+        queue.redefine();
+        queue.trim_and_change_leader();
+        queue.settle(delivered, Outcome::DONE);
+        assert_eq!(queue.ended(End::Done), delivered.len() as u64);
+    }
+}
