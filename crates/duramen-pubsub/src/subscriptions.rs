@@ -36,10 +36,16 @@ pub(crate) async fn get(
     let (project, name) = names::parse(SUBSCRIPTIONS, &request.subscription)?;
     call.refresh().await?;
     // A client that finds its subscription expects it to receive all later messages.
+    await_partitions(&call, name).await?;
+    settings::describe(project, &call.broker().find_queue(&call.caller, name).await?.0)
+}
+
+/// Waits until all partitions of a subscription have its current settings.
+async fn await_partitions(call: &Call, name: &str) -> Result<(), CallError> {
     for (_, summary) in call.broker().describe_queue(&call.caller, name).await? {
         summary?;
     }
-    settings::describe(project, &call.broker().find_queue(&call.caller, name).await?.0)
+    Ok(())
 }
 
 pub(crate) async fn update(
@@ -54,6 +60,8 @@ pub(crate) async fn update(
     let current = settings::describe(project, &queue)?;
     let mut changes = settings::changes(&wanted, &current, &fields)?;
     if changes.is_empty() {
+        // An earlier attempt may have failed because a partition still has a shorter retention.
+        await_partitions(&call, name).await?;
         return Ok(current);
     }
     if let Some((topic, _)) = queue.topics.first() {

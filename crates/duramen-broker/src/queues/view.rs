@@ -57,7 +57,10 @@ impl View {
         Now { monotonic: self.started.elapsed(), time, reached }
     }
 
-    /// Updates the definitions from the metadata. Returns whether they have changed.
+    /// Updates the definitions from the metadata. Returns whether a command has touched them.
+    ///
+    /// Even if two commands cancel each other, the ledgers must record their index. Otherwise, a later
+    /// leader could have only the first one, and drop messages by a setting that was withdrawn.
     pub(super) fn update(&self, parsed: &mut Parsed) -> Result<bool, QueueError> {
         let first_offset = self.local.first_offset(self.id);
         let queues: BTreeMap<_, _> = {
@@ -66,8 +69,9 @@ impl View {
             state.queues().of_topic(self.id.topic).map(|(id, it)| (id, Arc::clone(it))).collect()
         };
         let Definitions { policies, first_offset: known_offset, .. } = &mut parsed.definitions;
-        if std::mem::replace(known_offset, first_offset) == first_offset && queues == parsed.queues
-        {
+        let is_untouched = queues.len() == parsed.queues.len()
+            && queues.values().zip(parsed.queues.values()).all(|(new, old)| Arc::ptr_eq(new, old));
+        if std::mem::replace(known_offset, first_offset) == first_offset && is_untouched {
             return Ok(false);
         }
         policies.retain(|id, _| queues.contains_key(id));
