@@ -48,6 +48,13 @@ pub const REPLACEMENTS: &str = "duramen_replacements";
 /// Number of replicas that were replaced while this node was the leader.
 pub const REPLACED: &str = "duramen_replicas_replaced_total";
 
+/// Number of times that retention was due and could not trim.
+pub const RETENTION_FAILURES: &str = "duramen_retention_failures_total";
+
+pub(crate) fn retention_failed() {
+    metrics::counter!(RETENTION_FAILURES).increment(1);
+}
+
 /// Bytes that compaction has read or decompressed.
 pub const COMPACTION_READ_BYTES: &str = "duramen_compaction_read_bytes_total";
 /// Bytes by which compaction has shrunk the logs.

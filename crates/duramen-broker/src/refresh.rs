@@ -1,4 +1,6 @@
-//! Brings the node's metadata up to date before it reports that something does not exist.
+//! Brings the node's copy of the metadata up to date: a linearizable read.
+
+use std::time::Duration;
 
 use duramen_metadata::{Command, State};
 use tokio::time::Instant;
@@ -16,23 +18,33 @@ pub(crate) async fn find_fresh<T>(
     if let Some(found) = find(&local.metadata().state()) {
         return Ok(Some(found));
     }
-    let refreshed = tokio::time::timeout(limits::METADATA_WAIT, Box::pin(refresh(local))).await;
-    refreshed.map_err(|_| BrokerError::Deadline(limits::METADATA_WAIT))??;
+    refresh(local, limits::REFRESH_INTERVAL).await?;
     Ok(find(&local.metadata().state()))
 }
 
-/// Commits an empty command and waits for it. Calls that arrive together share one command.
-async fn refresh(local: &LocalNode) -> Result<(), BrokerError> {
+/// Waits until this node has applied every change that was committed before the call. Unlike
+/// [`find_fresh`], it has no limit of its rate, so it is only for work that writes anyway.
+pub(crate) async fn catch_up(local: &LocalNode) -> Result<(), BrokerError> {
+    refresh(local, Duration::ZERO).await
+}
+
+/// Commits an empty command, at least `interval` after the last one, and waits for it. Calls that
+/// arrive together share one command.
+async fn refresh(local: &LocalNode, interval: Duration) -> Result<(), BrokerError> {
     let arrived = Instant::now();
-    let mut refreshed_at = local.refreshed_at.lock().await;
-    if let Some(last) = *refreshed_at {
-        if last > arrived {
-            return Ok(());
+    let refreshing = async {
+        let mut refreshed_at = local.refreshed_at.lock().await;
+        if let Some(last) = *refreshed_at {
+            if last > arrived {
+                return Ok(());
+            }
+            tokio::time::sleep_until(last + interval).await;
         }
-        tokio::time::sleep_until(last + limits::REFRESH_INTERVAL).await;
-    }
-    let started = Instant::now();
-    local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
-    *refreshed_at = Some(started);
-    Ok(())
+        let started = Instant::now();
+        local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
+        *refreshed_at = Some(started);
+        Ok::<_, BrokerError>(())
+    };
+    let refreshed = tokio::time::timeout(limits::METADATA_WAIT, Box::pin(refreshing)).await;
+    refreshed.map_err(|_| BrokerError::Deadline(limits::METADATA_WAIT))?
 }

@@ -18,6 +18,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::deletion::{Compaction, CompactionSettings, confirm};
 use crate::error::with_causes;
 use crate::forward::format::{Answer, PeerCall};
 use crate::forward::send::send;
@@ -34,7 +35,7 @@ struct Led {
     id: TopicPartition,
     group: Arc<RaftGroup>,
     term: Term,
-    config: CompactionConfig,
+    settings: CompactionSettings,
     segment_ms: u64,
 }
 
@@ -56,16 +57,17 @@ async fn advance_plans(local: &LocalNode) {
 fn led_partitions(local: &LocalNode) -> Vec<Led> {
     let led = local.replicas.all().into_iter().filter_map(|(id, handle)| {
         let topic = local.metadata().state().topic_by_id(id.topic).cloned()?;
-        let config = topic.compaction().filter(|_| !topic.is_restoring())?;
+        let settings = CompactionSettings::of(&local.metadata().state(), id.topic)?;
         let (group, segment_ms) = (Arc::clone(&handle.group), topic.config().segment_ms);
-        Some(Led { id, term: group.serving_term()?, group, config, segment_ms })
+        Some(Led { id, term: group.serving_term()?, group, settings, segment_ms })
     });
     led.collect()
 }
 
 /// Commits the next plan of a partition, if one is due.
 async fn advance(local: &LocalNode, led: &Led) -> Option<()> {
-    let Led { id, group, term, config, .. } = led;
+    let Led { id, group, term, settings, .. } = led;
+    let config = &settings.config;
     // The sizes of the segments tell little until this replica has executed the last plan.
     let last = group.compaction_plan().filter(|_| !group.has_compaction_work())?;
     // It is unknown which records a new queue needs until its ledger has begun.
@@ -85,16 +87,22 @@ async fn advance(local: &LocalNode, led: &Led) -> Option<()> {
         }
     }
     plan.end = next_end(local, led, local.host.time().confirmed()?).unwrap_or(plan.end);
-    if plan != last
-        && let Err(error) = group.commit_compaction(plan, *term).await
-    {
+    if plan == last {
+        return None;
+    }
+    let planned = Compaction { topic: id.topic, settings: settings.clone(), plan };
+    let committed = match confirm(local, vec![planned]).await {
+        Ok(confirmed) => confirmed.first()?.commit(group, *term).await.map_err(Into::into),
+        Err(error) => Err(error),
+    };
+    if let Err(error) = committed {
         tracing::debug!(partition = %id, %error, "compaction is postponed");
     }
     Some(())
 }
 
 fn next_end(local: &LocalNode, led: &Led, now: Timestamp) -> Option<Offset> {
-    let CompactionConfig { dirty_ratio, lag_ms_min, lag_ms_max, .. } = led.config;
+    let CompactionConfig { dirty_ratio, lag_ms_min, lag_ms_max, .. } = led.settings.config;
     let lag_ms_min = lag_ms_min.max(duplicate_window_ms(local, led.id));
     let rules = CompactionRules { dirty_ratio, lag_ms_min, lag_ms_max, segment_ms: led.segment_ms };
     led.group.next_compaction_end(&rules, now).ok()?

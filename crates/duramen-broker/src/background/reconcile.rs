@@ -24,6 +24,7 @@ use crate::groups::shard::{Shard, ShardCopy};
 use crate::limits;
 use crate::local_node::{LocalNode, partition_log};
 use crate::partition::PartitionHandle;
+use crate::refresh::catch_up;
 
 /// Wait before the next attempt if some work could not be done.
 const RETRY: Duration = Duration::from_millis(500);
@@ -104,11 +105,7 @@ impl LocalNode {
         if self.is_fresh.load(Ordering::Relaxed) {
             return true;
         }
-        let known = match self.writer.propose(&Command::MarkFormed(Vec::new())).await {
-            Ok((index, _)) => self.metadata().wait_for(index).await,
-            Err(error) => Err(error),
-        };
-        match known {
+        match catch_up(self).await {
             Ok(()) => {
                 self.is_fresh.store(true, Ordering::Relaxed);
                 true

@@ -1,6 +1,7 @@
 //! Retention. The leader of each partition decides what is deleted, and proposes it as a command,
 //! so that all replicas have the same log start. Only a replica whose disk is exhausted deletes old
-//! segments on its own, because the command may be behind records that it cannot store.
+//! segments on its own, because the command may be behind records that it cannot store. Both kinds
+//! of trims are confirmed first (`deletion`).
 //!
 //! Age counts from the append time, not from the records' own timestamps, so old data can be
 //! loaded. Retention by time pauses while this node's clock may be wrong.
@@ -12,48 +13,93 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_log::SegmentInfo;
+use duramen_metadata::Queue;
 use duramen_queue::{Call, Carry, Ledgers, Reply};
-use duramen_raft::{DiskRoom, Expiry, Hold, QueueTrim, RaftGroup, TrimTarget};
-use duramen_types::{LedgerId, MetadataIndex, Offset, Term, TopicPartition};
+use duramen_raft::{DiskRoom, Expiry, Hold, ProposeError, QueueTrim, RaftGroup, TrimTarget};
+use duramen_types::{LedgerId, LogIndex, MetadataIndex, Offset, Term, TopicPartition};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use tokio::time::Instant;
 
-use crate::error::BrokerError;
-use crate::limits;
+use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
+use crate::error::{BrokerError, with_causes};
 use crate::local_node::LocalNode;
 use crate::partition::PartitionHandle;
 use crate::queues::actor;
+use crate::{limits, metrics};
 
-/// Never returns. A partition that cannot commit does not delay the others: each partition has at
-/// most one proposal in flight, and each proposal has a deadline.
+/// Why a trim that is due was not made.
+#[derive(Debug, thiserror::Error)]
+enum TrimError {
+    #[error("could not confirm the settings with the leader of the metadata")]
+    Confirm(#[source] BrokerError),
+    #[error("could not copy the open messages of the queue {queue:?} forward")]
+    Carry { queue: String, source: BrokerError },
+    #[error("could not commit the new log start")]
+    Commit(#[source] ProposeError),
+    #[error("could not trim in time")]
+    TimedOut,
+}
+
+/// Counts failed trims, and logs one of them in each interval.
+#[derive(Default)]
+struct Failures {
+    warned_at: Option<Instant>,
+}
+
+impl Failures {
+    /// `id` is `None` if all partitions are affected.
+    fn note(&mut self, id: Option<TopicPartition>, error: &TrimError) {
+        metrics::retention_failed();
+        let (partition, error) = (id.map(tracing::field::display), with_causes(error));
+        if self.warned_at.is_some_and(|at| at.elapsed() < limits::RETENTION_WARN_INTERVAL) {
+            tracing::debug!(partition, error, "retention is postponed");
+        } else {
+            self.warned_at = Some(Instant::now());
+            tracing::warn!(partition, error, "retention is postponed");
+        }
+    }
+}
+
+/// Never returns. The trims of one tick share a confirmation. A partition that cannot commit does
+/// not delay the others: each partition has at most one trim in flight, which has a deadline.
 pub(super) async fn run(local: &Arc<LocalNode>) {
     let mut interval = tokio::time::interval(limits::RETENTION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut under_way = BTreeSet::new();
-    let mut proposals = FuturesUnordered::new();
+    let (mut under_way, mut failures) = (BTreeSet::new(), Failures::default());
+    let (mut confirming, mut trims) = (FuturesUnordered::new(), FuturesUnordered::new());
     loop {
         tokio::select! {
             biased;
-            Some(id) = proposals.next(), if !proposals.is_empty() => {
+            Some((id, trimmed)) = trims.next(), if !trims.is_empty() => {
                 under_way.remove(&id);
-            }
-            _ = interval.tick() => {
-                for (id, handle) in local.replicas.all() {
-                    if !under_way.contains(&id)
-                        && let Some((trim, term)) = decide(local, id, &handle.group)
-                    {
-                        under_way.insert(id);
-                        proposals.push(propose(local, id, handle, trim, term));
-                    }
+                if let Err(error) = trimmed {
+                    failures.note(Some(id), &error);
                 }
+            }
+            Some(confirmed) = confirming.next(), if !confirming.is_empty() => {
+                let confirmed: Result<Vec<Confirmed<Trim>>, BrokerError> = confirmed;
+                match confirmed {
+                    Ok(all) => for trim in all {
+                        under_way.insert(trim.id);
+                        trims.push(execute_in_time(local, trim));
+                    },
+                    Err(error) => failures.note(None, &TrimError::Confirm(error)),
+                }
+            }
+            _ = interval.tick(), if confirming.is_empty() => {
+                let idle = local.replicas.all().into_iter().filter(|it| !under_way.contains(&it.0));
+                let due = idle.filter_map(|(id, handle)| plan(local, id, handle));
+                confirming.push(confirm(local, due.collect()));
             }
         }
     }
 }
 
-/// Seals the active segment if it is too old. Returns the new log start that this replica should
-/// propose, if it is the leader.
-fn decide(local: &LocalNode, id: TopicPartition, group: &RaftGroup) -> Option<(QueueTrim, Term)> {
+/// Seals the active segment if it is too old. Returns the trim that is due according to this node's
+/// copy of the metadata.
+fn plan(local: &LocalNode, id: TopicPartition, handle: Arc<PartitionHandle>) -> Option<Trim> {
+    let group = &handle.group;
     let (config, first_offset) = {
         let state = local.metadata().state();
         let topic =
@@ -71,39 +117,43 @@ fn decide(local: &LocalNode, id: TopicPartition, group: &RaftGroup) -> Option<(Q
         tracing::debug!(partition = %id, %error, "could not roll a segment for retention");
         return None;
     }
-    let is_exhausted = local.host.disk_room() == DiskRoom::Exhausted;
-    let term = group.serving_term();
-    if term.is_none() && !is_exhausted {
+    if group.serving_term().is_none() && local.host.disk_room() != DiskRoom::Exhausted {
         return None;
-    }
-    if let Some(term) = term
-        && group.is_ahead_of_time()
-    {
-        // This deletes nothing. The entry has a correct append time, so retention by time resumes.
-        return Some((QueueTrim::default(), term));
     }
     let deleted = deleted_target(&group.segments(), first_offset);
     let targets = group.trim_target(expiry, config.retention_bytes).into_iter().chain(deleted);
-    let target = targets.max_by_key(|target| target.index)?;
-    if is_exhausted {
-        trim_locally(local, id, group, target);
-    }
-    let hold = Hold { bytes: config.hold_bytes, may_copy: may_copy(local, group) };
-    Some((group.limit_trim(target, hold)?, term?))
+    let bound = targets.map(|target| target.index).max();
+    let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;
+    let trim = Trim { id, handle, config, bound };
+    (local_part(local, &trim).is_some() || replicated_part(local, &trim).is_some()).then_some(trim)
 }
 
-/// Trims this replica alone, as far as it is certain that no queue needs the segments.
-fn trim_locally(local: &LocalNode, id: TopicPartition, group: &RaftGroup, target: TrimTarget) {
+/// Returns how far a replica with an exhausted disk trims on its own: as far as it is certain that
+/// no queue needs the segments.
+fn local_part(local: &LocalNode, trim: &Trim) -> Option<TrimTarget> {
+    if local.host.disk_room() != DiskRoom::Exhausted {
+        return None;
+    }
+    let group = &trim.handle.group;
     let applied_end = group.progress().borrow().applied_end;
-    let trim = group.limit_trim(target, Hold { bytes: u64::MAX, may_copy: false });
+    let limited = group.limit_trim(trim.target(), Hold { bytes: u64::MAX, may_copy: false })?;
     let known = group.with_ledgers(Ledgers::metadata_index);
     // The entries that ended the last open messages of a segment could still be truncated.
     let is_final = applied_end >= group.log_end() || known == MetadataIndex::ZERO;
-    let has_all_ledgers = ledgers_of(local, id).iter().all(|ledger| ledger.get() <= known.get());
-    if let Some(QueueTrim { target, .. }) = trim.filter(|_| is_final && has_all_ledgers) {
-        tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
-        group.trim_locally(target);
+    let has_all_ledgers = queues_of(local, trim.id).iter().all(|it| it.0.get() <= known.get());
+    (is_final && has_all_ledgers).then_some(limited.target)
+}
+
+/// Returns the new log start that this replica should propose, if it is the leader.
+fn replicated_part(local: &LocalNode, trim: &Trim) -> Option<(QueueTrim, Term)> {
+    let group = &trim.handle.group;
+    let term = group.serving_term()?;
+    if group.is_ahead_of_time() {
+        // This deletes nothing. The entry has a correct append time, so retention by time resumes.
+        return Some((QueueTrim::default(), term));
     }
+    let hold = Hold { bytes: trim.config.hold_bytes, may_copy: may_copy(local, group) };
+    Some((group.limit_trim(trim.target(), hold)?, term))
 }
 
 /// Whether the disks have room for copies of the partition's open messages.
@@ -113,8 +163,9 @@ fn may_copy(local: &LocalNode, group: &RaftGroup) -> bool {
             && group.with_ledgers(Ledgers::open_messages) <= limits::FEW_OPEN_MESSAGES)
 }
 
-fn ledgers_of(local: &LocalNode, id: TopicPartition) -> Vec<LedgerId> {
-    local.metadata().state().queues().of_topic(id.topic).map(|(ledger, _)| ledger).collect()
+fn queues_of(local: &LocalNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queue>)> {
+    let state = local.metadata().state();
+    state.queues().of_topic(id.topic).map(|(ledger, queue)| (ledger, Arc::clone(queue))).collect()
 }
 
 /// Returns the new log start after the segments whose records were all deleted by clients. A record
@@ -129,52 +180,63 @@ fn deleted_target(segments: &[SegmentInfo], first_offset: Offset) -> Option<Trim
     target
 }
 
-async fn propose(
+async fn execute_in_time(
     local: &Arc<LocalNode>,
-    id: TopicPartition,
-    handle: Arc<PartitionHandle>,
-    QueueTrim { target, carry }: QueueTrim,
-    term: Term,
-) -> TopicPartition {
-    let proposed = async {
-        prepare_queues(local, id, &handle, carry).await?;
-        handle.group.propose_log_start(target.index, term).await.map_err(BrokerError::from)
-    };
-    match tokio::time::timeout(limits::RETENTION_TIMEOUT, proposed).await {
-        Ok(Ok(())) if target.bytes == 0 => {
-            tracing::info!(partition = %id, "corrected an append time that was in the future");
-        }
-        Ok(Ok(())) => {
-            tracing::info!(partition = %id, bytes = target.bytes, "retention trims the log");
-        }
-        Ok(Err(error)) => tracing::debug!(partition = %id, %error, "retention is postponed"),
-        Err(_) => tracing::debug!(partition = %id, "retention was not committed in time"),
-    }
-    id
+    trim: Confirmed<Trim>,
+) -> (TopicPartition, Result<(), TrimError>) {
+    let executed = tokio::time::timeout(limits::RETENTION_TIMEOUT, execute(local, &trim)).await;
+    (trim.id, executed.unwrap_or(Err(TrimError::TimedOut)))
 }
 
-/// Returns when no queue of the partition needs anything before the new log start.
+/// Trims as much of a confirmed bound as the queues allow now. A queue may have begun during the
+/// confirmation.
+async fn execute(local: &Arc<LocalNode>, trim: &Confirmed<Trim>) -> Result<(), TrimError> {
+    let id = trim.id;
+    if let Some(target) = local_part(local, trim) {
+        tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
+        trim.apply_locally(target);
+    }
+    let Some((QueueTrim { target, carry }, term)) = replicated_part(local, trim) else {
+        return Ok(());
+    };
+    prepare_queues(local, trim, carry).await?;
+    // The copies may have taken long. If the retention was raised meanwhile, the records stay.
+    if !trim.is_allowed(&local.metadata().state()) {
+        return Ok(());
+    }
+    trim.commit(target, term).await.map_err(TrimError::Commit)?;
+    if target.bytes == 0 {
+        tracing::info!(partition = %id, "corrected an append time that was in the future");
+    } else {
+        tracing::info!(partition = %id, bytes = target.bytes, "retention trims the log");
+    }
+    Ok(())
+}
+
+/// Returns when no queue of the partition needs anything before the new log start. The queues skip
+/// the records before it that they have not examined.
 async fn prepare_queues(
     local: &Arc<LocalNode>,
-    id: TopicPartition,
-    handle: &PartitionHandle,
+    trim: &Confirmed<Trim>,
     carry: Carry,
-) -> Result<(), BrokerError> {
+) -> Result<(), TrimError> {
+    let group = &trim.handle.group;
     // A queue that is created from now on begins after the new start.
-    handle.queues.next_start.raise(carry.start_offset);
-    local.metadata().wait_for(handle.group.with_ledgers(Ledgers::metadata_index)).await?;
-    let had_room = may_copy(local, &handle.group);
-    for ledger in ledgers_of(local, id) {
+    trim.handle.queues.next_start.raise(carry.start_offset);
+    let known = group.with_ledgers(Ledgers::metadata_index);
+    local.metadata().wait_for(known).await.map_err(TrimError::Confirm)?;
+    let had_room = may_copy(local, group);
+    for (ledger, queue) in queues_of(local, trim.id) {
+        let failed = |source| TrimError::Carry { queue: queue.name.clone(), source };
         let mut next = Some(carry.from);
         while let Some(from) = next {
-            if had_room && !may_copy(local, &handle.group) {
-                return Err(BrokerError::DiskFull);
+            if had_room && !may_copy(local, group) {
+                return Err(failed(BrokerError::DiskFull));
             }
-            next = match actor::call(local, None, id, ledger, Call::Carry(Carry { from, ..carry }))
-                .await?
-            {
+            let call = Call::Carry(Carry { from, ..carry });
+            next = match actor::call(local, None, trim.id, ledger, call).await.map_err(failed)? {
                 Reply::Carried(next) => next,
-                _ => return Err(BrokerError::UnexpectedAnswer),
+                _ => return Err(failed(BrokerError::UnexpectedAnswer)),
             };
         }
     }

@@ -12,6 +12,9 @@ pub const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 /// partition that cannot commit accumulates few proposals.
 pub const RETENTION_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Shortest time between two warnings about failed trims, which are retried in every tick.
+pub const RETENTION_WARN_INTERVAL: Duration = Duration::from_secs(30);
+
 /// How often a node compares its clock with those of the other nodes.
 pub const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
 

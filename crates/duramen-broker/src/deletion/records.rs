@@ -1,0 +1,84 @@
+//! The deletions of a partition's records, and the calls that execute them.
+
+use std::sync::Arc;
+
+use duramen_metadata::{CompactionConfig, Queue, State, TopicConfig};
+use duramen_raft::{CompactionPlan, ProposeError, RaftGroup, TrimTarget};
+use duramen_types::{LedgerId, LogIndex, Term, TopicId, TopicPartition};
+
+use super::{Confirmed, Deletion};
+use crate::partition::PartitionHandle;
+
+/// The removal of a partition's oldest segments.
+pub(crate) struct Trim {
+    pub(crate) id: TopicPartition,
+    pub(crate) handle: Arc<PartitionHandle>,
+    pub(crate) config: TopicConfig,
+    /// The first index that retention keeps. Queues may need earlier ones.
+    pub(crate) bound: LogIndex,
+}
+
+impl Trim {
+    /// Returns the bound, with the bytes that are still stored before it.
+    pub(crate) fn target(&self) -> TrimTarget {
+        let segments = self.handle.group.segments();
+        let before = segments.iter().filter(|it| it.sealed && it.last_index < self.bound);
+        TrimTarget { index: self.bound, bytes: before.map(|it| it.bytes).sum() }
+    }
+}
+
+impl Deletion for Trim {
+    fn is_allowed(&self, state: &State) -> bool {
+        state.topic_by_id(self.id.topic).is_some_and(|topic| topic.config() == self.config)
+    }
+}
+
+impl Confirmed<Trim> {
+    /// Trims this replica alone.
+    pub(crate) fn apply_locally(&self, target: TrimTarget) {
+        assert!(target.index <= self.bound, "{target:?} is not confirmed");
+        self.handle.group.trim_locally(target);
+    }
+
+    /// Commits a new log start for all replicas.
+    pub(crate) async fn commit(&self, target: TrimTarget, term: Term) -> Result<(), ProposeError> {
+        assert!(target.index <= self.bound, "{target:?} is not confirmed");
+        self.handle.group.propose_log_start(target.index, term).await
+    }
+}
+
+/// The metadata from which the plans of a compacted topic are derived.
+#[derive(Clone, PartialEq)]
+pub(crate) struct CompactionSettings {
+    pub(crate) config: CompactionConfig,
+    queues: Vec<(LedgerId, Arc<Queue>)>,
+}
+
+impl CompactionSettings {
+    /// Returns `None` if the topic is not compacted, or a restore is filling it.
+    pub(crate) fn of(state: &State, topic: TopicId) -> Option<Self> {
+        let config = state.topic_by_id(topic).filter(|it| !it.is_restoring())?.compaction()?;
+        let queues = state.queues().of_topic(topic).map(|(id, it)| (id, Arc::clone(it)));
+        Some(Self { config, queues: queues.collect() })
+    }
+}
+
+/// The removal of superseded records and of expired tombstones. The plan is its bound.
+pub(crate) struct Compaction {
+    pub(crate) topic: TopicId,
+    pub(crate) settings: CompactionSettings,
+    pub(crate) plan: CompactionPlan,
+}
+
+impl Deletion for Compaction {
+    fn is_allowed(&self, state: &State) -> bool {
+        CompactionSettings::of(state, self.topic).is_some_and(|now| now == self.settings)
+    }
+}
+
+impl Confirmed<Compaction> {
+    /// Commits the plan. Each replica then executes it, whatever the settings become.
+    pub(crate) async fn commit(&self, group: &RaftGroup, term: Term) -> Result<(), ProposeError> {
+        group.commit_compaction(self.plan, term).await
+    }
+}
