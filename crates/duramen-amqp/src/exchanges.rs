@@ -19,6 +19,7 @@ use crate::labels::{
 use crate::message::Message;
 use crate::node::{Node, with_retries};
 use crate::queues::check_equivalent;
+use crate::removal::Removal;
 use crate::{arguments, limits};
 
 /// What a client does with a binding.
@@ -187,11 +188,10 @@ impl Node {
 
     /// Deletes an auto-delete exchange that has no bindings. Returns whether it did.
     async fn delete_if_unbound(&self, exchange: &Declared) -> Result<bool, Failure> {
-        let is_unbound = |it: Declared| it.has(AUTO_DELETE) && it.labels(BINDING).next().is_none();
-        if !self.current(exchange)?.is_some_and(is_unbound) {
-            return Ok(false);
-        }
-        self.delete_declared(&self.own, exchange).await.map(|()| true)
+        let is_unbound = |it: &Declared| it.has(AUTO_DELETE) && it.labels(BINDING).next().is_none();
+        let Some(unbound) = self.current(exchange)?.filter(is_unbound) else { return Ok(false) };
+        let Some(it) = self.confirm(Removal::abandoned(&unbound)).await? else { return Ok(false) };
+        self.delete_declared(&self.own, &it).await.map(|()| true)
     }
 }
 
@@ -239,10 +239,13 @@ impl Client {
             Ok(Exchange { stored: Some(stored), .. }) => stored,
             missing => return ignore_missing(missing),
         };
+        let confirmed = with_retries(|| node.confirm(Removal::requested(&stored))).await?;
+        let Some(removal) = confirmed else { return Ok(()) };
+        let stored = node.current(&stored)?.unwrap_or(stored);
         if delete.if_unused && node.stale_bindings(&stored)?.1 > 0 {
             return Err(Code::PreconditionFailed.because(format!("exchange '{name}' in use")));
         }
-        with_retries(|| node.delete_declared(&self.caller, &stored)).await?;
+        with_retries(|| node.delete_declared(&self.caller, &removal)).await?;
         with_retries(|| node.remove_bindings_to(stored.name())).await
     }
 

@@ -9,7 +9,8 @@
 //! - `serve` accepts connections. `handshake` opens one, `connection` runs it, `reader` passes its
 //!   commands to a task for each `channel`, and `outbox` collects its output.
 //! - `queues`, `exchanges`, `publish`, `consumer` and `settle` execute the commands.
-//! - `usage` counts consumers and deletes temporary queues. `dead_letters` reroutes messages.
+//! - `usage` counts consumers and deletes temporary queues, and `removal` confirms every deletion.
+//!   `dead_letters` reroutes messages.
 
 mod arguments;
 mod binding;
@@ -34,6 +35,7 @@ mod outbox;
 mod publish;
 mod queues;
 mod reader;
+mod removal;
 mod serve;
 mod settle;
 mod usage;

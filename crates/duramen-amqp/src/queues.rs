@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
-use duramen_broker::{BrokerError, Caller, Operation, QueueEdit, Resource, is_topic_of};
+use duramen_broker::{BrokerError, Caller, Confirmed, Operation, QueueEdit, Resource, is_topic_of};
 use duramen_metadata::{Refusal, Settings, Topic, TopicEdit};
 use duramen_queue::{Outcome, Start};
 use futures::future::try_join_all;
@@ -18,6 +18,7 @@ use crate::labels::{
     topic_name,
 };
 use crate::node::{Node, with_retries};
+use crate::removal::Removal;
 use crate::{arguments, limits};
 
 /// The name under which a channel receives replies without declaring a queue.
@@ -129,7 +130,10 @@ impl Client {
         }
         self.authorize(Operation::Create, name)?;
         // A client whose node has died declares its exclusive queues again at another node.
-        if let Some(left) = found {
+        if let Some(left) = found
+            && let Some(left) = node.confirm(Removal::abandoned(&left)).await?
+            && is_abandoned(&left.queue)
+        {
             node.delete_abandoned(&left).await?;
         }
         match node.create_queue(&self.caller, name, wanted).await {
@@ -176,13 +180,16 @@ impl Client {
             Ok(counts) => counts,
             missing => return ignore_missing(missing).map(|()| 0),
         };
+        let confirmed = with_retries(|| node.confirm(Removal::requested(&queue))).await?;
+        let Some(removal) = confirmed else { return Ok(0) };
+        let queue = node.current(&queue)?.unwrap_or(queue);
         if delete.if_unused && node.consumers(&queue).all > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' in use")));
         }
         if delete.if_empty && counts.ready > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' not empty")));
         }
-        with_retries(|| node.delete_queue(&self.caller, &queue, |_| true))
+        with_retries(|| node.delete_queue(&self.caller, &removal, |_| true))
             .await
             .map(|()| counts.ready)
     }
@@ -193,8 +200,10 @@ impl Client {
             return;
         }
         let all = self.node.all_known().into_iter().flatten();
-        for queue in all.filter(|it| it.owner() == Some(self.owner)).collect::<Vec<_>>() {
-            if Box::pin(self.node.delete_abandoned(&queue)).await.is_err() {
+        let owned = all.filter(|it| it.owner() == Some(self.owner));
+        let planned: Vec<_> = owned.map(|it| Removal::abandoned(&it)).collect();
+        for removal in self.node.broker.confirm(planned).await.unwrap_or_default() {
+            if Box::pin(self.node.delete_abandoned(&removal)).await.is_err() {
                 return;
             }
         }
@@ -268,8 +277,8 @@ impl Node {
 
     /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
     /// topics, so only those with the label [`TEMPORARY`] are deleted with it.
-    pub(crate) async fn delete_abandoned(&self, queue: &Declared) -> Result<(), Failure> {
-        self.delete_queue(&self.own, queue, |topic| topic.settings.contains_key(TEMPORARY)).await
+    pub(crate) async fn delete_abandoned(&self, it: &Confirmed<Removal>) -> Result<(), Failure> {
+        self.delete_queue(&self.own, it, |topic| topic.settings.contains_key(TEMPORARY)).await
     }
 
     /// Deletes a queue, its bindings, and the topics that were created for it and that no other
@@ -277,9 +286,10 @@ impl Node {
     async fn delete_queue(
         &self,
         caller: &Caller,
-        queue: &Declared,
+        removal: &Confirmed<Removal>,
         may_delete: fn(&Topic) -> bool,
     ) -> Result<(), Failure> {
+        let queue = &removal.queue;
         let mut topics = Vec::new();
         for name in (0..queue.levels()).map(|level| topic_name(queue.name(), level)) {
             let Some(topic) = self.broker.known_topic(&self.own, &name)? else { continue };
@@ -304,7 +314,7 @@ impl Node {
         for it in topics {
             ignore_missing(Box::pin(self.broker.delete_topic(caller, &it.name, it.id)).await)?;
         }
-        self.delete_declared(caller, queue).await?;
+        self.delete_declared(caller, removal).await?;
         Box::pin(self.remove_bindings_to(queue.name())).await
     }
 
@@ -312,8 +322,9 @@ impl Node {
     pub(crate) async fn delete_declared(
         &self,
         caller: &Caller,
-        it: &Declared,
+        removal: &Confirmed<Removal>,
     ) -> Result<(), Failure> {
+        let it = &removal.queue;
         if self.current(it)?.is_some() {
             ignore_missing(Box::pin(self.broker.delete_queue(caller, it.name())).await)?;
             self.broker.spread_metadata().await;

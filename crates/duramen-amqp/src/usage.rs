@@ -16,6 +16,7 @@ use crate::error::{Code, Failure, ignore_missing};
 use crate::labels::{AUTO_DELETE, CONSUMED, CONSUMERS, Declared, EXPIRES, Owner, USED_AT};
 use crate::limits;
 use crate::node::{Node, with_retries};
+use crate::removal::Removal;
 
 /// The consumers and connections of this node.
 #[derive(Debug)]
@@ -208,7 +209,13 @@ impl Node {
         match self.next_step(&queue, gone) {
             Step::Nothing => Ok(()),
             Step::Relabel { set, unset } => self.relabel(&self.own, &queue, set, unset).await,
-            Step::Delete => Box::pin(self.delete_abandoned(&queue)).await,
+            Step::Delete => match self.confirm(Removal::abandoned(&queue)).await? {
+                // A consumer of this node may have started meanwhile.
+                Some(removal) if self.next_step(&queue, gone) == Step::Delete => {
+                    Box::pin(self.delete_abandoned(&removal)).await
+                }
+                _ => Ok(()),
+            },
         }
     }
 
