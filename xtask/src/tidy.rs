@@ -1,6 +1,7 @@
 //! Checks rules that neither the compiler nor clippy checks: layers, sizes, names and links.
 
 mod commands;
+mod deletions;
 mod documents;
 mod limits;
 mod packages;
@@ -65,6 +66,7 @@ pub(crate) fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
         if file.has_extension("rs") {
             findings.extend(source::check_rust(file));
             findings.extend(commands::check(file));
+            findings.extend(deletions::check(file));
         }
         if file.has_extension("toml") {
             findings.extend(packages::check_manifest(file));

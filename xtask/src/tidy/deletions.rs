@@ -1,0 +1,72 @@
+//! Keeps the calls that destroy data in the files that confirm them, or that need no confirmation.
+
+use super::{File, Finding};
+
+/// The page that explains each entry of [`CALLS`].
+const PAGE: &str = "docs/decisions/deletion.md";
+
+/// The crate that implements the calls.
+const OWNER: &str = "crates/duramen-raft/";
+
+const CONFIRMED: &str = "duramen-broker/src/deletion/records.rs";
+
+/// Each call, and the files below `crates/` that may contain it.
+const CALLS: [(&str, &[&str]); 8] = [
+    // A restore trims only the offsets that it has skipped.
+    ("propose_log_start", &[CONFIRMED, "duramen-broker/src/restore.rs"]),
+    ("trim_locally", &[CONFIRMED]),
+    ("commit_compaction", &[CONFIRMED]),
+    ("Proposal::LogStart", &[]),
+    ("Proposal::Compact", &[]),
+    ("trigger_purge", &[]),
+    // The removal of a replica from the metadata is final.
+    (
+        "remove_replica",
+        &["duramen-broker/src/background/reconcile.rs", "duramen-broker/src/background/repair.rs"],
+    ),
+    // With its own identity, a listener can delete topics and queues.
+    ("own_caller", &["duramen-broker/src/housekeeping.rs", "duramen-amqp/src/node.rs"]),
+];
+
+/// Checks a Rust file.
+pub(super) fn check(file: &File) -> Vec<Finding> {
+    let path = file.path.strip_prefix("crates/").filter(|_| !file.path.starts_with(OWNER));
+    let Some(path) = path else { return Vec::new() };
+    let lines = (1..).zip(file.text.lines());
+    let mut findings = Vec::new();
+    for (number, line) in lines.filter(|(_, line)| !line.trim_start().starts_with("//")) {
+        let words = || line.split(|it: char| !it.is_alphanumeric() && !"_:".contains(it));
+        for (call, _) in CALLS.iter().filter(|(_, allowed)| !allowed.contains(&path)) {
+            let is_call = |word: &str| {
+                word.strip_suffix(call).is_some_and(|rest| rest.is_empty() || rest.ends_with("::"))
+            };
+            if words().any(is_call) {
+                let rule = format!("{call} can destroy data and needs a confirmation: see {PAGE}");
+                findings.push(Finding::new(&file.path, number, rule));
+            }
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn count(path: &str, text: &str) -> usize {
+        check(&File { path: path.into(), text: text.into() }).len()
+    }
+
+    #[test]
+    fn destructive_calls_are_allowed_only_in_their_files() {
+        let (new, call) = ("crates/duramen-broker/src/new.rs", "group.trim_locally(target);");
+        assert_eq!(count(new, call), 1);
+        assert_eq!(count(new, "all.for_each(RaftGroup::trim_locally)"), 1);
+        assert_eq!(count(new, "group.propose(Proposal::LogStart(index), term)"), 1);
+        assert_eq!(count(new, "// trim_locally\nplan_remove_replica(); remove_replicas();"), 0);
+        assert_eq!(count("crates/duramen-broker/src/restore.rs", call), 1);
+        for path in [&format!("crates/{CONFIRMED}"), "crates/duramen-raft/src/a.rs", "tests/a.rs"] {
+            assert_eq!(count(path, call), 0, "{path}");
+        }
+    }
+}
