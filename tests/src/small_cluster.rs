@@ -131,12 +131,17 @@ pub(crate) async fn connect(seed: u64, change: impl Fn(&mut ClientOptions)) -> (
 
 /// Connects a client, waits until all nodes have joined, and creates the topic.
 pub(crate) async fn set_up(seed: u64) -> Result<(Env, Client), SimError> {
+    set_up_replicas(seed, 3).await
+}
+
+/// Like [`set_up`], with this replication factor.
+async fn set_up_replicas(seed: u64, replicas: u32) -> Result<(Env, Client), SimError> {
     let (env, client) = connect(seed, |_| ()).await;
     while client.admin().describe_cluster().await?.nodes.len() as u64 != NODES {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let topic = NewTopic::new(TOPIC)
-        .replication_factor(3)
+        .replication_factor(replicas)
         .config("segment.bytes", "64KiB")
         .config("max.message.bytes", "16KiB");
     client.admin().create_topic(topic).await?;

@@ -1,9 +1,11 @@
 //! Short scenarios on the simulated cluster.
 
+mod deletion;
 mod growth;
+mod moves;
 mod upgrade;
 
-use duramen_client::{GroupOptions, GroupSubscription, ProducerOptions, QueueChange};
+use duramen_client::{GroupOptions, GroupSubscription, ProducerOptions, QueueChange, ReplicaMove};
 use duramen_proto::v1::log_service_client::LogServiceClient;
 use duramen_raft::limits::MAJORITY_SILENCE_MAX;
 use tokio::time::Instant;
@@ -17,6 +19,21 @@ async fn read_one(client: &Client) -> Result<(), SimError> {
     let mut consumer = client.group_consumer("readers", topics, options).await?;
     consumer.next().await.ok_or("the consumer has ended")??;
     Ok(consumer.close().await?)
+}
+
+/// Moves a replica of the partition and waits for the end of the move. Nodes may be down meanwhile.
+async fn move_replica(client: &Client, from: u64, to: u64) {
+    let (admin, from, to) = (client.admin(), NodeId::new(from), NodeId::new(to));
+    let order = ReplicaMove { topic: TOPIC.to_owned(), partition: PARTITION, from, to };
+    let mut is_accepted = false;
+    loop {
+        is_accepted = is_accepted || admin.move_replica(&order).await.is_ok();
+        let described = admin.describe_topic(TOPIC).await;
+        if described.is_ok_and(|topic| !topic.partitions[0].replicas.contains(&from)) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 fn set_peer_latency(sim: &Sim<'_>, latency: Duration) {
