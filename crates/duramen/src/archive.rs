@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::TryStreamExt as _;
 use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
+use object_store::memory::InMemory;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 
@@ -23,6 +24,7 @@ use crate::limits;
 const S3: &str = "s3://";
 
 /// A place that holds the backups of one cluster.
+#[derive(Debug)]
 pub(crate) struct Archive {
     location: String,
     store: Box<dyn ObjectStore>,
@@ -70,6 +72,10 @@ impl Archive {
             (Box::new(files.with_fsync(true)), Some(location.into()))
         };
         Ok(Self { location: location.to_owned(), store, dir })
+    }
+
+    pub(crate) fn in_memory() -> Self {
+        Self { location: "memory".into(), store: Box::new(InMemory::new()), dir: None }
     }
 
     /// Returns the paths and sizes of all files below a directory.

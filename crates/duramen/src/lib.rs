@@ -34,6 +34,7 @@ mod threads;
 
 use std::process::ExitCode;
 
+pub use commands::backup::{BackupError, MemoryArchive, RestoreOptions, SaveOptions, SavedRange};
 use context::Context;
 use duramen_report::{numbers, time};
 use error::CliError;

@@ -2,6 +2,8 @@
 
 mod check;
 mod copy;
+mod memory;
+mod progress;
 mod report;
 mod restore;
 mod save;
@@ -11,6 +13,8 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use clap::Args;
 
 pub(crate) use self::check::verify;
+pub use self::memory::{BackupError, MemoryArchive, SavedRange};
+use self::progress::Progress;
 use crate::archive::Archive;
 use crate::connect::ClientArgs;
 use crate::context::Context;
@@ -46,11 +50,18 @@ pub(crate) struct BackupArgs {
     /// A directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DEST")]
     destination: String,
-    /// Afterwards, delete all but this many backups; default: delete nothing
-    #[arg(long, value_name = "N")]
-    keep: Option<NonZeroUsize>,
+    #[command(flatten)]
+    options: SaveOptions,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// How a backup is made.
+#[derive(Clone, Debug, Default, Args)]
+pub struct SaveOptions {
+    /// Afterwards, delete all but this many backups; default: delete nothing
+    #[arg(long, value_name = "N")]
+    pub keep: Option<NonZeroUsize>,
 }
 
 /// Options of `duramen restore`.
@@ -59,14 +70,21 @@ pub(crate) struct BackupArgs {
 pub(crate) struct RestoreArgs {
     /// A directory, or s3://BUCKET/PREFIX
     source: String,
-    /// The number of the backup; default: the newest
-    #[arg(long, value_name = "N")]
-    number: Option<u32>,
-    /// Replicas per partition; default: as saved, but at most one per node
-    #[arg(long, value_name = "N")]
-    replicas: Option<NonZeroU32>,
+    #[command(flatten)]
+    options: RestoreOptions,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// What is restored, and how.
+#[derive(Clone, Debug, Default, Args)]
+pub struct RestoreOptions {
+    /// The number of the backup; default: the newest
+    #[arg(long, value_name = "N")]
+    pub number: Option<u32>,
+    /// Replicas per partition; default: as saved, but at most one per node
+    #[arg(long, value_name = "N")]
+    pub replicas: Option<NonZeroU32>,
 }
 
 /// Runs `duramen backup`.
@@ -74,7 +92,9 @@ pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), Cli
     let work = async {
         let client = args.client.connect(&context).await?;
         let archive = Archive::create(&args.destination)?;
-        save::run(&client, &archive, args.keep, &context).await?.print("saved", &context)
+        let summary =
+            save::run(&client, &archive, &args.options, &context.env, &Progress::shown()).await?;
+        summary.print("saved", &context)
     };
     until_signal(&context, Box::pin(work)).await
 }
@@ -83,9 +103,11 @@ pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), Cli
 pub(crate) async fn restore(args: RestoreArgs, context: Context) -> Result<(), CliError> {
     let work = async {
         let archive = Archive::open(&args.source)?;
-        let number = args.number.unwrap_or(archive.newest().await?);
+        let number = args.options.number.unwrap_or(archive.newest().await?);
         let client = args.client.connect(&context).await?;
-        restore::run(&client, &archive, number, args.replicas).await?.print("restored", &context)
+        let summary =
+            restore::run(&client, &archive, number, &args.options, &Progress::shown()).await?;
+        summary.print("restored", &context)
     };
     until_signal(&context, Box::pin(work)).await
 }

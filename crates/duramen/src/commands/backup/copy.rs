@@ -8,22 +8,20 @@ use bytes::Bytes;
 use duramen_client::{BackupAdmin, ErrorCode, NamedPartition, Offset, Start};
 use duramen_proto::v1::fetch_response::Data;
 use duramen_record::{Batch, split_batches};
-use indicatif::ProgressBar;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::report::byte_counter;
+use super::progress::Progress;
 use crate::archive::Archive;
 use crate::archive::format::{
     BATCHES, Chunk, Content, LEDGERS, SavedPartition, page_path, partition_dir,
 };
 use crate::error::CliError;
-use crate::{limits, output};
+use crate::limits;
 
 pub(super) struct Copier<'a> {
     admin: BackupAdmin,
     archive: &'a Archive,
-    /// Counts the copied bytes.
-    pub(super) bar: ProgressBar,
+    pub(super) progress: &'a Progress,
     /// The chunks in each directory of the archive.
     chunks: RefCell<BTreeMap<String, BTreeSet<Chunk>>>,
     /// The paths and sizes of the pages in the archive.
@@ -31,7 +29,11 @@ pub(super) struct Copier<'a> {
 }
 
 impl<'a> Copier<'a> {
-    pub(super) async fn new(admin: BackupAdmin, archive: &'a Archive) -> Result<Self, CliError> {
+    pub(super) async fn new(
+        admin: BackupAdmin,
+        archive: &'a Archive,
+        progress: &'a Progress,
+    ) -> Result<Self, CliError> {
         let mut chunks = BTreeMap::<String, BTreeSet<Chunk>>::new();
         for (path, size) in archive.list(BATCHES).await? {
             if let Some((dir, chunk)) = Chunk::from_path(&path)
@@ -41,7 +43,7 @@ impl<'a> Copier<'a> {
             }
         }
         let pages = RefCell::new(archive.list(LEDGERS).await?.into_iter().collect());
-        Ok(Self { admin, archive, bar: byte_counter(), chunks: chunks.into(), pages })
+        Ok(Self { admin, archive, progress, chunks: chunks.into(), pages })
     }
 
     /// Copies the pages of a ledger. Also returns the offset from which it needs the records.
@@ -136,7 +138,7 @@ impl<'a> Copier<'a> {
             if attempt == 50 {
                 let text =
                     format!("{partition}: waiting for an open transaction; see `duramen txn list`");
-                self.bar.suspend(|| output::note(&text));
+                self.progress.note(&text);
             }
             tokio::time::sleep(limits::BACKUP_STABLE_INTERVAL).await;
             response = fetch().await?;
@@ -160,7 +162,7 @@ impl<'a> Copier<'a> {
                 newest.end,
                 log.start - 1
             );
-            self.bar.suspend(|| output::note(&text));
+            self.progress.note(&text);
         }
         let last = self.fetch(partition, newest.end - 1, 1).await?;
         let is_changed = last.first().is_some_and(|it| xxh3_64(it.bytes()) != newest.last_batch);
@@ -232,7 +234,7 @@ impl<'a> Copier<'a> {
     }
 
     async fn write(&self, path: &str, file: Bytes) -> Result<(), CliError> {
-        self.bar.inc(file.len() as u64);
+        self.progress.add(file.len());
         self.archive.write(path, file).await
     }
 }

@@ -1,23 +1,22 @@
-//! The progress and the result of work on a backup.
+//! The result of work on a backup.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use duramen_types::Timestamp;
-use futures::{StreamExt as _, TryStreamExt as _};
-use indicatif::{DecimalBytes, ProgressBar, ProgressStyle};
+use indicatif::DecimalBytes;
 use serde::Serialize;
 
 use crate::archive::format::Manifest;
 use crate::context::Context;
 use crate::error::CliError;
 use crate::numbers::count;
-use crate::{limits, output, time};
+use crate::{output, time};
 
 /// The contents of a backup.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
-    number: u32,
+    pub(super) number: u32,
     time: String,
     topics: u64,
     partitions: u64,
@@ -69,32 +68,5 @@ impl fmt::Display for Summary {
             DecimalBytes(self.total_bytes)
         )?;
         self.copied_bytes.map_or(Ok(()), |bytes| write!(f, " ({} copied)", DecimalBytes(bytes)))
-    }
-}
-
-/// Returns a counter of bytes, which is shown if stderr is a terminal.
-pub(super) fn byte_counter() -> ProgressBar {
-    let style =
-        ProgressStyle::with_template("{spinner} {msg}: {decimal_bytes}, {decimal_bytes_per_sec}");
-    let bar =
-        ProgressBar::new_spinner().with_style(style.unwrap_or(ProgressStyle::default_spinner()));
-    bar.enable_steady_tick(limits::SPINNER_TICK);
-    bar
-}
-
-/// Runs a few jobs at a time and shows how many are done. Returns their results in any order.
-pub(super) async fn run_jobs<I, T, F: Future<Output = Result<T, CliError>>>(
-    bar: &ProgressBar,
-    what: &str,
-    items: impl IntoIterator<Item = I>,
-    job: impl Fn(I) -> F,
-) -> Result<Vec<T>, CliError> {
-    let items: Vec<I> = items.into_iter().collect();
-    let (total, mut results) = (items.len(), Vec::new());
-    let mut jobs = futures::stream::iter(items).map(job).buffer_unordered(limits::BACKUP_JOBS);
-    loop {
-        bar.set_message(format!("{} of {total} {what}", results.len()));
-        let Some(result) = jobs.try_next().await? else { return Ok(results) };
-        results.push(result);
     }
 }

@@ -12,34 +12,35 @@ use duramen_proto::v1::restore_partition_request::Step;
 use duramen_proto::v1::{self, CatalogTopic};
 use duramen_queue::Policy;
 use duramen_record::Batch;
-use indicatif::ProgressBar;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::report::{Summary, byte_counter, run_jobs};
+use super::RestoreOptions;
+use super::progress::Progress;
+use super::report::Summary;
 use super::save::partitions;
 use crate::archive::Archive;
 use crate::archive::format::{
     Chunk, Manifest, SavedPartition, SavedQueue, SavedTopic, page_path, partition_dir,
 };
 use crate::error::CliError;
-use crate::{limits, output};
+use crate::limits;
 
 struct Restore<'a> {
     client: &'a Client,
     archive: &'a Archive,
     manifest: &'a Manifest,
-    /// Counts the copied bytes.
-    bar: &'a ProgressBar,
+    progress: &'a Progress,
 }
 
 pub(super) async fn run(
     client: &Client,
     archive: &Archive,
     number: u32,
-    replicas: Option<NonZeroU32>,
+    options: &RestoreOptions,
+    progress: &Progress,
 ) -> Result<Summary, CliError> {
-    let (manifest, bar) = (&archive.read_manifest(number).await?, &byte_counter());
-    let restore = &Restore { client, archive, manifest, bar };
+    let manifest = &archive.read_manifest(number).await?;
+    let restore = &Restore { client, archive, manifest, progress };
     restore.check_names().await?;
     let nodes =
         client.admin().describe_cluster().await?.nodes.iter().filter(|it| !it.leaving).count();
@@ -47,16 +48,16 @@ pub(super) async fn run(
     let mut topics = Vec::new();
     // One at a time, so that the placement of each topic considers the earlier ones.
     for saved in &manifest.topics {
-        bar.set_message(format!("creating {}", saved.name));
-        let replicas = replicas.map_or(saved.replicas.min(nodes), NonZeroU32::get);
+        progress.show(format!("creating {}", saved.name));
+        let replicas = options.replicas.map_or(saved.replicas.min(nodes), NonZeroU32::get);
         let topic = restore.create_topic(saved, replicas).await?;
         topics.extend(topic.restoring.then_some((saved, topic)));
     }
     if topics.is_empty() {
-        restore.note("all topics of this backup are restored already; nothing was changed");
+        progress.note("all topics of this backup are restored already; nothing was changed");
         return Ok(Summary::of(number, manifest, Some(0)));
     }
-    run_jobs(bar, "queues", &manifest.queues, |queue| restore.create_queue(queue)).await?;
+    progress.run_jobs("queues", &manifest.queues, |queue| restore.create_queue(queue)).await?;
     // Later calls then wait until their node knows the queues.
     client.backup().catalog().await?;
     let all = || {
@@ -66,7 +67,8 @@ pub(super) async fn run(
                 .map(|(target, it)| (saved.id.as_str(), target, it))
         })
     };
-    run_jobs(bar, "partitions", all(), |(id, target, saved)| restore.fill(id, target, saved))
+    progress
+        .run_jobs("partitions", all(), |(id, target, saved)| restore.fill(id, target, saved))
         .await?;
     let mut groups = BTreeMap::<&str, Vec<GroupOffset>>::new();
     for (_, target, saved) in all() {
@@ -78,7 +80,7 @@ pub(super) async fn run(
                 .push(GroupOffset { metadata: metadata.clone(), ..offset });
         }
     }
-    let resets = run_jobs(bar, "groups", groups, |(group, offsets)| async move {
+    let resets = progress.run_jobs("groups", groups, |(group, offsets)| async move {
         Ok(client.groups().reset(group, &offsets, None).await?)
     });
     resets.await?;
@@ -87,7 +89,7 @@ pub(super) async fn run(
             v1::RestoreTopicRequest { topic: Some(topic), finish: true, ..Default::default() };
         client.backup().restore_topic(&request).await?;
     }
-    Ok(Summary::of(number, manifest, Some(bar.position())))
+    Ok(Summary::of(number, manifest, Some(progress.bytes())))
 }
 
 impl Restore<'_> {
@@ -132,7 +134,7 @@ impl Restore<'_> {
         replicas: u32,
     ) -> Result<CatalogTopic, CliError> {
         if replicas < saved.replicas && saved.name != SCHEMAS_TOPIC {
-            self.note(&format!(
+            self.progress.note(&format!(
                 "topic {} had {} replicas, and now has {replicas}",
                 saved.name, saved.replicas
             ));
@@ -153,13 +155,14 @@ impl Restore<'_> {
     async fn create_queue(&self, saved: &SavedQueue) -> Result<(), CliError> {
         let (name, mut settings) = (&saved.name, saved.settings.clone());
         if saved.topics.is_empty() {
-            self.note(&format!("skipped queue {name}, which has no topics"));
+            self.progress.note(&format!("skipped queue {name}, which has no topics"));
             return Ok(());
         }
         if let Some(topic) = Policy::parse(name, &settings).ok().and_then(|it| it.dead_letter_topic)
             && !self.manifest.topics.iter().any(|it| it.name == topic)
         {
-            self.note(&format!("queue {name}: skipped dead.letters, because {topic} was deleted"));
+            self.progress
+                .note(&format!("queue {name}: skipped dead.letters, because {topic} was deleted"));
             settings.remove("dead.letters");
         }
         let topics = saved.topics.clone().into_iter();
@@ -205,14 +208,14 @@ impl Restore<'_> {
                 {
                     bytes.extend_from_slice(next.bytes());
                 }
-                self.bar.inc(bytes.len() as u64);
+                self.progress.add(bytes.len());
                 end = execute(Step::Batches(bytes.into())).await?;
             }
         }
         for (queue, pages) in &saved.ledgers {
             for content in pages {
                 let page = self.archive.read(&page_path(*content), *content).await?;
-                self.bar.inc(page.len() as u64);
+                self.progress.add(page.len());
                 execute(Step::Page(v1::LedgerPage { queue: queue.clone(), page })).await?;
             }
         }
@@ -226,9 +229,5 @@ impl Restore<'_> {
         let path = chunk.path(dir);
         let file = self.archive.read(&path, chunk.content).await?;
         chunk.batches(file).map_err(|problem| self.archive.damaged(&path, &problem))
-    }
-
-    fn note(&self, text: &str) {
-        self.bar.suspend(|| output::note(text));
     }
 }

@@ -6,17 +6,18 @@
 //! copied last, so it has the schemas of all copied records.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroUsize;
 
 use duramen_broker::SCHEMAS_TOPIC;
 use duramen_client::{Client, ErrorCode, NamedPartition, PartitionId, TopicId};
+use duramen_env::Env;
 use duramen_proto::v1::CatalogTopic;
 
+use super::SaveOptions;
 use super::copy::Copier;
-use super::report::{Summary, run_jobs};
+use super::progress::Progress;
+use super::report::Summary;
 use crate::archive::Archive;
 use crate::archive::format::{Content, Manifest, SavedPartition, SavedQueue, SavedTopic};
-use crate::context::Context;
 use crate::error::CliError;
 use crate::limits;
 
@@ -36,8 +37,9 @@ type AllReaders = BTreeMap<NamedPartition, Readers>;
 pub(super) async fn run(
     client: &Client,
     archive: &Archive,
-    keep: Option<NonZeroUsize>,
-    context: &Context,
+    options: &SaveOptions,
+    env: &Env,
+    progress: &Progress,
 ) -> Result<Summary, CliError> {
     let previous = archive.numbers().await?.pop_last();
     if let Some(number) = previous
@@ -48,15 +50,15 @@ pub(super) async fn run(
         ));
     }
     let number = previous.unwrap_or(0).saturating_add(1);
-    let copier = Copier::new(client.backup(), archive).await?;
+    let copier = Copier::new(client.backup(), archive, progress).await?;
     copy_batches(&copier, &catalog(client).await?.0, &AllReaders::new()).await?;
     for _ in 0..limits::BACKUP_ATTEMPTS {
-        if let Some(manifest) = attempt(client, &copier, context).await? {
+        if let Some(manifest) = attempt(client, &copier, env).await? {
             let files = archive.complete(number, &manifest).await?;
-            if let Some(keep) = keep {
+            if let Some(keep) = options.keep {
                 archive.prune(keep, files).await?;
             }
-            return Ok(Summary::of(number, &manifest, Some(copier.bar.position())));
+            return Ok(Summary::of(number, &manifest, Some(progress.bytes())));
         }
     }
     let problem = "the records of a queue are deleted faster than they are copied";
@@ -67,12 +69,12 @@ pub(super) async fn run(
 async fn attempt(
     client: &Client,
     copier: &Copier<'_>,
-    context: &Context,
+    env: &Env,
 ) -> Result<Option<Manifest>, CliError> {
-    let time = context.now().as_millis();
+    let time = env.clock.now().as_millis();
     let (topics, mut queues) = (catalog(client).await?.0, list_queues(client).await?);
     let mut readers = read_groups(client, copier).await?;
-    let ledgers = run_jobs(&copier.bar, "ledgers", topics.iter().flat_map(partitions), |it| {
+    let ledgers = copier.progress.run_jobs("ledgers", topics.iter().flat_map(partitions), |it| {
         copy_ledgers(copier, it, &queues)
     });
     for (partition, found) in ledgers.await? {
@@ -110,7 +112,7 @@ async fn attempt(
     let topics: Vec<_> = topics.collect();
     let names: BTreeSet<_> = topics.iter().map(|topic| &topic.name).collect();
     queues.iter_mut().for_each(|queue| queue.topics.retain(|name, _| names.contains(name)));
-    let random = &context.env.random;
+    let random = &env.random;
     let id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
     let cluster = client.cluster_id().to_string();
     Ok(Some(Manifest { id, cluster, time, producer_id_end, topics, queues }))
@@ -163,7 +165,7 @@ async fn read_groups(client: &Client, copier: &Copier<'_>) -> Result<AllReaders,
             "some consumer groups have no coordinator: see `duramen doctor`".into(),
         ));
     }
-    let groups = run_jobs(&copier.bar, "groups", list.groups, |it| async move {
+    let groups = copier.progress.run_jobs("groups", list.groups, |it| async move {
         unless_deleted(client.groups().describe(&it.group).await.map_err(CliError::from))
     });
     let mut readers = AllReaders::new();
@@ -224,11 +226,14 @@ async fn copy_batches(
     topics: &[CatalogTopic],
     readers: &AllReaders,
 ) -> Result<BTreeMap<NamedPartition, SavedPartition>, CliError> {
-    let saved =
-        run_jobs(&copier.bar, "partitions", topics.iter().flat_map(partitions), |it| async move {
+    let saved = copier.progress.run_jobs(
+        "partitions",
+        topics.iter().flat_map(partitions),
+        |it| async move {
             let saved = copier.batches(&it, readers.get(&it).and_then(|it| it.needed)).await;
             Ok(unless_deleted(saved)?.map(|saved| (it, saved)))
-        });
+        },
+    );
     Ok(saved.await?.into_iter().flatten().collect())
 }
 
