@@ -1,5 +1,7 @@
 //! The replicated users, keys, ACLs and quotas, and the decisions that follow from them.
 
+mod backup;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::IpAddr;

@@ -11,6 +11,9 @@ pub const KEYS_MAX: usize = 20_000;
 /// The number of ACLs.
 pub const ACLS_MAX: usize = 20_000;
 
+/// The ACLs in one item of a backup. A restore commits one command for each item.
+pub const EXPORTED_ACLS: usize = 100;
+
 /// The number of quotas.
 pub const QUOTAS_MAX: usize = 10_000;
 

@@ -164,6 +164,14 @@ impl Verifier {
         self.mechanism
     }
 
+    /// Whether the salt and the keys have the lengths of a derived verifier.
+    pub(crate) fn is_well_formed(&self) -> bool {
+        (1..=SALT_BYTES_MAX).contains(&self.salt.len())
+            && [&self.stored_key, &self.server_key]
+                .iter()
+                .all(|key| key.len() == self.mechanism.hash_bytes())
+    }
+
     /// Returns how often the password was hashed.
     #[must_use]
     pub const fn iterations(&self) -> u32 {

@@ -230,3 +230,50 @@ fn users_keys_acls_and_quotas_survive_a_snapshot_at_their_limits() {
     ];
     apply(&mut access, [fewer, more].concat());
 }
+
+#[test]
+fn export_rebuilds_everything_but_the_secret_and_its_keys() {
+    let verifiers = [(Mechanism::Sha256, Verifier::decoy(Mechanism::Sha256, b"salt"))].into();
+    let user = User { verifiers, ..User::default() };
+    let deny = Acl { permission: Permission::Deny, ..acl("zebra") };
+    let acls = (0..250).map(|number| acl(&number.to_string())).chain([deny.clone()]).collect();
+    let entity = QuotaEntity { user: Selector::Each, client_id: Selector::All };
+    let quota = |rate| Change::SetQuotas(entity.clone(), [(QuotaKind::Requests, rate)].into());
+    let ada = Change::CreateUser { name: "ada".into(), user, setup_token: None };
+    let mut expected = Access::default();
+    for change in [ada, key(1, "a"), Change::AddAcls(acls), quota(Some(5))] {
+        expected.apply(&change).unwrap();
+    }
+    let mut old = expected.clone();
+    let signing = ApiKey { is_signing: true, ..old.keys[&KeyId(1)].clone() };
+    let signing = Change::CreateKey(KeyId(2), signing);
+    old.apply(&prepare("token")).and_then(|()| old.apply(&signing)).unwrap();
+
+    let mut new = Access::default();
+    for change in old.export().chain(old.export()) {
+        assert!(!new.conflicts_with(&change));
+        new.apply(&Change::decode_exported(&change.encode()).unwrap()).unwrap();
+        assert!(new.acls.contains(&deny));
+    }
+    assert_eq!(new, expected);
+    for other in [create("ada", true, None), key(1, "b"), quota(Some(6))] {
+        assert!(new.conflicts_with(&other), "{other:?}");
+    }
+    let with_verifier = |mechanism, salt: &[u8]| {
+        let verifiers = [(Mechanism::Sha256, Verifier::decoy(mechanism, salt))].into();
+        let user = User { verifiers, ..User::default() };
+        Change::CreateUser { name: "bob".into(), user, setup_token: None }
+    };
+    for forged in [
+        prepare("token"),
+        signing,
+        quota(None),
+        create("root", true, Some("token")),
+        Change::DeleteUser("ada".into()),
+        Change::RemoveAcls([deny].into()),
+        with_verifier(Mechanism::Sha512, b"salt"),
+        with_verifier(Mechanism::Sha256, &[0; 129]),
+    ] {
+        assert_eq!(Change::decode_exported(&forged.encode()), Err(AccessError::Malformed));
+    }
+}
