@@ -6,11 +6,13 @@
 mod export;
 mod format;
 mod import;
+mod outline;
 
 use duramen_record::{BatchError, BuildError};
 
 pub use self::export::{ExportSource, ExportedPage};
 pub use self::import::ImportTarget;
+pub use self::outline::PageOutline;
 use crate::error::ReadError;
 
 /// Why a page could not be exported or imported.

@@ -42,7 +42,7 @@ mod sender;
 #[cfg(test)]
 mod tests;
 
-pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError};
+pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError, PageOutline};
 pub use call::{
     Call, Carry, Delivery, DeliveryId, Outcome, Output, Peek, Reply, Settled, Settlement, Take,
     Taken, Ticket, WorkerReply,

@@ -1,7 +1,7 @@
 //! Decoders for queues: ledger entries and snapshots, filters and settings.
 
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
-use duramen_queue::{Destination, Filter, ImportTarget, Ledgers, Policy, SETTINGS};
+use duramen_queue::{Destination, Filter, ImportTarget, Ledgers, PageOutline, Policy, SETTINGS};
 use duramen_record::{BatchBuilder, Compression, PlainRecord};
 use duramen_types::{LedgerId, Offset, TopicId};
 
@@ -68,7 +68,7 @@ fn backup_page(page: &[u8]) -> Verdict {
     match empty.import_ledger(target, page).or_else(|_| empty.import_outputs(page, |_| Some(topic)))
     {
         Ok(entry) if Ledgers::decode(&entry).is_err() => Verdict::Broken("the entry is invalid"),
-        result => verdict(result.is_ok()),
+        result => verdict(PageOutline::of(page).is_ok() && result.is_ok()),
     }
 }
 
