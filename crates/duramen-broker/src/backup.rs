@@ -1,12 +1,17 @@
-//! The reads of a backup that ordinary clients do not need: stored settings and ledgers.
+//! The reads of a backup that ordinary clients do not need: stored settings, ledgers, and the
+//! progress of compaction.
+
+mod security;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_metadata::Topic;
+use duramen_metadata::{State, Topic};
 use duramen_queue::{ExportedPage, Ledgers, PageError, ReadError};
-use duramen_types::{LedgerId, MetadataIndex, Offset, TopicId, label};
+use duramen_raft::CompactionPlan;
+use duramen_types::{LedgerId, MetadataIndex, Offset, ProducerId, TopicId, label};
 
+pub use self::security::SecurityPage;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::{BrokerError, with_causes};
@@ -24,6 +29,21 @@ pub struct CatalogPage {
     pub index: MetadataIndex,
     /// All producer ids of the cluster are lower.
     pub producer_id_end: u64,
+}
+
+/// What a partition has removed, and what its transactions hold back.
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionState {
+    /// The first retained offset.
+    pub log_start_offset: Offset,
+    /// The first offset of the oldest open transaction, or else the high watermark.
+    pub last_stable_offset: Offset,
+    /// One past the last committed record.
+    pub high_watermark: Offset,
+    /// No replica has removed more than this plan allows.
+    pub compaction: CompactionPlan,
+    /// The producer of the oldest open transaction.
+    pub open_producer: Option<ProducerId>,
 }
 
 impl Broker {
@@ -63,6 +83,33 @@ impl Broker {
         Ok(page)
     }
 
+    /// Returns the state of a partition that this node leads.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub async fn partition_state(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+    ) -> Result<PartitionState, BrokerError> {
+        self.admit(caller, Operation::Describe, Resource::Cluster)?;
+        let reader = self.reader(caller, name).await?;
+        let compaction = committed_plan(&reader).await?;
+        let open_producer = reader.group().with_transactions(|all| {
+            let open = all.open().filter_map(|(it, first)| Some((first?, it.producer.id)));
+            open.min().map(|(_, producer)| producer)
+        });
+        let progress = reader.progress();
+        reader.lease()?;
+        Ok(PartitionState {
+            log_start_offset: progress.log_start_offset,
+            last_stable_offset: progress.last_stable_offset,
+            high_watermark: progress.high_watermark,
+            compaction,
+            open_producer,
+        })
+    }
+
     /// Returns a page of a queue's ledger, or of the unsent outputs if `queue` is empty. Also returns
     /// the offset from which the messages need the partition's records. This node must be the leader.
     ///
@@ -85,6 +132,10 @@ impl Broker {
         let (first_index, start) = (reader.group().log_start(), reader.progress().log_start_offset);
         let ledgers = committed_ledgers(&reader).await?;
         if ledger.is_none() {
+            // The page omits outputs for unknown topics, so these must really be deleted.
+            let knows_all =
+                |state: &State| ledgers.destinations().all(|id| state.topic_by_id(id).is_some());
+            find_fresh(local, |state| knows_all(state).then_some(())).await?;
             local.authorize_topics(caller, Operation::Read, ledgers.destinations())?;
         }
         let (group, names) =
@@ -102,6 +153,21 @@ impl Broker {
             .then_some((page, start))
             .ok_or(BrokerError::Overloaded)
     }
+}
+
+/// Returns the last plan of compaction when it is committed.
+async fn committed_plan(reader: &Reader) -> Result<CompactionPlan, BrokerError> {
+    let mut progress = reader.group().progress();
+    let committed = async {
+        loop {
+            if let Some(plan) = reader.group().compaction_plan() {
+                return Some(plan);
+            }
+            progress.changed().await.ok()?;
+        }
+    };
+    let plan = tokio::time::timeout(limits::LEADER_WAIT, committed).await;
+    plan.ok().flatten().ok_or(BrokerError::NoLeader)
 }
 
 /// Returns the current ledgers when their last entry is committed.

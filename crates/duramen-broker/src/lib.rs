@@ -67,7 +67,7 @@ mod transactions;
 mod write_rate;
 
 pub use authorize::{Caller, Operation, Resource, ResourceKind};
-pub use backup::CatalogPage;
+pub use backup::{CatalogPage, PartitionState, SecurityPage};
 pub use balance::{BalanceDescription, MoveKind};
 pub use broker::Broker;
 pub use cluster::{ClusterDescription, Finalized, NodeDescription};

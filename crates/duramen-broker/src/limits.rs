@@ -498,5 +498,8 @@ pub const CATALOG_PAGE_TOPICS: usize = 250;
 /// Size of the labels in such a page. It has room for many topics with the largest labels.
 pub const CATALOG_PAGE_LABEL_BYTES: usize = 1 << 20;
 
+/// A page of exported users, keys, ACLs and quotas ends after this size. Each item is smaller.
+pub(crate) const SECURITY_PAGE_BYTES: usize = 1 << 20;
+
 /// Steps of restores that a node executes at the same time. Each holds a request in memory.
 pub const RESTORE_STEPS_IN_PARALLEL: usize = 8;

@@ -79,6 +79,24 @@ impl BackupService for BackupApi {
         }))
     }
 
+    async fn describe_partition(
+        &self,
+        request: Request<v1::BackupPartition>,
+    ) -> Reply<v1::DescribePartitionResponse> {
+        let (caller, request) = split(request);
+        let name = partition_name(Some(request)).map_err(|it| status(&it))?;
+        let state = self.broker.partition_state(&caller, &name).await;
+        answered(state.map(|state| v1::DescribePartitionResponse {
+            log_start_offset: state.log_start_offset.get(),
+            last_stable_offset: state.last_stable_offset.get(),
+            high_watermark: state.high_watermark.get(),
+            compacted_offset: state.compaction.end.get(),
+            clean_offset: state.compaction.clean.get(),
+            tombstone_offset: state.compaction.tombstones.get(),
+            open_producer_id: state.open_producer.map(|id| id.get()),
+        }))
+    }
+
     async fn export_ledger(
         &self,
         _: Request<v1::ExportLedgerRequest>,
@@ -118,6 +136,28 @@ impl BackupService for BackupApi {
         _: Request<v1::RestorePartitionRequest>,
     ) -> Reply<v1::RestorePartitionResponse> {
         Err(served_directly())
+    }
+
+    async fn export_security(
+        &self,
+        request: Request<v1::ExportSecurityRequest>,
+    ) -> Reply<v1::ExportSecurityResponse> {
+        let (caller, request) = split(request);
+        let page = self.broker.export_security(&caller, request.skip as usize).await;
+        answered(page.map(|page| v1::ExportSecurityResponse {
+            items: page.changes.iter().map(|change| change.encode().into()).collect(),
+            more: page.has_more,
+            signing_keys: u32::try_from(page.signing_keys).unwrap_or(u32::MAX),
+        }))
+    }
+
+    async fn restore_security(
+        &self,
+        request: Request<v1::RestoreSecurityRequest>,
+    ) -> Reply<v1::RestoreSecurityResponse> {
+        let (caller, request) = split(request);
+        let added = self.broker.restore_security(&caller, &request.item).await;
+        answered(added.map(|is_added| v1::RestoreSecurityResponse { conflict: !is_added }))
     }
 }
 

@@ -1,5 +1,7 @@
 //! The gRPC listener of a secured node.
 
+#[path = "grpc/backups.rs"]
+mod backups;
 #[path = "grpc/floods.rs"]
 mod floods;
 #[path = "grpc/limits.rs"]

@@ -82,6 +82,20 @@ impl BackupAdmin {
         found.ok_or(ClientError::Protocol { what: "offsets are missing" })
     }
 
+    /// Returns what a partition has removed, and what open transactions hold back.
+    ///
+    /// # Errors
+    /// [`ClientError`], with the code `INVALID_REQUEST` if the leader is too old for this call.
+    pub async fn describe_partition(
+        &self,
+        partition: &NamedPartition,
+    ) -> Result<v1::DescribePartitionResponse, ClientError> {
+        let call = self.call_leader("describe a partition", partition, |node, place| async move {
+            node.backup().describe_partition(place).await
+        });
+        Box::pin(call).await
+    }
+
     /// Reads a page of a queue's ledger, or of the unsent outputs if `queue` is empty.
     ///
     /// # Errors
@@ -143,6 +157,35 @@ impl BackupAdmin {
             async move { node.backup().restore_partition(request).await }
         });
         Ok(Offset::new(Box::pin(call).await?.end_offset))
+    }
+
+    /// Reads the page of users, API keys, ACLs and quotas that follows `skip` items.
+    ///
+    /// # Errors
+    /// [`ClientError::Denied`] without Alter on the cluster; [`ClientError::InvalidOption`] without
+    /// TLS, because the items contain the hashes of passwords.
+    pub async fn export_security(
+        &self,
+        skip: u32,
+    ) -> Result<v1::ExportSecurityResponse, ClientError> {
+        self.cluster.options.require_tls()?;
+        let call = self.cluster.call_any("export the users", |node| async move {
+            node.backup().export_security(v1::ExportSecurityRequest { skip }).await
+        });
+        Box::pin(call).await
+    }
+
+    /// Adds an item of [`Self::export_security`]. Returns `false` instead if the cluster has a
+    /// different user, key or quota in its place.
+    ///
+    /// # Errors
+    /// The same as [`Self::export_security`].
+    pub async fn restore_security(&self, item: &Bytes) -> Result<bool, ClientError> {
+        self.cluster.options.require_tls()?;
+        let call = self.cluster.call_any("restore the users", |node| async move {
+            node.backup().restore_security(v1::RestoreSecurityRequest { item: item.clone() }).await
+        });
+        Ok(!Box::pin(call).await?.conflict)
     }
 
     async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(

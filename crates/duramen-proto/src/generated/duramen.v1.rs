@@ -1381,6 +1381,29 @@ pub struct BackupPartition {
     #[prost(uint64, tag = "4")]
     pub metadata_index: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribePartitionResponse {
+    #[prost(uint64, tag = "1")]
+    pub log_start_offset: u64,
+    /// The first offset of the oldest open transaction, or else the high watermark.
+    #[prost(uint64, tag = "2")]
+    pub last_stable_offset: u64,
+    /// One past the last committed record, including those of open transactions.
+    #[prost(uint64, tag = "3")]
+    pub high_watermark: u64,
+    /// Compaction may have removed records before this offset.
+    #[prost(uint64, tag = "4")]
+    pub compacted_offset: u64,
+    /// No replica has a record that a later one before this offset supersedes.
+    #[prost(uint64, tag = "5")]
+    pub clean_offset: u64,
+    /// Compaction may have removed tombstones before this offset.
+    #[prost(uint64, tag = "6")]
+    pub tombstone_offset: u64,
+    /// The producer of the oldest open transaction.
+    #[prost(uint64, optional, tag = "7")]
+    pub open_producer_id: ::core::option::Option<u64>,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportLedgerRequest {
     #[prost(message, optional, tag = "1")]
@@ -1472,6 +1495,35 @@ pub struct RestorePartitionResponse {
     /// One past the last committed record.
     #[prost(uint64, tag = "1")]
     pub end_offset: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportSecurityRequest {
+    /// The number of items in the earlier pages. Pages fit together only if nothing changes between them.
+    #[prost(uint32, tag = "1")]
+    pub skip: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportSecurityResponse {
+    /// See docs/format/backup.md.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// There are further pages.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    /// The number of API keys that sign requests. They are valid only in their cluster, and have no item.
+    #[prost(uint32, tag = "3")]
+    pub signing_keys: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreSecurityRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub item: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreSecurityResponse {
+    /// Nothing was added, because the cluster has a different user, key or quota in the item's place.
+    #[prost(bool, tag = "1")]
+    pub conflict: bool,
 }
 /// Generated client implementations.
 pub mod backup_service_client {
@@ -1579,6 +1631,33 @@ pub mod backup_service_client {
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "ListCatalog"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns what a partition has removed, and what open transactions hold back. Needs the leader.
+        pub async fn describe_partition(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BackupPartition>,
+        ) -> std::result::Result<
+            tonic::Response<super::DescribePartitionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/DescribePartition",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("duramen.v1.BackupService", "DescribePartition"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns a page of a queue's ledger, or of a partition's unsent outputs. Needs the leader.
         pub async fn export_ledger(
             &mut self,
@@ -1653,6 +1732,57 @@ pub mod backup_service_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "RestorePartition"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a page of the users, API keys, ACLs and quotas. It contains the hashes of passwords and
+        /// keys, so the caller needs Alter on the cluster.
+        pub async fn export_security(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportSecurityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExportSecurityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/ExportSecurity",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "ExportSecurity"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds an item of ExportSecurity. It replaces nothing. A repeated call has no effect.
+        pub async fn restore_security(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreSecurityRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreSecurityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/RestoreSecurity",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreSecurity"));
             self.inner.unary(req, path, codec).await
         }
     }

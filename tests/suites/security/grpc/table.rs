@@ -145,6 +145,9 @@ fn backups() -> Vec<Row> {
             &[(Describe, CLUSTER), (Read, TOPIC), (Read, QUEUE)],
             message!(ExportLedgerRequest: partition = partition.clone(), queue = "jobs"),
         ),
+        row("Backup/DescribePartition", &[(Describe, CLUSTER), (Read, TOPIC)], partition.clone()),
+        row("Backup/ExportSecurity", &[(Alter, CLUSTER)], ()),
+        row("Backup/RestoreSecurity", &[(Alter, CLUSTER)], ()).failing(Code::InvalidArgument),
         row("Backup/RestoreTopic", &[(Alter, CLUSTER)], ()).failing(Code::InvalidArgument),
         row(
             "Backup/RestorePartition",
