@@ -66,6 +66,7 @@ impl Detector {
             | Planted::FinishWithoutMarkers
             | Planted::CompactOpenTransactions
             | Planted::CompactByAbortedRecords
+            | Planted::BackupIgnoresNeededRecords
             | Planted::RemoveTombstonesEarly => Self::TransactionSimulation,
         }
     }

@@ -71,11 +71,13 @@ pub enum Planted {
     TrustStaleMetadata,
     /// A replica whose removal is appended but not committed starts no election.
     CampaignOnlyAsEffectiveVoter,
+    /// A backup omits records that its groups and queues need, and its check does not notice.
+    BackupIgnoresNeededRecords,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -108,6 +110,7 @@ impl Planted {
         Self::KeepLedgerEntries,
         Self::TrustStaleMetadata,
         Self::CampaignOnlyAsEffectiveVoter,
+        Self::BackupIgnoresNeededRecords,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -146,6 +149,7 @@ impl Planted {
             Self::KeepLedgerEntries => "keep-ledger-entries",
             Self::TrustStaleMetadata => "trust-stale-metadata",
             Self::CampaignOnlyAsEffectiveVoter => "campaign-only-as-effective-voter",
+            Self::BackupIgnoresNeededRecords => "backup-ignores-needed-records",
         }
     }
 

@@ -1,23 +1,26 @@
 //! The files of backups, in a directory or in S3-compatible storage. A file never changes after it
 //! was written, and it is durable before a manifest names it.
 
+mod dir;
 pub(crate) mod format;
+mod s3;
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File};
 use std::num::NonZeroUsize;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use duramen_env::Tasks;
+use duramen_record::Batch;
 use futures::TryStreamExt as _;
-use object_store::aws::AmazonS3Builder;
 use object_store::local::LocalFileSystem;
 use object_store::memory::InMemory;
 use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
 
-use self::format::{BATCHES, Chunk, Content, LEDGERS, MANIFESTS, Manifest, manifest_path};
+use self::format::{
+    BATCHES, Chunk, Content, LEDGERS, MANIFESTS, Manifest, SECURITY, manifest_path,
+};
 use crate::error::{CliError, full_text};
 use crate::limits;
 
@@ -28,7 +31,7 @@ const S3: &str = "s3://";
 pub(crate) struct Archive {
     location: String,
     store: Box<dyn ObjectStore>,
-    /// `None` for S3.
+    /// `None` for S3 and memory.
     dir: Option<PathBuf>,
 }
 
@@ -41,12 +44,7 @@ impl Archive {
     /// Opens an archive. Creates a missing directory so that only its owner can read it.
     pub(crate) fn create(location: &str) -> Result<Self, CliError> {
         if !location.contains("://") {
-            let dir = std::path::absolute(location).map_err(CliError::file("find", location))?;
-            let dir = dir.join(MANIFESTS);
-            let missing = dir.ancestors().take_while(|dir| !dir.exists()).count();
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-            created.map_err(CliError::file("create", &dir))?;
-            dir.ancestors().skip(1).take(missing).try_for_each(sync_dir)?;
+            dir::create(location.as_ref())?;
         }
         Self::open(location)
     }
@@ -56,13 +54,8 @@ impl Archive {
             |error| CliError::Failed(format!("could not open {location}: {}", full_text(&error)));
         let (store, dir): (Box<dyn ObjectStore>, _) = if let Some(rest) = location.strip_prefix(S3)
         {
-            #[allow(deprecated, reason = "the nodes' TLS uses the same provider")]
-            let provider = rustls::crypto::ring::default_provider();
-            // This fails only if a provider is installed already.
-            drop(provider.install_default());
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-            let bucket = AmazonS3Builder::from_env().with_bucket_name(bucket).build();
-            (Box::new(PrefixStore::new(bucket.map_err(failed)?, prefix)), None)
+            (Box::new(PrefixStore::new(s3::open(bucket).map_err(failed)?, prefix)), None)
         } else if location.contains("://") {
             return Err(CliError::Usage(format!(
                 "use a directory or {S3}BUCKET/PREFIX instead of {location}"
@@ -76,6 +69,11 @@ impl Archive {
 
     pub(crate) fn in_memory() -> Self {
         Self { location: "memory".into(), store: Box::new(InMemory::new()), dir: None }
+    }
+
+    /// Closes a directory's files to other users. Returns `false` if that is not possible.
+    pub(crate) fn make_private(&self) -> bool {
+        self.dir.as_deref().is_none_or(dir::make_private)
     }
 
     /// Returns the paths and sizes of all files below a directory.
@@ -103,11 +101,14 @@ impl Archive {
         Manifest::decode(&bytes).map_err(|problem| self.damaged(&path, &problem))
     }
 
-    /// Returns the paths of all pages and chunks.
+    /// Returns the paths of all files except the manifests.
     async fn files(&self) -> Result<BTreeSet<String>, CliError> {
-        let all = self.list(BATCHES).await?.into_iter().chain(self.list(LEDGERS).await?);
+        let mut all = Vec::new();
+        for dir in [BATCHES, LEDGERS, SECURITY] {
+            all.extend(self.list(dir).await?);
+        }
         let is_page = |path: &str| path.rsplit('/').next().and_then(Content::parse).is_some();
-        let paths = all.map(|(path, _)| path);
+        let paths = all.into_iter().map(|(path, _)| path);
         Ok(paths.filter(|path| is_page(path) || Chunk::from_path(path).is_some()).collect())
     }
 
@@ -162,7 +163,7 @@ impl Archive {
             for (path, _) in manifest.files() {
                 dirs.extend(Path::new(&path).ancestors().skip(1).map(|dir| root.join(dir)));
             }
-            dirs.iter().try_for_each(|dir| sync_dir(dir))?;
+            dirs.iter().try_for_each(|it| dir::sync(it))?;
         }
         let (path, bytes) = (manifest_path(number), manifest.encode());
         if bytes.len() as u64 > limits::MANIFEST_BYTES_MAX {
@@ -170,9 +171,7 @@ impl Archive {
                 "the backup has too many files: use a new destination".into(),
             ));
         }
-        let written =
-            self.store.put_opts(&path.as_str().into(), bytes.into(), PutMode::Create.into()).await;
-        written.map(drop).map_err(|error| self.failed("write", &path, &error))
+        self.put(&path, bytes.into(), PutMode::Create).await
     }
 
     /// Reads a file and verifies its checksum.
@@ -184,10 +183,28 @@ impl Archive {
         Ok(bytes)
     }
 
+    /// Reads the batches of a chunk in a partition's directory, and verifies them.
+    pub(crate) async fn read_chunk(&self, dir: &str, chunk: Chunk) -> Result<Vec<Batch>, CliError> {
+        let path = chunk.path(dir);
+        let file = self.read(&path, chunk.content).await?;
+        chunk.batches(file).map_err(|problem| self.damaged(&path, &problem))
+    }
+
     /// Writes a file atomically and durably.
     pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<(), CliError> {
-        let written = self.store.put(&path.into(), bytes.into()).await;
-        written.map(drop).map_err(|error| self.failed("write", path, &error))
+        self.put(path, bytes, PutMode::Overwrite).await
+    }
+
+    async fn put(&self, path: &str, bytes: Bytes, mode: PutMode) -> Result<(), CliError> {
+        let Some(root) = &self.dir else {
+            let written = self.store.put_opts(&path.into(), bytes.into(), mode.into()).await;
+            return written.map(drop).map_err(|error| self.failed("write", path, &error));
+        };
+        // `object_store` would use the umask, and needs hard links.
+        let write = if mode == PutMode::Create { dir::write_new } else { dir::write };
+        let path = root.join(path);
+        let writing = move || write(&path, &bytes).map_err(CliError::file("write", path));
+        Tasks::real().blocking("backup-write", writing).await
     }
 
     async fn delete(&self, path: &str) -> Result<(), CliError> {
@@ -200,7 +217,7 @@ impl Archive {
     /// Deletes a manifest durably, so that it cannot return after its files are deleted.
     async fn delete_manifest(&self, number: u32) -> Result<(), CliError> {
         self.delete(&manifest_path(number)).await?;
-        self.dir.iter().try_for_each(|dir| sync_dir(&dir.join(MANIFESTS)))
+        self.dir.iter().try_for_each(|root| dir::sync(&root.join(MANIFESTS)))
     }
 
     pub(crate) fn damaged(&self, path: &str, problem: &str) -> CliError {
@@ -229,12 +246,10 @@ impl Archive {
     }
 }
 
-fn sync_dir(dir: &Path) -> Result<(), CliError> {
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(CliError::file("sync", dir))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use super::*;
 
     #[tokio::test]

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
 
-use crate::archive::format::{EXAMPLE, Manifest};
+use crate::archive::format::{EXAMPLE, Manifest, decode_security};
 use crate::commands::produce::fuzz_line;
 use crate::commands::replay::fuzz_state;
 use crate::profiles::Profiles;
@@ -49,6 +49,13 @@ pub const DECODERS: &[Decoder] = &[
         name: "backup-manifest",
         run: |json| verdict(Manifest::decode(&Manifest::with_header(json)).is_ok()),
         seeds: || vec![EXAMPLE.into()],
+        seal: None,
+        memory: MemoryLimit::MESSAGES,
+    },
+    Decoder {
+        name: "backup-security",
+        run: |file| verdict(decode_security(file).is_ok()),
+        seeds: || vec![b"AQF1AAAAAA==\n".to_vec()],
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },

@@ -231,14 +231,30 @@ pub(crate) const BACKUP_JOBS: usize = 4;
 /// Bytes of batches in one call of a backup or a restore. A larger batch is sent alone.
 pub(crate) const BACKUP_CALL_BYTES: u32 = 1 << 20;
 
-/// How often a backup reads the ledgers or lists the groups before it fails.
+/// How often a backup repeats a step whose result the cluster has outdated, before it fails.
 pub(crate) const BACKUP_ATTEMPTS: u32 = 5;
 
 /// How often a backup checks whether the open transactions of a partition have ended.
 pub(crate) const BACKUP_STABLE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The checks take a little longer than the longest timeout of a transaction, which is one hour.
-pub(crate) const BACKUP_STABLE_ATTEMPTS: u32 = 40_000;
+/// A backup names an open transaction after this wait. Most transactions end much earlier.
+pub(crate) const BACKUP_QUIET_WAIT: Duration = Duration::from_secs(5);
+
+/// A backup fails after this wait for a transaction. An abandoned one with Kafka's default timeout
+/// of a minute has ended by then.
+pub(crate) const BACKUP_TRANSACTION_WAIT: Duration = Duration::from_secs(75);
+
+/// The wait with `--last-stable`. The transactions of pipelines end within nine seconds.
+pub(crate) const BACKUP_LAST_STABLE_WAIT: Duration = Duration::from_secs(10);
+
+/// A request to S3 fails after this time without progress.
+pub(crate) const S3_STALL: Duration = Duration::from_secs(30);
+
+/// The slowest upload whose response is awaited. Four of them need a link of 260 kbit/s.
+pub(crate) const S3_BYTES_PER_SECOND_MIN: u64 = 8 << 10;
+
+/// A failed request to S3 is repeated for this long. One file takes minutes on a slow link.
+pub(crate) const S3_RETRY_TIME: Duration = Duration::from_secs(30 * 60);
 
 /// A file of batches ends after this size. Each job holds one file in memory.
 pub(crate) const CHUNK_BYTES: usize = 8 << 20;

@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use duramen_auth::Change;
 use duramen_record::{Batch, split_batches};
 use duramen_types::TopicId;
 use serde::{Deserialize, Serialize};
@@ -12,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) const MANIFESTS: &str = "manifests";
 pub(crate) const BATCHES: &str = "batches";
 pub(crate) const LEDGERS: &str = "ledgers";
+pub(crate) const SECURITY: &str = "security";
 
 const MAGIC: &str = "duramen-backup 1 ";
 
@@ -26,6 +30,9 @@ pub(crate) struct Manifest {
     pub(crate) producer_id_end: u64,
     pub(crate) topics: Vec<SavedTopic>,
     pub(crate) queues: Vec<SavedQueue>,
+    /// The files with users, API keys, ACLs and quotas, if these were saved.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) security: Option<Vec<Content>>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +44,7 @@ pub(crate) struct SavedTopic {
     pub(crate) partitions: Vec<SavedPartition>,
 }
 
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedPartition {
     pub(crate) start: u64,
     pub(crate) end: u64,
@@ -47,9 +54,29 @@ pub(crate) struct SavedPartition {
     pub(crate) groups: BTreeMap<String, (u64, String)>,
     /// The pages of each queue. The empty name stands for the unsent outputs.
     pub(crate) ledgers: BTreeMap<String, Vec<Content>>,
+    /// What the log had removed before `groups` and `ledgers` were read. Older backups lack this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) before: Option<Removed>,
+    /// Compaction may have removed records from the chunks before this offset.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) compacted: u64,
+    /// Compaction may have removed tombstones from the chunks before this offset.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) tombstones: u64,
+    /// The number of offsets from `end` that an open transaction has held back.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) left_out: u64,
 }
 
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The offsets before which a log has lost all records, superseded ones, and tombstones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Removed {
+    pub(crate) start: u64,
+    pub(crate) compacted: u64,
+    pub(crate) tombstones: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SavedQueue {
     pub(crate) name: String,
     /// The weight of each topic.
@@ -72,7 +99,7 @@ pub(crate) struct Content {
 pub(crate) struct Chunk {
     pub(crate) start: u64,
     pub(crate) end: u64,
-    /// The hash of the last batch, with its offset and leader epoch.
+    /// The hash of the last batch in the log, with its offset and leader epoch.
     pub(crate) last_batch: u64,
     pub(crate) content: Content,
 }
@@ -87,6 +114,27 @@ pub(crate) fn partition_dir(topic_id: impl fmt::Display, partition: u32) -> Stri
 
 pub(crate) fn page_path(page: Content) -> String {
     format!("{LEDGERS}/{}", String::from(page))
+}
+
+pub(crate) fn security_path(file: Content) -> String {
+    format!("{SECURITY}/{}", String::from(file))
+}
+
+/// Returns the file for a page of exported users, API keys, ACLs and quotas.
+pub(crate) fn encode_security(items: &[Bytes]) -> Bytes {
+    items.iter().map(|item| STANDARD.encode(item) + "\n").collect::<String>().into()
+}
+
+/// Reads a file of [`encode_security`]. The error does not show its contents.
+pub(crate) fn decode_security(file: &[u8]) -> Result<Vec<Change>, String> {
+    let decode =
+        |line: &[u8]| Change::decode_exported(&STANDARD.decode(line.trim_ascii()).ok()?).ok();
+    let changes = file.split_inclusive(|byte| *byte == b'\n').map(decode);
+    changes.collect::<Option<_>>().ok_or("it is malformed, or a later version wrote it".into())
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Manifest {
@@ -136,6 +184,7 @@ impl Manifest {
             files.extend(partition.chunks.iter().map(|it| (it.path(&dir), it.content)));
             files.extend(partition.ledgers.values().flatten().map(|it| (page_path(*it), *it)));
         }
+        files.extend(self.security.iter().flatten().map(|it| (security_path(*it), *it)));
         files
     }
 }
@@ -230,7 +279,7 @@ impl TryFrom<String> for Chunk {
     }
 }
 
-/// A manifest with every field.
+/// A manifest with every required field.
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) const EXAMPLE: &str = concat!(
     r#"{"id":"a","cluster":"c","time":1,"producer_id_end":2,"topics":[{"name":"t","#,
@@ -255,6 +304,25 @@ mod tests {
             changed[position] ^= 1;
             assert!(Manifest::decode(&changed).is_err(), "{position}");
         }
+    }
+
+    #[test]
+    fn optional_fields_and_files_of_users_have_fixed_bytes() {
+        let partition = concat!(
+            r#"]},"before":{"start":1,"compacted":2,"tombstones":3},"#,
+            r#""compacted":6,"tombstones":5,"left_out":4}]"#
+        );
+        let security = r#"{}}],"security":["8-00000000000000aa"]}"#;
+        let json = EXAMPLE.replace("]}}]", partition).replace("{}}]}", security);
+        let bytes = Manifest::with_header(json.as_bytes());
+        let manifest = Manifest::decode(&bytes).unwrap();
+        assert_eq!((manifest.encode(), manifest.topics[0].partitions[0].left_out), (bytes, 4));
+        assert!(manifest.files().contains_key("security/8-00000000000000aa"));
+
+        let user = Change::CreateUser { name: "u".into(), user: <_>::default(), setup_token: None };
+        assert_eq!(encode_security(&[user.encode().into()]), "AQF1AAAAAA==\n");
+        assert_eq!(decode_security(b"AQF1AAAAAA==\n").unwrap(), [user]);
+        assert!(decode_security(b"").unwrap().is_empty() && decode_security(b"AwF1\n").is_err());
     }
 
     #[test]

@@ -2,13 +2,21 @@
 
 mod check;
 mod copy;
+mod image;
 mod memory;
+mod needs;
+mod packer;
 mod progress;
+mod readers;
 mod report;
 mod restore;
 mod save;
+mod security;
+mod selection;
+mod transactions;
 
 use std::num::{NonZeroU32, NonZeroUsize};
+use std::time::Duration;
 
 use clap::Args;
 
@@ -25,11 +33,15 @@ use crate::signals::Signals;
 const BACKUP_EXAMPLES: &str = "\
 Examples:
   duramen backup /mnt/backups/duramen
-  duramen backup s3://backups/duramen --keep 14 --json
+  duramen backup s3://backups/duramen --keep 14 --security --json
 
-Saves all topics, queues and offsets of consumer groups while the cluster runs. Users, ACLs and
-quotas are not saved. Each run adds a numbered backup and copies only what is new, also after an
-interruption. Run only one backup at a time for each destination.
+Saves all topics, queues and offsets of consumer groups while the cluster runs. Each run adds a
+numbered backup and copies only what is new, also after an interruption. Run only one backup at a
+time for each destination.
+
+The backup waits for open transactions, and fails if one stays open. With --last-stable, it ends
+that partition before the transaction instead. The committed records behind the transaction are
+then missing, and the programs that wrote them do not write them again after a restore.
 
 S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, or the machine's role. Other
 providers need AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true if they have no TLS.";
@@ -38,10 +50,12 @@ const RESTORE_EXAMPLES: &str = "\
 Examples:
   duramen restore /mnt/backups/duramen --servers new-1:7650
   duramen restore s3://backups/duramen --number 12 --replicas 3
+  duramen restore /mnt/backups/duramen --topic orders --topic invoices
 
-Creates the saved topics and queues, none of which may exist. Records keep their offsets, so
-consumers and workers continue. Clients cannot use the topics until the restore is complete. Run
-the same command again to resume it. `duramen verify SOURCE` lists the backups with their numbers.";
+Creates the saved topics, none of which may exist, with their queues and group offsets. Records keep
+their offsets, so consumers and workers continue. Clients cannot use the topics until the restore is
+complete. Run the same command again to resume it. `duramen verify SOURCE` lists the backups with
+their numbers.";
 
 /// Options of `duramen backup`.
 #[derive(Debug, Args)]
@@ -62,6 +76,15 @@ pub struct SaveOptions {
     /// Afterwards, delete all but this many backups; default: delete nothing
     #[arg(long, value_name = "N")]
     pub keep: Option<NonZeroUsize>,
+    /// Also save users, API keys, ACLs and quotas, including the hashes of passwords
+    #[arg(long)]
+    pub security: bool,
+    /// If a transaction stays open, save its partitions only up to its first record
+    #[arg(long)]
+    pub last_stable: bool,
+    /// How long to wait for an open transaction; default: 75s, or 10s with --last-stable
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    pub transaction_wait: Option<Duration>,
 }
 
 /// Options of `duramen restore`.
@@ -85,6 +108,18 @@ pub struct RestoreOptions {
     /// Replicas per partition; default: as saved, but at most one per node
     #[arg(long, value_name = "N")]
     pub replicas: Option<NonZeroU32>,
+    /// Restore only this topic, with its queues and group offsets; can be repeated
+    #[arg(long = "topic", value_name = "NAME")]
+    pub topics: Vec<String>,
+    /// Do not restore queues
+    #[arg(long)]
+    pub no_queues: bool,
+    /// Do not restore the offsets of consumer groups
+    #[arg(long)]
+    pub no_groups: bool,
+    /// Also add the saved users, API keys, ACLs and quotas; existing ones stay as they are
+    #[arg(long)]
+    pub security: bool,
 }
 
 /// Runs `duramen backup`.
@@ -92,6 +127,9 @@ pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), Cli
     let work = async {
         let client = args.client.connect(&context).await?;
         let archive = Archive::create(&args.destination)?;
+        if !archive.make_private() {
+            output::note("warning: other users can read the destination, and chmod has no effect");
+        }
         let summary =
             save::run(&client, &archive, &args.options, &context.env, &Progress::shown()).await?;
         summary.print("saved", &context)

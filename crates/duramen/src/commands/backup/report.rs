@@ -27,11 +27,30 @@ pub(super) struct Summary {
     #[serde(skip_serializing_if = "Option::is_none")]
     copied_bytes: Option<u64>,
     total_bytes: u64,
+    /// Whether users, API keys, ACLs and quotas are included.
+    security: bool,
+    /// The offsets behind open transactions that are not saved.
+    left_out: Vec<LeftOut>,
+}
+
+#[derive(Debug, Serialize)]
+struct LeftOut {
+    topic: String,
+    partition: u32,
+    start: u64,
+    end: u64,
 }
 
 impl Summary {
     pub(super) fn of(number: u32, manifest: &Manifest, copied_bytes: Option<u64>) -> Self {
         let partitions = || manifest.partitions().map(|(.., partition)| partition);
+        let cut = manifest.partitions().filter(|(.., saved)| saved.left_out > 0);
+        let left_out = cut.map(|(topic, partition, saved)| LeftOut {
+            topic: topic.name.clone(),
+            partition,
+            start: saved.end,
+            end: saved.end.saturating_add(saved.left_out),
+        });
         Self {
             number,
             time: time::show(Timestamp::from_millis(manifest.time)),
@@ -43,6 +62,8 @@ impl Summary {
             queues: manifest.queues.len() as u64,
             copied_bytes,
             total_bytes: manifest.files().values().map(|it| u64::from(it.bytes)).sum(),
+            security: manifest.security.is_some(),
+            left_out: left_out.collect(),
         }
     }
 
@@ -67,6 +88,15 @@ impl fmt::Display for Summary {
             self.time,
             DecimalBytes(self.total_bytes)
         )?;
-        self.copied_bytes.map_or(Ok(()), |bytes| write!(f, " ({} copied)", DecimalBytes(bytes)))
+        if let Some(bytes) = self.copied_bytes {
+            write!(f, " ({} copied)", DecimalBytes(bytes))?;
+        }
+        if self.security {
+            write!(f, ", with users, ACLs and quotas")?;
+        }
+        match self.left_out.len() as u64 {
+            0 => Ok(()),
+            cut => write!(f, ", {} only up to an open transaction", count(cut, "partition")),
+        }
     }
 }

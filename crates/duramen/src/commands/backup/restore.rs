@@ -1,26 +1,29 @@
 //! Restores a backup into a running cluster.
 //!
 //! The cluster holds all progress, and every step can be repeated. The topics are opened for clients
-//! last, when their records, ledgers and group offsets are complete.
+//! when their records, ledgers and group offsets are complete. Users and quotas are last, so that
+//! they cannot hinder the restore.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use duramen_broker::SCHEMAS_TOPIC;
-use duramen_client::{Client, GroupOffset, NamedPartition, Offset};
+use duramen_client::{Client, ErrorCode, GroupOffset, NamedPartition, Offset, QueueChange};
 use duramen_proto::v1::restore_partition_request::Step;
 use duramen_proto::v1::{self, CatalogTopic};
-use duramen_queue::Policy;
-use duramen_record::Batch;
+use duramen_queue::PageOutline;
+use duramen_record::RECORDS_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::RestoreOptions;
+use super::packer::Packer;
 use super::progress::Progress;
 use super::report::Summary;
 use super::save::partitions;
+use super::selection::{Existing, Selection, select};
+use super::{RestoreOptions, needs, security};
 use crate::archive::Archive;
 use crate::archive::format::{
-    Chunk, Manifest, SavedPartition, SavedQueue, SavedTopic, page_path, partition_dir,
+    Manifest, SavedPartition, SavedQueue, SavedTopic, page_path, partition_dir,
 };
 use crate::error::CliError;
 use crate::limits;
@@ -29,6 +32,7 @@ struct Restore<'a> {
     client: &'a Client,
     archive: &'a Archive,
     manifest: &'a Manifest,
+    selection: &'a Selection,
     progress: &'a Progress,
 }
 
@@ -39,93 +43,73 @@ pub(super) async fn run(
     options: &RestoreOptions,
     progress: &Progress,
 ) -> Result<Summary, CliError> {
-    let manifest = &archive.read_manifest(number).await?;
-    let restore = &Restore { client, archive, manifest, progress };
-    restore.check_names().await?;
-    let nodes =
-        client.admin().describe_cluster().await?.nodes.iter().filter(|it| !it.leaving).count();
-    let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-    let mut topics = Vec::new();
-    // One at a time, so that the placement of each topic considers the earlier ones.
-    for saved in &manifest.topics {
-        progress.show(format!("creating {}", saved.name));
-        let replicas = options.replicas.map_or(saved.replicas.min(nodes), NonZeroU32::get);
-        let topic = restore.create_topic(saved, replicas).await?;
-        topics.extend(topic.restoring.then_some((saved, topic)));
+    let mut manifest = archive.read_manifest(number).await?;
+    let mut users = Vec::new();
+    if options.security {
+        users = security::read(archive, &manifest).await?;
+        security::check_permission(client).await?;
+    } else if manifest.security.is_some() && options.topics.is_empty() {
+        progress.note("the saved users, ACLs and quotas are not restored without --security");
     }
-    if topics.is_empty() {
-        progress.note("all topics of this backup are restored already; nothing was changed");
-        return Ok(Summary::of(number, manifest, Some(0)));
-    }
-    progress.run_jobs("queues", &manifest.queues, |queue| restore.create_queue(queue)).await?;
-    // Later calls then wait until their node knows the queues.
-    client.backup().catalog().await?;
-    let all = || {
-        topics.iter().flat_map(|(saved, new)| {
-            partitions(new)
-                .zip(&saved.partitions)
-                .map(|(target, it)| (saved.id.as_str(), target, it))
-        })
-    };
-    progress
-        .run_jobs("partitions", all(), |(id, target, saved)| restore.fill(id, target, saved))
-        .await?;
-    let mut groups = BTreeMap::<&str, Vec<GroupOffset>>::new();
-    for (_, target, saved) in all() {
-        for (group, (offset, metadata)) in &saved.groups {
-            let offset = GroupOffset::new(target.clone(), Offset::new(*offset));
-            groups
-                .entry(group)
-                .or_default()
-                .push(GroupOffset { metadata: metadata.clone(), ..offset });
-        }
-    }
-    let resets = progress.run_jobs("groups", groups, |(group, offsets)| async move {
-        Ok(client.groups().reset(group, &offsets, None).await?)
-    });
-    resets.await?;
-    for (_, topic) in topics {
-        let request =
-            v1::RestoreTopicRequest { topic: Some(topic), finish: true, ..Default::default() };
-        client.backup().restore_topic(&request).await?;
-    }
+    let selection = &select(&mut manifest, options, &Existing::read(client).await?, progress)?;
+    let manifest = &manifest;
+    let doubts = needs::doubts(manifest, |_| None, |_| 0);
+    needs::omissions(manifest).iter().chain(&doubts).for_each(|text| progress.note(text));
+    let restore = Restore { client, archive, manifest, selection, progress };
+    Box::pin(restore.topics(options.replicas)).await?;
+    security::restore(client, &users, progress).await?;
     Ok(Summary::of(number, manifest, Some(progress.bytes())))
 }
 
 impl Restore<'_> {
-    /// Fails before anything is changed if a name is taken. The cluster checks each name again.
-    async fn check_names(&self) -> Result<(), CliError> {
-        let taken = |what: &str, name: &str| {
-            CliError::Failed(format!(
-                "{what} {name:?} exists: delete it, or restore into another cluster"
-            ))
-        };
-        let names: BTreeSet<_> = self.manifest.topics.iter().map(|topic| &topic.name).collect();
-        let mut existing = self.client.backup().catalog().await?.topics;
-        existing.retain(|topic| names.contains(&topic.name));
-        match existing.iter().find(|topic| topic.backup != self.manifest.id) {
-            Some(CatalogTopic { name, restoring: true, .. }) => {
-                return Err(CliError::Failed(format!(
-                    "topic {name:?} is being restored from another backup: resume that one with \
-                     --number, or delete its topics and queues"
-                )));
-            }
-            Some(topic) if topic.name == SCHEMAS_TOPIC => {
-                return Err(CliError::Failed(
-                    "the cluster has its own schemas: restore into another cluster".into(),
-                ));
-            }
-            Some(topic) => return Err(taken("topic", &topic.name)),
-            // An earlier run may have created the queues.
-            None if !existing.is_empty() => return Ok(()),
-            None => {}
+    async fn topics(&self, replicas: Option<NonZeroU32>) -> Result<(), CliError> {
+        let Self { client, progress, selection, .. } = *self;
+        let nodes =
+            client.admin().describe_cluster().await?.nodes.iter().filter(|it| !it.leaving).count();
+        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
+        let mut topics = Vec::new();
+        // One at a time, so that the placement of each topic considers the earlier ones.
+        for saved in &self.manifest.topics {
+            progress.show(format!("creating {}", saved.name));
+            let replicas = replicas.map_or(saved.replicas.min(nodes), NonZeroU32::get);
+            let topic = self.create_topic(saved, replicas).await?;
+            topics.extend(topic.restoring.then_some((saved, topic)));
         }
-        let names: BTreeSet<_> = self.manifest.queues.iter().map(|queue| &queue.name).collect();
-        let queues = self.client.list_queues().await?;
-        queues
-            .iter()
-            .find(|it| names.contains(&it.name))
-            .map_or(Ok(()), |it| Err(taken("queue", &it.name)))
+        if topics.is_empty() {
+            progress.note("the topics are restored already, and were not changed");
+            return Ok(());
+        }
+        progress.run_jobs("queues", &selection.new_queues, |it| self.create_queue(it)).await?;
+        progress.run_jobs("queues", &selection.extended_queues, |it| self.extend_queue(it)).await?;
+        // Later calls then wait until their node knows the queues.
+        client.backup().catalog().await?;
+        let all = || {
+            topics.iter().flat_map(|(saved, new)| {
+                partitions(new)
+                    .zip(&saved.partitions)
+                    .map(|(target, it)| (saved.id.as_str(), target, it))
+            })
+        };
+        progress
+            .run_jobs("partitions", all(), |(id, target, it)| self.fill(id, target, it))
+            .await?;
+        let mut groups = BTreeMap::<&str, Vec<GroupOffset>>::new();
+        for (_, target, saved) in all() {
+            for (group, (offset, metadata)) in &saved.groups {
+                let offset = GroupOffset::new(target.clone(), Offset::new(*offset));
+                groups
+                    .entry(group)
+                    .or_default()
+                    .push(GroupOffset { metadata: metadata.clone(), ..offset });
+            }
+        }
+        progress.run_jobs("groups", groups, |(group, it)| self.reset_group(group, it)).await?;
+        for (_, topic) in topics {
+            let request =
+                v1::RestoreTopicRequest { topic: Some(topic), finish: true, ..Default::default() };
+            client.backup().restore_topic(&request).await?;
+        }
+        Ok(())
     }
 
     async fn create_topic(
@@ -153,27 +137,39 @@ impl Restore<'_> {
     }
 
     async fn create_queue(&self, saved: &SavedQueue) -> Result<(), CliError> {
-        let (name, mut settings) = (&saved.name, saved.settings.clone());
-        if saved.topics.is_empty() {
-            self.progress.note(&format!("skipped queue {name}, which has no topics"));
-            return Ok(());
-        }
-        if let Some(topic) = Policy::parse(name, &settings).ok().and_then(|it| it.dead_letter_topic)
-            && !self.manifest.topics.iter().any(|it| it.name == topic)
-        {
-            self.progress
-                .note(&format!("queue {name}: skipped dead.letters, because {topic} was deleted"));
-            settings.remove("dead.letters");
-        }
-        let topics = saved.topics.clone().into_iter();
+        let SavedQueue { name, topics, settings } = saved.clone();
         let request = v1::ChangeQueueRequest {
-            queue: name.clone(),
-            topics: topics.map(|(topic, weight)| v1::QueueTopic { topic, weight }).collect(),
-            set: settings.into_iter().collect(),
             request_id: xxh3_64(format!("{} {name}", self.manifest.id).as_bytes()).max(1),
+            queue: name,
+            topics: topics
+                .into_iter()
+                .map(|(topic, weight)| v1::QueueTopic { topic, weight })
+                .collect(),
+            set: settings.into_iter().collect(),
             ..v1::ChangeQueueRequest::default()
         };
         Ok(self.client.backup().restore_queue(&request).await?)
+    }
+
+    /// Adds topics to an existing queue, which keeps its settings.
+    async fn extend_queue(&self, saved: &SavedQueue) -> Result<(), CliError> {
+        let add = |change: QueueChange, (topic, weight): (&String, &u32)| {
+            change.weighted_topic(topic, *weight)
+        };
+        let change = saved.topics.iter().fold(QueueChange::default(), add);
+        Ok(self.client.queue(&saved.name).alter(change).await.map(drop)?)
+    }
+
+    async fn reset_group(&self, group: &str, offsets: Vec<GroupOffset>) -> Result<(), CliError> {
+        match self.client.groups().reset(group, &offsets, None).await {
+            Err(error) if error.code() == Some(ErrorCode::GroupInUse) => {
+                Err(CliError::Failed(format!(
+                    "group {group:?} has members: stop them and run the command again, or add \
+                     --no-groups"
+                )))
+            }
+            reset => Ok(reset.map(drop)?),
+        }
     }
 
     /// Restores the batches and ledgers of a partition. `topic_id` is that of the old cluster.
@@ -183,51 +179,86 @@ impl Restore<'_> {
         target: NamedPartition,
         saved: &SavedPartition,
     ) -> Result<(), CliError> {
-        let (admin, dir) = (self.client.backup(), partition_dir(topic_id, target.partition.get()));
-        let execute = async |step| admin.restore_partition(&target, step).await.map(Offset::get);
+        let dir = partition_dir(topic_id, target.partition.get());
         // The log starts with a whole batch, even if a client has deleted some of its records.
         let mut base = saved.start;
         if let Some(chunk) = saved.chunks.first().filter(|chunk| chunk.start < base) {
-            let bases =
-                self.read(&dir, *chunk).await?.into_iter().map(|it| it.header().base_offset.get());
-            base = bases.take_while(|it| *it <= saved.start).last().unwrap_or(base);
+            let batches = self.archive.read_chunk(&dir, *chunk).await?;
+            let first =
+                batches.iter().map(|it| it.header()).find(|it| it.next_offset().get() > base);
+            base = first.filter(|it| it.record_count > 0).map_or(base, |it| it.base_offset.get());
         }
-        let mut end = execute(Step::SkipTo(base)).await?;
+        let mut end = self.execute(&target, Step::SkipTo(base)).await?;
         while end < base {
-            end = execute(Step::SkipTo(base)).await?;
+            end = self.execute(&target, Step::SkipTo(base)).await?;
         }
+        self.append(&target, &dir, saved, end).await?;
+        self.import_pages(&target, saved).await?;
+        let delete_before = if base < saved.start { saved.start } else { 0 };
+        let complete = v1::CompletePartition { end_offset: saved.end, delete_before };
+        self.execute(&target, Step::Complete(complete)).await.map(drop)
+    }
+
+    /// Appends the saved batches from the offset `end`.
+    async fn append(
+        &self,
+        target: &NamedPartition,
+        dir: &str,
+        saved: &SavedPartition,
+        end: u64,
+    ) -> Result<(), CliError> {
+        let send = async |packer: Packer| {
+            let (end, bytes) = (packer.end(), packer.finish());
+            if bytes.is_empty() {
+                return Ok(end);
+            }
+            self.progress.add(bytes.len());
+            self.execute(target, Step::Batches(bytes)).await
+        };
+        let mut packer = Packer::new(end);
         for chunk in &saved.chunks {
-            if chunk.end <= end {
+            if chunk.end <= packer.end() {
                 continue;
             }
-            let mut batches = self.read(&dir, *chunk).await?.into_iter().peekable();
-            while let Some(first) = batches.find(|batch| batch.header().base_offset.get() >= end) {
-                let (mut bytes, most) =
-                    (first.bytes().to_vec(), limits::BACKUP_CALL_BYTES as usize);
-                while let Some(next) = batches.next_if(|it| bytes.len() + it.bytes().len() <= most)
+            for batch in self.archive.read_chunk(dir, *chunk).await? {
+                // A call counts its offsets in 32 bits.
+                if packer.size() + batch.bytes().len() > limits::BACKUP_CALL_BYTES as usize
+                    || packer.end() - packer.start() > u64::from(RECORDS_MAX)
                 {
-                    bytes.extend_from_slice(next.bytes());
+                    packer = Packer::new(send(packer).await?);
                 }
-                self.progress.add(bytes.len());
-                end = execute(Step::Batches(bytes.into())).await?;
+                packer.push(&batch).map_err(|it| self.archive.damaged(&chunk.path(dir), &it))?;
             }
         }
+        send(packer).await.map(drop)
+    }
+
+    async fn import_pages(
+        &self,
+        target: &NamedPartition,
+        saved: &SavedPartition,
+    ) -> Result<(), CliError> {
         for (queue, pages) in &saved.ledgers {
             for content in pages {
                 let page = self.archive.read(&page_path(*content), *content).await?;
+                if let Ok(PageOutline { destination: Some(topic), .. }) = PageOutline::of(&page)
+                    && !self.selection.restored_topics.contains(&topic)
+                {
+                    self.progress.note(&format!(
+                        "{target}: skipped unsent outputs for topic {topic:?}, which is not restored"
+                    ));
+                    continue;
+                }
                 self.progress.add(page.len());
-                execute(Step::Page(v1::LedgerPage { queue: queue.clone(), page })).await?;
+                let page = v1::LedgerPage { queue: queue.clone(), page };
+                self.execute(target, Step::Page(page)).await?;
             }
         }
-        let delete_before = if base < saved.start { saved.start } else { 0 };
-        execute(Step::Complete(v1::CompletePartition { end_offset: saved.end, delete_before }))
-            .await?;
         Ok(())
     }
 
-    async fn read(&self, dir: &str, chunk: Chunk) -> Result<Vec<Batch>, CliError> {
-        let path = chunk.path(dir);
-        let file = self.archive.read(&path, chunk.content).await?;
-        chunk.batches(file).map_err(|problem| self.archive.damaged(&path, &problem))
+    /// Returns the end of the partition after a step.
+    async fn execute(&self, target: &NamedPartition, step: Step) -> Result<u64, CliError> {
+        Ok(self.client.backup().restore_partition(target, step).await?.get())
     }
 }

@@ -1,38 +1,49 @@
 //! Makes a backup of a running cluster.
 //!
-//! The order makes it consistent: the offsets of groups and the ledgers of queues are read before
-//! the high watermarks, so they never refer to records that the backup lacks. Most batches are
-//! copied even earlier, so that little time passes between those two steps. The schema registry is
-//! copied last, so it has the schemas of all copied records.
+//! The order makes it consistent:
+//!
+//! 1. A first pass copies most batches, so that the other steps take little time.
+//! 2. Each partition reports what it has removed. Its ledgers follow, then the offsets of all groups.
+//! 3. A second pass extends each partition to its high watermark. So no reader is ahead of its
+//!    records, and the results of finished work are saved.
+//! 4. The schema registry is last, so it has the schemas of all copied records.
+//!
+//! The steps 2 to 4 are repeated if a record that a saved reader needs was removed between 2 and 3.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_broker::SCHEMAS_TOPIC;
-use duramen_client::{Client, ErrorCode, NamedPartition, PartitionId, TopicId};
+use duramen_client::{Client, NamedPartition, PartitionId, TopicId};
 use duramen_env::Env;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_proto::v1::CatalogTopic;
 
-use super::SaveOptions;
 use super::copy::Copier;
+use super::image::Image;
 use super::progress::Progress;
+use super::readers::{self, AllLedgers, Offsets, unless_deleted};
 use super::report::Summary;
+use super::transactions::Waiter;
+use super::{SaveOptions, needs, security};
 use crate::archive::Archive;
-use crate::archive::format::{Content, Manifest, SavedPartition, SavedQueue, SavedTopic};
+use crate::archive::format::{Manifest, SavedPartition, SavedTopic};
 use crate::error::CliError;
 use crate::limits;
 
-/// How far the groups and queues have read a partition.
-#[derive(Clone, Default)]
-struct Readers {
-    groups: BTreeMap<String, (u64, String)>,
-    ledgers: BTreeMap<String, Vec<Content>>,
-    /// The offset from which the ledgers need the records.
-    needed: Option<u64>,
-    /// The queues that were deleted, or stopped reading the topic, during the backup.
-    deleted: Vec<String>,
-}
+type Partitions = BTreeMap<NamedPartition, SavedPartition>;
 
-type AllReaders = BTreeMap<NamedPartition, Readers>;
+struct Backup<'a> {
+    client: &'a Client,
+    env: &'a Env,
+    progress: &'a Progress,
+    copier: Copier<'a>,
+    waiter: Waiter<'a>,
+    /// What the earlier passes have copied.
+    images: RefCell<BTreeMap<NamedPartition, Image>>,
+    /// The partitions that have lost records during an attempt. The next one copies them first.
+    urgent: RefCell<BTreeSet<NamedPartition>>,
+}
 
 pub(super) async fn run(
     client: &Client,
@@ -50,72 +61,152 @@ pub(super) async fn run(
         ));
     }
     let number = previous.unwrap_or(0).saturating_add(1);
-    let copier = Copier::new(client.backup(), archive, progress).await?;
-    copy_batches(&copier, &catalog(client).await?.0, &AllReaders::new()).await?;
-    for _ in 0..limits::BACKUP_ATTEMPTS {
-        if let Some(manifest) = attempt(client, &copier, env).await? {
-            let files = archive.complete(number, &manifest).await?;
-            if let Some(keep) = options.keep {
-                archive.prune(keep, files).await?;
-            }
-            return Ok(Summary::of(number, &manifest, Some(progress.bytes())));
-        }
+    if options.security {
+        security::check_permission(client).await?;
     }
-    let problem = "the records of a queue are deleted faster than they are copied";
-    Err(CliError::Failed(format!("{problem}: raise the retention of its topics")))
+    let backup = Backup {
+        client,
+        env,
+        progress,
+        copier: Copier::new(client.backup(), archive, progress).await?,
+        waiter: Waiter::new(client, env, options, progress),
+        images: RefCell::default(),
+        urgent: RefCell::default(),
+    };
+    let mut manifest = Box::pin(backup.copy_cluster()).await?;
+    if options.security {
+        manifest.security = Some(security::save(client, archive, progress).await?);
+    }
+    let files = archive.complete(number, &manifest).await?;
+    needs::omissions(&manifest).iter().for_each(|text| progress.note(text));
+    if let Some(keep) = options.keep {
+        archive.prune(keep, files).await?;
+    }
+    Ok(Summary::of(number, &manifest, Some(progress.bytes())))
 }
 
-/// Returns `None` if records that a ledger needs were deleted before they were copied.
-async fn attempt(
-    client: &Client,
-    copier: &Copier<'_>,
-    env: &Env,
-) -> Result<Option<Manifest>, CliError> {
-    let time = env.clock.now().as_millis();
-    let (topics, mut queues) = (catalog(client).await?.0, list_queues(client).await?);
-    let mut readers = read_groups(client, copier).await?;
-    let ledgers = copier.progress.run_jobs("ledgers", topics.iter().flat_map(partitions), |it| {
-        copy_ledgers(copier, it, &queues)
-    });
-    for (partition, found) in ledgers.await? {
-        let groups = readers.remove(&partition).unwrap_or_default().groups;
-        readers.insert(partition, Readers { groups, ..found });
+impl Backup<'_> {
+    async fn copy_cluster(&self) -> Result<Manifest, CliError> {
+        let topics = catalog(self.client).await?.0;
+        let first = topics.iter().flat_map(partitions);
+        let copying = self.progress.run_jobs("partitions", first, |it| async move {
+            let copying =
+                async { self.copier.batches(&it, None, &self.copier.state(&it).await?).await };
+            Ok(unless_deleted(copying.await)?.map(|image| (it, image)))
+        });
+        self.images.replace(copying.await?.into_iter().flatten().collect());
+        let mut attempts = 1;
+        loop {
+            match Box::pin(self.attempt()).await? {
+                Ok(manifest) => return Ok(manifest),
+                Err(loss) if attempts < limits::BACKUP_ATTEMPTS => {
+                    self.progress.note(&format!("{loss}; reading the groups and queues again"));
+                }
+                Err(loss) => {
+                    return Err(CliError::Failed(format!(
+                        "records are removed faster than they are copied: {loss}; raise the \
+                         topic's retention or min.compaction.lag.ms, or pause what deletes its records"
+                    )));
+                }
+            }
+            attempts += 1;
+        }
     }
-    forget_deleted(&mut queues, &mut readers);
-    // Consumers and workers may have written their results to new partitions.
-    let (mut topics, producer_id_end) = catalog(client).await?;
-    topics.retain(|topic| topic.name != SCHEMAS_TOPIC);
-    let mut saved = copy_batches(copier, &topics, &readers).await?;
-    if let Some(schemas) = catalog(client).await?.0.into_iter().find(|it| it.name == SCHEMAS_TOPIC)
-    {
-        saved.extend(copy_batches(copier, std::slice::from_ref(&schemas), &readers).await?);
-        topics.insert(0, schemas);
+
+    /// Returns the manifest, or describes needed records that were removed before they were copied.
+    async fn attempt(&self) -> Result<Result<Manifest, String>, CliError> {
+        let (client, progress, time) =
+            (self.client, self.progress, self.env.clock.now().as_millis());
+        let (topics, mut queues) = (catalog(client).await?.0, readers::list_queues(client).await?);
+        let all = topics.iter().flat_map(partitions);
+        let ledgers = &readers::copy_ledgers(&self.copier, progress, all, &mut queues).await?;
+        let offsets = &readers::read_groups(client, progress).await?;
+        // Consumers and workers may have written their results to new partitions.
+        let (mut topics, producer_id_end) = catalog(client).await?;
+        topics.retain(|topic| topic.name != SCHEMAS_TOPIC);
+        let mut saved = self.copy_ends(&topics, ledgers, offsets).await?;
+        let schemas = catalog(client).await?.0.into_iter().find(|it| it.name == SCHEMAS_TOPIC);
+        saved.extend(self.copy_ends(schemas.as_slice(), ledgers, offsets).await?);
+        let missed_group = self.find_missed_group(&saved).await?;
+        let topics = schemas.into_iter().chain(topics).filter_map(|topic| {
+            Some(SavedTopic {
+                partitions: partitions(&topic)
+                    .map(|it| saved.remove(&it))
+                    .collect::<Option<_>>()?,
+                id: TopicId::from_slice(&topic.id)?.to_string(),
+                name: topic.name,
+                replicas: topic.replication_factor,
+                settings: topic.settings.into_iter().collect(),
+            })
+        });
+        let topics: Vec<_> = topics.collect();
+        let names: BTreeSet<_> = topics.iter().map(|topic| &topic.name).collect();
+        queues.iter_mut().for_each(|queue| queue.topics.retain(|name, _| names.contains(name)));
+        let random = &self.env.random;
+        let id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
+        let (cluster, security) = (client.cluster_id().to_string(), None);
+        let manifest = Manifest { id, cluster, time, producer_id_end, topics, queues, security };
+        let losses = needs::losses(&manifest, |page| self.copier.first_needed(page));
+        Ok(losses.into_iter().next().or(missed_group).map_or(Ok(manifest), Err))
     }
-    for (name, Readers { mut groups, ledgers, needed, .. }) in readers {
-        let Some(partition) = saved.get_mut(&name) else { continue };
-        if needed.is_some_and(|needed| needed < partition.start) {
+
+    /// Extends the partitions of topics to their high watermarks, and adds their readers.
+    async fn copy_ends(
+        &self,
+        topics: &[CatalogTopic],
+        ledgers: &AllLedgers,
+        offsets: &Offsets,
+    ) -> Result<Partitions, CliError> {
+        let mut all: Vec<_> = topics.iter().flat_map(partitions).collect();
+        all.sort_by_key(|it| !self.urgent.borrow().contains(it));
+        let saved = self.progress.run_jobs("partitions", all, |it| async move {
+            let (before, pages) =
+                ledgers.get(&it).map(|it| (it.before, it.pages.clone())).unwrap_or_default();
+            let Some(mut saved) = unless_deleted(self.copy_end(&it, before.start).await)? else {
+                return Ok(None);
+            };
+            (saved.before, saved.ledgers) = (Some(before), pages);
+            saved.groups = offsets.get(&(it.topic_id, it.partition)).cloned().unwrap_or_default();
+            // A client may commit any offset, also one behind an open transaction.
+            saved.groups.values_mut().for_each(|(offset, _)| *offset = saved.end.min(*offset));
+            Ok(Some((it, saved)))
+        });
+        Ok(saved.await?.into_iter().flatten().collect())
+    }
+
+    /// Extends a partition to its high watermark. It keeps the copied records from `start`.
+    async fn copy_end(
+        &self,
+        partition: &NamedPartition,
+        start: u64,
+    ) -> Result<SavedPartition, CliError> {
+        let (log, end) = self.waiter.wait(&self.copier, partition).await?;
+        let earlier = self.images.borrow_mut().remove(partition).and_then(|it| it.trimmed(start));
+        let earlier = earlier.filter(|_| !is_planted(Planted::BackupIgnoresNeededRecords));
+        let image = self.copier.batches(partition, earlier, &log).await?;
+        let left_out = end.saturating_sub(image.saved.end);
+        let saved = SavedPartition { left_out, ..image.saved.clone() };
+        self.images.borrow_mut().insert(partition.clone(), image);
+        Ok(saved)
+    }
+
+    /// Looks for a group whose first commit in a partition came after the offsets were read, and
+    /// whose records were removed before they were copied.
+    async fn find_missed_group(&self, saved: &Partitions) -> Result<Option<String>, CliError> {
+        let lossy: Vec<_> = saved.iter().filter(|(_, it)| needs::loss(it, 0).is_some()).collect();
+        if lossy.is_empty() {
             return Ok(None);
         }
-        // A client may commit any offset.
-        groups.values_mut().for_each(|(offset, _)| *offset = partition.end.min(*offset));
-        (partition.groups, partition.ledgers) = (groups, ledgers);
+        self.urgent.borrow_mut().extend(lossy.iter().map(|(name, _)| (*name).clone()));
+        let offsets = readers::read_groups(self.client, self.progress).await?;
+        Ok(lossy.into_iter().find_map(|(name, saved)| {
+            let mut groups = offsets.get(&(name.topic_id, name.partition))?.keys();
+            let group = groups.find(|group| !saved.groups.contains_key(*group))?;
+            Some(format!(
+                "group {group:?} began to read {name}, which lost records during the backup"
+            ))
+        }))
     }
-    let topics = topics.into_iter().filter_map(|topic| {
-        Some(SavedTopic {
-            partitions: partitions(&topic).map(|it| saved.remove(&it)).collect::<Option<_>>()?,
-            id: TopicId::from_slice(&topic.id)?.to_string(),
-            name: topic.name,
-            replicas: topic.replication_factor,
-            settings: topic.settings.into_iter().collect(),
-        })
-    });
-    let topics: Vec<_> = topics.collect();
-    let names: BTreeSet<_> = topics.iter().map(|topic| &topic.name).collect();
-    queues.iter_mut().for_each(|queue| queue.topics.retain(|name, _| names.contains(name)));
-    let random = &env.random;
-    let id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
-    let cluster = client.cluster_id().to_string();
-    Ok(Some(Manifest { id, cluster, time, producer_id_end, topics, queues }))
 }
 
 /// Returns all topics, and the end of the producer ids.
@@ -138,149 +229,4 @@ pub(super) fn partitions(topic: &CatalogTopic) -> impl Iterator<Item = NamedPart
         topic_id,
         partition,
     })
-}
-
-async fn list_queues(client: &Client) -> Result<Vec<SavedQueue>, CliError> {
-    let queues = client.list_queues().await?.into_iter().map(|queue| {
-        let explicit = queue.settings.into_iter().filter(|setting| setting.explicit);
-        SavedQueue {
-            name: queue.name,
-            topics: queue.topics.into_iter().map(|it| (it.topic, it.weight)).collect(),
-            settings: explicit.map(|it| (it.name, it.value)).collect(),
-        }
-    });
-    Ok(queues.collect())
-}
-
-async fn read_groups(client: &Client, copier: &Copier<'_>) -> Result<AllReaders, CliError> {
-    let mut list = client.groups().list().await?;
-    // Each call waits for about one election.
-    for _ in 0..limits::BACKUP_ATTEMPTS {
-        if !list.shards_missing.is_empty() {
-            list = client.groups().list().await?;
-        }
-    }
-    if !list.shards_missing.is_empty() {
-        return Err(CliError::Failed(
-            "some consumer groups have no coordinator: see `duramen doctor`".into(),
-        ));
-    }
-    let groups = copier.progress.run_jobs("groups", list.groups, |it| async move {
-        unless_deleted(client.groups().describe(&it.group).await.map_err(CliError::from))
-    });
-    let mut readers = AllReaders::new();
-    for group in groups.await?.into_iter().flatten() {
-        for found in group.partitions {
-            let Some(committed) = found.committed else { continue };
-            let groups = &mut readers.entry(found.partition).or_default().groups;
-            groups.insert(group.group.clone(), (committed.offset.get(), committed.metadata));
-        }
-    }
-    Ok(readers)
-}
-
-async fn copy_ledgers(
-    copier: &Copier<'_>,
-    partition: NamedPartition,
-    queues: &[SavedQueue],
-) -> Result<(NamedPartition, Readers), CliError> {
-    let mut readers = Readers::default();
-    let queues = queues.iter().filter(|queue| queue.topics.contains_key(&*partition.topic));
-    // The outputs are last: a message that finishes meanwhile leaves its ledger and may add some.
-    for queue in queues.map(|queue| queue.name.as_str()).chain([""]) {
-        let Some((pages, start)) = unless_deleted(copier.ledger(&partition, queue).await)? else {
-            readers.deleted.push(queue.to_owned());
-            continue;
-        };
-        if !pages.is_empty() {
-            readers.needed = readers.needed.into_iter().chain([start]).min();
-            readers.ledgers.insert(queue.to_owned(), pages);
-        }
-    }
-    Ok((partition, readers))
-}
-
-/// Removes a topic from a queue if one of its ledgers is missing, and the queue with its last topic.
-/// After a restore, the queue would deliver all records of that partition again.
-fn forget_deleted(queues: &mut Vec<SavedQueue>, readers: &mut AllReaders) {
-    let mut deleted = BTreeMap::<String, BTreeSet<String>>::new();
-    for (partition, found) in &mut *readers {
-        for queue in found.deleted.drain(..) {
-            deleted.entry(queue).or_default().insert(partition.topic.to_string());
-        }
-    }
-    for (partition, found) in readers {
-        found.ledgers.retain(|queue, _| {
-            deleted.get(queue).is_none_or(|topics| !topics.contains(&*partition.topic))
-        });
-    }
-    queues.retain_mut(|queue| {
-        let Some(topics) = deleted.get(&queue.name) else { return true };
-        queue.topics.retain(|topic, _| !topics.contains(topic));
-        !queue.topics.is_empty()
-    });
-}
-
-async fn copy_batches(
-    copier: &Copier<'_>,
-    topics: &[CatalogTopic],
-    readers: &AllReaders,
-) -> Result<BTreeMap<NamedPartition, SavedPartition>, CliError> {
-    let saved = copier.progress.run_jobs(
-        "partitions",
-        topics.iter().flat_map(partitions),
-        |it| async move {
-            let saved = copier.batches(&it, readers.get(&it).and_then(|it| it.needed)).await;
-            Ok(unless_deleted(saved)?.map(|saved| (it, saved)))
-        },
-    );
-    Ok(saved.await?.into_iter().flatten().collect())
-}
-
-/// Returns `None` if the topic, group or queue was deleted during the backup.
-fn unless_deleted<T>(result: Result<T, CliError>) -> Result<Option<T>, CliError> {
-    use ErrorCode::{UnknownGroup, UnknownQueue, UnknownTopic, UnknownTopicId};
-    match result {
-        Err(CliError::Client(error))
-            if matches!(
-                error.code(),
-                Some(UnknownTopic | UnknownTopicId | UnknownGroup | UnknownQueue)
-            ) =>
-        {
-            Ok(None)
-        }
-        result => result.map(Some),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queue_that_is_deleted_during_a_backup_is_left_out() {
-        let queue = |name: &str, topics: &[&str]| SavedQueue {
-            name: name.into(),
-            topics: topics.iter().map(|&topic| (topic.into(), 1)).collect(),
-            settings: BTreeMap::new(),
-        };
-        let read = |topic: &str, id, copied: &[&str], deleted: &[&str]| {
-            let (topic, partition) = (topic.into(), PartitionId::new(id));
-            let ledgers = copied.iter().map(|&name| (name.into(), Vec::new())).collect();
-            let deleted = deleted.iter().map(|&name| name.into()).collect();
-            let readers = Readers { ledgers, deleted, ..Readers::default() };
-            (NamedPartition { topic, topic_id: TopicId::NIL, partition }, readers)
-        };
-        let mut queues =
-            vec![queue("gone", &["a"]), queue("changed", &["a", "b"]), queue("kept", &["a"])];
-        let mut readers = AllReaders::from([
-            read("a", 0, &["gone", "changed", "kept"], &[]),
-            read("a", 1, &[], &["gone", "changed"]),
-            read("b", 0, &["changed"], &[]),
-        ]);
-        forget_deleted(&mut queues, &mut readers);
-        assert_eq!(queues, [queue("changed", &["b"]), queue("kept", &["a"])]);
-        let ledgers: Vec<_> = readers.values().flat_map(|it| it.ledgers.keys()).collect();
-        assert_eq!(ledgers, ["kept", "changed"]);
-    }
 }

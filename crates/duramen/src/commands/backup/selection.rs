@@ -1,0 +1,144 @@
+//! Decides which parts of a backup a restore adds to a cluster, before it changes anything.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use duramen_broker::SCHEMAS_TOPIC;
+use duramen_client::{Client, QueueDefinition, TopicId};
+use duramen_proto::v1::CatalogTopic;
+use duramen_queue::Policy;
+
+use super::RestoreOptions;
+use super::progress::Progress;
+use crate::archive::format::{Manifest, SavedQueue};
+use crate::error::CliError;
+
+/// The work of a restore, apart from the topics of its manifest.
+#[derive(Debug)]
+pub(super) struct Selection {
+    /// The queues to create.
+    pub(super) new_queues: Vec<SavedQueue>,
+    /// The existing queues, each with the topics that it lacks.
+    pub(super) extended_queues: Vec<SavedQueue>,
+    /// The topics that come from this backup, in this run or an earlier one.
+    pub(super) restored_topics: BTreeSet<String>,
+}
+
+/// What the cluster has before a restore.
+pub(super) struct Existing {
+    cluster: String,
+    topics: BTreeMap<String, CatalogTopic>,
+    /// The topics of each queue.
+    queues: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Existing {
+    pub(super) async fn read(client: &Client) -> Result<Self, CliError> {
+        let topics = client.backup().catalog().await?.topics.into_iter();
+        let queues = client.list_queues().await?.into_iter().map(|queue: QueueDefinition| {
+            (queue.name, queue.topics.into_iter().map(|it| it.topic).collect())
+        });
+        Ok(Self {
+            cluster: client.cluster_id().to_string(),
+            topics: topics.map(|topic| (topic.name.clone(), topic)).collect(),
+            queues: queues.collect(),
+        })
+    }
+
+    /// Fails if a topic's name is taken. The cluster checks each name again.
+    fn check_topic(&self, name: &str, backup: &str) -> Result<(), CliError> {
+        let problem = match self.topics.get(name).filter(|topic| topic.backup != backup) {
+            None => return Ok(()),
+            Some(CatalogTopic { restoring: true, .. }) => format!(
+                "topic {name:?} is being restored from another backup: resume that one with \
+                 --number, or delete its topics and queues"
+            ),
+            Some(_) if name == SCHEMAS_TOPIC => "the cluster has its own schemas: restore into \
+                 another cluster, or select topics with --topic"
+                .to_owned(),
+            Some(_) => format!(
+                "topic {name:?} exists: delete it, select other topics with --topic, or restore \
+                 into another cluster"
+            ),
+        };
+        Err(CliError::Failed(problem))
+    }
+}
+
+/// Reduces a manifest to what the options select, and checks that the cluster has room for it.
+pub(super) fn select(
+    manifest: &mut Manifest,
+    options: &RestoreOptions,
+    existing: &Existing,
+    progress: &Progress,
+) -> Result<Selection, CliError> {
+    let has_schemas = manifest.topics.iter().any(|topic| topic.name == SCHEMAS_TOPIC);
+    // The topics that the cluster has never lost.
+    let originals = manifest.topics.iter().filter(|saved| {
+        let id = existing.topics.get(&saved.name).and_then(|it| TopicId::from_slice(&it.id));
+        id.is_some_and(|id| id.to_string() == saved.id)
+    });
+    let originals: BTreeSet<_> = originals.map(|topic| topic.name.clone()).collect();
+    reduce(manifest, options)?;
+    manifest.topics.iter().try_for_each(|topic| existing.check_topic(&topic.name, &manifest.id))?;
+    let earlier = existing.topics.values().filter(|topic| topic.backup == manifest.id);
+    let selected = manifest.topics.iter().map(|topic| topic.name.clone());
+    let restored_topics: BTreeSet<_> = earlier.map(|it| it.name.clone()).chain(selected).collect();
+    let has = |topic: &str| restored_topics.contains(topic) || originals.contains(topic);
+    if has_schemas && !has(SCHEMAS_TOPIC) {
+        progress.note(&format!("the schemas are not restored without --topic {SCHEMAS_TOPIC}"));
+    }
+    let (mut new_queues, mut extended_queues) = (Vec::new(), Vec::new());
+    for mut queue in manifest.queues.iter().cloned() {
+        let name = &queue.name;
+        if queue.topics.is_empty() {
+            progress.note(&format!("skipped queue {name:?}, which has no topics"));
+        }
+        queue.topics.retain(|topic, _| existing.topics.get(topic).is_none_or(|it| it.restoring));
+        if queue.topics.is_empty() {
+            continue;
+        }
+        if let Some(own) = existing.queues.get(name) {
+            // The workers of an unrelated queue must not get these messages.
+            if existing.cluster != manifest.cluster && own.is_disjoint(&restored_topics) {
+                return Err(CliError::Failed(format!(
+                    "queue {name:?} exists: delete it, add --no-queues, or restore into another \
+                     cluster"
+                )));
+            }
+            queue.topics.retain(|topic, _| !own.contains(topic));
+            extended_queues.extend((!queue.topics.is_empty()).then_some(queue));
+            continue;
+        }
+        let policy = Policy::parse(name, &queue.settings).ok();
+        if let Some(topic) = policy.and_then(|it| it.dead_letter_topic).filter(|it| !has(it)) {
+            progress
+                .note(&format!("queue {name:?}: skipped dead.letters, because {topic} is missing"));
+            queue.settings.remove("dead.letters");
+        }
+        new_queues.push(queue);
+    }
+    Ok(Selection { new_queues, extended_queues, restored_topics })
+}
+
+fn reduce(manifest: &mut Manifest, options: &RestoreOptions) -> Result<(), CliError> {
+    if !options.topics.is_empty() {
+        let is_saved = |name: &String| manifest.topics.iter().any(|topic| topic.name == *name);
+        if let Some(name) = options.topics.iter().find(|name| !is_saved(name)) {
+            return Err(CliError::Failed(format!(
+                "this backup has no topic {name:?}: select an earlier one with --number"
+            )));
+        }
+        manifest.topics.retain(|topic| options.topics.contains(&topic.name));
+        manifest.queues.retain_mut(|queue| {
+            queue.topics.retain(|name, _| options.topics.contains(name));
+            !queue.topics.is_empty()
+        });
+    }
+    manifest.queues.retain(|_| !options.no_queues);
+    manifest.security.take_if(|_| !options.security);
+    for saved in manifest.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        saved.groups.retain(|_, _| !options.no_groups);
+        saved.ledgers.retain(|_, _| !options.no_queues);
+    }
+    Ok(())
+}
