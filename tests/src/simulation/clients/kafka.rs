@@ -4,6 +4,7 @@
 
 mod consumer;
 mod member;
+pub(super) mod session;
 pub(super) mod transactions;
 
 use std::collections::BTreeMap;
