@@ -15,6 +15,7 @@ mod dumps;
 mod fault;
 mod group_book;
 mod injector;
+mod mixed;
 mod network;
 mod node;
 mod outcome;
@@ -65,6 +66,7 @@ pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outc
         Load::Queue => Plan::draw_queue(seed, kinds),
         Load::Group => Plan::draw_group(seed, kinds),
         Load::Transactions => Plan::draw_transactions(seed, kinds),
+        Load::Mixed => Plan::draw_mixed(seed),
     };
     duramen_raft::seed_elections(plan.seed);
     let world = World::new(plan, keep_trace);
@@ -78,6 +80,10 @@ pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outc
     })));
     let nodes: Vec<_> =
         (1..=world.plan.nodes).map(|number| Node::new(&world.plan, number)).collect();
+    if load == Load::Mixed {
+        let losses = mixed::run(&world, nodes);
+        return outcome(&world, losses);
+    }
     let (losses, nodes) = simulate(&world, nodes);
     duramen_env::witness::set_witness(None);
     if !world.is_violated() {
@@ -87,8 +93,8 @@ pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outc
     outcome(&world, losses)
 }
 
-/// Runs the simulation until all clients have finished or a guarantee is violated.
-fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> (Losses, Vec<Rc<Node>>) {
+/// Creates the simulation and its network. The nodes start with its first step.
+fn build(world: &Rc<World>, nodes: &[Rc<Node>]) -> (Sim<'static>, Network) {
     let plan = &world.plan;
     let mut sim = turmoil::Builder::new()
         .simulation_duration(DURATION_MAX)
@@ -99,11 +105,18 @@ fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> (Losses, Vec<Rc<Node>>) 
         .rng_seed(plan.seed)
         .build();
     let mut network = Network::new(plan.latency_ms);
-    for node in &nodes {
+    for node in nodes {
         let (name, world, node) = (node.name.clone(), Rc::clone(world), Rc::clone(node));
         network.add_host(&name);
         sim.host(name, move || node::run(Rc::clone(&world), Rc::clone(&node)));
     }
+    (sim, network)
+}
+
+/// Runs the simulation until all clients have finished or a guarantee is violated.
+fn simulate(world: &Rc<World>, nodes: Vec<Rc<Node>>) -> (Losses, Vec<Rc<Node>>) {
+    let plan = &world.plan;
+    let (mut sim, mut network) = build(world, &nodes);
     for (at, name) in CLIENT_HOSTS.into_iter().enumerate() {
         network.add_host(name);
         sim.client(name, clients::run(Rc::clone(world), at));
@@ -171,7 +184,7 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
     let figures = RunFigures {
         virtual_ms: millis(world.now()),
         faults_ms: millis(faults),
-        acknowledged: if matches!(world.plan.load, Load::Queue | Load::Transactions) {
+        acknowledged: if matches!(world.plan.load, Load::Queue | Load::Transactions | Load::Mixed) {
             world.acknowledged.get()
         } else {
             counts.acknowledged

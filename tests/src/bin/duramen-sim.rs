@@ -19,7 +19,8 @@ const CPU_MAX_S: u64 = 300;
 #[derive(Parser)]
 #[command(after_help = "Examples:
   duramen-sim run 7 --trace
-  duramen-sim sweep --seeds 200 --from 1 --faults kill,power-all")]
+  duramen-sim sweep --seeds 200 --from 1 --faults kill,power-all
+  duramen-sim sweep --seeds 300 --mixed")]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -94,14 +95,19 @@ struct LoadArguments {
     /// Use Kafka transactions that write to a plain and to a compacted topic as the load.
     #[arg(long, conflicts_with_all = ["different_nodes", "queue", "group"])]
     transactions: bool,
+    /// Use retention, compaction, transactions, a queue, backups and moves at once, with changing
+    /// settings and aimed faults.
+    #[arg(long, conflicts_with_all = ["different_nodes", "faults", "queue", "group", "transactions"])]
+    mixed: bool,
 }
 
 impl LoadArguments {
     const fn chosen(&self) -> Load {
-        match (self.queue, self.group, self.transactions) {
+        match (self.queue, self.group, self.transactions, self.mixed) {
             (true, ..) => Load::Queue,
-            (_, true, _) => Load::Group,
-            (.., true) => Load::Transactions,
+            (_, true, ..) => Load::Group,
+            (.., true, _) => Load::Transactions,
+            (.., true) => Load::Mixed,
             _ => Load::Records,
         }
     }

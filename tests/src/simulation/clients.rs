@@ -16,6 +16,7 @@ use std::time::Duration;
 use duramen_client::{Client, ClientOptions, Producer};
 use duramen_env::{Env, SimDisk, TokioClock};
 
+pub(super) use self::kafka::session::Session;
 use super::SimError;
 use super::plan::Load;
 use super::world::{EPOCH, World};
@@ -25,7 +26,7 @@ use crate::workload::{Recorder, Writer};
 const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Delay before a failed client is replaced.
-const RETRY: Duration = Duration::from_millis(200);
+pub(super) const RETRY: Duration = Duration::from_millis(200);
 
 type Actor = Pin<Box<dyn Future<Output = ()>>>;
 
@@ -58,7 +59,7 @@ pub(super) async fn run(world: Rc<World>, host: usize) -> Result<(), SimError> {
 }
 
 /// Creates the environment of one client.
-fn env(world: &World, client: u64) -> Env {
+pub(super) fn env(world: &World, client: u64) -> Env {
     let disk = SimDisk::new(0);
     let started = i64::try_from(world.now().as_millis()).unwrap_or(i64::MAX);
     let clock = TokioClock::new(EPOCH.saturating_add_millis(started));
@@ -67,13 +68,15 @@ fn env(world: &World, client: u64) -> Env {
 }
 
 /// Connects as soon as a node is available. Returns `None` when the run is over.
-async fn connect(world: &World, number: u64) -> Option<Client> {
+pub(super) async fn connect(world: &World, number: u64) -> Option<Client> {
+    connect_to(world, number, &world.plan.seeds()).await
+}
+
+/// Connects to the cluster of these nodes.
+pub(super) async fn connect_to(world: &World, number: u64, seeds: &[String]) -> Option<Client> {
     let env = env(world, number);
     loop {
-        let options = ClientOptions {
-            request_timeout: CALL_TIMEOUT,
-            ..ClientOptions::new(world.plan.seeds())
-        };
+        let options = ClientOptions { request_timeout: CALL_TIMEOUT, ..ClientOptions::new(seeds) };
         match Client::with_env(env.clone(), options).await {
             Ok(client) => return Some(client),
             Err(_) if world.is_violated() => return None,

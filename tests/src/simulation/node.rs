@@ -120,7 +120,7 @@ impl Node {
         StartOptions {
             node: self.id(),
             dir: PathBuf::from(DATA),
-            seeds: plan.seeds(),
+            seeds: plan.seeds_of(self.number),
             client_address: format!("{}:7650", self.name),
             peer_address: format!("{}:7652", self.name),
             http_address: String::new(),

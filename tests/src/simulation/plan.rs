@@ -40,6 +40,8 @@ pub enum Load {
     Group,
     /// They write transactions to a plain and to a compacted topic. The run is short.
     Transactions,
+    /// They use many features at once while settings change. Scenes replace the random faults.
+    Mixed,
 }
 
 impl Load {
@@ -48,6 +50,7 @@ impl Load {
         match self {
             Self::Records | Self::Queue => FAULTS_MIN,
             Self::Group | Self::Transactions => SHORT_FAULTS,
+            Self::Mixed => Duration::ZERO,
         }
     }
 
@@ -55,7 +58,7 @@ impl Load {
     pub(super) const fn kinds_min(self) -> usize {
         match self {
             Self::Records | Self::Queue => 5,
-            Self::Group | Self::Transactions => 1,
+            Self::Group | Self::Transactions | Self::Mixed => 1,
         }
     }
 
@@ -64,6 +67,7 @@ impl Load {
         match self {
             Self::Records | Self::Queue => 1_000,
             Self::Group | Self::Transactions => 30,
+            Self::Mixed => 200,
         }
     }
 
@@ -74,6 +78,7 @@ impl Load {
             Self::Queue => Some("--queue"),
             Self::Group => Some("--group"),
             Self::Transactions => Some("--transactions"),
+            Self::Mixed => Some("--mixed"),
         }
     }
 }
@@ -307,9 +312,23 @@ impl Plan {
         plan
     }
 
+    /// Creates the plan of a seed for mixed features. With five nodes, the majority of a partition
+    /// can run without that of the metadata.
+    pub(super) fn draw_mixed(seed: u64) -> Self {
+        Self {
+            nodes: 5,
+            topics: Vec::new(),
+            producers: Vec::new(),
+            load: Load::Mixed,
+            has_wrong_clocks: false,
+            faults_for: Duration::ZERO,
+            ..Self::draw_group(seed, &[])
+        }
+    }
+
     /// Whether the nodes have a Kafka listener.
     pub(super) fn serves_kafka(&self) -> bool {
-        self.has_kafka || self.load == Load::Transactions
+        self.has_kafka || matches!(self.load, Load::Transactions | Load::Mixed)
     }
 
     /// Returns how a node differs from the others. At most one node has a small disk, because a
@@ -321,7 +340,7 @@ impl Plan {
         let ahead_ms = i64::try_from(rng.of(0..=3_000)).unwrap_or(0) - 1_500;
         NodePlan {
             ahead_ms: if self.has_wrong_clocks { ahead_ms } else { 0 },
-            disk_bytes: has_small_disk.then(|| rng.of(4..=12) << 20),
+            disk_bytes: (has_small_disk && self.load != Load::Mixed).then(|| rng.of(4..=12) << 20),
             // A node of an earlier version cannot join a cluster that was upgraded.
             starts_old: number <= self.nodes
                 && rng.percent(15)
@@ -337,6 +356,14 @@ impl Plan {
     /// Returns the client addresses of the founding nodes.
     pub(super) fn seeds(&self) -> Vec<String> {
         (1..=self.nodes).map(|node| format!("{}:7650", Self::node_name(node))).collect()
+    }
+
+    /// Returns the seeds of a node. With [`Load::Mixed`], each further node founds its own cluster.
+    pub(super) fn seeds_of(&self, node: u64) -> Vec<String> {
+        if self.load == Load::Mixed && node > self.nodes {
+            return vec![format!("{}:7650", Self::node_name(node))];
+        }
+        self.seeds()
     }
 }
 
