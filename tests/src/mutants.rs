@@ -22,6 +22,8 @@ pub enum Detector {
     QueueSimulation,
     /// Simulates a whole cluster with transactions and compaction.
     TransactionSimulation,
+    /// Simulates a whole cluster with many features and changing settings.
+    MixedSimulation,
     /// Tests power failures and failing calls at every point of a trace of all durable data.
     CrashPoints,
     /// Damages a few hundred files.
@@ -47,8 +49,6 @@ impl Detector {
             | Planted::ReuseReplicaId
             | Planted::VoteWhenDamaged
             | Planted::ForgetVote
-            | Planted::TrustStaleMetadata
-            | Planted::CampaignOnlyAsEffectiveVoter
             | Planted::AcknowledgeWithoutMajority => Self::Simulation,
             Planted::TrimWithoutCarry
             | Planted::CheckpointWithoutLedger
@@ -66,15 +66,21 @@ impl Detector {
             | Planted::FinishWithoutMarkers
             | Planted::CompactOpenTransactions
             | Planted::CompactByAbortedRecords
-            | Planted::BackupIgnoresNeededRecords
             | Planted::RemoveTombstonesEarly => Self::TransactionSimulation,
+            Planted::KeepLedgerEntries
+            | Planted::TrustStaleMetadata
+            | Planted::CampaignOnlyAsEffectiveVoter
+            | Planted::BackupIgnoresNeededRecords => Self::MixedSimulation,
         }
     }
 
     /// Returns its name in `cargo xtask` commands.
     const fn name(self) -> &'static str {
         match self {
-            Self::Simulation | Self::QueueSimulation | Self::TransactionSimulation => "sim",
+            Self::Simulation
+            | Self::QueueSimulation
+            | Self::TransactionSimulation
+            | Self::MixedSimulation => "sim",
             Self::CrashPoints => "crashpoints",
             Self::Corruption => "corrupt",
         }
@@ -87,6 +93,7 @@ impl Detector {
             Self::Simulation => &["run", &seed],
             Self::QueueSimulation => &["run", &seed, "--queue"],
             Self::TransactionSimulation => &["run", &seed, "--transactions"],
+            Self::MixedSimulation => &["run", &seed, "--mixed"],
             Self::CrashPoints => &["--traces", "1", "--stop", "--seed", &seed],
             Self::Corruption => &["--files", FILES, "--stop", "--seed", &seed],
         };
@@ -101,6 +108,7 @@ impl Detector {
             Self::TransactionSimulation => {
                 format!("cargo xtask sim --seeds 1 --from {seed} --transactions")
             }
+            Self::MixedSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --mixed"),
             Self::CrashPoints | Self::Corruption => {
                 format!("cargo xtask {} {}", self.name(), self.arguments(seed).join(" "))
             }
