@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use duramen_broker::limits::BATCH_RECORDS_MAX;
-use duramen_record::{Attributes, Batch, BatchHeader, HEADER_BYTES};
-use duramen_types::{Offset, Term, Timestamp};
+use duramen_record::{Batch, empty_batch};
+use duramen_types::{Offset, Term};
 
 /// The batches of the offsets `start..end`.
 ///
@@ -74,21 +74,12 @@ impl Packer {
     /// bytes depend only on its offsets, so an unchanged chunk is recognized.
     fn write_empty(&mut self) {
         let pending = u32::try_from(self.end - self.written).unwrap_or(u32::MAX);
-        let Some(last_offset_delta) = pending.min(BATCH_RECORDS_MAX).checked_sub(1) else { return };
-        let header = BatchHeader {
-            base_offset: Offset::new(self.written),
-            size_bytes: HEADER_BYTES,
-            leader_epoch: Some(Term::ZERO),
-            crc: 0,
-            attributes: Attributes::default(),
-            last_offset_delta,
-            base_timestamp: Timestamp::EPOCH,
-            max_timestamp: Timestamp::EPOCH,
-            producer: None,
-            record_count: 0,
-        };
-        self.bytes.extend_from_slice(&header.empty_batch());
-        self.written = header.next_offset().get();
+        let count = pending.min(BATCH_RECORDS_MAX);
+        if count > 0 {
+            let batch = empty_batch(Offset::new(self.written), count, Term::ZERO);
+            self.bytes.extend_from_slice(&batch.expect("`push` has checked the offsets"));
+            self.written += u64::from(count);
+        }
     }
 }
 
@@ -110,10 +101,8 @@ pub(super) mod tests {
     }
 
     pub(crate) fn empty(offsets: std::ops::Range<u64>) -> Batch {
-        let last_offset_delta = u32::try_from(offsets.end - offsets.start - 1).unwrap();
-        let first = full(offsets.start..offsets.start + 1);
-        let header = BatchHeader { last_offset_delta, ..first.header().clone() };
-        Batch::parse(header.empty_batch().to_vec().into()).unwrap()
+        let count = u32::try_from(offsets.end - offsets.start).unwrap();
+        Batch::parse(empty_batch(Offset::new(offsets.start), count, Term::new(2)).unwrap()).unwrap()
     }
 
     fn pack(start: u64, batches: impl IntoIterator<Item = Batch>) -> Result<Bytes, String> {

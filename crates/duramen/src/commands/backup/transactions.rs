@@ -10,15 +10,15 @@ use std::time::Duration;
 use duramen_client::{Client, NamedPartition, TransactionDescription};
 use duramen_env::Env;
 use duramen_proto::v1::DescribePartitionResponse as LogState;
+use duramen_report::shell::duramen;
 use duramen_types::Timestamp;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::SaveOptions;
 use super::copy::Copier;
 use super::progress::Progress;
-use crate::advice::shell_word;
 use crate::error::CliError;
-use crate::{limits, output};
+use crate::limits;
 
 const OFFER: &str = "--last-stable saves the partition up to this transaction";
 
@@ -103,11 +103,11 @@ fn describe(open: &TransactionDescription, place: &str, now: Timestamp) -> Strin
     let [age, timeout] = [age, open.timeout].map(humantime::format_duration);
     // The cluster ends the transactions of pipelines itself.
     let advice = match state == "open" && !id.starts_with("__duramen_group/") {
-        true => format!("abort it with `duramen txn abort {}`", shell_word(id)),
+        true => format!("abort it with `{}`", duramen("txn abort").operand(id)),
         false => "see `duramen doctor`".to_owned(),
     };
-    output::printable(&format!(
+    format!(
         "the transaction of {id:?} ({state}, age {age}, timeout {timeout}) holds back {place}: \
          {advice}"
-    ))
+    )
 }
