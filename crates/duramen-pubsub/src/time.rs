@@ -63,11 +63,15 @@ pub(crate) fn to_setting(duration: Duration) -> String {
 
 /// Parses a duration of a setting: milliseconds, or a number with a unit.
 pub(crate) fn from_setting(text: &str) -> Option<Duration> {
-    // Labels can contain any text, and `humantime` panics for some sums of larger numbers.
+    // Labels can contain any text. A queue accepts no more digits in its own settings.
     if text.bytes().filter(u8::is_ascii_digit).count() > 14 {
         return None;
     }
-    text.trim().parse().map(Duration::from_millis).or_else(|_| humantime::parse_duration(text)).ok()
+    text.trim()
+        .parse()
+        .map(Duration::from_millis)
+        .or_else(|_| duramen_types::parse_duration(text))
+        .ok()
 }
 
 /// Parses the header `grpc-timeout`.

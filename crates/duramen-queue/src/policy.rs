@@ -234,11 +234,11 @@ fn number<T: std::str::FromStr + PartialOrd>(text: &str, range: RangeInclusive<T
 
 /// Parses milliseconds or a duration with a unit.
 fn duration(text: &str) -> Option<Duration> {
-    // `humantime` panics if the parts add up to exactly 2^64 seconds, which takes more digits.
+    // Settings are stored, and older nodes reject more digits.
     if text.bytes().filter(u8::is_ascii_digit).count() > 14 {
         return None;
     }
-    text.parse().map(Duration::from_millis).or_else(|_| humantime::parse_duration(text)).ok()
+    text.parse().map(Duration::from_millis).or_else(|_| duramen_types::parse_duration(text)).ok()
 }
 
 fn millis(text: &str, range: RangeInclusive<i64>) -> Option<i64> {

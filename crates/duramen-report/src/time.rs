@@ -34,7 +34,7 @@ impl TimeSpec {
             return Ok(Self::At(at));
         }
         let ago = trimmed.strip_suffix("ago").unwrap_or(trimmed).trim_end();
-        match humantime::parse_duration(ago) {
+        match duramen_types::parse_duration(ago) {
             Ok(duration) if !ago.is_empty() => Ok(Self::Ago(duration)),
             _ => Err(TimeError { text: text.to_owned() }),
         }
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn error_for_an_invalid_time_describes_valid_ones() {
-        for wrong in ["", "ago", "yesterday", "2018-13-01", "1x"] {
+        for wrong in ["", "ago", "yesterday", "2018-13-01", "1x", "18446744073709551615s1000ms"] {
             assert!(TimeSpec::parse(wrong).is_err(), "{wrong}");
         }
         let error = TimeSpec::parse("yesterday").unwrap_err().to_string();

@@ -4,6 +4,8 @@
 //! passed where an [`Offset`] is expected. This crate does no I/O and depends on no other crate of
 //! the workspace.
 
+#[cfg(feature = "durations")]
+mod duration;
 mod error_kind;
 mod id;
 pub mod label;
@@ -12,6 +14,8 @@ mod name_kind;
 mod number;
 mod timestamp;
 
+#[cfg(feature = "durations")]
+pub use duration::parse_duration;
 pub use error_kind::ErrorKind;
 pub use id::{ClusterId, TopicId, TopicPartition};
 pub use level::FeatureLevel;

@@ -19,7 +19,7 @@ pub(crate) struct ClientArgs {
     #[arg(default_value = DEFAULT_SERVER)]
     pub(crate) servers: Vec<String>,
     /// Timeout for calls, including retries
-    #[arg(long, value_parser = humantime::parse_duration, default_value = "30s")]
+    #[arg(long, value_parser = duramen_types::parse_duration, default_value = "30s")]
     pub(crate) timeout: Duration,
 }
 

@@ -36,11 +36,11 @@ pub(super) fn parse_millis(text: &str) -> Option<u64> {
     if text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse().ok();
     }
-    // `humantime` panics if the parts add up to exactly 2^64 seconds, which takes more digits.
+    // Settings are stored, and older nodes reject more digits.
     if text.bytes().filter(u8::is_ascii_digit).count() > 19 {
         return None;
     }
-    u64::try_from(humantime::parse_duration(text).ok()?.as_millis()).ok()
+    u64::try_from(duramen_types::parse_duration(text).ok()?.as_millis()).ok()
 }
 
 #[cfg(test)]

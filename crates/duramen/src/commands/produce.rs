@@ -74,13 +74,13 @@ pub(crate) struct ProduceArgs {
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = parse_pair)]
     header: Vec<(String, String)>,
     /// Queues deliver each record this long after it is stored, such as 10m
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duramen_types::parse_duration)]
     delay: Option<Duration>,
     /// Queues deliver the records at this time: RFC 3339, a date, or milliseconds since 1970
     #[arg(long, value_name = "TIME", value_parser = parse_due, conflicts_with = "delay")]
     deliver_at: Option<Timestamp>,
     /// Queues do not deliver a record later than this long after it is stored
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duramen_types::parse_duration)]
     ttl: Option<Duration>,
     /// Partition to write to; default: by key, or any partition without a key
     #[arg(long, short)]
@@ -89,7 +89,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, short = 'z', value_enum, default_value_t)]
     compression: Codec,
     /// Maximum time for delivering a record, including retries; it restarts after a quota's pause
-    #[arg(long, value_parser = humantime::parse_duration, default_value = "2m")]
+    #[arg(long, value_parser = duramen_types::parse_duration, default_value = "2m")]
     delivery_timeout: Duration,
     #[command(flatten)]
     client: ClientArgs,

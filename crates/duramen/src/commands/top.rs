@@ -42,7 +42,7 @@ pub(crate) struct TopArgs {
 
 fn parse_interval(text: &str) -> Result<Duration, &'static str> {
     let valid = Duration::from_millis(100)..=Duration::from_secs(3_600);
-    humantime::parse_duration(text)
+    duramen_types::parse_duration(text)
         .ok()
         .filter(|it| valid.contains(it))
         .ok_or("must be 100ms to 1h")

@@ -209,5 +209,5 @@ impl<'a> Table<'a> {
 }
 
 fn parse_duration(text: &str) -> Option<Duration> {
-    humantime::parse_duration(text).ok()
+    duramen_types::parse_duration(text).ok()
 }

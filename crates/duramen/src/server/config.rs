@@ -446,7 +446,7 @@ fn group_assignor(given: Option<String>) -> Result<&'static dyn Assignor, CliErr
 
 fn stop_wait(given: Option<String>) -> Result<Duration, CliError> {
     let Some(text) = given else { return Ok(limits::STOP_WAIT) };
-    humantime::parse_duration(&text)
+    duramen_types::parse_duration(&text)
         .map_err(|_| CliError::Usage(format!("--stop-wait {text:?} is not a duration such as 30s")))
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct WorkArgs {
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
     idle_exit: Option<u32>,
     /// Kill a command after this time, and retry its message
-    #[arg(long, value_parser = humantime::parse_duration, default_value = "1h")]
+    #[arg(long, value_parser = duramen_types::parse_duration, default_value = "1h")]
     timeout: Duration,
     /// Send the command's stdout as the reply to a request
     #[arg(long)]
