@@ -47,12 +47,12 @@ pub async fn serve(
             tracing::debug!(%peer, "rejected a connection: the node has too many of them");
             continue;
         };
+        let stream = place.occupy(stream);
         let (node, stopping) = (Arc::clone(&node), stopping.clone());
         env.tasks.connection("amqp-connection", async move {
             if let Err(error) = Box::pin(connection::serve(node, stream, peer, stopping)).await {
                 tracing::debug!(%peer, %error, "closed the connection of an AMQP client");
             }
-            drop(place);
         });
     }
     drop((listener, stopping, sweeper));

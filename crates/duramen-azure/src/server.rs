@@ -6,6 +6,7 @@ use bytes::Bytes;
 use duramen_auth::QuotaKind;
 use duramen_broker::{Broker, BrokerError, Caller, random_id};
 use duramen_env::{Env, Listener};
+use duramen_net::Place;
 use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::Response;
 use http::header::ACCEPT_LANGUAGE;
@@ -37,7 +38,7 @@ struct Server {
 }
 
 impl Handler for Server {
-    fn take_place(&self) -> Option<Arc<()>> {
+    fn take_place(&self) -> Option<Place> {
         self.broker.take_place()
     }
 

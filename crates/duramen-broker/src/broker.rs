@@ -5,12 +5,11 @@
 //! forms or joins the cluster, and then manages replicas, retention and voters until the node is
 //! stopped.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use duramen_auth::Throttle;
 use duramen_env::{Env, Listener};
-use duramen_net::{ClientMemory, ServerOptions};
+use duramen_net::{Admission, ClientMemory, Place, Places, ServerOptions, Share};
 use duramen_proto::internal::peer_service_server::PeerServiceServer;
 use duramen_proto::v1;
 use duramen_raft::{FailStop, GroupId, GroupSpec, NodeIdentity, RaftHost, release_spare};
@@ -44,14 +43,12 @@ pub struct Broker {
     identity: Arc<SharedIdentity>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) logins: Logins,
-    pub(crate) throttle: Mutex<Throttle>,
     pub(crate) relay: OnceLock<Arc<dyn Relay>>,
     fail_stop: FailStop,
     status: watch::Sender<String>,
     local: OnceLock<Arc<LocalNode>>,
     shutdown: watch::Sender<bool>,
-    /// Counts the connections of the Kafka listener: each one holds a clone.
-    places: Arc<()>,
+    places: Arc<Places>,
     client_memory: Arc<ClientMemory>,
     _lock: Box<dyn duramen_env::DirLock>,
 }
@@ -73,11 +70,11 @@ impl Broker {
         }
         let identity = SharedIdentity::open(env, dir, options.node)?;
         let client_memory = ClientMemory::with_limits(options.security.memory);
+        let places = Places::new(files::connections_max(options.files_max, 0));
         Ok(Arc::new(Self {
             env: env.clone(),
             guard: Guard::new(options.security.mode, Arc::clone(&env.clock)),
             logins: Logins::new(env),
-            throttle: Mutex::default(),
             relay: OnceLock::new(),
             options,
             identity,
@@ -85,7 +82,7 @@ impl Broker {
             status: watch::Sender::new("opening".to_owned()),
             local: OnceLock::new(),
             shutdown: watch::Sender::new(false),
-            places: Arc::new(()),
+            places,
             client_memory,
             _lock: lock,
         }))
@@ -210,24 +207,16 @@ impl Broker {
         &self.client_memory
     }
 
-    /// Returns the current limit of client connections, without those from [`Self::take_place`].
+    /// Returns the places for the connections of all listeners.
     #[must_use]
-    pub fn connections_max(&self) -> usize {
-        self.all_connections_max().saturating_sub(Arc::strong_count(&self.places) - 1)
+    pub const fn places(&self) -> &Arc<Places> {
+        &self.places
     }
 
-    fn all_connections_max(&self) -> usize {
-        let replicas = self.local.get().map_or(0, |local| local.replicas.count());
-        files::connections_max(self.options.files_max, replicas)
-    }
-
-    /// Reserves a connection for the Kafka listener, which may use nine tenths of all connections.
-    /// Returns `None` if there is none left. Dropping the result ends the reservation.
+    /// Takes a place for a connection. The last tenth is left to gRPC, which operators need.
     #[must_use]
-    pub fn take_place(&self) -> Option<Arc<()>> {
-        let taken = Arc::strong_count(&self.places) - 1;
-        let all = self.all_connections_max();
-        (taken < all - all / 10).then(|| Arc::clone(&self.places))
+    pub fn take_place(&self) -> Option<Place> {
+        self.places.take(Share::Most)
     }
 
     /// Returns how long the first rebalance of an empty group of Kafka clients waits for more
@@ -311,7 +300,11 @@ impl Broker {
     }
 
     fn peer_options(&self) -> ServerOptions {
-        ServerOptions { acceptor: self.options.security.peers.clone(), ..ServerOptions::default() }
+        ServerOptions {
+            admission: Admission::Nodes(Arc::clone(&self.places)),
+            acceptor: self.options.security.peers.clone(),
+            ..ServerOptions::default()
+        }
     }
 
     /// Serves requests of other founders while the cluster is being formed.
@@ -403,16 +396,14 @@ impl Broker {
         }
         let env = self.env.clone();
         let founders = identity.founders().to_vec();
-        let (host_of, copy_of) = (Arc::clone(&host), Arc::clone(&copy));
         let leader = Arc::default();
-        let writer =
-            MetadataWriter { host: host_of, copy: copy_of, env, cluster, founders, leader };
+        let writer = MetadataWriter { host, copy, env, cluster, founders, leader };
         let local = LocalNode::new(
             self.env.clone(),
-            host,
             writer,
             self.options.clone(),
             Arc::clone(&self.guard),
+            Arc::clone(&self.places),
             self.fail_stop.clone(),
         );
         if let Some(relay) = self.relay.get() {

@@ -3,8 +3,8 @@
 //! `replicas * FILES_PER_REPLICA + connections of clients + FILES_RESERVED <= files_max`
 //!
 //! The reserve is for files that must always be available: votes, new segments, snapshots and
-//! connections between nodes. If there are too few files, connections of clients are rejected
-//! first, and then new replicas.
+//! connections between nodes. The connections of all listeners count together. If there are too few
+//! files, connections of clients are rejected or closed first, and then new replicas are rejected.
 
 use crate::limits::{CONNECTIONS_MAX, CONNECTIONS_MIN, FILES_PER_REPLICA, FILES_RESERVED};
 

@@ -13,6 +13,7 @@ use duramen_env::Env;
 use duramen_env::panics::poisoned;
 use duramen_log::LogOptions;
 use duramen_metadata::{Node, SCHEMAS_TOPIC, State, Topic};
+use duramen_net::Places;
 use duramen_raft::{Clocks, FailStop, GroupId, RaftHost};
 use duramen_types::{
     MetadataIndex, NodeId, Offset, PartitionId, ReplicaId, TopicId, TopicPartition,
@@ -66,6 +67,8 @@ pub(crate) struct LocalNode {
     pub(crate) writer: MetadataWriter,
     pub(crate) options: StartOptions,
     pub(crate) guard: Arc<Guard>,
+    /// The places for connections. Their number depends on that of the replicas.
+    pub(crate) places: Arc<Places>,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) idle_producers: IdleProducers,
     pub(crate) fail_stop: FailStop,
@@ -139,13 +142,15 @@ impl ResolvedPartition {
 impl LocalNode {
     pub(crate) fn new(
         env: Env,
-        host: Arc<RaftHost>,
         writer: MetadataWriter,
         options: StartOptions,
         guard: Arc<Guard>,
+        places: Arc<Places>,
         fail_stop: FailStop,
     ) -> Arc<Self> {
+        let host = Arc::clone(&writer.host);
         Arc::new(Self {
+            places,
             opening_reads: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
             timestamp_searches: ComputeSlots::new(env.tasks.clone(), limits::OPENING_READS_MAX),
             queue_rounds: ComputeSlots::new(env.tasks.clone(), limits::ROUNDS_IN_PARALLEL),

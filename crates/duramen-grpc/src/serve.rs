@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use duramen_broker::{Broker, CallFaults};
 use duramen_env::{Env, Listener};
-use duramen_net::ServerOptions;
 use duramen_net::grpc::{Beside, Metered};
+use duramen_net::{Admission, ServerOptions, Share};
 use duramen_proto::v1;
 use duramen_proto::v1::admin_service_server::AdminServiceServer;
 use duramen_proto::v1::backup_service_server::BackupServiceServer;
@@ -115,8 +115,8 @@ pub async fn serve_with(
     let routes = protect(routes.routes(), &broker);
     let acceptor = broker.acceptor().clone();
     let memory = Some(Arc::clone(broker.client_memory()));
-    let connections_max = Arc::new(move || broker.connections_max());
-    let options = ServerOptions { connections_max, memory, acceptor, external };
+    let admission = Admission::Clients(Arc::clone(broker.places()), Share::All);
+    let options = ServerOptions { admission, memory, acceptor, external };
     duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
     drop(watched);
 }

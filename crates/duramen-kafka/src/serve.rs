@@ -60,14 +60,13 @@ pub async fn serve<S>(
             remote: Arc::new(Remote::plaintext(peer.ip())),
             caller: Caller::anonymous(peer.ip()),
         };
-        let stopping = stopping.clone();
+        let (connection, stopping) = (place.occupy(connection), stopping.clone());
         env.tasks.connection("kafka-connection", async move {
             if let Err(error) =
                 Box::pin(serve_connection(context, connection, peer, stopping)).await
             {
                 tracing::debug!(%peer, %error, "closing the connection of a Kafka client");
             }
-            drop(place);
         });
     }
     drop(stopping);

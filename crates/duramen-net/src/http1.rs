@@ -23,12 +23,13 @@ use crate::acceptor::Acceptor;
 use crate::incoming::Accepted;
 use crate::limits;
 use crate::memory::{Account, ClientMemory, charged};
+use crate::places::Place;
 use crate::remote::Remote;
 
 /// The protocol of a listener.
 pub trait Handler: Send + Sync + 'static {
     /// Reserves a connection until the result is dropped. With `None`, the connection is closed.
-    fn take_place(&self) -> Option<Arc<()>>;
+    fn take_place(&self) -> Option<Place>;
 
     /// Answers a request. The future is dropped if the client disconnects.
     fn answer(self: &Arc<Self>, request: Request) -> impl Future<Output = Response<Bytes>> + Send;
@@ -166,7 +167,7 @@ pub async fn serve<H: Handler>(
         let (acceptor, handler) = (acceptor.clone(), Arc::clone(&handler));
         let (account, mut stopping) = (Account::open(&memory), stopping.subscribe());
         tasks.connection("http1-connection", async move {
-            let connection = Box::new(Accepted::new(connection, place));
+            let connection = Box::new(Accepted::new(place.occupy(connection), Arc::default()));
             let admitted = tokio::select! {
                 admitted = acceptor.accept(connection, peer) => admitted,
                 _ = stopping.changed() => return,
@@ -259,8 +260,8 @@ mod tests {
     struct Measure;
 
     impl Handler for Measure {
-        fn take_place(&self) -> Option<Arc<()>> {
-            Some(Arc::default())
+        fn take_place(&self) -> Option<Place> {
+            crate::Places::new(1).take(crate::Share::All)
         }
 
         async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {

@@ -1,4 +1,4 @@
-//! Accepts connections. Those above the listener's limit are closed immediately, so that their
+//! Accepts connections. Those above the node's limit are closed immediately, so that their
 //! clients try another node.
 
 use std::future::Future;
@@ -14,28 +14,51 @@ use tokio::time::Sleep;
 
 use crate::limits;
 use crate::log_limit::LogLimit;
+use crate::places::{Place, Places, Share};
 use crate::side::{Listeners, Side};
 
-/// Returns the maximum number of open connections.
-pub(crate) type ConnectionsMax = Arc<dyn Fn() -> usize + Send + Sync>;
+/// How a listener counts its connections.
+#[derive(Clone, Debug, Default)]
+pub enum Admission {
+    /// They are not counted.
+    #[default]
+    Unlimited,
+    /// Each needs a place.
+    Clients(Arc<Places>, Share),
+    /// Each needs a place until its first call. Nodes must always be able to connect, so the
+    /// listener has spare places, in which a new connection displaces the oldest one.
+    Nodes(Arc<Places>),
+}
+
+/// A new connection.
+pub(crate) struct Admitted {
+    pub(crate) connection: Accepted,
+    pub(crate) peer: SocketAddr,
+    pub(crate) side: Side,
+    /// The number of the listener's other connections.
+    pub(crate) others: usize,
+    /// The place that the first call releases.
+    pub(crate) until_call: Option<Place>,
+}
 
 /// The connections of a listener.
 pub(crate) struct Incoming {
     listeners: Listeners,
-    connections_max: ConnectionsMax,
+    admission: Admission,
+    spare: Arc<Places>,
     /// Shared by all open connections.
     open: Arc<()>,
     log: LogLimit,
 }
 
 impl Incoming {
-    pub(crate) fn new(listeners: Listeners, connections_max: ConnectionsMax) -> Self {
-        Self { listeners, connections_max, open: Arc::new(()), log: LogLimit::default() }
+    pub(crate) fn new(listeners: Listeners, admission: Admission) -> Self {
+        let spare = Places::new(limits::PEER_SPARE_PLACES);
+        Self { listeners, admission, spare, open: Arc::new(()), log: LogLimit::default() }
     }
 
-    /// Waits for the next connection. Returns it with the number of other open ones. Failed accepts
-    /// are logged. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> (Accepted, SocketAddr, Side, usize) {
+    /// Waits for the next connection. Failed accepts are logged.
+    pub(crate) async fn next(&mut self) -> Admitted {
         loop {
             let (connection, peer, side) = match self.listeners.accept().await {
                 Ok(accepted) => accepted,
@@ -45,17 +68,37 @@ impl Incoming {
                     continue;
                 }
             };
-            let open = Arc::strong_count(&self.open) - 1;
-            if open < (self.connections_max)() {
-                let _open = Arc::clone(&self.open);
-                return (Accepted::new(connection, _open), peer, side, open);
+            let others = Arc::strong_count(&self.open) - 1;
+            if let Some((connection, until_call)) = self.admit(connection).await {
+                let connection = Accepted::new(connection, Arc::clone(&self.open));
+                return Admitted { connection, peer, side, others, until_call };
             }
             if self.log.admit().is_some() {
                 tracing::warn!(
                     %peer,
-                    open,
+                    open = others,
                     "rejected a connection: the node has too many connections or open files"
                 );
+            }
+        }
+    }
+
+    /// Returns the connection in its place, and that place if the first call releases it.
+    async fn admit(&mut self, connection: Connection) -> Option<(Connection, Option<Place>)> {
+        match &self.admission {
+            Admission::Unlimited => Some((connection, None)),
+            Admission::Clients(places, share) => {
+                Some((places.take(*share)?.occupy(connection), None))
+            }
+            Admission::Nodes(places) => {
+                let place = match self.spare.take(Share::All).or_else(|| places.take(Share::Most)) {
+                    Some(place) => place,
+                    None => {
+                        self.spare.close_oldest(1).await;
+                        self.spare.take(Share::All)?
+                    }
+                };
+                Some((place.clone().occupy(connection), Some(place)))
             }
         }
     }

@@ -21,6 +21,8 @@ mod log_limit;
 #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only a server counts calls"))]
 mod memory;
 #[cfg(feature = "server")]
+mod places;
+#[cfg(feature = "server")]
 mod remote;
 #[cfg(feature = "server")]
 mod server;
@@ -33,7 +35,11 @@ mod tls_error;
 #[cfg(feature = "server")]
 pub use acceptor::{Acceptor, counted_address};
 pub use channel::{Channel, ChannelError};
+#[cfg(feature = "server")]
+pub use incoming::Admission;
 pub use memory::{Account, Charge, ClientMemory, MemoryLimits, charged};
+#[cfg(feature = "server")]
+pub use places::{Place, Places, Share};
 #[cfg(feature = "server")]
 pub use remote::{Certificate, Remote};
 #[cfg(feature = "server")]

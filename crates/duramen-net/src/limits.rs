@@ -122,6 +122,14 @@ pub const TLS_FILE_BYTES_MAX: usize = 4 << 20;
 /// need.
 pub const PEER_HANDSHAKES_MAX: usize = 128;
 
+/// Connections to the peer listener that have made no call yet and that use the node's reserve of
+/// files. Further ones need the places of clients.
+pub const PEER_SPARE_PLACES: usize = 32;
+
+/// How long a node waits for the sockets of revoked connections to close. A connection that is
+/// delayed by a quota notices this only when it continues.
+pub const REVOCATION_WAIT: Duration = Duration::from_secs(1);
+
 /// Time for the next request's head on an HTTP/1 connection. Clients keep idle ones for a minute.
 pub const HTTP1_HEAD_TIMEOUT: Duration = Duration::from_secs(75);
 

@@ -18,17 +18,18 @@ use tonic::service::Routes;
 use tower_service::Service as _;
 
 use crate::acceptor::{Acceptor, Alpn};
-use crate::incoming::{Accepted, ConnectionsMax, Incoming};
+use crate::incoming::{Accepted, Admission, Admitted, Incoming};
 use crate::limits;
 use crate::memory::{Account, ClientMemory};
+use crate::places::Place;
 use crate::remote::Remote;
 use crate::side::{Listeners, Side};
 
 /// Limits of one listener. The default is for other nodes, which are trusted.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct ServerOptions {
-    /// Returns the maximum number of open connections. It is called for every new one.
-    pub connections_max: ConnectionsMax,
+    /// Limits the number of connections.
+    pub admission: Admission,
     /// The memory that all clients share. Without it, calls and their memory are not counted.
     pub memory: Option<Arc<ClientMemory>>,
     /// Admits the connections. Every request has their `Arc<Remote>` in its extensions.
@@ -40,17 +41,6 @@ pub struct ServerOptions {
 impl fmt::Debug for ServerOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ServerOptions").field("memory", &self.memory).finish_non_exhaustive()
-    }
-}
-
-impl Default for ServerOptions {
-    fn default() -> Self {
-        Self {
-            connections_max: Arc::new(|| usize::MAX),
-            memory: None,
-            acceptor: Acceptor::default(),
-            external: None,
-        }
     }
 }
 
@@ -69,10 +59,10 @@ pub async fn serve<S>(
     let (stopping, _) = watch::channel(());
     let routes = routes.prepare();
     let listeners = Listeners { internal: listener, external: options.external };
-    let mut incoming = Incoming::new(listeners, options.connections_max);
+    let mut incoming = Incoming::new(listeners, options.admission);
     tokio::pin!(shutdown);
     loop {
-        let (accepted, peer, side, others) = tokio::select! {
+        let Admitted { connection: accepted, peer, side, others, until_call } = tokio::select! {
             () = &mut shutdown => break,
             accepted = incoming.next() => accepted,
         };
@@ -92,7 +82,7 @@ pub async fn serve<S>(
                 // The layer below TLS has counted the handshake as the preface.
                 connection = Box::new(Accepted::new(connection, Arc::default()));
             }
-            let calls = Calls { routes, account, remote, side, tasks: own_tasks };
+            let calls = Calls { routes, account, remote, side, tasks: own_tasks, until_call };
             serve_connection(connection, window, calls, stopping).await;
         });
     }
@@ -181,6 +171,8 @@ struct Calls {
     remote: Arc<Remote>,
     side: Side,
     tasks: Tasks,
+    /// The place that the first call releases.
+    until_call: Option<Place>,
 }
 
 impl hyper::service::Service<Request<RequestBody>> for Calls {
@@ -192,6 +184,7 @@ impl hyper::service::Service<Request<RequestBody>> for Calls {
     >;
 
     fn call(&self, mut request: Request<RequestBody>) -> Self::Future {
+        self.until_call.iter().for_each(Place::release);
         if let Some(account) = &self.account {
             if !account.may_call(is_stranger(&self.remote, request.uri().path())) {
                 let status = Status::resource_exhausted("the node has too many open calls");

@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use duramen_broker::Broker;
 use duramen_env::{Env, Listener};
-use duramen_net::ServerOptions;
 use duramen_net::grpc::{Charged, Parcel, respond};
+use duramen_net::{Admission, ServerOptions, Share};
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use prost::Message;
@@ -35,8 +35,8 @@ pub async fn serve(
     let routes = AxumRouter::new().fallback_service(Router(node)).into();
     let acceptor = broker.acceptor().clone();
     let memory = Some(Arc::clone(broker.client_memory()));
-    let connections_max = Arc::new(move || broker.connections_max());
-    let options = ServerOptions { connections_max, memory, acceptor, external: None };
+    let admission = Admission::Clients(Arc::clone(broker.places()), Share::Most);
+    let options = ServerOptions { admission, memory, acceptor, external: None };
     let shutdown = async {
         shutdown.await;
         drop(stop);

@@ -215,6 +215,8 @@ async fn open_all(local: &LocalNode, placed: &[Placed]) -> bool {
     });
     let mut due: Vec<_> = due.filter(|placed| is_due(local, placed)).cloned().collect();
     let has_files = leave_without_files(local, &mut due);
+    let replicas = local.replicas.count() + due.len();
+    local.places.set_limit(files::connections_max(local.options.files_max, replicas)).await;
     let opening = due.into_iter().map(|placed| open(local, placed));
     let opened = futures::stream::iter(opening).buffer_unordered(limits::OPENED_IN_PARALLEL);
     opened.all(|opened| async move { opened }).await && has_files

@@ -28,6 +28,7 @@ impl LeaderChannel {
 
 #[cfg(test)]
 mod tests {
+    use duramen_net::{Admission, Places, Share};
     use duramen_proto::internal::ProposeMetadataRequest;
     use duramen_proto::internal::peer_service_client::PeerServiceClient;
     use tonic::Code;
@@ -40,7 +41,7 @@ mod tests {
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let options = duramen_net::ServerOptions {
-            connections_max: std::sync::Arc::new(|| 1),
+            admission: Admission::Clients(Places::new(1), Share::All),
             ..Default::default()
         };
         let serving = duramen_net::serve(

@@ -38,7 +38,7 @@ pub(crate) struct HealthArgs {
     live: bool,
     /// Repeat the check until it succeeds, for at most this long (5m without a value)
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "5m")]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(value_parser = duramen_types::parse_duration)]
     wait: Option<Duration>,
     /// The server's configuration file [env: DURAMEN_CONFIG]
     #[arg(long, value_name = "FILE")]

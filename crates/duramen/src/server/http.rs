@@ -68,7 +68,7 @@ struct Place {
     is_trusted: Arc<AtomicBool>,
     task: TaskHandle<()>,
     /// Counts the connection among those of clients, unless it uses a file that is kept for HTTP.
-    reservation: Option<Arc<()>>,
+    reservation: Option<duramen_net::Place>,
 }
 
 /// Serves until `shutdown` completes. Open connections end with the process.
@@ -90,6 +90,10 @@ pub(super) async fn serve(
         match accepted {
             Ok((connection, peer)) => {
                 let reservation = make_room(&mut places, || broker.get()?.take_place());
+                let connection = match reservation.clone() {
+                    Some(place) => place.occupy(connection),
+                    None => connection,
+                };
                 let (broker, pages, is_trusted) =
                     (Arc::clone(&broker), Arc::clone(&pages), Arc::default());
                 let session = Session {
@@ -101,6 +105,8 @@ pub(super) async fn serve(
                 };
                 let task = env.tasks.request("http-connection", session.serve(connection, peer));
                 places.push(Place { address: peer.ip(), is_trusted, task, reservation });
+                // A displaced connection keeps its file until its task runs.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 tracing::warn!(%error, "could not accept an HTTP connection");
@@ -115,8 +121,8 @@ pub(super) async fn serve(
 /// the oldest connection of the address that has the most. Trusted connections are closed last.
 fn make_room(
     places: &mut Vec<Place>,
-    reserve: impl FnOnce() -> Option<Arc<()>>,
-) -> Option<Arc<()>> {
+    reserve: impl FnOnce() -> Option<duramen_net::Place>,
+) -> Option<duramen_net::Place> {
     places.retain(|place| !place.task.is_finished());
     if places.len() < limits::HTTP_CONNECTIONS_MAX {
         if places.iter().filter(|it| it.reservation.is_none()).count() < limits::HTTP_CONNECTIONS {
@@ -332,15 +338,18 @@ mod tests {
 
     #[tokio::test]
     async fn further_http_connections_count_among_those_of_clients() {
-        let (tasks, mut places, shared) = (Env::real().tasks, Vec::new(), Arc::new(()));
+        let (tasks, mut places, shared) =
+            (Env::real().tasks, Vec::new(), duramen_net::Places::new(10_000));
+        let take = || shared.take(duramen_net::Share::All);
         for _ in 0..limits::HTTP_CONNECTIONS_MAX + 100 {
-            let reservation = make_room(&mut places, || Some(Arc::clone(&shared)));
+            let reservation = make_room(&mut places, take);
             let (address, task) =
                 ([10, 0, 0, 1].into(), tasks.request("test", std::future::pending()));
             places.push(Place { address, is_trusted: Arc::default(), task, reservation });
         }
         assert_eq!(places.len(), limits::HTTP_CONNECTIONS_MAX);
-        assert_eq!(Arc::strong_count(&shared) - 1, places.len() - limits::HTTP_CONNECTIONS);
+        let free: Vec<_> = std::iter::from_fn(take).collect();
+        assert_eq!(10_000 - free.len(), places.len() - limits::HTTP_CONNECTIONS);
     }
 
     #[tokio::test]
