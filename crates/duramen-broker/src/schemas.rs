@@ -21,7 +21,7 @@ use duramen_schema::{
     Change, Outcome, Registered, Registry, RegistryError, Schema, SchemaId, Shown, ValueDecoder,
     Version,
 };
-use duramen_types::{PartitionId, TopicId, TopicPartition};
+use duramen_types::{FeatureLevel, PartitionId, TopicId, TopicPartition};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -164,6 +164,11 @@ impl Broker {
         change.check()?;
         permissions::authorize(&self.guard, caller, &change)?;
         self.guard.audit(caller, &permissions::describe(&change))?;
+        let has_old_nodes = local.metadata().state().require(FeatureLevel::SEVEN).is_err();
+        if has_old_nodes && let Change::Register(_, schema) = &change {
+            let schema = schema.clone();
+            compute(local, move |registry| registry.check_defaults(schema)).await?;
+        }
         let topic = match find_topic(local).await? {
             Some(topic) => topic,
             None => {

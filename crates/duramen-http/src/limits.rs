@@ -27,8 +27,17 @@ pub const LOGIN_MEMORY_BYTES: usize = 4 << 20;
 /// fifty times its size in memory. This is enough for the reset of the largest topic.
 pub const JSON_VALUES_MAX: usize = 100_000;
 
-/// Memory per such value. The largest request must fit the memory of one connection.
+/// Lists and objects in such a request. A record with an empty list of headers has two.
+pub const JSON_CONTAINERS_MAX: usize = 2 * JSON_VALUES_MAX + 2;
+
+/// A larger body is parsed outside the async threads. This size takes about a millisecond.
+pub const INLINE_PARSE_BYTES: usize = 64 << 10;
+
+/// Memory per such value.
 pub const MEMORY_PER_VALUE: usize = 60;
+
+/// Further memory per list or object, which may become a record.
+pub const MEMORY_PER_CONTAINER: usize = 200;
 
 /// Rows of a list, and records of a read, if the request has no `limit`: a few screens.
 pub const ROWS: usize = 100;
@@ -90,8 +99,11 @@ pub const SEARCH_THREADS: usize = 2;
 /// Time for examining one fetch. A value of a few bytes can decode to many kilobytes.
 pub const EXAMINE_TIME: Duration = Duration::from_millis(100);
 
-/// Size of a value whose fields a filter can examine. Parsing needs up to forty times the memory.
+/// Size of a value whose fields a filter can examine.
 pub const FILTERED_BYTES_MAX: usize = 1 << 20;
+
+/// Memory of such a value when it is parsed. It is enough for the longest list of numbers.
+pub const FILTERED_TREE_BYTES_MAX: usize = 52 << 20;
 
 /// Schemas that one read looks up. Any binary value can look like the id of a schema.
 pub const READ_SCHEMAS: usize = 32;

@@ -35,6 +35,8 @@ pub(crate) struct Types {
     table: Vec<Type>,
     by_name: BTreeMap<String, TypeIndex>,
     root: TypeIndex,
+    /// The name of a field whose default does not fit its type.
+    pub(crate) unfit_default: Option<String>,
 }
 
 /// A position in [`Types::table`].
@@ -70,6 +72,7 @@ struct Field {
     position: usize,
     aliases: Vec<String>,
     kind: TypeIndex,
+    /// Whether the field has a default that fits its type. A reader cannot use any other.
     has_default: bool,
 }
 

@@ -12,6 +12,7 @@ mod avro;
 mod budget;
 mod error;
 mod format;
+mod json;
 mod level;
 pub mod limits;
 mod registry;
@@ -20,6 +21,7 @@ mod value;
 
 pub use error::{DecodeError, RegistryError};
 pub use format::Record;
+pub use json::JsonSize;
 pub use level::Level;
 pub use registry::{Change, Deletion, Outcome, Plan, Registered, Registry, Shown};
 pub use schema::{Reference, Schema, SchemaId, SchemaType, Version};

@@ -6,6 +6,10 @@ pub const SUBJECT_NAME_BYTES_MAX: usize = 255;
 /// Size of a schema with the names in its references. Confluent's registry has about the same.
 pub const SCHEMA_BYTES_MAX: usize = 1 << 20;
 
+/// Memory of a new schema while it is parsed, by the estimate of `JsonSize`. A record with as many
+/// fields as fit the largest schema needs about 22 MiB.
+pub const TREE_BYTES_MAX: usize = 32 << 20;
+
 /// Schemas that one schema refers to, directly or indirectly.
 pub const REFERENCES_MAX: usize = 100;
 

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use crate::avro;
 use crate::budget::Budget;
 use crate::error::RegistryError;
-use crate::limits::{REFERENCES_MAX, SCHEMA_BYTES_MAX};
+use crate::json::JsonSize;
+use crate::limits::{REFERENCES_MAX, SCHEMA_BYTES_MAX, TREE_BYTES_MAX};
 
 /// The id of a schema, which records carry. It starts at 1 and is never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -91,7 +92,14 @@ impl Schema {
     /// so it must never change.
     pub(crate) fn fingerprint(&self, budget: &mut Budget) -> Result<String, RegistryError> {
         let mut normal = match self.kind {
-            SchemaType::Avro | SchemaType::Json => budget.parse(&self.text)?,
+            SchemaType::Avro | SchemaType::Json => {
+                if JsonSize::of(self.text.as_bytes()).tree_bytes() > TREE_BYTES_MAX {
+                    return Err(RegistryError::invalid(
+                        "it has too many lists, objects and values",
+                    ));
+                }
+                budget.parse(&self.text)?
+            }
             SchemaType::Protobuf => Value::from(self.text.trim()),
         };
         match self.kind {

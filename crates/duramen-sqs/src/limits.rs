@@ -16,6 +16,9 @@ pub const UNVERIFIED_BYTES_MAX: usize = 8 << 20;
 /// during an attack. It needs less memory than the buffer of its connection.
 pub const SMALL_BODY_BYTES: usize = 4 << 10;
 
+/// A larger body is parsed outside the async threads. This size takes about a millisecond.
+pub const INLINE_PARSE_BYTES: usize = 256 << 10;
+
 /// Values in a request. A parsed one is much larger than its text. A full batch has about 500.
 pub const JSON_VALUES_MAX: usize = 1_000;
 

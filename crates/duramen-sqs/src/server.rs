@@ -7,6 +7,7 @@ use bytes::Bytes;
 use duramen_auth::QuotaKind;
 use duramen_broker::{Broker, Caller, random_id};
 use duramen_env::{Env, Listener};
+use duramen_net::Place;
 use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::{HeaderValue, Method, Response};
 use serde_json::Value;
@@ -49,7 +50,7 @@ struct Server {
 struct Verified(AtomicBool);
 
 impl Handler for Server {
-    fn take_place(&self) -> Option<Arc<()>> {
+    fn take_place(&self) -> Option<Place> {
         self.broker.take_place()
     }
 
@@ -129,7 +130,12 @@ impl Server {
         self.unverified.acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)).await.ok()
     }
 
-    async fn execute(&self, call: &Call, request: &Request, body: &[u8]) -> Result<Value, Failure> {
+    async fn execute(
+        &self,
+        call: &Call,
+        request: &Request,
+        body: &Bytes,
+    ) -> Result<Value, Failure> {
         self.broker.pass_quota(&call.caller, QuotaKind::Requests, 1).await?;
         let action = request.header("x-amz-target").and_then(|it| it.strip_prefix("AmazonSQS."));
         let Some(action) = action.filter(|_| request.head.method == Method::POST) else {
@@ -140,7 +146,12 @@ impl Server {
         if matches!(action, "AddPermission" | "RemovePermission") {
             return Err(Code::UnsupportedOperation.because("use `duramen acl` for permissions"));
         }
-        let it = Parameters::parse(body)?;
+        let it = if body.len() <= limits::INLINE_PARSE_BYTES {
+            Parameters::parse(body)?
+        } else {
+            let body = body.clone();
+            self.env.tasks.compute("sqs-parse", move || Parameters::parse(&body)).await?
+        };
         match action {
             "SendMessage" => call.send_message(it).await,
             "SendMessageBatch" => call.send_batch(it).await,

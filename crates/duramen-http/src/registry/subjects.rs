@@ -2,6 +2,7 @@
 
 use axum::Extension;
 use axum::extract::Path;
+use duramen_auth::QuotaKind;
 use duramen_broker::BrokerError;
 use duramen_schema::{Change, Deletion, Outcome, Registered, Version};
 use serde_json::json;
@@ -54,6 +55,8 @@ pub(super) async fn look_up(Extension(call): Admitted, Path(subject): Path<Strin
 }
 
 pub(super) async fn register(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {
+    // A serializer fails if its registration is rejected, so only later records are delayed.
+    call.broker.charge_quota(&call.caller, QuotaKind::ProduceBytes, call.body.len() as u64);
     let sent = format::schema(&call.body)?;
     if sent.has_numbers {
         return Err(Failure::new(42205, "the registry chooses ids and versions: omit them"));

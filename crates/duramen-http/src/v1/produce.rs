@@ -33,6 +33,8 @@ pub(super) struct NewRecords {
 
 /// A record. One that was read whole can be sent again, and gets a new time.
 #[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(!deny_unknown_fields)]
 struct NewRecord {
     key: Option<String>,
     /// `base64`, or absent for text.
@@ -47,13 +49,23 @@ struct NewRecord {
     /// A record that was cut is rejected.
     #[serde(default)]
     truncated: bool,
-    #[serde(flatten)]
+    // A new record does not take over these fields of one that was read.
+    #[serde(rename = "topic")]
     #[schemars(skip)]
-    others: BTreeMap<String, IgnoredAny>,
+    _topic: Option<IgnoredAny>,
+    #[serde(rename = "offset")]
+    #[schemars(skip)]
+    _offset: Option<IgnoredAny>,
+    #[serde(rename = "timestamp")]
+    #[schemars(skip)]
+    _timestamp: Option<IgnoredAny>,
+    #[serde(rename = "value_bytes")]
+    #[schemars(skip)]
+    _value_bytes: Option<IgnoredAny>,
+    #[serde(rename = "decoded")]
+    #[schemars(skip)]
+    _decoded: Option<IgnoredAny>,
 }
-
-/// The fields of a record that was read, which a new record does not take over.
-const IGNORED: [&str; 5] = ["topic", "offset", "timestamp", "value_bytes", "decoded"];
 
 /// The places of the records, in the order of the request.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -66,6 +78,11 @@ struct StoredRecord {
     topic: String,
     partition: u32,
     offset: u64,
+}
+
+pub(super) fn authorize(context: &Context) -> Reply<()> {
+    let topic: String = context.path("topic")?;
+    Ok(context.broker.authorize(&context.caller, Operation::Write, Resource::Topic(&topic))?)
 }
 
 pub(super) async fn raw(context: Context, query: RawQuery, Raw(value): Raw) -> Reply<Stored> {
@@ -82,9 +99,6 @@ pub(super) async fn json(context: Context, _: Nothing, body: NewRecords) -> Repl
 
 impl NewRecord {
     fn into_plain(self) -> Reply<PlainRecord> {
-        if let Some(name) = self.others.keys().find(|name| !IGNORED.contains(&name.as_str())) {
-            return Err(ApiError::invalid(format_args!("a record has the unknown field {name:?}")));
-        }
         if self.truncated {
             return Err(ApiError::invalid("a record was cut").with_hint("read it with full=true"));
         }
@@ -119,7 +133,6 @@ fn decode(text: Option<String>, encoding: Option<String>) -> Reply<Option<Bytes>
 async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> Reply<Stored> {
     let (broker, caller, topic): (_, _, String) =
         (&context.broker, &context.caller, context.path("topic")?);
-    broker.authorize(caller, Operation::Write, Resource::Topic(&topic))?;
     let mut parts = BTreeMap::<_, (Vec<usize>, Vec<PlainRecord>)>::new();
     for (index, (partition, record)) in records.into_iter().enumerate() {
         let part = parts.entry(partition).or_default();
@@ -129,7 +142,9 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
     if let Some((highest @ Some(_), _)) = parts.last_key_value() {
         select(&*context.topic(&topic)?, *highest)?;
     }
-    context.broker.pass_quota(&context.caller, QuotaKind::ProduceBytes, context.body.len()).await?;
+    // The query may have the key.
+    let bytes = context.body.len() + context.query.len();
+    broker.pass_quota(caller, QuotaKind::ProduceBytes, bytes).await?;
     let mut places = BTreeMap::new();
     for (partition, (indexes, records)) in parts {
         let Some(partition) = partition else {

@@ -8,7 +8,8 @@ use axum::extract::rejection::RawPathParamsRejection;
 use axum::routing::{MethodFilter, on};
 use axum::{Extension, Router};
 use bytes::Bytes;
-use duramen_net::charged;
+use duramen_net::{Account, Charge, charged};
+use duramen_schema::JsonSize;
 use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Response, StatusCode};
@@ -89,11 +90,15 @@ where
         Box::pin(async move {
             let query = serde_urlencoded::from_str(&context.query)
                 .map_err(|error| ApiError::invalid(format_args!("invalid query: {error}")))?;
-            // The charge of the body already covers its parsed forms up to this size.
-            let covered = context.body.len() * (limits::MEMORY_PER_BYTE - 1);
-            let memory = context.account.charge(I::memory(&context.body)?.saturating_sub(covered));
-            let memory = memory.ok_or_else(ApiError::no_memory)?;
-            let input = I::read(&context.body)?;
+            let (input, memory) = if context.body.len() <= limits::INLINE_PARSE_BYTES {
+                parse::<I>(&context.body, &context.account)?
+            } else {
+                // The connection's account holds the body, so it has no room for a large result.
+                let account = Account::open(context.broker.client_memory());
+                let body = context.body.clone();
+                let parsing = move || parse::<I>(&body, &account);
+                context.shared.env.tasks.compute("http-parse", parsing).await?
+            };
             let output = Box::pin(handler(context.clone(), query, input)).await?;
             drop((memory, std::mem::take(&mut context.body)));
             output.respond(&context)
@@ -104,6 +109,16 @@ where
 }
 
 impl Route {
+    /// Adds a check that runs before the body is parsed.
+    pub(super) fn guarded(self, check: fn(&Context) -> Reply<()>) -> Self {
+        let inner = self.handler;
+        let handler: Handler = Arc::new(move |context| match check(&context) {
+            Ok(()) => inner(context),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        });
+        Self { handler, ..self }
+    }
+
     pub(super) fn add_to(self, router: Router) -> Router {
         let method = self.method.parse::<Method>().ok();
         let filter = method.and_then(|method| MethodFilter::try_from(method).ok());
@@ -135,22 +150,28 @@ impl<T: DeserializeOwned + JsonSchema + Send> Input for T {
     }
 }
 
-/// Counts the values of a document by the commas outside its strings.
+/// Limits the values of a document, and estimates their memory.
 fn json_memory(body: &[u8]) -> Reply<usize> {
-    let (mut values, mut is_quoted, mut bytes) = (1, false, body.iter());
-    while let Some(byte) = bytes.next() {
-        match byte {
-            b'\\' => drop(bytes.next()),
-            b'"' => is_quoted = !is_quoted,
-            b',' if !is_quoted => values += 1,
-            _ => {}
-        }
-    }
-    if values > limits::JSON_VALUES_MAX {
-        let most = limits::JSON_VALUES_MAX;
-        return Err(ApiError::invalid(format_args!("the body has more than {most} values")));
-    }
-    Ok(values * limits::MEMORY_PER_VALUE)
+    let JsonSize { containers, commas } = JsonSize::of(body);
+    let (most, what) = if commas >= limits::JSON_VALUES_MAX {
+        (limits::JSON_VALUES_MAX, "values")
+    } else if containers > limits::JSON_CONTAINERS_MAX {
+        (limits::JSON_CONTAINERS_MAX, "lists and objects")
+    } else {
+        return Ok(
+            (commas + 1) * limits::MEMORY_PER_VALUE + containers * limits::MEMORY_PER_CONTAINER
+        );
+    };
+    Err(ApiError::invalid(format_args!("the body has more than {most} {what}")))
+}
+
+/// Parses a body. The charge covers the memory of the result.
+fn parse<I: Input>(body: &Bytes, account: &Account) -> Reply<(I, Charge)> {
+    // The charge of the body already covers its parsed forms up to this size.
+    let covered = body.len() * (limits::MEMORY_PER_BYTE - 1);
+    let memory = account.charge(I::memory(body)?.saturating_sub(covered));
+    let memory = memory.ok_or_else(ApiError::no_memory)?;
+    Ok((I::read(body)?, memory))
 }
 
 impl Input for Raw {
@@ -210,5 +231,12 @@ mod tests {
         let list = |values: usize| serde_json::to_vec(&vec![r#"\",,"#; values]).unwrap();
         assert!(json_memory(&list(limits::JSON_VALUES_MAX)).is_ok());
         assert!(json_memory(&list(limits::JSON_VALUES_MAX + 1)).is_err());
+    }
+
+    #[test]
+    fn nested_lists_of_a_body_are_limited() {
+        let nested = |lists: usize| ["[".repeat(lists), "]".repeat(lists)].concat();
+        assert!(json_memory(nested(limits::JSON_CONTAINERS_MAX).as_bytes()).is_ok());
+        assert!(json_memory(nested(limits::JSON_CONTAINERS_MAX + 1).as_bytes()).is_err());
     }
 }

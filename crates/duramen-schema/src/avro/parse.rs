@@ -17,8 +17,15 @@ type Object = Map<String, Value>;
 struct Parser<'a, 'b> {
     types: &'b mut Types,
     budget: &'b mut Budget,
-    /// The name, type and default of fields. A default is checked when all types are complete.
-    defaults: Vec<(&'a str, TypeIndex, &'a Value)>,
+    /// The defaults are checked when all types are complete.
+    defaults: Vec<FieldDefault<'a>>,
+}
+
+struct FieldDefault<'a> {
+    record: TypeIndex,
+    field: &'a str,
+    kind: TypeIndex,
+    value: &'a Value,
 }
 
 impl Types {
@@ -28,19 +35,43 @@ impl Types {
         budget: &mut Budget,
     ) -> Result<Self, RegistryError> {
         let table = PRIMITIVES.map(Type::Primitive).into();
-        let mut types = Self { table, by_name: BTreeMap::new(), root: 0 };
+        let mut types = Self { table, by_name: BTreeMap::new(), root: 0, unfit_default: None };
         for document in documents {
             let document = budget.parse(document)?;
             let mut parser = Parser { types: &mut types, budget, defaults: Vec::new() };
             parser.types.root = parser.parse(&document, "")?;
-            for (field, kind, default) in parser.defaults {
-                if !types.accepts(kind, default, budget)? {
-                    let reason = format!("the default of field {field:?} does not fit its type");
-                    return Err(RegistryError::invalid(reason));
-                }
-            }
+            let defaults = parser.defaults;
+            types.discard_unfit(defaults, budget)?;
         }
         Ok(types)
+    }
+
+    /// Treats each default that does not fit its type as missing. Confluent's registry accepts such
+    /// schemas, and many exist.
+    fn discard_unfit(
+        &mut self,
+        mut defaults: Vec<FieldDefault<'_>>,
+        budget: &mut Budget,
+    ) -> Result<(), RegistryError> {
+        loop {
+            let (count, mut fitting) = (defaults.len(), Vec::new());
+            for default in defaults {
+                if self.accepts(default.kind, default.value, budget)? {
+                    fitting.push(default);
+                } else if let Type::Named(named) = &mut self.table[default.record]
+                    && let Shape::Record(fields) = &mut named.shape
+                    && let Some(field) = fields.get_mut(default.field)
+                {
+                    field.has_default = false;
+                    self.unfit_default = Some(default.field.to_owned());
+                }
+            }
+            // The default of a record may rely on a default that was just discarded.
+            if fitting.len() == count {
+                return Ok(());
+            }
+            defaults = fitting;
+        }
     }
 
     /// Whether a value is a valid default. Unions are not nested, so the depth of the value bounds
@@ -172,7 +203,7 @@ impl<'a> Parser<'a, '_> {
                 let size = required(object, "size")?.as_u64();
                 Shape::Fixed(size.ok_or_else(|| RegistryError::invalid("a size is not valid"))?)
             }
-            _ => self.record(object, namespace)?,
+            _ => self.record(object, index, namespace)?,
         };
         if let Type::Named(named) = &mut self.types.table[index] {
             named.shape = shape;
@@ -180,7 +211,12 @@ impl<'a> Parser<'a, '_> {
         Ok(index)
     }
 
-    fn record(&mut self, object: &'a Object, namespace: &str) -> Result<Shape, RegistryError> {
+    fn record(
+        &mut self,
+        object: &'a Object,
+        record: TypeIndex,
+        namespace: &str,
+    ) -> Result<Shape, RegistryError> {
         let malformed = || RegistryError::invalid("\"fields\" is not a list of objects");
         let mut fields = BTreeMap::new();
         for field in required(object, "fields")?.as_array().ok_or_else(malformed)? {
@@ -189,7 +225,12 @@ impl<'a> Parser<'a, '_> {
             check_name(name)?;
             let kind = self.parse(required(field, "type")?, namespace)?;
             let default = field.get("default");
-            self.defaults.extend(default.map(|default| (name, kind, default)));
+            self.defaults.extend(default.map(|value| FieldDefault {
+                record,
+                field: name,
+                kind,
+                value,
+            }));
             let aliases = texts(field, "aliases")?.into_iter().map(str::to_owned).collect();
             let field =
                 Field { position: fields.len(), aliases, kind, has_default: default.is_some() };

@@ -146,7 +146,10 @@ impl<'a> Resolver<'a> {
             match [name].into_iter().chain(&field.aliases).find_map(|name| written.get(name)) {
                 Some(theirs) => self.add(field.kind, theirs.kind, place)?,
                 None if field.has_default => {}
-                None => self.report(place, format_args!("it is not written and has no default")),
+                None => self.report(
+                    place,
+                    format_args!("it is not written and has no default of its type"),
+                ),
             }
         }
         Ok(())

@@ -110,7 +110,6 @@ fn type_is_compared_wherever_it_is_defined() {
 
 #[test]
 fn invalid_schemas_are_rejected() {
-    let default = |kind, value| record("R", json!([{"name": "a", "type": kind, "default": value}]));
     let field = json!({"name": "a", "type": "int"});
     for (schema, part) in [
         (json!(7), "a type must be"),
@@ -125,15 +124,46 @@ fn invalid_schemas_are_rejected() {
         (record("R", json!([field, field])), "twice"),
         (enumeration(&["A", "A"]), "twice"),
         (json!({"type": "enum", "name": "E", "symbols": ["A"], "default": "B"}), "default"),
-        (default(json!("int"), json!(1_u64 << 31)), "default"),
-        (default(json!("string"), Value::Null), "default"),
-        (default(json!({"type": "array", "items": "int"}), json!([1, "2"])), "default"),
-        (default(record("S", json!([field])), json!({})), "default"),
     ] {
         assert_invalid(parse(&schema), part);
     }
-    parse(&default(json!(["string", "null"]), Value::Null)).unwrap();
-    parse(&default(record("S", json!([field])), json!({"a": 1}))).unwrap();
+}
+
+#[test]
+fn default_that_does_not_fit_is_accepted_but_fills_no_missing_field() {
+    let default =
+        |name, kind, value| record(name, json!([{"name": "a", "type": kind, "default": value}]));
+    let inner = || record("S", json!([{"name": "a", "type": "int"}]));
+    for (kind, value, fits) in [
+        (json!("int"), json!(1_u64 << 31), false),
+        (json!("string"), Value::Null, false),
+        (json!({"type": "array", "items": "int"}), json!([1, "2"]), false),
+        (inner(), json!({}), false),
+        (default("S", json!("string"), Value::Null), json!({}), false),
+        (json!(["string", "null"]), Value::Null, true),
+        (inner(), json!({"a": 1}), true),
+    ] {
+        let schema = default("R", kind, value);
+        assert_eq!(problems(&schema, &schema).unwrap(), [""; 0]);
+        assert_eq!(
+            problems(&schema, &record("R", json!([]))).unwrap().is_empty(),
+            fits,
+            "{schema}"
+        );
+        let sent = Schema { text: schema.to_string(), ..Schema::default() };
+        assert_eq!(crate::Registry::default().check_defaults(sent).is_ok(), fits, "{schema}");
+    }
+}
+
+#[test]
+fn memory_of_a_parsed_schema_is_limited() {
+    let fingerprint =
+        |text: String| Schema { text, ..Schema::default() }.fingerprint(&mut Budget::new());
+    let nested = format!("{}0{}", "[".repeat(100), "]".repeat(100));
+    let text = format!(r#"{{"type":"int","x":[{}]}}"#, vec![nested; 5_000].join(","));
+    assert_invalid(fingerprint(text), "too many lists");
+    let fields = (0..34_000).map(|it| json!({"name": format!("f{it}"), "type": "int"}));
+    fingerprint(record("R", fields.collect()).to_string()).unwrap();
 }
 
 #[test]

@@ -42,6 +42,24 @@ impl Registry {
         self.compare(&schema, &earlier, self.level(Some(subject)), budget)
     }
 
+    /// Checks that each default in an Avro schema fits its type. Nodes below feature level 7 cannot
+    /// use any other schema.
+    ///
+    /// # Errors
+    /// [`RegistryError`].
+    pub fn check_defaults(&self, mut schema: Schema) -> Result<(), RegistryError> {
+        let budget = &mut Budget::new();
+        self.pin_references(&mut schema, Shown::All)?;
+        schema.fingerprint(budget)?;
+        match self.parse(&schema, budget)?.and_then(|types| types.unfit_default) {
+            Some(field) => Err(RegistryError::invalid(format_args!(
+                "the default of field {field:?} does not fit its type, which is accepted only after \
+                 `duramen cluster finalize`"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the versions that a new schema must fit, the latest first.
     pub(super) fn compared_versions(&self, subject: &str) -> Vec<Registered> {
         let count = if self.level(Some(subject)).is_transitive() { usize::MAX } else { 1 };

@@ -5,6 +5,7 @@ use std::cell::{Cell, LazyCell};
 use bytes::Bytes;
 use duramen_broker::{BrokerError, PlainRecord};
 use duramen_queue::Filter;
+use duramen_schema::JsonSize;
 use duramen_types::Timestamp;
 use serde_json::Value;
 
@@ -49,7 +50,10 @@ impl Search {
             Some(known.decode(&value).map_or(value, |decoded| decoded.text.into()))
         });
         let tree = LazyCell::new(|| {
-            let text = value.as_ref().filter(|it| it.len() <= limits::FILTERED_BYTES_MAX)?;
+            let text = value.as_ref().filter(|it| {
+                it.len() <= limits::FILTERED_BYTES_MAX
+                    && JsonSize::of(it).tree_bytes() <= limits::FILTERED_TREE_BYTES_MAX
+            })?;
             serde_json::from_slice::<Value>(text).ok()
         });
         let is_match = self.filter.matches_with(record, &|path| match path {
@@ -102,5 +106,12 @@ mod tests {
             "value contains a && !(value.a exists)",
             &padded(limits::FILTERED_BYTES_MAX + 1)
         ));
+    }
+
+    #[test]
+    fn fields_of_a_value_with_a_large_tree_are_not_examined() {
+        let list = |item: &str, count| format!("[{}]", vec![item; count].join(","));
+        assert!(matches("value.0 exists", &list("0", 500_000)));
+        assert!(!matches("value.0 exists", &list("[[[[[[[[0]]]]]]]]", 50_000)));
     }
 }
