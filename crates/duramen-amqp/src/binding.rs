@@ -89,6 +89,23 @@ impl<'a> Binding<'a> {
         (text(self.destination_id), text(self.destination))
     }
 
+    /// Returns an upper bound of the work of [`Self::matches`], in the unit of a meter.
+    pub(crate) fn work(&self, kind: ExchangeType, keys: &[&str]) -> usize {
+        let bytes = self.destination.len() + self.key.len() + self.arguments.len();
+        let compared = |key: &&str| {
+            // After a `#`, which may be escaped, the pattern is tried at each word of the key.
+            let words = || key.bytes().filter(|byte| *byte == b'.').count();
+            let attempts = if self.key.contains(['#', '%']) { 1 + words() } else { 1 };
+            1 + (key.len() + attempts * self.key.len()) / 16
+        };
+        2 + bytes / 32
+            + match kind {
+                ExchangeType::Fanout | ExchangeType::Direct => keys.len(),
+                ExchangeType::Topic => keys.iter().map(compared).sum(),
+                ExchangeType::Headers => self.arguments.len(),
+            }
+    }
+
     pub(crate) fn matches(&self, kind: ExchangeType, keys: &[&str], message: &Message) -> bool {
         let own = text(self.key);
         match kind {
@@ -195,6 +212,19 @@ mod tests {
         assert!(!matches("all-with-x", "x-tag", text_value("b")));
         assert!(matches("all-with-x", "x-tag", AMQPValue::Void));
         assert!(!matches("any", "size", text_value("3")));
+    }
+
+    #[test]
+    fn work_grows_with_arguments_and_with_patterns_that_backtrack() {
+        let work = |kind, pattern: &str, padding: usize, key: &str| {
+            let arguments = table([("padding", text_value(&"x".repeat(padding)))]);
+            let (_, label) = Binding::label(("7f", "jobs"), pattern, &arguments).unwrap();
+            Binding::parse(&label).unwrap().work(kind, &[key])
+        };
+        assert!(work(ExchangeType::Topic, "orders.#", 0, "orders.eu.paid") < 10);
+        assert!(work(ExchangeType::Headers, "", 16_000, "") > 16_000);
+        let (pattern, key) = (format!("#{}.b", ".a".repeat(64)), ["a"; 128].join("."));
+        assert!(work(ExchangeType::Topic, &pattern, 0, &key) > 1_000);
     }
 
     fn by_definition(pattern: &[&str], key: &[&str]) -> bool {

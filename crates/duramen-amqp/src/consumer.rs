@@ -370,7 +370,8 @@ impl Node {
             }
         }
         // No channel extends these leases yet, and storing dead letters can take long.
-        let leases = || messages.iter().map(|it| it.lease.clone()).collect();
+        let dead_leases: Vec<_> = dead.iter().map(|(it, _)| it.lease.clone()).collect();
+        let leases = || messages.iter().map(|it| &it.lease).chain(&dead_leases).cloned().collect();
         let ended = tokio::select! {
             biased;
             ended = Box::pin(self.end_dead_letters(caller, queue, dead)) => ended,

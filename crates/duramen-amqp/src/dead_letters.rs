@@ -2,29 +2,29 @@
 //!
 //! The copy is stored before the message ends. A failure in between therefore repeats the copy, and
 //! never loses the message.
+//!
+//! A copy needs the permissions of the user who has set the exchange, and those of the consumer that
+//! has rejected or found the message. Neither lends its permissions to the other.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use amq_protocol::types::{AMQPValue, FieldTable};
-use duramen_auth::Mode;
-use duramen_broker::{Caller, MessageId, Operation, PeekRequest, PlainRecord, Resource, Source};
-use duramen_env::TaskHandle;
-use duramen_env::panics::lock;
-use duramen_net::Account;
-use duramen_queue::{Delivery, Outcome, Status};
-use duramen_types::{Offset, QueueId, Timestamp};
-use futures::future::BoxFuture;
-use tokio::time::sleep;
+use duramen_auth::{Proof, QuotaKind};
+use duramen_broker::{
+    BrokerError, Caller, MessageId, Operation, PeekRequest, PlainRecord, Resource,
+};
+use duramen_queue::{Delivery, Outcome};
+use duramen_types::Timestamp;
 
-use crate::consumer::{Leased, ready_messages};
+use crate::consumer::Leased;
 use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
+use crate::expiry::expiry;
 use crate::format::{as_integer, as_text, short, table, text_value};
 use crate::labels::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, Declared};
-use crate::limits;
 use crate::message::Message;
+use crate::meter::Meter;
 use crate::node::{Node, with_retries};
 use crate::publish::Batch;
 
@@ -48,20 +48,6 @@ impl Cause {
     }
 }
 
-/// The tasks that dead-letter the expired messages of queues, even if they have no consumer.
-#[derive(Debug, Default)]
-pub(crate) struct Expirers(Mutex<BTreeMap<QueueId, TaskHandle<()>>>);
-
-impl Expirers {
-    pub(crate) fn forget_finished(&self) {
-        lock(&self.0).retain(|_, task| !task.is_finished());
-    }
-
-    pub(crate) fn stop(&self) {
-        lock(&self.0).clear();
-    }
-}
-
 impl Lease {
     /// Converts the leased record.
     pub(crate) fn message(&self, record: &PlainRecord) -> Message {
@@ -69,12 +55,6 @@ impl Lease {
             || format!("{}/{}/{}", self.topic, self.receipt.partition.partition, record.offset);
         Message::from_record(record, self.queue.name(), id)
     }
-}
-
-/// Returns when the listener must dead-letter a message that was stored at a time.
-fn expiry(queue: &Declared, message: &Message, stored_at: Timestamp) -> Option<Timestamp> {
-    let ttl = queue.ttl_ms(message.ttl_ms().ok().flatten()).filter(|_| queue.has(DEAD_EXCHANGE))?;
-    Some(stored_at.saturating_add_millis(ttl))
 }
 
 impl Node {
@@ -143,14 +123,21 @@ impl Node {
         stored.and(self.settle(caller, settlements).await)
     }
 
+    /// Stores copies. The consumer pays for a message that it rejects, and the owner for any other.
     async fn store_dead_letters(
         self: &Arc<Self>,
         caller: &Caller,
         queue: &Declared,
         messages: Vec<(Message, Cause)>,
     ) -> Result<(), Failure> {
-        let Some(exchange) = queue.label(DEAD_EXCHANGE) else { return Ok(()) };
-        let mut batch = Batch::default();
+        let exchange = queue.label(DEAD_EXCHANGE).filter(|_| !messages.is_empty());
+        let Some(exchange) = exchange else { return Ok(()) };
+        let owner = queue.dead_letter_owner();
+        let is_node = matches!(caller.identity().proof, Proof::Node(_));
+        let writer = owner.as_ref().filter(|_| is_node).unwrap_or(caller);
+        let is_rejected = messages.iter().all(|(_, cause)| *cause == Cause::Rejected);
+        let payer = owner.as_ref().filter(|_| !is_rejected).unwrap_or(caller);
+        let (mut batch, mut meter) = (Batch::default(), Meter::new(self, payer));
         for (mut message, cause) in messages {
             message.make_routable();
             record_death(&mut message, queue.name(), cause, self.env.clock.now());
@@ -160,107 +147,36 @@ impl Node {
                 message.remove_header("CC");
             }
             // As in RabbitMQ, a dead letter without a queue is dropped.
-            let mut queues = self.find_queues(&message, true).await?.unwrap_or_default();
-            queues.retain(|queue| !is_cycle(&message, queue.name()));
-            batch.add(self, caller, message, &queues)?;
+            let mut queues =
+                self.find_queues(&message, true, &mut meter).await?.unwrap_or_default();
+            let passed = passed_queues(&message);
+            queues.retain(|queue| !passed.contains(queue.name()));
+            batch.add(self, writer, message, &queues)?;
         }
-        batch.store(self, caller).await.into_values().next().map_or(Ok(()), Err)
+        self.pay(payer, QuotaKind::ProduceBytes, batch.bytes).await;
+        if let Some(owner) = &owner {
+            self.authorize_owner(owner, queue, &batch)?;
+        }
+        batch.store(self, writer).await.into_values().next().map_or(Ok(()), Err)
     }
 
-    /// Starts to dead-letter the expired messages of a queue, unless this node does so already.
-    ///
-    /// The task has the permissions of the client. With those of the node, any user with the right to declare
-    /// a queue could write to every other queue.
-    pub(crate) fn expire_messages(self: &Arc<Self>, caller: &Caller, queue: &Declared) {
-        let may_read =
-            || self.broker.allows(caller, Operation::Read, Resource::Queue(queue.name()));
-        if !queue.has(DEAD_EXCHANGE) || !may_read() {
-            return;
-        }
-        let mut tasks = lock(&self.expirers.0);
-        if tasks.get(&queue.id()).is_none_or(TaskHandle::is_finished) {
-            let is_enforced = self.broker.security_mode() == Mode::Enforce;
-            let caller = if is_enforced { caller.for_call("") } else { self.own.clone() };
-            let running = run_expirer(Arc::clone(self), caller, queue.clone());
-            tasks.insert(queue.id(), self.env.tasks.request("amqp-expirer", running));
-        }
+    fn authorize_owner(
+        &self,
+        owner: &Caller,
+        queue: &Declared,
+        batch: &Batch,
+    ) -> Result<(), Failure> {
+        let write = |topic| self.broker.authorize(owner, Operation::Write, Resource::Topic(topic));
+        let reading = self.broker.authorize_exchange_owner(owner, &queue.0);
+        reading.and_then(|()| batch.topics().try_for_each(write)).map_err(|error| match error {
+            BrokerError::Denied { .. } => Code::AccessRefused.because(format!(
+                "the dead letters of queue '{}' need the permissions of the user who has set its \
+                 dead-letter exchange: {error}",
+                queue.name()
+            )),
+            error => error.into(),
+        })
     }
-
-    /// Dead-letters the expired messages at the front of a partition. Returns how long to wait.
-    async fn expire_front(
-        self: &Arc<Self>,
-        caller: &Caller,
-        (queue, source): (&Declared, &Source),
-        account: &Account,
-    ) -> Result<Duration, Failure> {
-        let (topic, partition) = (source.topic.to_string(), source.id.partition);
-        let start = Some(MessageId { topic, partition, offset: Offset::ZERO });
-        let mut request = PeekRequest {
-            status: Some(Status::Ready),
-            start,
-            messages_max: 1,
-            ..Default::default()
-        };
-        let mut wait = limits::EXPIRY_INTERVAL;
-        loop {
-            let page = Box::pin(self.broker.peek(caller, queue.name(), request.clone())).await?;
-            let (now, mut expired) = (self.env.clock.now(), 0);
-            for record in page.messages.into_iter().map(|it| it.record) {
-                let message = Message::from_record(&record, queue.name(), String::new);
-                match expiry(queue, &message, record.timestamp) {
-                    Some(end) if end <= now => expired += 1,
-                    end => {
-                        wait = end.map_or(wait, |end| Duration::from_millis(end.millis_since(now)));
-                        break;
-                    }
-                }
-            }
-            if expired == 0 {
-                return Ok(wait);
-            }
-            let front = ready_messages(caller, 0, expired, Some(source));
-            let taken = self.take(caller, queue, &front, account).await?;
-            let Some(taken) = taken else { return Ok(limits::RETRY_PAUSE) };
-            // Another task has taken the expired messages first.
-            let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
-            let releases: Vec<_> = releases.collect();
-            if !releases.is_empty() {
-                return self.settle(caller, releases).await.map(|()| limits::RETRY_PAUSE);
-            }
-            request.messages_max = (2 * expired).min(limits::BATCH_MESSAGES);
-        }
-    }
-}
-
-/// Runs until the queue is deleted or the caller lacks a permission. The result is boxed, because a
-/// dead letter can start another such task.
-fn run_expirer(node: Arc<Node>, caller: Caller, queue: Declared) -> BoxFuture<'static, ()> {
-    Box::pin(async move {
-        let account = Account::open(node.broker.client_memory());
-        while let Ok(Some(queue)) = node.current(&queue) {
-            let round = async {
-                let ttl = queue.ttl_ms(None).map(|ms| Duration::from_millis(ms.unsigned_abs()));
-                let mut wait = ttl
-                    .unwrap_or(Duration::MAX)
-                    .clamp(limits::RETRY_PAUSE, limits::EXPIRY_INTERVAL);
-                for source in node.broker.find_queue(&caller, queue.name()).await?.1 {
-                    wait = wait.min(node.expire_front(&caller, (&queue, &source), &account).await?);
-                }
-                Ok::<_, Failure>(wait)
-            };
-            match Box::pin(round).await {
-                Ok(wait) => sleep(wait).await,
-                Err(error) if error.is_temporary || error.code == Code::NotFound => {
-                    sleep(limits::EXPIRY_INTERVAL).await;
-                }
-                Err(error) => {
-                    tracing::warn!(queue = queue.name(), %error, "could not dead-letter expired messages");
-                    // A busy client would otherwise start the task again at once.
-                    return sleep(limits::NODE_GONE_AFTER).await;
-                }
-            }
-        }
-    })
 }
 
 fn deaths(message: &Message) -> impl Iterator<Item = &FieldTable> {
@@ -304,10 +220,11 @@ fn record_death(message: &mut Message, queue: &str, cause: Cause, now: Timestamp
     }
 }
 
-/// Whether a message would return to a queue although no client has rejected it on the way.
-fn is_cycle(message: &Message, queue: &str) -> bool {
-    let mut automatic = deaths(message).take_while(|it| !has(it, "reason", Cause::Rejected.name()));
-    automatic.any(|it| has(it, "queue", queue))
+/// Returns the queues that a message has left since a client last rejected it. Its return to one of
+/// them would be an endless cycle.
+fn passed_queues(message: &Message) -> BTreeSet<&str> {
+    let automatic = deaths(message).take_while(|it| !has(it, "reason", Cause::Rejected.name()));
+    automatic.filter_map(|it| as_text(it.inner().get("queue")?)).collect()
 }
 
 #[cfg(test)]
@@ -320,7 +237,8 @@ mod tests {
         let mut die = |queue, cause| {
             record_death(&mut message, queue, cause, Timestamp::EPOCH);
             let counts = deaths(&message).filter_map(|it| as_integer(&it.inner()["count"]));
-            (counts.collect::<Vec<_>>(), is_cycle(&message, "work"), is_cycle(&message, "wait"))
+            let passed = passed_queues(&message);
+            (counts.collect::<Vec<_>>(), passed.contains("work"), passed.contains("wait"))
         };
         assert_eq!(die("work", Cause::Rejected), (vec![1], false, false));
         assert_eq!(die("wait", Cause::Expired), (vec![1, 1], false, true));

@@ -1,26 +1,21 @@
-//! Declares, binds and deletes exchanges, and finds the queues of a message.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! Declares, binds and deletes exchanges.
 
 use amq_protocol::protocol::exchange::{Declare, Delete};
 use amq_protocol::types::{FieldTable, ShortString};
 use duramen_broker::{BrokerError, Caller, Operation, QueueEdit};
 use duramen_metadata::{Refusal, Settings};
 use duramen_types::label;
-use tokio::time::Instant;
 
+use crate::arguments;
 use crate::binding::{Binding, ExchangeType};
 use crate::client::Client;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::labels::{
-    ALTERNATE, AUTO_DELETE, BINDING, DURABLE, Declared, EXCHANGE_PREFIX, ID, INTERNAL, TYPE,
-    exchange_queue, flags,
+    ALTERNATE, AUTO_DELETE, BINDING, DURABLE, Declared, ID, INTERNAL, TYPE, exchange_queue, flags,
 };
-use crate::message::Message;
 use crate::node::{Node, with_retries};
 use crate::queues::check_equivalent;
 use crate::removal::Removal;
-use crate::{arguments, limits};
 
 /// What a client does with a binding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,14 +32,14 @@ pub(crate) enum Destination<'a> {
 }
 
 /// An exchange other than the default one.
-struct Exchange {
-    kind: ExchangeType,
+pub(crate) struct Exchange {
+    pub(crate) kind: ExchangeType,
     /// `None` for a predefined exchange that has never had a binding.
-    stored: Option<Declared>,
+    pub(crate) stored: Option<Declared>,
 }
 
 impl Node {
-    fn known_exchange(&self, name: &str) -> Result<Option<Exchange>, Failure> {
+    pub(crate) fn known_exchange(&self, name: &str) -> Result<Option<Exchange>, Failure> {
         let stored = self.known(&exchange_queue(name))?;
         let declared = || ExchangeType::parse(stored.as_ref()?.label(TYPE)?);
         let kind = ExchangeType::of_predefined(name).or_else(declared);
@@ -52,7 +47,7 @@ impl Node {
     }
 
     /// Returns the destination of a binding, unless it was deleted after the binding was made.
-    fn destination(&self, binding: &Binding<'_>) -> Result<Option<Declared>, Failure> {
+    pub(crate) fn destination(&self, binding: &Binding<'_>) -> Result<Option<Declared>, Failure> {
         let (id, name) = binding.destination();
         Ok(self
             .known(&name)?
@@ -69,79 +64,6 @@ impl Node {
             }
         }
         Ok((stale, valid))
-    }
-
-    /// Returns each queue that receives a message once, or `None` if its exchange does not exist.
-    /// With `needs_fresh_metadata`, a node that may be disconnected does not report "no queue".
-    pub(crate) async fn find_queues(
-        &self,
-        message: &Message,
-        needs_fresh_metadata: bool,
-    ) -> Result<Option<Vec<Declared>>, Failure> {
-        let started = Instant::now();
-        let found = self.route(message)?;
-        if started.elapsed() >= limits::ROUTING_SLICE {
-            tokio::task::yield_now().await;
-        }
-        if needs_fresh_metadata && found.as_ref().is_none_or(Vec::is_empty) && !self.is_fresh() {
-            self.refresh().await?;
-            return self.route(message);
-        }
-        Ok(found)
-    }
-
-    fn route(&self, message: &Message) -> Result<Option<Vec<Declared>>, Failure> {
-        if !message.exchange.is_empty() && self.known_exchange(&message.exchange)?.is_none() {
-            return Ok(None);
-        }
-        let keys = message.routing_keys()?;
-        let (mut pending, mut seen) = (vec![message.exchange.clone()], BTreeSet::new());
-        let (mut queues, mut steps) = (BTreeMap::new(), 0);
-        while let Some(name) = pending.pop() {
-            if !seen.insert(name.clone()) {
-                continue;
-            }
-            let stored = self.known(&exchange_queue(&name))?;
-            steps += 1 + keys.len() * stored.map_or(0, |it| it.labels(BINDING).count());
-            if steps > limits::ROUTING_STEPS_MAX {
-                let reason = "the message must be compared with too many bindings";
-                return Err(Code::PreconditionFailed.because(reason));
-            }
-            let (found, alternate) = self.route_once(&name, &keys, message)?;
-            pending.extend(alternate.filter(|_| found.is_empty()));
-            for it in found {
-                match it.name().strip_prefix(EXCHANGE_PREFIX) {
-                    Some(exchange) => pending.push(exchange.to_owned()),
-                    None => drop(queues.insert(it.id(), it)),
-                }
-            }
-        }
-        Ok(Some(queues.into_values().collect()))
-    }
-
-    /// Returns the destinations of a message in one exchange, and the alternate exchange.
-    fn route_once(
-        &self,
-        name: &str,
-        keys: &[&str],
-        message: &Message,
-    ) -> Result<(Vec<Declared>, Option<String>), Failure> {
-        let mut found = Vec::new();
-        if name.is_empty() {
-            for key in keys {
-                found.extend(self.known_queue(key)?);
-            }
-            return Ok((found, None));
-        }
-        let Some(Exchange { kind, stored: Some(stored) }) = self.known_exchange(name)? else {
-            return Ok((found, None));
-        };
-        for binding in stored.labels(BINDING).filter_map(|(_, value)| Binding::parse(value)) {
-            if binding.matches(kind, keys, message) {
-                found.extend(self.destination(&binding)?);
-            }
-        }
-        Ok((found, stored.label(ALTERNATE).map(str::to_owned)))
     }
 
     /// Creates the queue that stores an exchange, unless it exists.

@@ -1,13 +1,15 @@
 //! The labels that describe AMQP queues and exchanges, and the names of their Duramen objects.
 //!
 //! A user with AlterConfigs on a queue can write any label. A label therefore never grants a
-//! permission, and an invalid value counts as absent.
+//! permission, and an invalid value counts as absent. The broker authorizes the labels that route
+//! messages or delete topics, and records the owner of those for dead letters.
 
 use std::fmt;
 use std::ops::Bound;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use duramen_broker::Caller;
 use duramen_metadata::{Queue, Settings, is_topic_name};
 use duramen_types::{NodeId, QueueId};
 use xxhash_rust::xxh3::xxh3_64;
@@ -26,8 +28,6 @@ pub(crate) const MESSAGE_TTL: &str = "label.amqp.x-message-ttl";
 pub(crate) const EXPIRES: &str = "label.amqp.x-expires";
 pub(crate) const MAX_PRIORITY: &str = "label.amqp.x-max-priority";
 pub(crate) const DELIVERY_LIMIT: &str = "label.amqp.x-delivery-limit";
-pub(crate) const DEAD_EXCHANGE: &str = "label.amqp.x-dead-letter-exchange";
-pub(crate) const DEAD_ROUTING_KEY: &str = "label.amqp.x-dead-letter-routing-key";
 /// Followed by a node's id: the numbers of its consumers and exclusive consumers.
 pub(crate) const CONSUMERS: &str = "label.amqp.consumers.";
 /// Of an auto-delete queue: it has had a consumer.
@@ -39,14 +39,10 @@ pub(crate) const DELETING: &str = "label.amqp.deleting";
 
 pub(crate) const TYPE: &str = "label.amqp.type";
 pub(crate) const INTERNAL: &str = "label.amqp.internal";
-pub(crate) const ALTERNATE: &str = "label.amqp.alternate-exchange";
-/// Followed by a hash: one binding of an exchange.
-pub(crate) const BINDING: &str = "label.amqp.to.";
-
-/// Of a topic: its queue is temporary or being deleted, so a node may delete it in its own name.
-pub(crate) const TEMPORARY: &str = "label.amqp.temporary";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;
+pub(crate) use duramen_broker::labels::{ALTERNATE, BINDING, TEMPORARY};
+pub(crate) use duramen_metadata::{DEAD_EXCHANGE, DEAD_ROUTING_KEY};
 
 /// Returns the name of the Duramen queue that stores an exchange.
 pub(crate) fn exchange_queue(exchange: &str) -> String {
@@ -141,6 +137,11 @@ impl Declared {
     pub(crate) fn owner(&self) -> Option<Owner> {
         let (node, connection) = self.label(OWNER)?.split_once(' ')?;
         Some(Owner { node: NodeId::new(node.parse().ok()?), connection: connection.parse().ok()? })
+    }
+
+    /// Returns the user who has set the dead-letter exchange, if that is recorded.
+    pub(crate) fn dead_letter_owner(&self) -> Option<Caller> {
+        self.0.owners.dead_exchange.as_ref().map(Caller::of_owner)
     }
 
     /// Returns the number of the queue's own topics.

@@ -9,8 +9,9 @@
 //! - `serve` accepts connections. `handshake` opens one, `connection` runs it, `reader` passes its
 //!   commands to a task for each `channel`, and `outbox` collects its output.
 //! - `queues`, `exchanges`, `publish`, `consumer` and `settle` execute the commands.
+//! - `routing` finds the queues of a message, and `meter` charges and paces that work.
 //! - `usage` counts consumers and deletes temporary queues, and `removal` confirms every deletion.
-//!   `dead_letters` reroutes messages.
+//!   `dead_letters` reroutes messages, and `expiry` finds the expired ones.
 
 mod arguments;
 mod binding;
@@ -22,6 +23,7 @@ mod dead_letters;
 mod deliveries;
 mod error;
 mod exchanges;
+mod expiry;
 mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
@@ -30,12 +32,14 @@ mod intake;
 mod labels;
 mod limits;
 mod message;
+mod meter;
 mod node;
 mod outbox;
 mod publish;
 mod queues;
 mod reader;
 mod removal;
+mod routing;
 mod serve;
 mod settle;
 mod usage;

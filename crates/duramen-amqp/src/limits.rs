@@ -44,11 +44,18 @@ pub(crate) const CONSUMERS_MAX: usize = 2_047;
 /// Unacknowledged messages of a channel: the largest prefetch count.
 pub(crate) const UNACKNOWLEDGED_MAX: usize = 65_535;
 
-/// Comparisons of a routing key with a binding for one message. The slowest takes about 40 µs.
+/// Comparisons of a routing key with a binding for one message. It bounds the number of copies.
 pub(crate) const ROUTING_STEPS_MAX: usize = 5_000;
 
-/// After routing one message for this long, a channel lets other tasks run.
-pub(crate) const ROUTING_SLICE: Duration = Duration::from_micros(100);
+/// Work that counts as one request, and after which other tasks run. The unit is the parsing of one
+/// byte of a table, so a slice takes up to a millisecond.
+pub(crate) const SLICE_WORK: usize = 16 << 10;
+
+/// The work of finding an exchange or a queue by its name.
+pub(crate) const LOOKUP_WORK: usize = 8;
+
+/// Locks at which channels wait for their next slice. Users share them.
+pub(crate) const TURN_LOCKS: usize = 64;
 
 /// For how long a refresh of the metadata proves that a node learns of all new bindings. A stream
 /// of unroutable messages causes one refresh in this time.

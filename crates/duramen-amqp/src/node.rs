@@ -2,16 +2,18 @@
 
 use std::sync::{Arc, Mutex};
 
+use duramen_auth::QuotaKind;
 use duramen_broker::{Broker, Caller, QueueEdit};
 use duramen_env::Env;
 use duramen_env::panics::lock;
 use duramen_metadata::Settings;
 use tokio::time::{Instant, sleep};
 
-use crate::dead_letters::Expirers;
 use crate::error::Failure;
+use crate::expiry::Expirers;
 use crate::labels::Declared;
 use crate::limits;
+use crate::meter::Turns;
 use crate::usage::Usage;
 
 #[derive(Debug)]
@@ -23,6 +25,7 @@ pub(crate) struct Node {
     pub(crate) own: Caller,
     pub(crate) usage: Usage,
     pub(crate) expirers: Expirers,
+    pub(crate) turns: Turns,
     refreshed_at: Mutex<Option<Instant>>,
 }
 
@@ -35,6 +38,7 @@ impl Node {
             own,
             usage,
             expirers,
+            turns: Turns::default(),
             refreshed_at: Mutex::default(),
         })
     }
@@ -95,6 +99,12 @@ impl Node {
         Box::pin(self.broker.alter_queue(caller, edit)).await?;
         self.broker.spread_metadata().await;
         Ok(())
+    }
+
+    /// Waits until a user is within a quota, and then counts usage.
+    pub(crate) async fn pay(&self, payer: &Caller, kind: QuotaKind, amount: usize) {
+        self.broker.wait_for_quota(payer, kind).await;
+        self.broker.charge_quota(payer, kind, amount as u64);
     }
 
     /// Returns a name that cannot be guessed.

@@ -18,6 +18,7 @@ use crate::format::{Content, decode_properties, short, split_header};
 use crate::labels::{DEAD_EXCHANGE, Declared, INTERNAL, exchange_queue, topic_name};
 use crate::limits;
 use crate::message::Message;
+use crate::meter::Meter;
 use crate::node::Node;
 use crate::queues::DIRECT_REPLY_TO;
 use crate::reader::Command;
@@ -29,6 +30,8 @@ const NO_ROUTE: u16 = 312;
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
     records: Vec<PlainRecord>,
+    /// The size of all copies. A message without a queue counts once.
+    pub(crate) bytes: usize,
     /// For each topic, the indexes of its records and their times to live.
     topics: BTreeMap<String, Vec<(usize, Option<i64>)>>,
 }
@@ -58,13 +61,14 @@ impl Batch {
         for (topic, ttl) in copies {
             self.topics.entry(topic).or_default().push((self.records.len(), ttl));
         }
+        self.bytes += record.memory_bytes() * queues.len().max(1);
         self.records.push(record);
         Ok(())
     }
 
-    /// Returns the size of all copies.
-    fn bytes(&self) -> usize {
-        self.topics.values().flatten().map(|(index, _)| self.records[*index].memory_bytes()).sum()
+    /// Returns the topics that receive a copy.
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &str> {
+        self.topics.keys().map(String::as_str)
     }
 
     /// Stores all copies on a majority. Returns the error of each message that lacks a copy.
@@ -127,9 +131,11 @@ impl Channel {
         let client = Arc::clone(&self.client);
         client.wait_for_quota(QuotaKind::ProduceBytes).await;
         let (mut batch, mut returned) = (Batch::default(), Vec::new());
-        let mut result = Ok(());
+        let (mut meter, mut result) = (Meter::new(&client.node, &client.caller), Ok(()));
+        let size = |it: &Command| it.method.len() + it.header.len() + it.body.len();
+        let sent: usize = messages.iter().map(|(_, command)| size(command)).sum();
         for (method, command) in messages {
-            match self.add(&mut batch, &method, &command).await {
+            match self.add(&mut batch, &method, &command, &mut meter).await {
                 Ok(is_routed) => returned.push(((method.mandatory && !is_routed), method, command)),
                 Err(failure) => {
                     result = Err(failure);
@@ -137,7 +143,8 @@ impl Channel {
                 }
             }
         }
-        client.charge_quota(QuotaKind::ProduceBytes, batch.bytes());
+        // Other channels may have used up the quota during the routing.
+        client.node.pay(&client.caller, QuotaKind::ProduceBytes, batch.bytes.max(sent)).await;
         let failures = batch.store(&client.node, &client.caller).await;
         let (count, mut unconfirmed) = (returned.len(), 0);
         let stored = failures.keys().next().copied().unwrap_or(count);
@@ -168,8 +175,10 @@ impl Channel {
         batch: &mut Batch,
         method: &basic::Publish,
         command: &Command,
+        meter: &mut Meter<'_>,
     ) -> Result<bool, Failure> {
         let (node, caller) = (&self.client.node, &self.client.caller);
+        meter.spend(command.header.len()).await;
         let message = self.decode(method, command)?;
         if message.exchange.is_empty() {
             for topic in message.routing_keys()?.into_iter().map(|key| topic_name(key, 0)) {
@@ -183,10 +192,10 @@ impl Channel {
             }
         }
         let needs_fresh_metadata = method.mandatory || self.published.is_some();
-        let mut queues = node.find_queues(&message, needs_fresh_metadata).await?;
+        let mut queues = node.find_queues(&message, needs_fresh_metadata, meter).await?;
         if queues.is_none() {
             node.refresh().await?;
-            queues = node.find_queues(&message, needs_fresh_metadata).await?;
+            queues = node.find_queues(&message, needs_fresh_metadata, meter).await?;
         }
         let queues = queues.ok_or_else(|| Failure::no_exchange(&message.exchange))?;
         batch.add(node, caller, message, &queues)?;

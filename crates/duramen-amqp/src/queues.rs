@@ -259,9 +259,8 @@ impl Node {
         let start = self.broker.start_of_queue(name, existing)?;
         edit.set.insert("start".to_owned(), start);
         edit.topics = topics.into_iter().zip(limits::PRIORITY_WEIGHTS).collect();
-        Box::pin(self.broker.create_queue(caller, QueueEdit { dry_run: false, ..edit }, 0))
-            .await
-            .map(drop)
+        let edit = QueueEdit { dry_run: false, owns_topics: true, ..edit };
+        Box::pin(self.broker.create_queue(caller, edit, 0)).await.map(drop)
     }
 
     /// Sets whether a node may delete a topic in its own name.

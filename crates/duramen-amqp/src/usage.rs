@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use duramen_auth::Mode;
 use duramen_env::panics::lock;
 use duramen_metadata::Settings;
 use duramen_types::{NodeId, QueueId};
@@ -232,9 +231,7 @@ impl Node {
             named.extend(
                 recorded(queue).map(|(node, _)| node).chain(queue.owner().map(|it| it.node)),
             );
-            if self.broker.security_mode() != Mode::Enforce {
-                self.expire_messages(&self.own, queue);
-            }
+            self.start_expirer(None, queue);
         }
         named.retain(|node| !self.broker.is_reachable(*node));
         let since = |node| missed.get(&node).copied().unwrap_or_else(Instant::now);

@@ -228,6 +228,7 @@ impl Access {
             Proof::Setup(hash) => {
                 (self.setup_tokens.contains(&hash), "the setup token has been used")
             }
+            Proof::Owner | Proof::ExternalOwner => return Ok(()),
         };
         if is_valid { Ok(()) } else { Err(reason) }
     }
@@ -239,8 +240,10 @@ impl Access {
             Proof::Node(_) => Some(Decision::Administrator),
             Proof::None | Proof::Setup(_) => Some(Decision::NoRule),
             // Other organizations choose these names, and could choose that of an administrator.
-            Proof::Token(_) | Proof::Certificate(_) => None,
-            Proof::Password(_) | Proof::Key(_) => {
+            Proof::Token(_) | Proof::Certificate(_) | Proof::ExternalOwner => None,
+            // The ACLs for all users do not apply to a deleted one.
+            Proof::Owner if !self.users.contains_key(&identity.name) => Some(Decision::NoRule),
+            Proof::Password(_) | Proof::Key(_) | Proof::Owner => {
                 self.users.get(&identity.name)?.is_admin.then_some(Decision::Administrator)
             }
         }

@@ -2,6 +2,7 @@
 
 use crate::access::{Access, Change};
 use crate::error::AccessError;
+use crate::identity::Owner;
 
 macro_rules! encoded {
     ($($name:ty),*) => {$(
@@ -26,7 +27,7 @@ macro_rules! encoded {
     )*};
 }
 
-encoded!(Access, Change, AccessError);
+encoded!(Access, Change, AccessError, Owner);
 
 #[cfg(test)]
 mod tests {
@@ -114,6 +115,14 @@ mod tests {
         check::<ResourceKind>("Cluster Topic Group Queue TransactionalId");
         check::<QuotaKind>("ProduceBytes FetchBytes Requests");
         check::<Selector>("Named Each All");
-        check::<Proof>("None Password Key Token Certificate Node Setup");
+        check::<Proof>("None Password Key Token Certificate Node Setup Owner ExternalOwner");
+    }
+
+    #[test]
+    fn owner_has_fixed_bytes() {
+        let identity = crate::Identity { name: "u".to_owned(), proof: Proof::Key(KeyId(9)) };
+        let owner = Owner::of(&identity, [10, 0, 0, 2].into()).unwrap();
+        assert_eq!(owner.encode(), [1, b'u', 7, 0, 10, 0, 0, 2]);
+        assert_eq!(Owner::decode(&owner.encode()), Ok(owner));
     }
 }

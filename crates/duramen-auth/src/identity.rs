@@ -1,6 +1,7 @@
 //! The identity of a caller, and how it was proved.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use duramen_types::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,35 @@ pub enum Proof {
     Node(Timestamp),
     /// The setup token with this hash.
     Setup(Digest),
+    /// An [`Owner`] that is a stored user. Needs feature level 7.
+    Owner,
+    /// An [`Owner`] whose name came from a token or a certificate. Needs feature level 7.
+    ExternalOwner,
+}
+
+/// The author of a setting that stores records later. The records need the permissions that the
+/// author has at that time. An owner has no credential, so it outlasts a change of the password and
+/// the expiry of a token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Owner {
+    /// The author's name.
+    pub identity: Identity,
+    /// The address from which the setting was made, for ACLs with a host.
+    pub address: IpAddr,
+}
+
+impl Owner {
+    /// Returns the owner of a caller's settings, or `None` if the caller is no user or node.
+    #[must_use]
+    pub fn of(identity: &Identity, address: IpAddr) -> Option<Self> {
+        let proof = match identity.proof {
+            Proof::None | Proof::Setup(_) => return None,
+            Proof::Password(_) | Proof::Key(_) | Proof::Owner => Proof::Owner,
+            Proof::Token(_) | Proof::Certificate(_) | Proof::ExternalOwner => Proof::ExternalOwner,
+            Proof::Node(_) => Proof::Node(Timestamp::from_millis(i64::MAX)),
+        };
+        Some(Self { identity: Identity { name: identity.name.clone(), proof }, address })
+    }
 }
 
 impl Default for Identity {
@@ -69,6 +99,7 @@ impl Proof {
         match self {
             Self::Token(end) | Self::Certificate(end) | Self::Node(end) => Some(end),
             Self::None | Self::Password(_) | Self::Key(_) | Self::Setup(_) => None,
+            Self::Owner | Self::ExternalOwner => None,
         }
     }
 }
@@ -83,6 +114,7 @@ impl fmt::Display for Proof {
             Self::Certificate(_) => "certificate",
             Self::Node(_) => "node certificate",
             Self::Setup(_) => "setup token",
+            Self::Owner | Self::ExternalOwner => "owner of a setting",
         })
     }
 }

@@ -19,7 +19,7 @@ mod secret;
 pub use access::{Access, Change, Decision, User};
 pub use acl::{ANY, Acl, Acls, Operation, Pattern, Permission, Resource, ResourceKind};
 pub use error::AccessError;
-pub use identity::{Identity, Mode, Proof, check_user_name};
+pub use identity::{Identity, Mode, Owner, Proof, check_user_name};
 pub use key::{API_KEY_PREFIX, ApiKey, KeyId, SETUP_TOKEN_PREFIX, setup_token};
 pub use names::{NameRuleError, NameRules};
 pub use quota::{QuotaEntity, QuotaKind, Quotas, Selector, Throttle};

@@ -3,11 +3,12 @@
 
 mod audit;
 mod caller;
+mod quota;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use duramen_auth::limits::NAME_BYTES_MAX;
-use duramen_auth::{ANY, Access, Decision, Mode, Proof};
+use duramen_auth::{ANY, Access, Decision, Mode, Proof, Throttle};
 pub use duramen_auth::{Operation, Resource, ResourceKind};
 use duramen_env::Clock;
 use tokio::sync::{Semaphore, watch};
@@ -30,6 +31,7 @@ pub(crate) struct Guard {
     pub(crate) log: AuditLog,
     /// The free memory for the permissions that calls remember.
     grant_bytes: Arc<Semaphore>,
+    throttle: Mutex<Throttle>,
 }
 
 impl Guard {
@@ -40,6 +42,7 @@ impl Guard {
             access: watch::Sender::default(),
             log: AuditLog::default(),
             grant_bytes: Arc::new(Semaphore::new(limits::REMEMBERED_BYTES_MAX)),
+            throttle: Mutex::default(),
         })
     }
 

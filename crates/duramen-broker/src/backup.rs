@@ -33,7 +33,7 @@ pub struct CatalogPage {
 
 /// What a partition has removed, and what its transactions hold back.
 #[derive(Clone, Copy, Debug)]
-pub struct PartitionState {
+pub struct BackupState {
     /// The first retained offset.
     pub log_start_offset: Offset,
     /// The first offset of the oldest open transaction, or else the high watermark.
@@ -91,7 +91,7 @@ impl Broker {
         &self,
         caller: &Caller,
         name: &PartitionName,
-    ) -> Result<PartitionState, BrokerError> {
+    ) -> Result<BackupState, BrokerError> {
         self.admit(caller, Operation::Describe, Resource::Cluster)?;
         let reader = self.reader(caller, name).await?;
         let compaction = committed_plan(&reader).await?;
@@ -101,7 +101,7 @@ impl Broker {
         });
         let progress = reader.progress();
         reader.lease()?;
-        Ok(PartitionState {
+        Ok(BackupState {
             log_start_offset: progress.log_start_offset,
             last_stable_offset: progress.last_stable_offset,
             high_watermark: progress.high_watermark,

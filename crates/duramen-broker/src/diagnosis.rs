@@ -13,6 +13,7 @@ use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::local_node::{LocalNode, ResolvedPartition};
+use crate::queues::owners::{self, DeadLetterReport};
 use crate::traffic::Traffic;
 use crate::{bootstrap, limits, topics};
 
@@ -45,6 +46,8 @@ pub struct NodeDiagnosis {
     pub topics: Vec<(String, Vec<PartitionReport>)>,
     /// Whether topics were left out because the caller may not describe them.
     pub has_hidden_topics: bool,
+    /// The first dead-letter settings without a working owner. Needs a probe.
+    pub dead_letter_settings: Vec<DeadLetterReport>,
 }
 
 /// A partition and the node's replica of it.
@@ -106,6 +109,7 @@ impl Broker {
                 .map(|it| (it.name.clone(), partitions(local, it)))
                 .collect(),
             has_hidden_topics: !hidden.is_empty(),
+            dead_letter_settings: if probe { owners::reports(local, caller) } else { Vec::new() },
         })
     }
 }

@@ -26,6 +26,7 @@ mod groups;
 mod history;
 mod housekeeping;
 mod identity;
+pub mod labels;
 mod leader_transfer;
 mod leadership;
 pub mod limits;
@@ -67,7 +68,7 @@ mod transactions;
 mod write_rate;
 
 pub use authorize::{Caller, Operation, Resource, ResourceKind};
-pub use backup::{CatalogPage, PartitionState, SecurityPage};
+pub use backup::{BackupState, CatalogPage, SecurityPage};
 pub use balance::{BalanceDescription, MoveKind};
 pub use broker::Broker;
 pub use cluster::{ClusterDescription, Finalized, NodeDescription};
@@ -100,9 +101,9 @@ pub use partition::Produced;
 pub use produce::{ProducePayload, ProduceRequest, Queued};
 pub use publish::Published;
 pub use queues::{
-    Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest, QueueDefinition,
-    QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob, hashed_id, is_topic_of,
-    random_id,
+    DeadLetterReport, Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest,
+    QueueDefinition, QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob, hashed_id,
+    is_topic_of, random_id,
 };
 pub use record::PlainRecords;
 pub use restore::RestoreStep;

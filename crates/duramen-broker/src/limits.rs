@@ -311,8 +311,8 @@ pub const LAG_METRICS_MAX: usize = 20_000;
 pub const FILES_PER_REPLICA: usize = 4;
 
 /// Open files that neither replicas nor clients may use. They are for listeners, 64 connections for
-/// HTTP, connections between nodes, and files that are only open while they are written (votes,
-/// snapshots, indexes).
+/// HTTP, 32 new ones to the peer listener, connections between nodes, and files that are only open
+/// while they are written (votes, snapshots, indexes).
 pub const FILES_RESERVED: usize = 192;
 
 /// Connections of clients for which replicas leave enough files.

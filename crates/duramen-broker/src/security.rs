@@ -7,16 +7,14 @@ mod signed;
 use std::time::Duration;
 
 use duramen_auth::{Mode, Operation, Proof, QuotaKind, Resource};
-use duramen_env::panics::lock;
 use duramen_net::Acceptor;
 
 pub use self::login::{Credential, ScramLogin};
 pub use self::signed::SignedLogin;
-use crate::authorize::{Caller, Event};
+use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::metrics::THROTTLED;
 
 impl Broker {
     /// Returns how strictly this node checks its callers.
@@ -116,21 +114,6 @@ impl Broker {
 
     /// Counts usage against the caller's quota. Returns the new [`Self::quota_delay`].
     pub fn charge_quota(&self, caller: &Caller, kind: QuotaKind, amount: u64) -> Duration {
-        if self.guard.is_off() || matches!(caller.identity().proof, Proof::Node(_)) {
-            return Duration::ZERO;
-        }
-        let access = self.guard.access.borrow();
-        if access.quotas().is_empty() {
-            return Duration::ZERO;
-        }
-        let (client, now) = ((caller.name(), caller.client_id()), self.env.clock.monotonic());
-        let delay = lock(&self.throttle).charge(access.quotas(), client, kind, amount, now);
-        drop(access);
-        if amount > 0 && !delay.is_zero() {
-            let text = format!("client id {:?} exceeds the quota {kind}", caller.client_id());
-            self.guard.log.write(Event::Throttled, caller, &text);
-            metrics::counter!(THROTTLED, "quota" => kind.to_string()).increment(1);
-        }
-        delay
+        self.guard.charge(caller, kind, amount)
     }
 }

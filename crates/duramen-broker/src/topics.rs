@@ -145,6 +145,7 @@ impl Broker {
         }
         if edit.replication_factor == 0 || !edit.set.is_empty() || !edit.unset.is_empty() {
             self.admit(caller, Operation::AlterConfigs, Resource::Topic(name))?;
+            crate::labels::authorize_topic_labels(local, caller, name, &edit.set)?;
         }
         let command = plan_alter_topic(&local.metadata().state(), edit)?;
         let mut index = local.metadata().applied();

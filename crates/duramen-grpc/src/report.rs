@@ -1,6 +1,6 @@
 //! Translates a node's report about itself.
 
-use duramen_broker::{NodeDiagnosis, PartitionReport};
+use duramen_broker::{DeadLetterReport, NodeDiagnosis, PartitionReport};
 use duramen_proto::v1;
 use duramen_types::NodeId;
 
@@ -10,6 +10,11 @@ pub(crate) fn node(report: NodeDiagnosis) -> v1::DescribeNodeResponse {
         name,
         partitions: partitions.into_iter().map(partition).collect(),
     });
+    let setting = |DeadLetterReport { queue, setting, refusal }| v1::DeadLetterReport {
+        queue,
+        setting,
+        refusal,
+    };
     v1::DescribeNodeResponse {
         uptime_ms: narrow(report.uptime.as_millis()),
         has_metadata_leader: report.has_metadata_leader,
@@ -24,6 +29,7 @@ pub(crate) fn node(report: NodeDiagnosis) -> v1::DescribeNodeResponse {
         unreachable_nodes: ids(report.unreachable_nodes),
         topics: topics.collect(),
         has_hidden_topics: report.has_hidden_topics,
+        dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),
     }
 }
 

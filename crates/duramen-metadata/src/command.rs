@@ -103,6 +103,9 @@ impl Command {
                 FeatureLevel::SEVEN
             }
             Self::ChangeAccess(_) => FeatureLevel::THREE,
+            Self::CreateQueue(change) | Self::AlterQueue(change) if change.author.is_some() => {
+                FeatureLevel::SEVEN
+            }
             Self::CreateQueue(_) | Self::AlterQueue(_) | Self::DeleteQueue { .. } => {
                 FeatureLevel::TWO
             }

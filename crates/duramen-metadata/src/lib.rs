@@ -21,6 +21,7 @@ mod finalize;
 mod format;
 mod limits;
 mod outcome;
+mod owners;
 mod placement;
 mod plan;
 mod queue;
@@ -51,6 +52,7 @@ pub use limits::{
     SCHEMAS_TOPIC, WEIGHT_MAX,
 };
 pub use outcome::{Outcome, Refusal};
+pub use owners::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DEAD_TOPIC, Owners, dead_topic};
 pub use placement::{Candidate, place};
 pub use plan::{
     PartitionsRequest, TopicEdit, TopicRequest, is_topic_name, plan_add_partitions,

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use duramen_auth::Owner;
 use duramen_types::{LedgerId, QueueId, TopicId, TopicPartition};
 
 use crate::config::Settings;
+use crate::owners::Owners;
 
 /// A queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,6 +20,8 @@ pub struct Queue {
     pub topics: BTreeMap<TopicId, Subscription>,
     /// The explicit settings. `duramen-queue` defines their meaning.
     pub settings: Settings,
+    /// The owners of its dead-letter settings.
+    pub owners: Owners,
 }
 
 /// How a queue reads one topic.
@@ -45,6 +49,8 @@ pub struct QueueChange {
     pub set: Settings,
     /// Keys to reset to their default. A key that is also in `set` is set.
     pub unset: Vec<String>,
+    /// Becomes the owner of the dead-letter settings that are set or reset. Needs feature level 7.
+    pub author: Option<Owner>,
 }
 
 /// All queues of a cluster.

@@ -21,13 +21,17 @@ const MUTABLE: [&str; 2] = ["labels", "message_retention_duration"];
 /// The `max.message.bytes` of a new topic: the largest request, and the headers that are added.
 const MESSAGE_BYTES: usize = limits::PUBLISH_BYTES_MAX + (64 << 10);
 
+/// The size of the header with the id that each published message gets.
+const ID_HEADER_BYTES: usize = duramen_queue::headers::MESSAGE_ID.len() + 32;
+
 pub(crate) async fn publish(
     call: Call,
     request: v1::PublishRequest,
 ) -> Result<v1::PublishResponse, CallError> {
     let (_, topic) = names::parse(TOPICS, &request.topic)?;
     check_count(request.messages.len())?;
-    call.broker().pass_quota(&call.caller, ProduceBytes, request.encoded_len()).await?;
+    let bytes = request.encoded_len() + request.messages.len() * ID_HEADER_BYTES;
+    call.broker().pass_quota(&call.caller, ProduceBytes, bytes).await?;
     let (random, now) = (&call.node.env.random, call.node.env.clock.now());
     let (high, low) = (random.next_u64(), random.next_u64());
     let id = |index| format!("{high:016x}{:016x}", low.wrapping_add(index as u64));

@@ -100,6 +100,11 @@ impl Filter {
         self.0.as_ref().is_none_or(|expression| expression.matches(record, value))
     }
 
+    /// Returns the number of tests.
+    pub(crate) fn tests(&self) -> usize {
+        self.0.as_ref().map_or(0, Expression::tests)
+    }
+
     pub(crate) const fn matches_all(&self) -> bool {
         self.0.is_none()
     }
@@ -126,6 +131,14 @@ impl Expression {
             Self::Test(Operand::Value(path), test) => {
                 value(path).is_some_and(|found| test.accepts(&found))
             }
+        }
+    }
+
+    fn tests(&self) -> usize {
+        match self {
+            Self::Any(terms) | Self::All(terms) => terms.iter().map(Self::tests).sum(),
+            Self::Not(term) => term.tests(),
+            Self::Test(..) => 1,
         }
     }
 

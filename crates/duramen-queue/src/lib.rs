@@ -54,7 +54,7 @@ pub use format::{DeadCause, End, Job, JobAction, JobState, Selection};
 pub use history::{Event, History};
 pub use ledger::Totals;
 pub use ledgers::{Ledgers, Needed};
-pub use partition::{Destination, Now, Partition, StoredBatches};
+pub use partition::{Destination, Now, Partition, Sponsor, StoredBatches};
 pub use policy::{Policy, SETTINGS, Setting, Start};
 pub use report::{Counted, Explanation, Page, Peeked, Reason, Status, Summary};
 pub use sender::{SendOutcome, Sending};

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_record::{PlainRecord, partition_for_key};
-use duramen_types::{LedgerEntry, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
+use duramen_types::{
+    LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicId, TopicPartition,
+};
 
 use crate::call::Ticket;
 use crate::error::ReadError;
@@ -44,6 +46,25 @@ pub trait Partition {
 
     /// Finds a topic that can receive outputs.
     fn destination(&self, topic: &str) -> Option<Destination>;
+
+    /// Makes the caller of a call the sponsor of the job that the call has started.
+    fn sponsor_job(&self, ledger: LedgerId, ticket: Ticket);
+
+    /// Returns how long the next copy of a dead letter must wait for its sponsor's quota, or `None`
+    /// if the sponsor may not write to the topic.
+    fn copy_delay(&self, sponsor: Sponsor<'_>, topic: &str) -> Option<Duration>;
+
+    /// Counts a copy against its sponsor's quota.
+    fn charge_copy(&self, sponsor: Sponsor<'_>, bytes: usize);
+}
+
+/// The user whose permissions and quota apply to the copy of a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sponsor<'a> {
+    /// The owner of the setting `dead.letters` of the queue with this name.
+    Owner(&'a str),
+    /// The user who has started the running job of a ledger.
+    Job(LedgerId),
 }
 
 /// The record batches of one log entry.

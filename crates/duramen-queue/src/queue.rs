@@ -46,6 +46,8 @@ pub(crate) struct Queue {
     duplicates: Option<Duplicates>,
     /// When the job may process its next message.
     job_due: Duration,
+    /// When the next dead letter may be copied.
+    copy_due: Duration,
     /// A client has deleted the records before this offset.
     first_offset: Offset,
 }
@@ -71,6 +73,7 @@ impl Queue {
             waiters: VecDeque::new(),
             duplicates: None,
             job_due: now.monotonic,
+            copy_due: now.monotonic,
             first_offset: Offset::ZERO,
         }
     }
@@ -144,7 +147,7 @@ impl Queue {
             Call::Reset { to, request } => self.reset(round, to, request)?,
             Call::Count(selection) => Reply::Counted(self.count(round, selection)?),
             Call::StartJob(job) => {
-                self.start_job(round, job)?;
+                self.start_job(round, ticket, job)?;
                 Reply::Summary(self.summary(round)?)
             }
             Call::StopJob => {

@@ -7,6 +7,7 @@ use duramen_types::{LedgerId, Offset, TopicPartition};
 
 use crate::call::{Reply, Ticket, WorkerReply};
 use crate::error::{QueueError, ReadError};
+use crate::filter::Filter;
 use crate::format::{Attachment, Change, Encoder, LedgerChange};
 use crate::limits;
 use crate::partition::{Destination, Now, Partition, first_appended_since};
@@ -56,6 +57,12 @@ impl Round<'_> {
 
     pub(crate) const fn spend(&mut self, work: usize) {
         self.draft.work += work;
+    }
+
+    /// Whether a record matches a filter. Each of the filter's tests may search all headers.
+    pub(crate) fn matches(&mut self, filter: &Filter, record: &PlainRecord) -> bool {
+        self.spend(filter.tests() * record.headers.len() / limits::COMPARISONS_PER_WORK);
+        filter.matches(record)
     }
 
     pub(crate) fn write(&mut self, change: Change) {

@@ -50,6 +50,16 @@ pub struct NodeReport {
     pub unreachable_nodes: Vec<u64>,
     pub topics: Vec<(String, Vec<PartitionReport>)>,
     pub has_hidden_topics: bool,
+    #[serde(default)]
+    pub dead_letter_settings: Vec<DeadLetterReport>,
+}
+
+/// A dead-letter setting in a [`NodeReport`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct DeadLetterReport {
+    pub queue: String,
+    pub setting: String,
+    pub refusal: Option<String>,
 }
 
 /// A partition in a [`NodeReport`].
@@ -114,6 +124,7 @@ pub fn diagnose(
     let mut findings = Findings::default();
     nodes::check(nodes, &mut findings);
     partitions::check(nodes, earlier, &mut findings);
+    check_dead_letter_settings(nodes, &mut findings);
     for GroupHealth { group, lag_records, is_empty, stuck, .. } in groups {
         let (check, text) = match stuck {
             Some(reason) => (checks::GROUP_STUCK, reason.text.clone()),
@@ -125,4 +136,18 @@ pub fn diagnose(
         findings.add_for(check, Subject::group(group), format!("{group}: {text}"));
     }
     findings
+}
+
+/// Uses the report with the newest metadata. An older node reports no settings.
+fn check_dead_letter_settings(nodes: &[SurveyedNode], findings: &mut Findings) {
+    let reports = nodes.iter().filter_map(|it| Some((it.metadata_index, it.report.as_ref()?)));
+    let newest = reports.max_by_key(|(index, it)| (*index, it.dead_letter_settings.len()));
+    let settings = newest.into_iter().flat_map(|(_, report)| &report.dead_letter_settings);
+    for DeadLetterReport { queue, setting, refusal } in settings {
+        let (check, text) = match refusal {
+            Some(refusal) => (checks::DEAD_LETTERS_HELD, format!("{queue}: {setting}: {refusal}")),
+            None => (checks::DEAD_LETTER_OWNER, format!("{queue}: {setting}")),
+        };
+        findings.add_for(check, Subject::queue(queue), text);
+    }
 }

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use duramen_auth::limits::NAME_BYTES_MAX;
-use duramen_auth::{Access, Identity, Operation, Proof, Resource, ResourceKind};
+use duramen_auth::{Access, Identity, Operation, Owner, Proof, Resource, ResourceKind};
 use duramen_env::panics::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -65,6 +65,17 @@ impl Caller {
     #[must_use]
     pub fn anonymous(address: IpAddr) -> Self {
         Self::new(Identity::default(), address)
+    }
+
+    /// Returns a caller with the current permissions and quotas of a setting's owner.
+    #[must_use]
+    pub fn of_owner(owner: &Owner) -> Self {
+        Self::new(owner.identity.clone(), owner.address)
+    }
+
+    /// Returns the caller as the owner of a setting; `None` if it is anonymous.
+    pub(crate) fn as_owner(&self) -> Option<Owner> {
+        Owner::of(self.identity(), self.address())
     }
 
     /// Returns the caller of another call with the same identity. Quotas use the client id.

@@ -10,3 +10,10 @@ pub const QUEUE_PAGE_BYTES: usize = 1 << 20;
 
 /// Pairs of a queue and a partition that have metrics on one node. Each has about ten series.
 pub const QUEUE_METRICS_MAX: usize = 2_000;
+
+/// Dead-letter settings in the report of a node. Further ones appear when these have an owner.
+pub const REPORTED_DEAD_LETTER_SETTINGS: usize = 1_000;
+
+/// Copies of dead letters continue until their sponsor is this far beyond its quota. Calls may cause
+/// a shorter debt, so a busy producer cannot hold up its own dead letters for good.
+pub const COPY_DEBT: Duration = Duration::from_secs(1);

@@ -50,7 +50,7 @@ pub(crate) async fn call(
     let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
     let bytes = Arc::clone(&local.queues.call_bytes).try_acquire_many_owned(bytes);
     let (reply, answer) = oneshot::channel();
-    let worker = caller.filter(|_| matches!(call, Call::Settle(_))).cloned();
+    let worker = caller.filter(|_| matches!(call, Call::Settle(_) | Call::StartJob(_))).cloned();
     let pending =
         PendingCall { ledger, worker, reply, _bytes: bytes.map_err(|_| BrokerError::Overloaded)? };
     let timeout = call.wait() + limits::LEADER_CALL_TIMEOUT;
@@ -93,6 +93,7 @@ fn calls_of(
         next_start: handle.queues.next_start.clone(),
         started: Instant::now(),
         workers: Mutex::default(),
+        job_sponsors: Mutex::default(),
     });
     let (calls, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
     let task = local.env.tasks.critical("queues", Actor::new(view, term, received).run());

@@ -10,14 +10,15 @@ use duramen_metadata::{
 use duramen_queue::{Policy, Setting};
 use duramen_types::{FeatureLevel, QueueId, label};
 
+use super::owners;
 use super::sources::{OpenQueue, Source, authorize_definition};
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::limits;
 use crate::local_node::LocalNode;
 use crate::parallel::in_parallel;
 use crate::topics::refused;
+use crate::{labels, limits};
 
 /// The topics and settings of a new queue, or their changes.
 #[derive(Clone, Debug, Default)]
@@ -32,6 +33,9 @@ pub struct QueueEdit {
     pub unset: Vec<String>,
     /// Whether to only return what the queue would be.
     pub dry_run: bool,
+    /// Whether the listener has created the temporary ones of the topics for this call, or has
+    /// authorized their deletion.
+    pub owns_topics: bool,
 }
 
 /// A queue as users define it.
@@ -85,7 +89,7 @@ impl Broker {
         let change = self.plan(caller, &edit, QueueId::new(self.or_random(request_id))).await?;
         let creating = async {
             let queue = local.metadata().state().created_queue(&change)?;
-            self.check_policy(caller, &queue, &edit).await?;
+            self.check_policy(caller, &Queue::default(), &queue, &edit).await?;
             self.change(&queue, (!edit.dry_run).then_some(Command::CreateQueue(change))).await
         };
         let created = creating.await;
@@ -114,7 +118,7 @@ impl Broker {
             self.open_queue(caller, operation, &edit.name).await?;
         let change = self.plan(caller, &edit, old.id).await?;
         let queue = local.metadata().state().altered_queue(&change)?;
-        let policy = self.check_policy(caller, &queue, &edit).await?;
+        let policy = self.check_policy(caller, &old, &queue, &edit).await?;
         Policy::parse(&old.name, &old.settings)?.check_change(&policy)?;
         self.change(&queue, (!edit.dry_run).then_some(Command::AlterQueue(change))).await
     }
@@ -246,12 +250,15 @@ impl Broker {
             }
             topics.push((self.open_topic(caller, Operation::Read, name).await?.id, *weight));
         }
-        Ok(QueueChange { name: edit.name.clone(), id, topics, set: edit.set.clone(), unset })
+        let (name, set) = (edit.name.clone(), edit.set.clone());
+        let change = QueueChange { name, id, topics, set, unset, author: None };
+        Ok(QueueChange { author: owners::author(self.local()?, caller, &change), ..change })
     }
 
     async fn check_policy(
         &self,
         caller: &Caller,
+        before: &Queue,
         queue: &Queue,
         edit: &QueueEdit,
     ) -> Result<Policy, BrokerError> {
@@ -259,7 +266,12 @@ impl Broker {
         if label::bytes(&queue.settings) > 0 {
             self.local()?.metadata().state().require(FeatureLevel::SIX)?;
         }
-        authorize_definition(self.local()?, caller, queue)?;
+        let local = self.local()?;
+        authorize_definition(local, caller, queue)?;
+        labels::authorize_routes(local, caller, before, queue)?;
+        if !edit.owns_topics {
+            labels::authorize_leftovers(local, caller, before, queue)?;
+        }
         let is_affected = edit.set.contains_key("dead.letters") || !edit.topics.is_empty();
         if let Some(name) = policy.dead_letter_topic.as_ref().filter(|_| is_affected) {
             let topic = self.open_topic(caller, Operation::Write, name).await?;

@@ -10,11 +10,9 @@ use super::admin::QueueEdit;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::labels::CREATED_FOR;
 use crate::limits;
 use crate::refresh::find_fresh;
-
-/// The label of a topic that was created for its queue.
-const OWNER: &str = "label.created-for-queue";
 
 /// Retention never deletes the backlog, and a message of 1 MiB fits with its headers.
 const TOPIC_SETTINGS: [(&str, &str); 2] =
@@ -81,7 +79,7 @@ impl Broker {
         }
         let mut settings = to_settings(TOPIC_SETTINGS);
         settings.extend(further);
-        settings.insert(OWNER.to_owned(), queue.to_owned());
+        settings.insert(CREATED_FOR.to_owned(), queue.to_owned());
         let request = TopicRequest { name: topic.to_owned(), settings, ..TopicRequest::default() };
         is_new(Box::pin(self.create_topic(caller, request, false)).await)
     }
@@ -144,7 +142,7 @@ impl Broker {
 /// Returns whether a topic was created for a queue of this name.
 #[must_use]
 pub fn is_topic_of(topic: &Topic, queue: &str) -> bool {
-    topic.settings.get(OWNER).is_some_and(|it| it == queue)
+    topic.settings.get(CREATED_FOR).is_some_and(|it| it == queue)
 }
 
 fn to_settings<const N: usize>(pairs: [(&str, &str); N]) -> Settings {

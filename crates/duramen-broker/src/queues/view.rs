@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_auth::QuotaKind;
 use duramen_env::panics::lock;
 use duramen_log::LogError;
-use duramen_metadata::{Queue, Topic};
+use duramen_metadata::{Queue, Topic, dead_topic};
 use duramen_queue::{
-    Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Start, StoredBatches,
-    Ticket,
+    Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Sponsor, Start,
+    StoredBatches, Ticket,
 };
 use duramen_raft::RaftGroup;
 use duramen_types::{
@@ -21,6 +23,7 @@ use tokio::time::Instant;
 use super::shared::NextStart;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::error::BrokerError;
+use crate::limits;
 use crate::local_node::LocalNode;
 
 #[derive(Debug)]
@@ -32,8 +35,10 @@ pub(super) struct View {
     pub(super) next_start: NextStart,
     /// The zero of the dispatcher's monotonic clock.
     pub(super) started: Instant,
-    /// The callers of the unanswered calls that settle messages.
+    /// The callers of the unanswered calls that settle messages or start jobs.
     pub(super) workers: Mutex<BTreeMap<Ticket, Caller>>,
+    /// The users who have started the latest jobs. A new leader does not know them.
+    pub(super) job_sponsors: Mutex<BTreeMap<LedgerId, Option<Caller>>>,
 }
 
 /// The definitions that a dispatcher has, and the metadata that they were parsed from.
@@ -75,6 +80,7 @@ impl View {
             return Ok(false);
         }
         policies.retain(|id, _| queues.contains_key(id));
+        lock(&self.job_sponsors).retain(|id, _| queues.contains_key(id));
         for (id, queue) in queues.iter().filter(|(id, it)| parsed.queues.get(id) != Some(it)) {
             let mut policy = Policy::parse(&queue.name, &queue.settings)?;
             let topic = self.local.metadata().state().topic_by_id(self.id.topic).cloned();
@@ -87,6 +93,20 @@ impl View {
         }
         parsed.queues = queues;
         Ok(true)
+    }
+
+    fn queue(&self, name: &str) -> Option<Arc<Queue>> {
+        self.local.metadata().state().queues().get(name).cloned()
+    }
+
+    /// Returns `None` if the sponsor is unknown.
+    fn caller_of(&self, sponsor: Sponsor<'_>) -> Option<Caller> {
+        match sponsor {
+            Sponsor::Owner(name) => {
+                self.queue(name)?.owners.dead_topic.as_ref().map(Caller::of_owner)
+            }
+            Sponsor::Job(ledger) => lock(&self.job_sponsors).get(&ledger)?.clone(),
+        }
     }
 
     /// A replica with a damaged log is closed, so that another one becomes the leader.
@@ -142,6 +162,31 @@ impl Partition for View {
     fn destination(&self, topic: &str) -> Option<Destination> {
         let state = self.local.metadata().state();
         state.topic(topic).filter(|topic| !topic.is_reserved()).map(|topic| destination(topic))
+    }
+
+    fn sponsor_job(&self, ledger: LedgerId, ticket: Ticket) {
+        // A job may outlast the token of its caller.
+        let owner = lock(&self.workers).get(&ticket).and_then(Caller::as_owner);
+        lock(&self.job_sponsors).insert(ledger, owner.as_ref().map(Caller::of_owner));
+    }
+
+    fn copy_delay(&self, sponsor: Sponsor<'_>, topic: &str) -> Option<Duration> {
+        let caller = self.caller_of(sponsor);
+        if let Sponsor::Owner(name) = sponsor {
+            // The dispatcher may still have the topic of the previous owner.
+            self.queue(name).filter(|queue| dead_topic(&queue.settings) == Some(topic))?;
+        }
+        let (Some(caller), guard) = (caller, &self.local.guard) else {
+            return Some(Duration::ZERO);
+        };
+        guard.authorize(&caller, Operation::Write, Resource::Topic(topic)).ok()?;
+        Some(guard.charge(&caller, QuotaKind::ProduceBytes, 0).saturating_sub(limits::COPY_DEBT))
+    }
+
+    fn charge_copy(&self, sponsor: Sponsor<'_>, bytes: usize) {
+        if let Some(caller) = self.caller_of(sponsor) {
+            self.local.guard.charge(&caller, QuotaKind::ProduceBytes, bytes as u64);
+        }
     }
 }
 

@@ -103,14 +103,16 @@ pub(super) async fn settle(
     Ok(v1::SettleResponse { results: results.map(i32::from).collect() })
 }
 
-/// Counts outputs and replies. They do not delay a lease extension in the same call.
+/// Counts outputs, replies and error texts. Error texts alone cause no delay, and neither do the
+/// others in a call that extends a lease.
 async fn admit_outputs(quota: Quota<'_>, all: &[v1::Settlement]) -> Result<(), BrokerError> {
     let producing = all.iter().filter(|it| !it.outputs.is_empty() || it.reply.is_some());
-    let bytes = producing.map(|it| quota.size(it)).sum();
-    if bytes > 0 && all.iter().any(|it| it.outcome() == v1::Outcome::Extend) {
-        return quota.admit_urgent(bytes);
+    let bytes: usize = producing.map(|it| quota.size(it)).sum();
+    let texts: usize = all.iter().map(|it| it.error.len()).sum();
+    if bytes == 0 || all.iter().any(|it| it.outcome() == v1::Outcome::Extend) {
+        return quota.admit_urgent(bytes + texts);
     }
-    quota.admit(bytes).await
+    quota.admit(bytes + texts).await
 }
 
 fn settlement(wire: v1::Settlement) -> Result<(Receipt, Outcome<OutputTopic>), BrokerError> {

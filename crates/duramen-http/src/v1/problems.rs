@@ -1,7 +1,9 @@
 //! Finds the current problems of the cluster, with the checks of `duramen doctor`.
 
 use duramen_broker::{Broker, Caller, ErrorCode, Operation, Resource};
-use duramen_report::doctor::{self, FindingsJson, NodeReport, PartitionReport, SurveyedNode};
+use duramen_report::doctor::{
+    self, DeadLetterReport, FindingsJson, NodeReport, PartitionReport, SurveyedNode,
+};
 use duramen_report::objects::ClusterJson;
 use duramen_types::MetadataIndex;
 use serde::{Deserialize, Serialize};
@@ -87,6 +89,9 @@ impl Question for Diagnose {
             in_sync: ids(&it.in_sync),
             problem: it.problem.unwrap_or_default(),
         };
+        let setting = |duramen_broker::DeadLetterReport { queue, setting, refusal }| {
+            DeadLetterReport { queue, setting, refusal }
+        };
         let topics = own.topics.into_iter();
         let report = NodeReport {
             has_metadata_leader: own.has_metadata_leader,
@@ -103,6 +108,7 @@ impl Question for Diagnose {
                 .map(|(name, all)| (name, all.into_iter().map(partition).collect()))
                 .collect(),
             has_hidden_topics: own.has_hidden_topics,
+            dead_letter_settings: own.dead_letter_settings.into_iter().map(setting).collect(),
         };
         Ok(Diagnosis {
             metadata_index: cluster.metadata_index.get(),

@@ -1,10 +1,13 @@
 //! The encoding of queues in commands and snapshots.
 
+use bytes::Bytes;
+use duramen_auth::Owner;
 use duramen_proto::internal as proto;
 use duramen_types::{LedgerId, QueueId};
 
 use super::{decode_settings, decode_topic_id, encode_id, encode_settings};
 use crate::error::DecodeError;
+use crate::owners::Owners;
 use crate::queue::{Queue, QueueChange, Subscription};
 
 pub(super) fn encode_change(change: &QueueChange) -> proto::MetadataQueue {
@@ -19,6 +22,8 @@ pub(super) fn encode_change(change: &QueueChange) -> proto::MetadataQueue {
         topics: topics.collect(),
         set: encode_settings(&change.set),
         unset: change.unset.clone(),
+        author: encode_owner(change.author.as_ref()),
+        ..proto::MetadataQueue::default()
     }
 }
 
@@ -30,6 +35,7 @@ pub(super) fn decode_change(change: proto::MetadataQueue) -> Result<QueueChange,
         topics: topics.collect::<Result<_, DecodeError>>()?,
         set: decode_settings(change.set),
         unset: change.unset,
+        author: decode_owner(&change.author)?,
     })
 }
 
@@ -45,7 +51,9 @@ pub(super) fn encode_queue(queue: &Queue) -> proto::MetadataQueue {
         id: queue.id.get(),
         topics: topics.collect(),
         set: encode_settings(&queue.settings),
-        unset: Vec::new(),
+        dead_topic_owner: encode_owner(queue.owners.dead_topic.as_ref()),
+        dead_exchange_owner: encode_owner(queue.owners.dead_exchange.as_ref()),
+        ..proto::MetadataQueue::default()
     }
 }
 
@@ -60,5 +68,18 @@ pub(super) fn decode_queue(queue: proto::MetadataQueue) -> Result<Queue, DecodeE
         id: QueueId::new(queue.id),
         topics: topics.collect::<Result<_, DecodeError>>()?,
         settings: decode_settings(queue.set),
+        owners: Owners {
+            dead_topic: decode_owner(&queue.dead_topic_owner)?,
+            dead_exchange: decode_owner(&queue.dead_exchange_owner)?,
+        },
     })
+}
+
+fn encode_owner(owner: Option<&Owner>) -> Bytes {
+    owner.map(Owner::encode).unwrap_or_default().into()
+}
+
+fn decode_owner(bytes: &[u8]) -> Result<Option<Owner>, DecodeError> {
+    let decoded = (!bytes.is_empty()).then(|| Owner::decode(bytes));
+    decoded.transpose().map_err(|_| DecodeError::Field { field: "owner" })
 }

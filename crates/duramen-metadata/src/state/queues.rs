@@ -57,6 +57,7 @@ impl State {
             return Err(Refusal::QueueLimit);
         }
         queue.settings = self.changed_settings(&queue.settings, &change.set, &change.unset)?;
+        queue.owners.update(change, &queue.settings);
         Ok(queue)
     }
 

@@ -703,6 +703,20 @@ pub struct DescribeNodeResponse {
     /// Whether topics were left out because the caller may not describe them.
     #[prost(bool, tag = "13")]
     pub has_hidden_topics: bool,
+    /// The first 1,000 dead-letter settings without a working owner. Needs `probe` and security.
+    #[prost(message, repeated, tag = "14")]
+    pub dead_letter_settings: ::prost::alloc::vec::Vec<DeadLetterReport>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeadLetterReport {
+    #[prost(string, tag = "1")]
+    pub queue: ::prost::alloc::string::String,
+    /// As KEY=VALUE.
+    #[prost(string, tag = "2")]
+    pub setting: ::prost::alloc::string::String,
+    /// The permission that the owner lacks. Absent if no owner is recorded.
+    #[prost(string, optional, tag = "3")]
+    pub refusal: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicReport {

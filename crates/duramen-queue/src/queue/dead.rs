@@ -7,11 +7,13 @@ use std::time::Duration;
 use duramen_types::{Offset, Timestamp};
 
 use super::{CallError, Queue};
+use crate::call::Ticket;
 use crate::error::{QueueError, ReadError};
 use crate::filter::Filter;
 use crate::format::{
     DeadCause, End, Job, JobAction, JobState, LedgerChange, Message, Selection, State,
 };
+use crate::partition::Sponsor;
 use crate::records::Found;
 use crate::report::Counted;
 use crate::round::{Phase, Round};
@@ -22,6 +24,9 @@ const JOB_STEP: Duration = Duration::from_millis(20);
 
 /// A job that was delayed catches up on at most this much time.
 const JOB_CATCH_UP: Duration = Duration::from_millis(250);
+
+/// A copy that must wait asks again after this time, because quotas and permissions can change.
+const COPY_RETRY: Duration = Duration::from_secs(1);
 
 impl Queue {
     /// Makes a message a dead letter.
@@ -40,15 +45,24 @@ impl Queue {
         self.set(round, offset, Message { state, ..message });
     }
 
-    /// Adds copies of new dead letters to the outbox. The dead letters stay in the ledger.
+    /// Adds copies of new dead letters to the outbox. The dead letters stay in the ledger. While
+    /// the owner of the setting lacks the permission or exceeds its quota, the copies wait.
     pub(super) fn copy_dead_letters(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
         while round.has_budget(Phase::Prepare)
             && round.has_outbox_room()
+            && self.copy_due <= round.now.monotonic
             && let Some(&offset) = self.index.uncopied.first()
             && let Some(message) = self.message(offset)
             && let State::Dead { cause, at, .. } = message.state
         {
-            let topic = self.policy.dead_letter_topic.as_deref();
+            let (topic, sponsor) =
+                (self.policy.dead_letter_topic.as_deref(), Sponsor::Owner(&self.policy.queue));
+            let delay =
+                topic.map(|it| round.partition.copy_delay(sponsor, it).unwrap_or(COPY_RETRY));
+            if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+                self.copy_due = round.now.monotonic + delay.min(COPY_RETRY);
+                break;
+            }
             if let Some(topic) = topic.and_then(|name| round.partition.destination(name))
                 && let Found::Record(mut copy) = self.record(round, offset)?
             {
@@ -59,6 +73,7 @@ impl Queue {
                 copy.record.set_header(headers::DEAD_SOURCE, source);
                 copy.record.set_header(headers::DEAD_CAUSE, cause.name());
                 copy.record.set_header(headers::DEAD_ERROR, self.error_text(round, offset)?);
+                round.partition.charge_copy(sponsor, copy.record.memory_bytes());
                 round.output_to_topic(topic, copy.record);
             }
             let state = State::Dead { cause, at, needs_copy: false };
@@ -87,7 +102,7 @@ impl Queue {
     pub(super) fn dead_letters_due(&self, round: &Round<'_>) -> Option<Duration> {
         let soon = round.now.monotonic + JOB_STEP;
         let expiry = self.next_expiry().map(|(time, _)| round.now.check_at(time));
-        let copies = (!self.index.uncopied.is_empty()).then_some(soon);
+        let copies = (!self.index.uncopied.is_empty()).then_some(self.copy_due.max(soon));
         let job = self.running_job().map(|_| self.job_due.max(soon));
         [expiry, copies, job].into_iter().flatten().min()
     }
@@ -116,6 +131,7 @@ impl Queue {
     pub(super) fn start_job(
         &mut self,
         round: &mut Round<'_>,
+        ticket: Ticket,
         mut job: Box<Job>,
     ) -> Result<(), QueueError> {
         Filter::parse(&job.selection.filter)?;
@@ -128,6 +144,7 @@ impl Queue {
         let newest = self.index.dead.last().map_or(Timestamp::MIN, |(at, _)| *at);
         job.started_at = round.now.time.max(newest);
         self.job_due = round.now.monotonic;
+        round.partition.sponsor_job(self.id, ticket);
         self.write(round, LedgerChange::Job(job));
         Ok(())
     }
@@ -158,6 +175,16 @@ impl Queue {
             let needs_outbox = matches!(job.action, JobAction::MoveTo(_));
             if self.job_due > now || (needs_outbox && !round.has_outbox_room()) {
                 break;
+            }
+            if let JobAction::MoveTo(topic) = &job.action {
+                let Some(delay) = round.partition.copy_delay(Sponsor::Job(self.id), topic) else {
+                    job.state = JobState::Stopped;
+                    break;
+                };
+                if !delay.is_zero() {
+                    self.job_due = now + delay.min(COPY_RETRY);
+                    break;
+                }
             }
             if self.matches(round, offset, &filter)?
                 && matches!(message.state, State::Dead { at, .. } if at <= job.started_at)
@@ -198,6 +225,7 @@ impl Queue {
                     return Ok(());
                 };
                 let Found::Record(stored) = self.record(round, offset)? else { return Ok(()) };
+                round.partition.charge_copy(Sponsor::Job(self.id), stored.record.memory_bytes());
                 round.output_to_topic(topic, stored.record);
                 self.end(round, offset, End::Moved);
             }
@@ -226,7 +254,7 @@ impl Queue {
             return Ok(true);
         }
         let found = self.record(round, offset)?;
-        Ok(matches!(found, Found::Record(stored) if filter.matches(&stored.record)))
+        Ok(matches!(found, Found::Record(stored) if round.matches(filter, &stored.record)))
     }
 }
 

@@ -69,7 +69,7 @@ impl Queue {
             Found::TooLarge => {
                 self.dead_letter(round, offset, Message::default(), DeadCause::TooLarge)
             }
-            Found::Record(stored) if !self.policy.filter.matches(&stored.record) => {
+            Found::Record(stored) if !round.matches(&self.policy.filter, &stored.record) => {
                 self.end(round, offset, End::Filtered);
             }
             Found::Record(stored) => {
@@ -125,7 +125,7 @@ impl Queue {
         duplicates.next = duplicates.next.max(first);
         while duplicates.next < frontier && round.has_budget(Phase::Prepare) {
             if let Found::Record(stored) = round.records.record(round.partition, duplicates.next)?
-                && self.policy.filter.matches(&stored.record)
+                && round.matches(&self.policy.filter, &stored.record)
             {
                 duplicates.insert(&stored);
             }

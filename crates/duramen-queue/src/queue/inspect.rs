@@ -99,7 +99,7 @@ impl Queue {
                 continue;
             }
             let peeked = self.peeked(round, offset, message)?;
-            if filter.matches(&peeked.record) {
+            if round.matches(&filter, &peeked.record) {
                 bytes += peeked.record.memory_bytes() + peeked.error.len() + peeked.worker.len();
                 if bytes > limits::REPLY_BYTES_MAX && !messages.is_empty() {
                     return Ok(Page { messages, next: Some(offset) });
@@ -124,7 +124,9 @@ impl Queue {
             Found::Trimmed => Err(End::Trimmed),
             Found::Skipped => Err(End::Filtered),
             Found::TooLarge => Ok(Message::default()),
-            Found::Record(it) if !self.policy.filter.matches(&it.record) => Err(End::Filtered),
+            Found::Record(it) if !round.matches(&self.policy.filter, &it.record) => {
+                Err(End::Filtered)
+            }
             Found::Record(it) if self.policy.is_expired(&it, round.now.reached) => {
                 Err(End::Expired)
             }

@@ -131,3 +131,49 @@ fn dead_letters_are_moved_only_to_a_topic_that_exists() {
     queue.send_all();
     assert_eq!((queue.ended(End::Moved), queue.out.values()), (2, vec!["a", "b"]));
 }
+
+/// Returns the number of outputs that are stored after two more seconds.
+fn stored_soon(queue: &mut Harness) -> usize {
+    queue.advance(2_000);
+    queue.send_all();
+    queue.out.records.len()
+}
+
+#[test]
+fn copies_wait_for_the_permission_and_the_quota_of_their_owner() {
+    let mut queue = Harness::new("dead.letters=out; dead.retention=1s", &["a"; 5]);
+    queue.log.denies_copies = true;
+    queue.work(5, reject(""));
+    assert_eq!((stored_soon(&mut queue), queue.summary().dead), (0, 5));
+    queue.log.denies_copies = false;
+    queue.log.copies_left.set(Some(2));
+    assert_eq!((stored_soon(&mut queue), queue.summary().dead), (2, 3));
+    queue.log.copies_left.set(None);
+    assert_eq!((stored_soon(&mut queue), queue.summary().dead), (5, 0));
+}
+
+#[test]
+fn move_waits_for_its_quota_and_stops_without_its_permission() {
+    let mut queue = dead_letters("", &["a"; 5]);
+    queue.log.copies_left.set(Some(2));
+    queue.start(job(1, JobAction::MoveTo("out".into())));
+    assert_eq!((stored_soon(&mut queue), progress(&mut queue)), (2, (JobState::Running, 2)));
+    queue.log.copies_left.set(Some(1));
+    assert_eq!(stored_soon(&mut queue), 3);
+    queue.log.denies_copies = true;
+    assert_eq!((stored_soon(&mut queue), progress(&mut queue)), (3, (JobState::Stopped, 3)));
+    assert_eq!(queue.summary().dead, 2);
+}
+
+#[test]
+fn comparisons_of_a_filter_count_as_the_work_of_a_round() {
+    let mut queue = Harness::new("", &[]);
+    let headers = vec![("h".to_owned(), None); 4_096];
+    queue.append(&vec![PlainRecord { headers, ..PlainRecord::default() }; 40]);
+    while !queue.work(40, reject("")).is_empty() {}
+    let filter = ["header.a exists"; 60].join("||").replace(" exists", "==b");
+    let counted = reply!(Counted, queue.call(Call::Count(Selection { filter, ..all_dead() })));
+    let per_record = 60 * 4_096 / crate::limits::COMPARISONS_PER_WORK;
+    let most = (2 * crate::limits::PHASE_WORK).div_ceil(per_record) as u64;
+    assert!(counted.next.is_some_and(|next| next.get() <= most), "{counted:?}");
+}

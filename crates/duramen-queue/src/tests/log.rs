@@ -1,5 +1,6 @@
 //! A partition in memory, and the destinations of its outputs.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -19,6 +20,10 @@ pub(super) struct Log {
     pub(super) entries: BTreeMap<LedgerEntry, (Bytes, Timestamp)>,
     batches: BTreeMap<Offset, StoredBatches>,
     next_entry: u64,
+    /// Whether the sponsors of copies lack their permission.
+    pub(super) denies_copies: bool,
+    /// The number of copies that the quota still admits; `None` without a quota.
+    pub(super) copies_left: Cell<Option<usize>>,
 }
 
 pub(super) fn batch(records: &[PlainRecord], compression: Compression) -> Batch {
@@ -98,6 +103,17 @@ impl Partition for Log {
 
     fn destination(&self, topic: &str) -> Option<Destination> {
         (topic == "out").then_some(Destination { topic: OUT.topic, partitions: 1 })
+    }
+
+    fn sponsor_job(&self, _: LedgerId, _: Ticket) {}
+
+    fn copy_delay(&self, _: Sponsor<'_>, _: &str) -> Option<Duration> {
+        let delay = if self.copies_left.get() == Some(0) { Duration::MAX } else { Duration::ZERO };
+        (!self.denies_copies).then_some(delay)
+    }
+
+    fn charge_copy(&self, _: Sponsor<'_>, _: usize) {
+        self.copies_left.set(self.copies_left.get().map(|left| left - 1));
     }
 }
 

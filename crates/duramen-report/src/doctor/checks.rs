@@ -194,6 +194,22 @@ pub(super) const DEAD_LETTERS: Check = Check {
     advice: "duramen dlq list QUEUE",
 };
 
+pub(super) const DEAD_LETTERS_HELD: Check = Check {
+    severity: Severity::Warning,
+    name: "dead-letters-held",
+    problem: "dead letters wait, because the owner of their setting lacks a permission",
+    advice: "grant the permission, or set the value again as a user who has it: \
+             duramen queue alter QUEUE --set KEY=VALUE",
+};
+
+pub(super) const DEAD_LETTER_OWNER: Check = Check {
+    severity: Severity::Note,
+    name: "dead-letter-owner",
+    problem: "dead-letter settings have no owner, so they work with the permissions of other users",
+    advice: "finalize the upgrade, then set each value again as the user whose permissions should \
+             apply: duramen queue alter QUEUE --set KEY=VALUE",
+};
+
 pub(super) const NOT_CHECKED: Check = Check {
     severity: Severity::Note,
     name: "not-checked",

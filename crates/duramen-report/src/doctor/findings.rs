@@ -58,6 +58,10 @@ impl Subject {
         Self { topic: Some(name.to_owned()), partition, ..Self::default() }
     }
 
+    pub(super) fn queue(name: &str) -> Self {
+        Self { queue: Some(name.to_owned()), ..Self::default() }
+    }
+
     pub(super) fn group(name: &str) -> Self {
         Self { group: Some(name.to_owned()), ..Self::default() }
     }
@@ -74,7 +78,7 @@ impl Findings {
 
     /// Notes that a queue has dead letters.
     pub fn add_dead_letters(&mut self, queue: &str, dead: u64) {
-        let subject = Subject { queue: Some(queue.to_owned()), ..Subject::default() };
+        let subject = Subject::queue(queue);
         self.add_for(checks::DEAD_LETTERS, subject, format!("{queue}: {}", count(dead, "message")));
     }
 

@@ -153,3 +153,20 @@ fn only_groups_with_members_can_be_stuck() {
     assert_eq!(group("stable", "stalled"), "group-stuck");
     assert_eq!(group("empty", "below-log-start"), "group-idle");
 }
+
+#[test]
+fn dead_letter_settings_without_a_working_owner_are_listed_once() {
+    let mut nodes = healthy(1);
+    let setting = |refusal: Option<&str>| DeadLetterReport {
+        queue: "jobs".into(),
+        setting: "dead.letters=failed".into(),
+        refusal: refusal.map(str::to_owned),
+    };
+    for report in nodes[1..3].iter_mut().flat_map(|node| &mut node.report) {
+        report.dead_letter_settings = vec![setting(None), setting(Some("no permission"))];
+    }
+    let findings = diagnose(&nodes, &[], &[]);
+    let lines = |check| Vec::from_iter(findings.0[&check].iter().map(|it| it.1.as_str()));
+    assert_eq!(lines(checks::DEAD_LETTER_OWNER), ["jobs: dead.letters=failed"]);
+    assert_eq!(lines(checks::DEAD_LETTERS_HELD), ["jobs: dead.letters=failed: no permission"]);
+}

@@ -3,7 +3,7 @@
 use clap::Args;
 use duramen_net::limits::{KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT};
 use duramen_proto::v1;
-use duramen_report::doctor::{self, NodeReport, PartitionReport};
+use duramen_report::doctor::{self, DeadLetterReport, NodeReport, PartitionReport};
 use duramen_report::objects::{ClusterJson, NodeJson};
 
 use super::group::describe::group_json;
@@ -131,6 +131,11 @@ fn report(report: v1::DescribeNodeResponse) -> NodeReport {
         in_sync,
         problem,
     };
+    let setting = |v1::DeadLetterReport { queue, setting, refusal }| DeadLetterReport {
+        queue,
+        setting,
+        refusal,
+    };
     let topics = report.topics.into_iter();
     NodeReport {
         has_metadata_leader: report.has_metadata_leader,
@@ -147,5 +152,6 @@ fn report(report: v1::DescribeNodeResponse) -> NodeReport {
             .map(|it| (it.name, it.partitions.into_iter().map(partition).collect()))
             .collect(),
         has_hidden_topics: report.has_hidden_topics,
+        dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),
     }
 }

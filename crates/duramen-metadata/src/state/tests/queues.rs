@@ -158,3 +158,36 @@ fn labels_are_limited_per_owner_and_per_cluster() {
     assert_eq!(apply(&mut log, create(0)), Outcome::Refused(Refusal::LabelLimit));
     assert_eq!(log.apply(alter(labels("a", 100))), CHANGED);
 }
+
+#[test]
+fn dead_letter_setting_belongs_to_its_last_author() {
+    use duramen_auth::{Identity, Owner, Proof};
+
+    use crate::owners::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DEAD_TOPIC, Owners};
+
+    let mut log = with_queue();
+    log.apply(Command::FinalizeLevel { level: FeatureLevel::SEVEN });
+    for (name, key, value, expected) in [
+        ("shop", DEAD_EXCHANGE, Some(""), ["", "shop"]),
+        ("admin", "lease", Some("5s"), ["", "shop"]),
+        ("admin", DEAD_TOPIC, Some("b"), ["admin", "shop"]),
+        ("admin", DEAD_ROUTING_KEY, Some("jobs"), ["admin", "admin"]),
+        ("shop", DEAD_ROUTING_KEY, None, ["admin", "shop"]),
+        ("", DEAD_EXCHANGE, Some("other"), ["admin", ""]),
+        ("shop", DEAD_TOPIC, Some("drop"), ["", ""]),
+    ] {
+        let proof = if name.is_empty() { Proof::None } else { Proof::Password(1) };
+        let command = Command::AlterQueue(QueueChange {
+            set: value.iter().map(|value| (key.to_owned(), (*value).to_owned())).collect(),
+            unset: vec![key.to_owned()],
+            author: Owner::of(&Identity { name: name.to_owned(), proof }, [10, 0, 0, 1].into()),
+            ..change(&[])
+        });
+        assert_eq!(command.needs() == FeatureLevel::SEVEN, !name.is_empty());
+        assert_eq!(apply(&mut log, command), CHANGED);
+        let Owners { dead_topic, dead_exchange } =
+            log.state.queues().get("billing").unwrap().owners.clone();
+        let names = [dead_topic, dead_exchange].map(|it| it.map(|it| it.identity.name));
+        assert_eq!(names.map(Option::unwrap_or_default), expected, "{key}");
+    }
+}

@@ -1,0 +1,172 @@
+//! Finds the expired messages of queues with a dead-letter exchange.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use duramen_auth::{Mode, Proof, QuotaKind};
+use duramen_broker::{Caller, MessageId, Operation, PeekRequest, Resource, Source};
+use duramen_env::TaskHandle;
+use duramen_env::panics::lock;
+use duramen_net::Account;
+use duramen_queue::{Outcome, Status};
+use duramen_types::{Offset, QueueId, Timestamp};
+use futures::future::BoxFuture;
+use tokio::time::sleep;
+
+use crate::consumer::ready_messages;
+use crate::error::{Code, Failure};
+use crate::labels::{DEAD_EXCHANGE, Declared};
+use crate::limits;
+use crate::message::Message;
+use crate::node::Node;
+
+/// The tasks that dead-letter the expired messages of queues, even if they have no consumer.
+#[derive(Debug, Default)]
+pub(crate) struct Expirers(Mutex<BTreeMap<QueueId, TaskHandle<()>>>);
+
+impl Expirers {
+    pub(crate) fn forget_finished(&self) {
+        lock(&self.0).retain(|_, task| !task.is_finished());
+    }
+
+    pub(crate) fn stop(&self) {
+        lock(&self.0).clear();
+    }
+}
+
+/// Returns when the listener must dead-letter a message that was stored at a time.
+pub(crate) fn expiry(
+    queue: &Declared,
+    message: &Message,
+    stored_at: Timestamp,
+) -> Option<Timestamp> {
+    let ttl = queue.ttl_ms(message.ttl_ms().ok().flatten()).filter(|_| queue.has(DEAD_EXCHANGE))?;
+    Some(stored_at.saturating_add_millis(ttl))
+}
+
+impl Node {
+    /// Starts to dead-letter the expired messages of a queue that a client uses.
+    pub(crate) fn expire_messages(self: &Arc<Self>, client: &Caller, queue: &Declared) {
+        self.start_expirer(Some(client), queue);
+    }
+
+    /// Starts to dead-letter the expired messages of a queue, unless this node does so already.
+    pub(crate) fn start_expirer(self: &Arc<Self>, client: Option<&Caller>, queue: &Declared) {
+        if self.expiring_caller(client, queue).is_none() {
+            return;
+        }
+        let mut tasks = lock(&self.expirers.0);
+        if tasks.get(&queue.id()).is_none_or(TaskHandle::is_finished) {
+            let client = client.map(|it| it.for_call(""));
+            let running = run_expirer(Arc::clone(self), client, queue.clone());
+            tasks.insert(queue.id(), self.env.tasks.request("amqp-expirer", running));
+        }
+    }
+
+    /// Returns the caller that takes the expired messages of a queue, if there is one.
+    ///
+    /// The node takes them if the setting has an owner, who then stores them. Otherwise a client must
+    /// lend its permissions. With those of the node, any user who may declare a queue could write to
+    /// every other queue.
+    fn expiring_caller<'a>(
+        &'a self,
+        client: Option<&'a Caller>,
+        queue: &Declared,
+    ) -> Option<&'a Caller> {
+        if !queue.has(DEAD_EXCHANGE) {
+            return None;
+        }
+        if queue.0.owners.dead_exchange.is_some() || self.broker.security_mode() != Mode::Enforce {
+            return Some(&self.own);
+        }
+        client.filter(|it| {
+            !matches!(it.identity().proof, Proof::Node(_))
+                && self.broker.allows(it, Operation::Read, Resource::Queue(queue.name()))
+        })
+    }
+
+    /// Dead-letters the expired messages at the front of a partition. Returns how long to wait.
+    async fn expire_front(
+        self: &Arc<Self>,
+        caller: &Caller,
+        (queue, source): (&Declared, &Source),
+        account: &Account,
+    ) -> Result<Duration, Failure> {
+        let (topic, partition) = (source.topic.to_string(), source.id.partition);
+        let start = Some(MessageId { topic, partition, offset: Offset::ZERO });
+        let mut request = PeekRequest {
+            status: Some(Status::Ready),
+            start,
+            messages_max: 1,
+            ..Default::default()
+        };
+        let mut wait = limits::EXPIRY_INTERVAL;
+        loop {
+            let page = Box::pin(self.broker.peek(caller, queue.name(), request.clone())).await?;
+            let (now, mut expired) = (self.env.clock.now(), 0);
+            for record in page.messages.into_iter().map(|it| it.record) {
+                let message = Message::from_record(&record, queue.name(), String::new);
+                match expiry(queue, &message, record.timestamp) {
+                    Some(end) if end <= now => expired += 1,
+                    end => {
+                        wait = end.map_or(wait, |end| Duration::from_millis(end.millis_since(now)));
+                        break;
+                    }
+                }
+            }
+            if expired == 0 {
+                return Ok(wait);
+            }
+            // Waiting messages should not be leased.
+            let payer = queue.dead_letter_owner().unwrap_or_else(|| caller.clone());
+            self.broker.wait_for_quota(&payer, QuotaKind::ProduceBytes).await;
+            // A long backlog must not keep an outdated setting in use.
+            if self.current(queue)?.is_none_or(|it| !Arc::ptr_eq(&it.0, &queue.0)) {
+                return Ok(limits::RETRY_PAUSE);
+            }
+            let front = ready_messages(caller, 0, expired, Some(source));
+            let taken = self.take(caller, queue, &front, account).await?;
+            let Some(taken) = taken else { return Ok(limits::RETRY_PAUSE) };
+            // Another task has taken the expired messages first.
+            let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
+            let releases: Vec<_> = releases.collect();
+            if !releases.is_empty() {
+                return self.settle(caller, releases).await.map(|()| limits::RETRY_PAUSE);
+            }
+            request.messages_max = (2 * expired).min(limits::BATCH_MESSAGES);
+        }
+    }
+}
+
+/// Runs until the queue is deleted or the caller lacks a permission. The result is boxed, because a
+/// dead letter can start another such task.
+fn run_expirer(node: Arc<Node>, client: Option<Caller>, queue: Declared) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let account = Account::open(node.broker.client_memory());
+        while let Ok(Some(queue)) = node.current(&queue) {
+            let Some(caller) = node.expiring_caller(client.as_ref(), &queue) else { return };
+            let round = async {
+                let ttl = queue.ttl_ms(None).map(|ms| Duration::from_millis(ms.unsigned_abs()));
+                let mut wait = ttl
+                    .unwrap_or(Duration::MAX)
+                    .clamp(limits::RETRY_PAUSE, limits::EXPIRY_INTERVAL);
+                for source in node.broker.find_queue(caller, queue.name()).await?.1 {
+                    wait = wait.min(node.expire_front(caller, (&queue, &source), &account).await?);
+                }
+                Ok::<_, Failure>(wait)
+            };
+            match Box::pin(round).await {
+                Ok(wait) => sleep(wait).await,
+                Err(error) if error.is_temporary || error.code == Code::NotFound => {
+                    sleep(limits::EXPIRY_INTERVAL).await;
+                }
+                Err(error) => {
+                    tracing::warn!(queue = queue.name(), %error, "could not dead-letter expired messages");
+                    // A busy client would otherwise start the task again at once.
+                    return sleep(limits::NODE_GONE_AFTER).await;
+                }
+            }
+        }
+    })
+}

@@ -1,0 +1,109 @@
+//! Records who has made a dead-letter setting, and checks the permissions of that owner.
+
+use duramen_auth::Owner;
+use duramen_metadata::{
+    DEAD_EXCHANGE, DEAD_ROUTING_KEY, DEAD_TOPIC, Queue, QueueChange, dead_topic,
+};
+use duramen_types::FeatureLevel;
+
+use crate::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::limits;
+use crate::local_node::LocalNode;
+
+/// A dead-letter setting without a working owner.
+#[derive(Clone, Debug)]
+pub struct DeadLetterReport {
+    /// The queue's name.
+    pub queue: String,
+    /// The setting as `KEY=VALUE`.
+    pub setting: String,
+    /// The permission that the owner lacks; `None` if no owner is recorded.
+    pub refusal: Option<String>,
+}
+
+impl Broker {
+    /// Checks that the owner of a queue's dead-letter exchange may still read its messages.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub fn authorize_exchange_owner(
+        &self,
+        owner: &Caller,
+        queue: &Queue,
+    ) -> Result<(), BrokerError> {
+        authorize_reading(self.local()?, owner, queue)
+    }
+}
+
+fn authorize_reading(local: &LocalNode, owner: &Caller, queue: &Queue) -> Result<(), BrokerError> {
+    if local.guard.allows(owner, Operation::Read, Resource::Queue(&queue.name)) {
+        return Ok(());
+    }
+    local.authorize_topics(owner, Operation::Read, queue.topics.keys().copied())
+}
+
+/// Returns the owner of the dead-letter settings that a change writes.
+pub(super) fn author(local: &LocalNode, caller: &Caller, change: &QueueChange) -> Option<Owner> {
+    let is_operator = local.guard.allows(caller, Operation::Alter, Resource::Cluster);
+    let state = local.metadata().state();
+    let is_restoring =
+        |(id, _): &(_, u32)| state.topic_by_id(*id).is_some_and(|it| it.is_restoring());
+    // A backup has the settings of all users. They must not get the permissions of the operator.
+    let is_restore = is_operator && change.topics.iter().any(is_restoring);
+    let is_recorded = change.writes_owned_setting() && state.require(FeatureLevel::SEVEN).is_ok();
+    caller.as_owner().filter(|_| is_recorded && !is_restore)
+}
+
+/// Returns the first settings that have no owner, or whose owner lacks a permission.
+pub(crate) fn reports(local: &LocalNode, caller: &Caller) -> Vec<DeadLetterReport> {
+    if local.guard.is_off() {
+        return Vec::new();
+    }
+    let queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
+    let is_visible = |queue: &Queue| {
+        local.guard.allows(caller, Operation::Describe, Resource::Queue(&queue.name))
+    };
+    let visible = queues.iter().filter(|queue| is_visible(queue));
+    let all = visible.flat_map(|queue| reports_of(local, queue)).flatten();
+    all.take(limits::REPORTED_DEAD_LETTER_SETTINGS).collect()
+}
+
+fn reports_of(local: &LocalNode, queue: &Queue) -> [Option<DeadLetterReport>; 2] {
+    let report = |key: &str, value: &str, checked: Option<Result<(), BrokerError>>| {
+        let refusal = match checked {
+            Some(checked) => Some(checked.err()?.to_string()),
+            None => None,
+        };
+        let value = &value[..value.floor_char_boundary(duramen_queue::limits::SETTING_BYTES_MAX)];
+        Some(DeadLetterReport {
+            queue: queue.name.clone(),
+            setting: format!("{key}={value}"),
+            refusal,
+        })
+    };
+    let of_topic = dead_topic(&queue.settings).and_then(|topic| {
+        let owner = queue.owners.dead_topic.as_ref().map(Caller::of_owner);
+        let write = |it| local.guard.authorize(&it, Operation::Write, Resource::Topic(topic));
+        report(DEAD_TOPIC, topic, owner.map(write))
+    });
+    let of_exchange = queue.settings.get(DEAD_EXCHANGE).and_then(|exchange| {
+        let owner = queue.owners.dead_exchange.as_ref().map(Caller::of_owner);
+        report(DEAD_EXCHANGE, exchange, owner.map(|it| authorize_exchange(local, &it, queue)))
+    });
+    [of_topic, of_exchange]
+}
+
+/// Checks what needs no routing: the source, and a fixed destination in the default exchange.
+fn authorize_exchange(local: &LocalNode, owner: &Caller, queue: &Queue) -> Result<(), BrokerError> {
+    authorize_reading(local, owner, queue)?;
+    let is_default = queue.settings.get(DEAD_EXCHANGE).is_some_and(String::is_empty);
+    let Some(key) = queue.settings.get(DEAD_ROUTING_KEY).filter(|_| is_default) else {
+        return Ok(());
+    };
+    if local.metadata().state().topic(key).is_none() {
+        return Ok(());
+    }
+    local.guard.authorize(owner, Operation::Write, Resource::Topic(key))
+}

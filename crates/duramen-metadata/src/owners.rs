@@ -1,0 +1,60 @@
+//! The owners of a queue's dead-letter settings.
+//!
+//! An owner is not a label, because a client can write any label. The node that authorizes a change
+//! names its author in the command.
+
+use duramen_auth::Owner;
+
+use crate::config::Settings;
+use crate::queue::QueueChange;
+
+/// The setting that names the topic for copies of dead letters.
+pub const DEAD_TOPIC: &str = "dead.letters";
+
+/// The label that names the dead-letter exchange of an AMQP queue.
+pub const DEAD_EXCHANGE: &str = "label.amqp.x-dead-letter-exchange";
+
+/// The label with the routing key in that exchange.
+pub const DEAD_ROUTING_KEY: &str = "label.amqp.x-dead-letter-routing-key";
+
+/// The users whose permissions the dead letters of a queue need. A setting has no owner if it was
+/// made anonymously, by a restore, or below feature level 7.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Owners {
+    /// The last author of [`DEAD_TOPIC`].
+    pub dead_topic: Option<Owner>,
+    /// The last author of [`DEAD_EXCHANGE`] or [`DEAD_ROUTING_KEY`].
+    pub dead_exchange: Option<Owner>,
+}
+
+impl Owners {
+    /// Gives each setting that a change writes to the change's author, even if it has none.
+    /// `settings` are those after the change.
+    pub(crate) fn update(&mut self, change: &QueueChange, settings: &Settings) {
+        if change.writes(DEAD_TOPIC) {
+            self.dead_topic = change.author.clone().filter(|_| dead_topic(settings).is_some());
+        }
+        if change.writes(DEAD_EXCHANGE) || change.writes(DEAD_ROUTING_KEY) {
+            self.dead_exchange =
+                change.author.clone().filter(|_| settings.contains_key(DEAD_EXCHANGE));
+        }
+    }
+}
+
+/// Returns the topic that receives copies of a queue's dead letters.
+#[must_use]
+pub fn dead_topic(settings: &Settings) -> Option<&str> {
+    Some(settings.get(DEAD_TOPIC)?.trim()).filter(|it| !matches!(*it, "keep" | "drop"))
+}
+
+impl QueueChange {
+    /// Whether the change sets or resets a setting that has an owner.
+    #[must_use]
+    pub fn writes_owned_setting(&self) -> bool {
+        [DEAD_TOPIC, DEAD_EXCHANGE, DEAD_ROUTING_KEY].into_iter().any(|key| self.writes(key))
+    }
+
+    fn writes(&self, key: &str) -> bool {
+        self.set.contains_key(key) || self.unset.iter().any(|it| it == key)
+    }
+}
