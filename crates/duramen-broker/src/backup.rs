@@ -129,7 +129,7 @@ impl Broker {
             self.admit(caller, Operation::Read, Resource::Queue(queue))?;
             ledger = Some(find_ledger(local, queue, reader.topic_id()).await?);
         }
-        let (first_index, start) = (reader.group().log_start(), reader.progress().log_start_offset);
+        let (first_index, start) = (reader.group().replay_start(), reader.progress().log_start_offset);
         let ledgers = committed_ledgers(&reader).await?;
         if ledger.is_none() {
             // The page omits outputs for unknown topics, so these must really be deleted.
@@ -148,8 +148,8 @@ impl Broker {
             }
         };
         let page = local.opening_reads.reserve().await.run("ledger-export", exporting).await?;
-        // The page lacks the contents of entries that were trimmed meanwhile.
-        (reader.group().log_start() == first_index)
+        // The page lacks the contents of entries that were trimmed or removed meanwhile.
+        (reader.group().replay_start() == first_index)
             .then_some((page, start))
             .ok_or(BrokerError::Overloaded)
     }

@@ -138,9 +138,14 @@ impl LogInbox {
             return Err(LogTransferError::Outdated);
         }
         // An error drops the import.
-        let resumed = inbox.take().filter(|it| {
+        let mut resumed = inbox.take().filter(|it| {
             it.vote == part.vote && (part.start.first_index..=end).contains(&it.import.end_index())
         });
+        // A repeated attempt must not disturb an installation that Raft has not started yet.
+        if let Some(sealed) = resumed.take_if(|it| it.is_sealed && it.end == end) {
+            *inbox = Some(sealed);
+            return Ok(end);
+        }
         let mut import = match resumed {
             Some(incoming) => incoming.import,
             None => replica.log.import(&part.start)?,

@@ -241,6 +241,12 @@ impl RaftGroup {
         self.replica.log.start().first_index
     }
 
+    /// The first index from which the log has all entries, and not only those with records.
+    #[must_use]
+    pub fn replay_start(&self) -> LogIndex {
+        self.replica.log.replay_start().first_index
+    }
+
     /// One past the last index in the log.
     #[must_use]
     pub fn log_end(&self) -> LogIndex {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::Disk;
-use duramen_types::LogIndex;
+use duramen_types::{LogIndex, Timestamp};
 
 use super::new_segment::{NewSegment, write_error};
 use super::{Log, lock};
@@ -33,7 +33,8 @@ pub struct Import {
     start: LogStart,
     end: Boundary,
     sealed: Vec<Segment>,
-    current: Option<NewSegment>,
+    /// The unsealed segment, and the append time of its first frame.
+    current: Option<(NewSegment, Timestamp)>,
 }
 
 impl std::fmt::Debug for Import {
@@ -74,16 +75,21 @@ impl Import {
         let frame = Frame { header, payload: frame.payload.clone() };
         let end = frame.check_payload().and_then(|()| self.end.follow(&header));
         let end = end.map_err(|fault| LogError::Diverged { index: header.index, fault })?;
-        let bytes_max = self.log.options().segment_bytes;
-        let is_full = |it: &NewSegment| it.bytes() + header.frame_bytes() > bytes_max;
+        // Retention by time waits for the last frame of a segment.
+        let options = self.log.options();
+        let is_full = |(it, since): &(NewSegment, Timestamp)| {
+            it.bytes() + header.frame_bytes() > options.segment_bytes
+                || header.append_time.millis_since(*since) >= options.segment_ms
+        };
         if self.current.as_ref().is_some_and(is_full) || header.append_time < self.end.append_time {
             self.seal_segment()?;
         }
-        let current = match &mut self.current {
+        let (current, _) = match &mut self.current {
             Some(current) => current,
             None => {
                 let path = self.log.dir.join(format!("{:020}{IMPORT_EXTENSION}", header.index));
-                self.current.insert(NewSegment::create(&self.log, &path, self.end)?)
+                let segment = NewSegment::create(&self.log, &path, self.end)?;
+                self.current.insert((segment, header.append_time))
             }
         };
         // The log start proves that these frames are durable.
@@ -94,7 +100,7 @@ impl Import {
     }
 
     fn seal_segment(&mut self) -> Result<(), LogError> {
-        if let Some(mut current) = self.current.take() {
+        if let Some((mut current, _)) = self.current.take() {
             self.sealed.push(current.seal(&self.log)?);
         }
         Ok(())

@@ -199,6 +199,9 @@ impl Log {
         }
         let mut frames = Frames { only_data: true, now: now.into(), ..Frames::new(bytes_max) };
         self.collect(header.index, below, &mut frames)?;
+        if let Some(first) = frames.frames.first_mut() {
+            first.header = self.after_start(first.header);
+        }
         Ok(frames.frames)
     }
 
@@ -239,7 +242,9 @@ impl Log {
             };
             let found = self.find(&plan, |header| header.is_data() && header.end_offset() > offset);
             match self.settle(&plan, found)? {
-                Some(Some(header)) if header.base_offset <= offset => return Ok(Some(header)),
+                Some(Some(header)) if header.base_offset <= offset => {
+                    return Ok(Some(self.after_start(header)));
+                }
                 // The frame must be damaged, because the next valid frame does not contain the
                 // offset.
                 Some(found) => {
@@ -249,6 +254,12 @@ impl Log {
                 None => continue,
             }
         }
+    }
+
+    /// Cuts off the part of a gap that lies before the log start.
+    fn after_start(&self, header: FrameHeader) -> FrameHeader {
+        let rest = || header.rest_of_gap(&self.state().start.boundary());
+        header.is_gap().then(rest).flatten().unwrap_or(header)
     }
 
     /// Finds the first data frame before the log index `below` whose largest record timestamp is at

@@ -179,6 +179,9 @@ fn log_that_starts_within_a_gap_opens_and_can_be_imported() {
     world.sim.reopen();
     let (log, recovery) = world.open();
     assert_eq!((recovery.damaged, log.log_start_at(at(25)).unwrap()), (vec![], log.start()));
+    let first = log.read_at_offset(log.start().base_offset, at(FRAMES), 0, None).unwrap()[0].header;
+    assert_eq!((first.index, first.base_offset), (at(20), log.start().base_offset));
+    assert_eq!(log.frame_for_offset(first.base_offset).unwrap(), Some(first));
     let other = World::new(2).create();
     import(&other, &log).unwrap();
     check(&other, &originals);
@@ -272,6 +275,16 @@ fn imported_log_continues_with_appends() {
     let log = restart(&world, CrashMode::KeepNone);
     check(&log, &originals);
     assert_eq!((log.chain_at_end(), log.terms()), (leader.chain_at_end(), leader.terms()));
+}
+
+#[test]
+fn imported_segments_span_no_more_time_than_appended_ones() {
+    let (leader, _) = prepared(&World::new(1));
+    let mut world = World::new(2);
+    (world.options.segment_bytes, world.options.segment_ms) = (1 << 20, 200);
+    let log = world.create();
+    import(&log, &leader).unwrap();
+    assert!(log.segments().iter().map(|it| it.first_index).eq([0, 20, 40].map(at)));
 }
 
 #[test]

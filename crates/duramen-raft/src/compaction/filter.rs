@@ -38,7 +38,7 @@ pub(super) struct Filter {
     pub(super) end: Offset,
     /// See [`CompactionPlan::tombstones`](super::CompactionPlan::tombstones).
     pub(super) tombstones: Offset,
-    /// The index of the log's replay start.
+    /// Entries before this index are removed unless they have records.
     pub(super) replay: LogIndex,
     read_aborted: ReadAborted,
     /// The last argument and result of `read_aborted`.

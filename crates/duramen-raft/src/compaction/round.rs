@@ -122,7 +122,8 @@ impl CompactionRound {
         Task { plan, done, secret, keys_max, may_merge, read_aborted }: Task,
         save: Save,
     ) -> Result<Option<Self>, CompactionError> {
-        let replay = log.replay_start().first_index;
+        // The log's replay start also follows retention, but only a plan allows gaps.
+        let replay = log.replay_start().first_index.min(plan.replay.index).max(done.replay);
         if done.covers_records(&plan) && done.replay >= replay {
             return Ok(None);
         }

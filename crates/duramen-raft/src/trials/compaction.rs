@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use duramen_env::{CrashMode, Disk as _};
-use duramen_log::LogOptions;
+use duramen_env::{CrashMode, Disk};
+use duramen_log::{LogOptions, verify_dir};
 use duramen_record::{BatchBuilder, Compression, Marker, ProducerStamp, RecordRef, split_batches};
 use duramen_transaction::{
     AbortedRange, Producer, Step, Transaction, TransactionalId, Verdict, limits,
@@ -13,6 +13,7 @@ use duramen_types::{FeatureLevel, LogIndex, Offset, ProducerEpoch, ProducerId, S
 
 use super::cluster::{Cluster, PARTITION};
 use super::node::replica;
+use crate::log_transfer::LogPart;
 use crate::{
     BatchId, Batches, Check, Checksums, CompactionPlan, Proposal, RaftGroup, ReplayStart,
     checkpoints,
@@ -207,6 +208,41 @@ fn entries_stay_until_the_cluster_is_finalized_and_while_a_member_lacks_them() {
     let others: Vec<_> = VOTERS.into_iter().filter(|node| *node != away).collect();
     let plan = log.compact_records(&others).unwrap();
     assert!(LogIndex::ZERO < plan.replay.index && plan.replay.index <= end);
+}
+
+#[test]
+fn trimmed_entries_become_no_gaps_before_the_cluster_is_finalized() {
+    let mut log = Changelog::new(7, FeatureLevel::SIX);
+    log.write(20);
+    log.commit(vec![Proposal::LogStart(LogIndex::new(9))]);
+    log.cluster.until_starts_at(1, PARTITION, LogIndex::new(9));
+    assert_eq!(log.compact_records(&VOTERS), None);
+    let disk: Arc<dyn Disk> = Arc::new(log.cluster.node(1).disk.clone());
+    let mut headers = Vec::new();
+    let dir = &log.cluster.group(1, PARTITION).replica.dir;
+    verify_dir(&disk, dir, &mut |frame| headers.push(*frame.header)).unwrap();
+    assert!(headers[0].index == LogIndex::ZERO && !headers.iter().any(|it| it.is_gap()));
+}
+
+#[test]
+fn repeated_part_does_not_disturb_an_installation() {
+    let mut log = Changelog::new(8, FeatureLevel::SEVEN);
+    log.write(20);
+    log.compact(&VOTERS);
+    log.cluster.place(PARTITION, 4, 1);
+    let (leader, new) = (log.leader().1, log.cluster.group(4, PARTITION));
+    log.cluster.call(4, |_| async move {
+        let (inbox, snapshot) =
+            (&new.replica.log_inbox, leader.replica.snapshot().unwrap().unwrap());
+        let part = |from| {
+            LogPart::read(&leader.replica, (leader.vote(), snapshot.last_log_id.unwrap()), from)
+        };
+        let take = |from| inbox.take_part(&new.replica, &part(from).unwrap()).unwrap();
+        assert_eq!(take(Some(LogIndex::ZERO)), snapshot.end_index());
+        inbox.seal(&new.replica, &snapshot).unwrap();
+        assert_eq!(take(None), snapshot.end_index());
+        inbox.install(&new.replica, &snapshot).unwrap();
+    });
 }
 
 #[test]
