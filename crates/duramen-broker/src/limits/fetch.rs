@@ -1,0 +1,43 @@
+//! Limits of reading records.
+
+use std::time::Duration;
+
+/// Entries that a search by timestamp opens if compaction has removed the records that it looks for.
+pub const TIMESTAMP_SEARCH_ENTRIES_MAX: u32 = 1_000;
+
+/// Bytes that one fetch may request.
+pub const FETCH_BYTES_MAX: u64 = 16 << 20;
+
+/// Bytes that a fetch returns if it does not specify a size.
+pub const FETCH_BYTES_DEFAULT: u64 = 1 << 20;
+
+/// A fetch waits until its client's connection has room for at least this many bytes. Reading less
+/// is not worth the effort.
+pub const FETCH_BYTES_MIN: usize = 4 << 10;
+
+/// Bytes of empty batches that one fetch passes in search of records: more than a million entries,
+/// in about a second. Only a log whose entries are not removed yet has that many.
+pub const FETCH_SKIP_BYTES_MAX: u64 = 256 << 20;
+
+/// Bytes that this search reads at a time. They are not charged to the client's connection.
+pub const FETCH_SKIP_STEP_BYTES: u64 = 64 << 10;
+
+/// Records and headers in one response with plain records. A record of seven bytes in a batch needs
+/// a hundred bytes or more in memory, and a compressed batch may contain millions. The next
+/// response continues after the last record.
+pub const PLAIN_ITEMS_MAX: usize = duramen_proto::limits::RECORD_ITEMS_MAX;
+
+/// Encoded size of the plain records in one response, so that it fits the 4 MiB that gRPC clients
+/// accept. A single larger record is sent alone.
+pub const PLAIN_BYTES_MAX: usize = (4 << 20) - 1_024;
+
+/// The most that encoding adds to a plain record or a header: tags, lengths, a time and an offset.
+pub const PLAIN_OVERHEAD_BYTES: usize = 40;
+
+/// Largest record in a response with plain records. The rest of the 32 MiB message is reserved for
+/// the length fields of the record's headers. Compressed batches can contain larger records, which
+/// only clients that fetch batches can read.
+pub const PLAIN_RECORD_BYTES_MAX: usize = 30 << 20;
+
+/// How long a fetch may wait for records.
+pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(60);
