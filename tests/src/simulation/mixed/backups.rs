@@ -15,6 +15,12 @@ use super::stage::{Failure, Stage, WORKERS, pause};
 use super::workers::finish_queue;
 use crate::simulation::clients::{connect_to, env};
 
+/// How often the program that makes a backup stands still. Its later attempts run undisturbed.
+const STALLS: u32 = 5;
+
+/// How long it runs between two stalls: less than it needs for one partition.
+const BETWEEN_STALLS: Duration = Duration::from_millis(40);
+
 /// The complete backups of a run. They share their files.
 #[derive(Default)]
 pub(super) struct Backups {
@@ -33,20 +39,10 @@ pub(super) async fn make(stage: &Stage) -> Result<Backups, Failure> {
         number += 1;
         let (client, env) = (stage.connect(number).await?, env(world, number));
         let (started, options) = (world.now(), SaveOptions::default());
-        let mut saving = Box::pin(backups.archive.save(&env, &client, &options));
-        // The program stands still once, near its end. Records can then disappear between the
-        // copies of two partitions.
-        let running = shortest * u32::try_from(rng.of(60..=100)).unwrap_or(0) / 100;
-        let mut stalled = Duration::ZERO;
-        let saved = match timeout(running, &mut saving).await {
-            Ok(saved) => saved,
-            Err(_) => {
-                stalled = Duration::from_millis(rng.of(1_000..=3_500));
-                sleep(stalled).await;
-                stage.may_change_metadata().await;
-                saving.await
-            }
-        };
+        let saving = Box::pin(backups.archive.save(&env, &client, &options));
+        let first = shortest * u32::try_from(rng.of(60..=80)).unwrap_or(0) / 100;
+        let stall = Duration::from_millis(rng.of(600..=1_800));
+        let (saved, stalled) = with_stalls(stage, saving, first, stall).await;
         world.note(format_args!("the backup since {started:?} has ended: {saved:?}"));
         stage.count(if saved.is_ok() { "backups" } else { "backups_failed" });
         if let Ok(backup) = saved {
@@ -61,6 +57,26 @@ pub(super) async fn make(stage: &Stage) -> Result<Backups, Failure> {
         backups.times.insert(backup, started..world.now());
     }
     Ok(backups)
+}
+
+/// Runs a backup that stands still several times near its end, so that records can disappear between
+/// the copies of two partitions. Also returns how long it stood still.
+async fn with_stalls<T>(
+    stage: &Stage,
+    mut saving: impl Future<Output = T> + Unpin,
+    first: Duration,
+    stall: Duration,
+) -> (T, Duration) {
+    let (mut running, mut stalled) = (first, Duration::ZERO);
+    for _ in 0..STALLS {
+        if let Ok(saved) = timeout(running, &mut saving).await {
+            return (saved, stalled);
+        }
+        sleep(stall).await;
+        stage.may_change_metadata().await;
+        (running, stalled) = (BETWEEN_STALLS, stalled + stall);
+    }
+    (saving.await, stalled)
 }
 
 /// Verifies all backups. Restores some of them into a cluster of one node each, lets its queue
