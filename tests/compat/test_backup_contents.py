@@ -7,8 +7,9 @@ import subprocess
 import threading
 
 import confluent_kafka as ck
+import pika
 import pytest
-from secured import GRPC, PATIENCE, PROGRAM, Servers, password_login, wait_for
+from secured import GRPC, HOST, PATIENCE, PROGRAM, Servers, password_login, wait_for
 from simple_store import SimpleStore
 
 S3 = "s3://backups/cluster"
@@ -173,8 +174,9 @@ def test_open_transaction_is_named_and_can_be_left_out(old, new):
     consumer = ck.Consumer({**old.servers.kafka(), "group.id": "ahead"})
     consumer.commit(offsets=[ck.TopicPartition("t", 0, 3)], asynchronous=False)
 
+    old("backup dir --transaction-wait 18446744073709551615s1000ms", code=2)
     old("backup dir --transaction-wait 6s", code=1)
-    waiting, error = old.notes.splitlines()
+    waiting, error = [line for line in old.notes.splitlines() if "holds back" in line]
     for part in ['"slow one" (open, age ', "t-0 at offset 1", "duramen txn abort 'slow one'", "--last-stable"]:
         assert part in waiting and part in error
     saved = old.json("backup dir --last-stable --transaction-wait 0s")
@@ -238,6 +240,42 @@ def test_single_topics_are_restored_beside_others(old, new):
     for topic in "aab":
         new(f"restore dir --topic {topic}")
     assert sorted(new.work("jobs")[0][::2]) == list("aabb") and new("consume c") == []
+
+
+def test_queue_that_loses_its_dead_letter_topic_is_named(old, new):
+    old.create("orders", "dlq")
+    old("queue create jobs --topic orders --set dead.letters=dlq")
+    old("backup dir")
+    new.create("dlq")
+    new("restore dir --topic orders")
+    assert "duramen queue alter jobs --set 'dead.letters=dlq'" in new.notes
+
+
+def test_amqp_exchanges_route_after_a_restore(tmp_path):
+    def connect(servers):
+        return pika.BlockingConnection(pika.ConnectionParameters(HOST, servers.port(2, GRPC)))
+
+    for name in ["old", "new"]:
+        (tmp_path / name).mkdir()
+    with Servers(tmp_path / "old", 1) as old, Servers(tmp_path / "new", 1) as new:
+        for servers in [old, new]:
+            servers.start([1], mode="off", options=lambda _: f"--amqp-listen {HOST}:{servers.port(2, GRPC)}")
+        with connect(old) as connection:
+            channel = connection.channel()
+            channel.exchange_declare("work", durable=True)
+            channel.queue_declare("jobs", durable=True)
+            for exchange in ["work", "amq.topic"]:
+                channel.queue_bind("jobs", exchange, "key")
+        old.run("backup ../dir", login="")
+        for _ in range(2):
+            new.run("restore ../dir", login="")
+        assert "exchange" not in new.printed
+        with connect(new) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            for exchange in ["work", "amq.topic"]:
+                channel.basic_publish(exchange, "key", exchange, mandatory=True)
+                assert wait_for(lambda: channel.basic_get("jobs", auto_ack=True)[2]) == exchange.encode()
 
 
 def test_users_acls_and_quotas_are_copied_only_on_request(tmp_path):

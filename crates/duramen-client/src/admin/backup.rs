@@ -45,6 +45,30 @@ impl BackupAdmin {
         }
     }
 
+    /// Returns all queues, in a state that is at least as new as the last [`Self::catalog`].
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn queues(&self) -> Result<Vec<v1::Queue>, ClientError> {
+        let (cluster, mut queues) = (&self.cluster, Vec::<v1::Queue>::new());
+        loop {
+            let after = queues.last().map_or("", |queue| queue.name.as_str());
+            let call = cluster.call_any("list the queues", |node| async move {
+                // This empty page of the catalog waits until the node has the metadata.
+                let (end, metadata_index) = (char::MAX.to_string(), cluster.metadata_index());
+                let waiting = v1::ListCatalogRequest { after: end, metadata_index };
+                node.backup().list_catalog(waiting).await?;
+                node.queue().list_queues(v1::ListQueuesRequest { after: after.to_owned() }).await
+            });
+            let page = Box::pin(call).await?;
+            let advances = page.queues.last().is_some_and(|last| last.name.as_str() > after);
+            queues.extend(page.queues);
+            if !page.has_more || !advances {
+                return Ok(queues);
+            }
+        }
+    }
+
     /// Reads stored batches without waiting for new ones.
     ///
     /// # Errors

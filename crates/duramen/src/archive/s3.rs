@@ -19,10 +19,7 @@ use crate::limits;
 
 /// Opens a bucket with the settings in the `AWS_*` variables.
 pub(super) fn open(bucket: &str) -> object_store::Result<AmazonS3> {
-    #[allow(deprecated, reason = "the nodes' TLS uses the same provider")]
-    let provider = rustls::crypto::ring::default_provider();
-    // This fails only if a provider is installed already.
-    drop(provider.install_default());
+    install_tls();
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
         // Not every provider has this call, and files are deleted one by one anyway.
@@ -32,6 +29,13 @@ pub(super) fn open(bucket: &str) -> object_store::Result<AmazonS3> {
         builder = builder.with_http_connector(PatientConnector { stall: limits::S3_STALL });
     }
     builder.build()
+}
+
+fn install_tls() {
+    #[allow(deprecated, reason = "the nodes' TLS uses the same provider")]
+    let provider = rustls::crypto::ring::default_provider();
+    // This fails only if a provider is installed already.
+    drop(provider.install_default());
 }
 
 #[derive(Debug)]
@@ -89,7 +93,7 @@ mod tests {
 
     /// Sends a request to a server that pauses after each piece, and is silent after `pieces`.
     async fn transfer(is_upload: bool, pieces: usize) -> Result<usize, HttpErrorKind> {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        install_tls();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let uri = format!("http://{}/file", listener.local_addr().unwrap());
         let serving = async {

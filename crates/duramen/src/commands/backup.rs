@@ -83,7 +83,7 @@ pub struct SaveOptions {
     #[arg(long)]
     pub last_stable: bool,
     /// How long to wait for an open transaction; default: 75s, or 10s with --last-stable
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duramen_types::parse_duration)]
     pub transaction_wait: Option<Duration>,
 }
 

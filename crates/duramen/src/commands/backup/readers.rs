@@ -27,7 +27,7 @@ pub(super) struct Ledgers {
 pub(super) type AllLedgers = BTreeMap<NamedPartition, Ledgers>;
 
 pub(super) async fn list_queues(client: &Client) -> Result<Vec<SavedQueue>, CliError> {
-    let queues = client.list_queues().await?.into_iter().map(|queue| {
+    let queues = client.backup().queues().await?.into_iter().map(|queue| {
         let explicit = queue.settings.into_iter().filter(|setting| setting.explicit);
         SavedQueue {
             name: queue.name,

@@ -75,11 +75,13 @@ impl Restore<'_> {
             let topic = self.create_topic(saved, replicas).await?;
             topics.extend(topic.restoring.then_some((saved, topic)));
         }
-        if topics.is_empty() {
+        if topics.is_empty() && selection.new_queues.is_empty() {
             progress.note("the topics are restored already, and were not changed");
             return Ok(());
         }
-        progress.run_jobs("queues", &selection.new_queues, |it| self.create_queue(it)).await?;
+        // Concurrent runs share their topics. A later restore has new ones, and so gets new queue ids.
+        let run = xxh3_64(topics.first().map_or(self.manifest.id.as_bytes(), |(_, it)| &it.id));
+        progress.run_jobs("queues", &selection.new_queues, |it| self.create_queue(it, run)).await?;
         progress.run_jobs("queues", &selection.extended_queues, |it| self.extend_queue(it)).await?;
         // Later calls then wait until their node knows the queues.
         client.backup().catalog().await?;
@@ -136,10 +138,10 @@ impl Restore<'_> {
         Ok(self.client.backup().restore_topic(&request).await?)
     }
 
-    async fn create_queue(&self, saved: &SavedQueue) -> Result<(), CliError> {
+    async fn create_queue(&self, saved: &SavedQueue, run: u64) -> Result<(), CliError> {
         let SavedQueue { name, topics, settings } = saved.clone();
         let request = v1::ChangeQueueRequest {
-            request_id: xxh3_64(format!("{} {name}", self.manifest.id).as_bytes()).max(1),
+            request_id: xxh3_64(format!("{run} {name}").as_bytes()).max(1),
             queue: name,
             topics: topics
                 .into_iter()
@@ -228,6 +230,10 @@ impl Restore<'_> {
                     packer = Packer::new(send(packer).await?);
                 }
                 packer.push(&batch).map_err(|it| self.archive.damaged(&chunk.path(dir), &it))?;
+            }
+            // A resumed restore then needs no earlier chunk, even if the next one is damaged.
+            if packer.size() > 0 {
+                packer = Packer::new(send(packer).await?);
             }
         }
         send(packer).await.map(drop)

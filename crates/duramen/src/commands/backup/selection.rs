@@ -2,20 +2,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use duramen_broker::SCHEMAS_TOPIC;
-use duramen_client::{Client, QueueDefinition, TopicId};
+use duramen_broker::{EXCHANGE_PREFIX, SCHEMAS_TOPIC};
+use duramen_client::{Client, TopicId};
 use duramen_proto::v1::CatalogTopic;
 use duramen_queue::Policy;
+use duramen_report::shell::duramen;
 
 use super::RestoreOptions;
 use super::progress::Progress;
+use super::readers::list_queues;
 use crate::archive::format::{Manifest, SavedQueue};
 use crate::error::CliError;
 
 /// The work of a restore, apart from the topics of its manifest.
 #[derive(Debug)]
 pub(super) struct Selection {
-    /// The queues to create.
+    /// The queues to create, including those that store AMQP exchanges.
     pub(super) new_queues: Vec<SavedQueue>,
     /// The existing queues, each with the topics that it lacks.
     pub(super) extended_queues: Vec<SavedQueue>,
@@ -27,20 +29,17 @@ pub(super) struct Selection {
 pub(super) struct Existing {
     cluster: String,
     topics: BTreeMap<String, CatalogTopic>,
-    /// The topics of each queue.
-    queues: BTreeMap<String, BTreeSet<String>>,
+    queues: BTreeMap<String, SavedQueue>,
 }
 
 impl Existing {
     pub(super) async fn read(client: &Client) -> Result<Self, CliError> {
         let topics = client.backup().catalog().await?.topics.into_iter();
-        let queues = client.list_queues().await?.into_iter().map(|queue: QueueDefinition| {
-            (queue.name, queue.topics.into_iter().map(|it| it.topic).collect())
-        });
+        let queues = list_queues(client).await?.into_iter();
         Ok(Self {
             cluster: client.cluster_id().to_string(),
             topics: topics.map(|topic| (topic.name.clone(), topic)).collect(),
-            queues: queues.collect(),
+            queues: queues.map(|queue| (queue.name.clone(), queue)).collect(),
         })
     }
 
@@ -78,6 +77,7 @@ pub(super) fn select(
         id.is_some_and(|id| id.to_string() == saved.id)
     });
     let originals: BTreeSet<_> = originals.map(|topic| topic.name.clone()).collect();
+    let has_exchanges = manifest.queues.iter().any(is_exchange);
     reduce(manifest, options)?;
     manifest.topics.iter().try_for_each(|topic| existing.check_topic(&topic.name, &manifest.id))?;
     let earlier = existing.topics.values().filter(|topic| topic.backup == manifest.id);
@@ -87,8 +87,11 @@ pub(super) fn select(
     if has_schemas && !has(SCHEMAS_TOPIC) {
         progress.note(&format!("the schemas are not restored without --topic {SCHEMAS_TOPIC}"));
     }
+    if has_exchanges && !options.topics.is_empty() && !manifest.queues.is_empty() {
+        progress.note("AMQP exchanges and bindings are not restored with --topic");
+    }
     let (mut new_queues, mut extended_queues) = (Vec::new(), Vec::new());
-    for mut queue in manifest.queues.iter().cloned() {
+    for mut queue in manifest.queues.iter().filter(|queue| !is_exchange(queue)).cloned() {
         let name = &queue.name;
         if queue.topics.is_empty() {
             progress.note(&format!("skipped queue {name:?}, which has no topics"));
@@ -99,25 +102,60 @@ pub(super) fn select(
         }
         if let Some(own) = existing.queues.get(name) {
             // The workers of an unrelated queue must not get these messages.
-            if existing.cluster != manifest.cluster && own.is_disjoint(&restored_topics) {
+            let is_restored = own.topics.keys().any(|topic| restored_topics.contains(topic));
+            if existing.cluster != manifest.cluster && !is_restored {
                 return Err(CliError::Failed(format!(
                     "queue {name:?} exists: delete it, add --no-queues, or restore into another \
                      cluster"
                 )));
             }
-            queue.topics.retain(|topic, _| !own.contains(topic));
+            queue.topics.retain(|topic, _| !own.topics.contains_key(topic));
             extended_queues.extend((!queue.topics.is_empty()).then_some(queue));
             continue;
         }
         let policy = Policy::parse(name, &queue.settings).ok();
         if let Some(topic) = policy.and_then(|it| it.dead_letter_topic).filter(|it| !has(it)) {
-            progress
-                .note(&format!("queue {name:?}: skipped dead.letters, because {topic} is missing"));
+            let set = duramen("queue alter")
+                .operand(name)
+                .option("--set", format!("dead.letters={topic}"));
+            progress.note(&format!(
+                "queue {name:?}: skipped dead.letters, because the saved topic {topic} is not in \
+                 the cluster; to use another one with its name: {set}"
+            ));
             queue.settings.remove("dead.letters");
         }
         new_queues.push(queue);
     }
+    new_queues.extend(missing_exchanges(manifest, existing, progress));
     Ok(Selection { new_queues, extended_queues, restored_topics })
+}
+
+/// An AMQP exchange is a queue without topics, and its bindings are labels. It has no dead-letter
+/// setting, for which a queue without topics would get the permissions of the restoring user.
+fn is_exchange(queue: &SavedQueue) -> bool {
+    let is_owned = |key: &String| key == "dead.letters" || key.contains("dead-letter");
+    queue.topics.is_empty()
+        && queue.name.starts_with(EXCHANGE_PREFIX)
+        && !queue.settings.keys().any(is_owned)
+}
+
+fn missing_exchanges(
+    manifest: &Manifest,
+    existing: &Existing,
+    progress: &Progress,
+) -> Vec<SavedQueue> {
+    let mut missing = Vec::new();
+    for saved in manifest.queues.iter().filter(|queue| is_exchange(queue)) {
+        match existing.queues.get(&saved.name) {
+            None => missing.push(saved.clone()),
+            Some(own) if own == saved => {}
+            Some(_) => progress.note(&format!(
+                "the AMQP exchange {:?} exists, and does not get its saved bindings",
+                &saved.name[EXCHANGE_PREFIX.len()..]
+            )),
+        }
+    }
+    missing
 }
 
 fn reduce(manifest: &mut Manifest, options: &RestoreOptions) -> Result<(), CliError> {
