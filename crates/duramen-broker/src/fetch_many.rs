@@ -129,10 +129,8 @@ async fn read_parts(
     let (mut parts, mut total) = (Vec::with_capacity(cursors.len()), 0);
     for cursor in cursors {
         let left = cursor.bytes_left.min(bytes_max.saturating_sub(total));
-        let part = cursor
-            .reader
-            .read_records((cursor.offset, left), account, total == 0, skip_bytes)
-            .await;
+        let part =
+            cursor.reader.read_records(cursor.offset, left, account, total == 0, skip_bytes).await;
         if let Ok(part) = &part {
             let bytes = part.batches.iter().map(Bytes::len).sum::<usize>() as u64;
             cursor.offset = part.next_offset;

@@ -16,7 +16,7 @@ use duramen_types::{LogIndex, Offset, Timestamp};
 use crate::limits;
 use crate::replica::Replica;
 use crate::tracker::Tracker;
-use crate::types::{LogId, SnapshotFile, Vote, log_id_before, term_of};
+use crate::types::{LogId, SnapshotFile, Vote, end_of, log_id_before, term_of};
 use crate::wire::{self, WireError};
 
 /// Consecutive frames before a snapshot.
@@ -47,7 +47,8 @@ impl LogPart {
     /// has no frames. Blocks.
     pub(crate) fn read(
         replica: &Replica,
-        (vote, last): (Vote, LogId),
+        vote: Vote,
+        last: LogId,
         from: Option<LogIndex>,
     ) -> Result<Self, LogTransferError> {
         let (start, end) = (replica.log.start(), end_of(last));
@@ -97,11 +98,6 @@ impl LogPart {
                 .collect::<Result<_, _>>()?,
         })
     }
-}
-
-/// The index after an entry.
-pub(crate) const fn end_of(last: LogId) -> LogIndex {
-    LogIndex::new(last.index + 1)
 }
 
 /// Stores the frames of one leader at a time. All of its methods block.

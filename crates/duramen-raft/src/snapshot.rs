@@ -1,8 +1,8 @@
 //! Snapshots on disk and in messages.
 //!
-//! A partition's snapshot is the small state at the log's replay start. A follower receives the records
-//! before it first (`log_transfer.rs`), and the later ones by appends. A state machine's snapshot is its full state after the
-//! last applied entry.
+//! A partition's snapshot is the small state at the log's replay start. A follower first receives the
+//! records before it (`log_transfer.rs`), and then the later ones by appends. A state machine's
+//! snapshot is its full state after the last applied entry.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -18,7 +18,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use crate::checkpoint;
 use crate::state_machine::StateImage;
 use crate::tracker::{TrackError, Tracker};
-use crate::types::{Snapshot, SnapshotFile, SnapshotMeta, log_id_before, term_of};
+use crate::types::{Snapshot, SnapshotFile, SnapshotMeta, end_of, log_id_before, term_of};
 use crate::wire;
 
 const NAME: &str = "snapshot";
@@ -42,7 +42,7 @@ impl SnapshotFile {
 
     /// One past the last index that the snapshot covers.
     pub(crate) fn end_index(&self) -> LogIndex {
-        self.last_log_id.map_or(LogIndex::ZERO, |id| LogIndex::new(id.index + 1))
+        self.last_log_id.map_or(LogIndex::ZERO, end_of)
     }
 
     /// The term of the last entry that the snapshot covers.

@@ -78,6 +78,11 @@ pub(crate) fn log_id_before(start: &LogStart) -> Option<LogId> {
     Some(log_id(start.prev_term?, start.first_index.prev()?))
 }
 
+/// The index after an entry.
+pub(crate) const fn end_of(id: LogId) -> LogIndex {
+    LogIndex::new(id.index + 1)
+}
+
 /// The term of a log id.
 pub(crate) fn term_of(id: &LogId) -> Term {
     Term::new(id.leader_id.term)

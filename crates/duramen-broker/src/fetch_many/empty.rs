@@ -18,7 +18,8 @@ impl Reader {
     /// the fetch may still read for that.
     pub(super) async fn read_records(
         &self,
-        (offset, bytes_max): (Offset, u64),
+        offset: Offset,
+        bytes_max: u64,
         account: &Account,
         may_wait: bool,
         skip_bytes: &mut u64,
@@ -57,7 +58,7 @@ impl Reader {
         Ok(false)
     }
 
-    /// Returns a marker at the last of some empty offsets, which moves the client to `end`. Without
+    /// Returns a commit marker at the offset before `end`, which moves the client to `end`. Without
     /// it, a consumer would never reach the end of a partition whose last marker was removed.
     async fn marker_before(&self, offset: Offset, end: Offset) -> Result<Fetched, BrokerError> {
         let (last, mut part) = (end.saturating_sub(1), self.fetched(offset, self.progress(), None));
@@ -72,7 +73,7 @@ impl Reader {
     }
 }
 
-/// Returns the parts of entries whose batches have records and end after an offset. Copies nothing.
+/// Returns the slices of entries that hold batches with records at or after an offset. Copies nothing.
 fn with_records(entries: &[Bytes], from: Offset) -> Vec<Bytes> {
     let mut parts = Vec::with_capacity(entries.len());
     for entry in entries {

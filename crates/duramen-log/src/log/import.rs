@@ -3,8 +3,8 @@
 //! ```text
 //! write N.import, sync ─▶ store the new log start ─▶ delete all N.log ─▶ rename N.import to N.log
 //! ```
-//! The log is unchanged until the new log start is durable. After that, the next open finishes an
-//! interrupted import. Otherwise, it deletes the imported files.
+//! The log is unchanged until the new log start is durable. After an earlier crash, the next open
+//! deletes the imported files. After a later one, it finishes the import.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -123,17 +123,17 @@ impl Filter {
     ) -> Result<Fate, CompactionError> {
         let (header, retained) = (&frame.header, self.retain(frame, opened)?);
         // A data frame without a payload marks the offsets that a restore has skipped.
-        let is_kept = header.index >= self.replay
+        let keeps_headers = header.index >= self.replay
             || (header.is_data() && frame.payload.is_empty())
             || (header.kind == FrameKind::Internal(entry::LEDGER)
                 && is_planted(Planted::KeepLedgerEntries));
-        if is_kept {
+        if keeps_headers {
             return Ok(retained.map_or(Fate::Keep, Fate::Replace));
         }
         if !header.is_data() {
             return Ok(Fate::Remove);
         }
-        Ok(match only_records(header, retained.unwrap_or_else(|| frame.payload.clone()))? {
+        Ok(match without_markers(header, retained.unwrap_or_else(|| frame.payload.clone()))? {
             None => Fate::Remove,
             Some(payload) if payload == frame.payload => Fate::Keep,
             Some(payload) => Fate::Replace(payload),
@@ -174,7 +174,7 @@ impl Filter {
 
 /// Replaces each run of markers and empty batches with one empty batch. Returns `None` if there are
 /// no other batches.
-fn only_records(frame: &FrameHeader, payload: Bytes) -> Result<Option<Bytes>, BatchError> {
+fn without_markers(frame: &FrameHeader, payload: Bytes) -> Result<Option<Bytes>, BatchError> {
     let (mut kept, mut next) = (Vec::new(), frame.base_offset);
     let fill = |kept: &mut Vec<u8>, from: Offset, to: Offset| {
         let count = u32::try_from(to.distance_from(from)).unwrap_or(u32::MAX);

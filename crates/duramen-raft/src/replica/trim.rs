@@ -15,7 +15,7 @@ use duramen_types::LogIndex;
 use super::Replica;
 use crate::checkpoints;
 use crate::tracker::Tracker;
-use crate::types::{LogId, SnapshotFile, log_id_before};
+use crate::types::{LogId, SnapshotFile, end_of, log_id_before};
 
 impl Replica {
     /// Records that Raft no longer needs the entries up to a committed one. The log is trimmed in
@@ -49,7 +49,7 @@ impl Replica {
 
     /// The first index that Raft has not purged.
     pub(crate) fn purged_end(&self) -> LogIndex {
-        self.purged().map_or(LogIndex::ZERO, |id| LogIndex::new(id.index + 1))
+        self.purged().map_or(LogIndex::ZERO, end_of)
     }
 
     /// The end of the snapshot that retention or compaction waits for, if there is one.
@@ -63,12 +63,13 @@ impl Replica {
     /// start. Accesses the disk.
     pub(crate) fn trim(&self) -> io::Result<()> {
         let starts = || (self.log.start().first_index, self.log.replay_start().first_index);
-        let (before, purged_end) = (starts(), self.purged_end());
+        let (log_start, replay_start) = starts();
+        let purged_end = self.purged_end();
         let target = self.log_start_target().unwrap_or_default().min(purged_end);
-        if before.0 < target || before.1 < purged_end {
+        if log_start < target || replay_start < purged_end {
             match self.move_starts(purged_end) {
                 // A snapshot was installed meanwhile.
-                Err(_) if starts() != before => {}
+                Err(_) if starts() != (log_start, replay_start) => {}
                 moved => moved?,
             }
         }
@@ -112,13 +113,17 @@ impl Replica {
 
     /// Returns the position of an index with the tracked state there. If records before it are kept,
     /// their markers will be removed. Reads the disk.
-    pub(super) fn replay_start_at(&self, index: LogIndex, keeps: bool) -> io::Result<LogStart> {
+    pub(super) fn replay_start_at(
+        &self,
+        index: LogIndex,
+        keeps_records: bool,
+    ) -> io::Result<LogStart> {
         let current = self.log.replay_start();
         if index == current.first_index {
             return Ok(current);
         }
         let start = self.log_start_at(index)?;
-        if !keeps {
+        if !keeps_records {
             return Ok(start);
         }
         let mut tracker = Tracker::decode(&start.state).map_err(io::Error::other)?;

@@ -235,7 +235,7 @@ fn repeated_part_does_not_disturb_an_installation() {
         let (inbox, snapshot) =
             (&new.replica.log_inbox, leader.replica.snapshot().unwrap().unwrap());
         let part = |from| {
-            LogPart::read(&leader.replica, (leader.vote(), snapshot.last_log_id.unwrap()), from)
+            LogPart::read(&leader.replica, leader.vote(), snapshot.last_log_id.unwrap(), from)
         };
         let take = |from| inbox.take_part(&new.replica, &part(from).unwrap()).unwrap();
         assert_eq!(take(Some(LogIndex::ZERO)), snapshot.end_index());

@@ -9,9 +9,9 @@ use openraft::errors::{RPCError, Unreachable};
 
 use super::{GroupNetwork, unreachable};
 use crate::limits;
-use crate::log_transfer::{LogPart, LogTransferError, end_of};
+use crate::log_transfer::{LogPart, LogTransferError};
 use crate::state_transfer::{StateId, StatePart, install_timeout};
-use crate::types::{LogId, Snapshot, TypeConfig, Vote};
+use crate::types::{LogId, Snapshot, TypeConfig, Vote, end_of};
 use crate::wire;
 
 impl GroupNetwork {
@@ -80,7 +80,7 @@ impl GroupNetwork {
         let mut next = None;
         while next < Some(end_of(last)) {
             let replica = Arc::clone(&self.replica);
-            let reading = move || LogPart::read(&replica, (vote, last), next);
+            let reading = move || LogPart::read(&replica, vote, last, next);
             let part = self.replica.env.tasks.blocking("log-part", reading).await;
             let part = part.map_err(|error| {
                 if let LogTransferError::Log(error) = &error {
