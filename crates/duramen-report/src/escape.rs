@@ -28,16 +28,16 @@ pub fn line(text: &str) -> Cow<'_, str> {
 
 /// Escapes all hidden characters except for line feeds and tabs.
 #[must_use]
-pub fn lines(text: &str) -> Cow<'_, str> {
+pub fn multiline(text: &str) -> Cow<'_, str> {
     escape(text, &['\n', '\t'], "\\")
 }
 
-/// Like [`lines`], and also escapes bytes that are not UTF-8.
+/// Like [`multiline`], and also escapes bytes that are not UTF-8.
 #[must_use]
 pub fn bytes(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
-        text.push_str(&lines(chunk.valid()));
+        text.push_str(&multiline(chunk.valid()));
         text.extend(chunk.invalid().escape_ascii().map(char::from));
     }
     text
@@ -79,7 +79,7 @@ mod tests {
     fn hidden_characters_are_escaped() {
         let text = "a\x1b[2J\u{9b}\u{202e}\x7f\r\n\tü";
         assert_eq!(line(text), r"a\u001b[2J\u009b\u202e\u007f\r\n\tü");
-        assert_eq!(lines(text), "a\\u001b[2J\\u009b\\u202e\\u007f\\r\n\tü");
+        assert_eq!(multiline(text), "a\\u001b[2J\\u009b\\u202e\\u007f\\r\n\tü");
         assert_eq!(bytes(b"\x9b2J\x07\xc3\xbc\n"), "\\x9b2J\\u0007ü\n");
         assert_eq!(metrics("a{b=\"\u{202e}\"} 1\n"), "a{b=\"\\\\u202e\"} 1\n");
     }

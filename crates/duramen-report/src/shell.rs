@@ -76,7 +76,11 @@ pub fn word(text: &str) -> String {
         return format!("$'{}'", text.bytes().map(byte).collect::<String>());
     }
     // Backslashes are outside of the quotes, because fish interprets them inside.
-    format!("'{}'", text.replace('\\', "\0").replace('\'', r"'\''").replace('\0', r"'\\'"))
+    let quote = |character: char| match character {
+        '\'' | '\\' => format!("'\\{character}'"),
+        _ => character.to_string(),
+    };
+    format!("'{}'", text.chars().map(quote).collect::<String>())
 }
 
 /// Returns the first `duramen` command in a suggestion. It ends at an unquoted semicolon.

@@ -112,7 +112,7 @@ impl CliError {
         if matches!(self, Self::OutputClosed | Self::Reported) {
             return;
         }
-        output::notes(&format!("error: {}", self.full_text()));
+        output::multiline_note(&format!("error: {}", self.full_text()));
         if let Some(hint) = self.hint() {
             output::note(&format!("  try: {hint}"));
         }

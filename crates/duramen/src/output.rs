@@ -27,12 +27,12 @@ pub(crate) fn unescaped(bytes: &[u8]) -> Result<(), CliError> {
 
 /// Writes a line to stdout. Line feeds are escaped, except for empty lines before and after it.
 pub(crate) fn line(text: &str) -> Result<(), CliError> {
-    lines(&one_line(text))
+    multiline(&one_line(text))
 }
 
 /// Writes several lines to stdout. The caller escapes the line feeds of foreign text.
-pub(crate) fn lines(text: &str) -> Result<(), CliError> {
-    unescaped(format!("{}\n", escape::lines(text)).as_bytes())
+pub(crate) fn multiline(text: &str) -> Result<(), CliError> {
+    unescaped(format!("{}\n", escape::multiline(text)).as_bytes())
 }
 
 fn one_line(text: &str) -> String {
@@ -43,17 +43,18 @@ fn one_line(text: &str) -> String {
 
 /// Writes a value to stdout as one line of JSON.
 pub(crate) fn json<T: Serialize + ?Sized>(value: &T) -> Result<(), CliError> {
-    lines(&serde_json::to_string(value).map_err(|error| failed(error.into()))?)
+    multiline(&serde_json::to_string(value).map_err(|error| failed(error.into()))?)
 }
 
 /// Writes a line to stderr. Errors are ignored, because they could not be reported anywhere.
 pub(crate) fn note(text: &str) {
-    notes(&one_line(text));
+    multiline_note(&one_line(text));
 }
 
-/// Writes several lines to stderr. Errors are ignored.
-pub(crate) fn notes(text: &str) {
-    drop(writeln!(io::stderr().lock(), "{}", escape::lines(text)));
+/// Writes several lines to stderr. The caller escapes the line feeds of foreign text. Errors are
+/// ignored.
+pub(crate) fn multiline_note(text: &str) {
+    drop(writeln!(io::stderr().lock(), "{}", escape::multiline(text)));
 }
 
 /// Writes a question to stderr, without a line break. Errors are ignored.

@@ -109,7 +109,7 @@ pub(crate) fn run(command: CertsCommand, context: &Context) -> Result<(), CliErr
             (json!({ "crl": crl }), format!("revoked; copy {crl} into the --tls-dir of every node"))
         }
     };
-    if context.json { output::json(&value) } else { output::lines(&text) }
+    if context.json { output::json(&value) } else { output::multiline(&text) }
 }
 
 fn revoke(args: RevokeArgs, now: Timestamp) -> Result<PathBuf, CliError> {

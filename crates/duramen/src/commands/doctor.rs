@@ -62,9 +62,10 @@ pub(crate) async fn run(args: DoctorArgs, context: Context) -> Result<(), CliErr
     let printed = if context.json {
         output::json(&findings.json(usize::MAX))
     } else {
-        output::lines(&format!(
+        let examples = if args.all { usize::MAX } else { limits::DOCTOR_EXAMPLES };
+        output::multiline(&format!(
             "{}checked {}, {} and {}: {}",
-            findings.text(if args.all { usize::MAX } else { limits::DOCTOR_EXAMPLES },),
+            findings.text(examples),
             count(nodes.len() as u64, "node"),
             count(
                 nodes.iter().map(|it| it.partitions().count() as u64).max().unwrap_or(0),

@@ -209,7 +209,7 @@ impl Report {
             Some(ms) => format!("changes after {} are at risk", date(ms)),
             None => "complete".to_owned(),
         };
-        output::lines(&format!(
+        output::multiline(&format!(
             "survivors: {survivors}\nlost: {lost}\nmetadata: from node {metadata_node}, {metadata}\n\
              partitions: {complete_partitions} complete, {} without a majority\n",
             self.at_risk.len()

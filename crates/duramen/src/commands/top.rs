@@ -82,8 +82,8 @@ async fn watch(args: &TopArgs, context: &Context) -> Result<(), CliError> {
             (Some(screen), Ok(frame)) => screen.draw(|height| frame.text(height))?,
             (Some(screen), Err(error)) => screen.draw(|_| error)?,
             (None, Ok(frame)) if context.json => output::json(&frame)?,
-            (None, Ok(frame)) => output::lines(&frame.text(usize::MAX))?,
-            (None, Err(error)) => output::notes(&error),
+            (None, Ok(frame)) => output::multiline(&frame.text(usize::MAX))?,
+            (None, Err(error)) => output::multiline_note(&error),
         }
         if args.once {
             return Ok(());

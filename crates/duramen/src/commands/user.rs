@@ -148,7 +148,7 @@ impl PasswordArgs {
             let delivered = OutArgs { out }.deliver("password", password);
             match delivered.map(|end| format!("the change may be in effect{end}")) {
                 Ok(text) if self.out.out.is_some() => output::note(&text),
-                Ok(text) => drop(output::lines(&text)),
+                Ok(text) => drop(output::multiline(&text)),
                 Err(failure) => failure.report(),
             }
         }
@@ -246,7 +246,7 @@ pub(crate) async fn run(command: UserCommand, context: Context) -> Result<(), Cl
             (json!({ "deleted": id }), format!("deleted key {id}"))
         }
     };
-    if context.json { output::json(&value) } else { output::lines(&text) }
+    if context.json { output::json(&value) } else { output::multiline(&text) }
 }
 
 fn print(users: &[User], context: &Context) -> Result<(), CliError> {

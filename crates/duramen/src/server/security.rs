@@ -98,7 +98,7 @@ async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf) {
         let stored = private_file::write(&path, &format!("{token}\n"));
         tracing::info!(%file, "the cluster has no administrator: create one with the setup token");
         let create = duramen("user create admin --admin").option("--token-file", &file);
-        stored.and(output::lines(&format!(
+        stored.and(output::multiline(&format!(
             "The cluster has no administrator. This token creates the first one:\n  {token}\n\
              Run:\n  {create}"
         )))

@@ -1,5 +1,6 @@
 //! Shows the progress of work on a backup.
 
+use duramen_report::escape;
 use futures::{StreamExt as _, TryStreamExt as _};
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -38,7 +39,7 @@ impl Progress {
 
     /// Names the current step.
     pub(super) fn show(&self, step: String) {
-        self.bar.set_message(step);
+        self.bar.set_message(escape::line(&step).into_owned());
     }
 
     pub(super) fn note(&self, text: &str) {

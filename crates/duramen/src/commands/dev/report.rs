@@ -151,7 +151,7 @@ impl Reporter {
 }
 
 fn line(text: &str) {
-    drop(output::lines(text));
+    drop(output::multiline(text));
 }
 
 fn event(event: Value) {
