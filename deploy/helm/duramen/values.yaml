@@ -18,7 +18,7 @@ security: enforce
 tlsSecret: ""
 
 # Further keys of docs/configuration.md, such as `auto_create_topics: true`.
-# With `amqp_listen: 0.0.0.0:5672`, the services and the network policy also get that port. The same
+# With `amqp_listen: 0.0.0.0:5672`, the service and the network policy also get that port. The same
 # holds for sqs_listen, pubsub_listen and azure_listen.
 settings: {}
 # Keep it 30 s longer than settings.stop_wait.
@@ -39,6 +39,8 @@ external:
   host: ""
   # Annotations of the load balancers. {id} is replaced here, too.
   annotations: {}
+  # Also publishes the enabled listeners for AMQP, SQS, Pub/Sub and Azure.
+  otherProtocols: false
 
 # Allows several nodes on one machine, whose loss can then lose records.
 shareMachines: false

@@ -40,7 +40,7 @@ def test_listeners_for_other_queue_systems_are_reachable():
     ports = {"amqp": 5672, "sqs": 9324, "pubsub": 8085, "azure": 10001}
     for enabled in [ports, {"sqs": 80}]:
         settings = {f"{name}_listen": f"0.0.0.0:{enabled[name]}" if name in enabled else "off" for name in ports}
-        values = {"settings": settings, "external": {"host": "d-{id}.example.com"}}
+        values = {"settings": settings, "external": {"host": "d-{id}.example.com", "otherProtocols": True}}
         specs = {(it["kind"], it["metadata"]["name"]): it["spec"] for it in yaml.safe_load_all(render(values))}
         container = specs["StatefulSet", "duramen"]["template"]["spec"]["containers"][0]
         assert {it["name"]: it["containerPort"] for it in container["ports"] if it["name"] in ports} == enabled
@@ -50,6 +50,14 @@ def test_listeners_for_other_queue_systems_are_reachable():
         rules = [rule for rule in specs["NetworkPolicy", "duramen"]["ingress"] if "from" not in rule]
         allowed = {it["port"] for rule in rules for it in rule["ports"]}
         assert allowed == {7650, 7651, 7750, 9092, 9094, *enabled.values()}
+
+
+def test_listeners_are_not_published_by_accident():
+    settings = {"amqp_listen": "0.0.0.0:5672", "sqs_listen": "127.0.0.1:9324"}
+    manifests = yaml.safe_load_all(render({"settings": settings, "external": {"host": "d-{id}.example.com"}}))
+    ports = {it["metadata"]["name"]: it["spec"]["ports"] for it in manifests if it["kind"] == "Service"}
+    assert [it["port"] for it in ports["duramen"]] == [7650, 9092, 5672]
+    assert [it["port"] for it in ports["duramen-1"]] == [7650, 9092]
 
 
 def test_plain_manifests_are_current():

@@ -46,11 +46,11 @@ servers: {{ $host }}:7650
 {{ if kindIs "float64" . }}{{ toJson . }}{{ else }}{{ join "," . }}{{ end }}
 {{- end }}
 
-{{/* The ports of the enabled listeners for other queue systems, by protocol. */}}
+{{/* The ports of the enabled listeners for other queue systems, by protocol. Loopback needs none. */}}
 {{- define "duramen.protocols" -}}
 {{- range list "amqp" "azure" "pubsub" "sqs" }}
 {{- $address := get $.Values.settings (print . "_listen") | toString }}
-{{- if regexMatch ":[0-9]+$" $address }}
+{{- if and (regexMatch ":[0-9]+$" $address) (not (regexMatch "^(127\\.|localhost:|\\[::1\\])" $address)) }}
 {{ . }}: {{ splitList ":" $address | last }}
 {{- end }}
 {{- end }}

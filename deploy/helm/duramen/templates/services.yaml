@@ -49,8 +49,10 @@ spec:
   ports:
     - {name: grpc, port: 7650, targetPort: grpc-external}
     - {name: kafka, port: 9092, targetPort: kafka-external}
+    {{- if $.Values.external.otherProtocols }}
     {{- range $name, $port := include "duramen.protocols" $ | fromYaml }}
     - {name: {{ $name }}, port: {{ $port }}, targetPort: {{ $name }}}
+    {{- end }}
     {{- end }}
 {{- end }}
 {{- end }}
