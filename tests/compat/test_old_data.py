@@ -45,7 +45,10 @@ def check_workers_continue(nodes, kept):
     full_state.settle(nodes, "jobs", bytes.fromhex(kept["receipt"]))
     nodes.run("dlq redrive carried")
     assert nodes.run("queue work carried --count 1 -- cat") == "older than the log"
-    # The message passes an alternate exchange, a binding and a dead-letter exchange.
+
+
+def check_routing(nodes):
+    """Sends a message through an alternate exchange, a binding and a dead-letter exchange."""
     with full_state.amqp(nodes) as connection:
         channel = connection.channel()
         channel.confirm_delivery()
@@ -77,10 +80,7 @@ def write_more(nodes, expected):
     expected["groups"]["halfway"][0]["offset"] = 60
 
 
-def upgrade(nodes, expected, sections, options=""):
-    """Compares the contents before the upgrade is finalized, and after more writes and a restart."""
-    contents.check(contents.read(nodes, sections), expected)
-    nodes.run("cluster finalize")
+def check_after_writes_and_restart(nodes, expected, sections, options=""):
     write_more(nodes, expected)
     nodes.stop([1], signal.SIGKILL)
     nodes.stop([2, 3])
@@ -95,7 +95,9 @@ def test_directories_of_2d001e1_open_whole(tmp_path):
         verify(nodes)
         options = "--group-retention-days 0 --balance-bytes-per-second 0"
         nodes.start(options=options)
-        upgrade(nodes, old["contents"], contents.BASIC, options)
+        contents.check(contents.read(nodes, contents.BASIC), old["contents"])
+        nodes.run("cluster finalize")
+        check_after_writes_and_restart(nodes, old["contents"], contents.BASIC, options)
         check_producer_continues(nodes, old["kept"])
 
 
@@ -105,12 +107,16 @@ def test_directories_of_c73e512_open_whole(tmp_path):
         verify(nodes)
         nodes.start()
         wait_for(lambda: contents.has_settled(nodes))
+        contents.check(contents.read(nodes, contents.EVERYTHING), old["contents"])
         # Level 6 keeps some hundred bytes of each transaction.
         assert nodes.sealed_bytes("changelog") > 300 * full_state.TRANSACTIONS
-        upgrade(nodes, old["contents"], contents.EVERYTHING)
+        nodes.run("cluster finalize")
+        wait_for(lambda: nodes.sealed_bytes("changelog") < 30 * full_state.TRANSACTIONS, "the changelog did not shrink")
+        check_after_writes_and_restart(nodes, old["contents"], contents.EVERYTHING)
         check_producer_continues(nodes, old["kept"])
         check_credentials(nodes, old["kept"])
         check_workers_continue(nodes, old["kept"])
+        check_routing(nodes)
         producer = full_state.begin(nodes, "streams-0_0")
         producer.produce("changelog", "newest", "k1")
         producer.commit_transaction(PATIENCE)
@@ -124,4 +130,7 @@ def test_backup_of_c73e512_is_restored_whole(tmp_path):
         assert verified["sound"] and len(verified["backups"]) == 2
         nodes.start([1])
         nodes.run("restore ../backup")
+        # The old program saved AMQP exchanges, which are queues without topics, but did not restore them.
+        old["restored"]["queues"] |= {name: it for name, it in old["contents"]["queues"].items() if not it["topics"]}
         contents.check(contents.read_restored(nodes), old["restored"])
+        check_routing(nodes)

@@ -142,4 +142,8 @@ class Nodes:
     def sealed_bytes(self, topic: str) -> int:
         """Returns the size of the topic's largest replica, without its preallocated active segment."""
         sealed = [sorted(replica.glob("*.log"))[:-1] for replica in self.replicas(topic)]
-        return max(sum(segment.stat().st_size for segment in segments) for segments in sealed)
+        try:
+            return max(sum(segment.stat().st_size for segment in segments) for segments in sealed)
+        except FileNotFoundError:
+            # Compaction has just merged segments.
+            return self.sealed_bytes(topic)
