@@ -3,7 +3,7 @@
 use std::io::{Read as _, Seek as _};
 
 use duramen_client::ReceiveOptions;
-use duramen_env::{CrashMode, Disk as _};
+use duramen_env::Disk as _;
 use tokio::time::{sleep, timeout};
 
 use super::*;
@@ -43,7 +43,7 @@ const TO_DELETE: Change = Change {
     keys: 1,
 };
 
-/// Nodes that the simulation starts (`true`) or cuts from power after its current step.
+/// Nodes that the simulation starts (`true`) or kills after its current step.
 type Switches = Rc<RefCell<Vec<(u64, bool)>>>;
 
 /// A cluster in which the partition and the metadata have different leaders.
@@ -59,7 +59,7 @@ struct Scene {
 
 fn play(replicas: u32, script: impl AsyncFnOnce(Scene) + 'static) {
     let (mut sim, machines) =
-        build(1, Duration::from_millis(5), Duration::from_secs(90), RESERVE_BYTES);
+        build(1, Duration::from_millis(5), Duration::from_secs(60), RESERVE_BYTES);
     let switches = Switches::default();
     let scene = Box::pin(Scene::new(replicas, machines.clone(), Rc::clone(&switches)));
     sim.client("client", async move {
@@ -69,11 +69,10 @@ fn play(replicas: u32, script: impl AsyncFnOnce(Scene) + 'static) {
     while !sim.step().unwrap() {
         for (node, is_on) in switches.take() {
             if is_on {
-                machines[&node].disk.reopen();
                 sim.bounce(name(node));
             } else {
                 sim.crash(name(node));
-                machines[&node].disk.crash(CrashMode::KeepNone);
+                machines[&node].disk.kill();
             }
         }
     }
@@ -146,7 +145,7 @@ impl Scene {
         turmoil::release(name(self.leader()), name(self.controller));
     }
 
-    /// Cuts the power of the partition's leader. It returns without the last change of the metadata.
+    /// Kills the partition's leader. It returns without the last change of the metadata.
     async fn crash_leader(&self) {
         let known = self.metadata_index(self.leader()).await;
         self.switch(&[self.leader()], false).await;
