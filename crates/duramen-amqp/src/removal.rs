@@ -39,8 +39,10 @@ impl Removal {
 
 impl Deletion for Removal {
     fn is_allowed(&self, state: &State) -> bool {
-        let current = state.queues().get(self.queue.name());
-        current.is_some_and(|it| self.applies_to(&Declared(it.clone())))
+        let Some(current) = state.queues().get(self.queue.name()) else { return false };
+        let mut topics = current.topics.keys().filter_map(|id| state.topic_by_id(*id));
+        (self.is_requested || !topics.any(|topic| topic.is_restoring()))
+            && self.applies_to(&Declared(current.clone()))
     }
 }
 

@@ -7,12 +7,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use duramen_env::panics::lock;
-use duramen_metadata::Settings;
-use duramen_types::{NodeId, QueueId};
+use duramen_metadata::{Settings, Topic};
+use duramen_types::{NodeId, QueueId, Timestamp};
 use tokio::time::{Instant, sleep};
 
 use crate::error::{Code, Failure, ignore_missing};
-use crate::labels::{AUTO_DELETE, CONSUMED, CONSUMERS, Declared, EXPIRES, Owner, USED_AT};
+use crate::labels::{
+    AUTO_DELETE, CONSUMED, CONSUMERS, Declared, EXPIRES, Owner, USED_AT, topic_name,
+};
 use crate::limits;
 use crate::node::{Node, with_retries};
 use crate::removal::Removal;
@@ -162,10 +164,18 @@ impl Node {
         with_retries(|| self.relabel(&self.own, queue, now(), Vec::new())).await
     }
 
-    /// Returns the milliseconds since the last recorded use of a queue, and its `x-expires`.
+    /// Returns the milliseconds since the last recorded use of a queue, and its `x-expires`. The end of
+    /// a restore counts as a use, because the label is as old as the backup.
     fn idle_time(&self, queue: &Declared) -> Option<(i64, i64)> {
-        let idle = self.env.clock.now().as_millis().saturating_sub(queue.number(USED_AT)?);
-        Some((idle, queue.number(EXPIRES)?))
+        let (used_at, period) = (queue.number(USED_AT)?, queue.number(EXPIRES)?);
+        let restored = self.own_topics(queue).filter_map(|topic| topic.restored_until());
+        let used_at = restored.map(Timestamp::as_millis).fold(used_at, i64::max);
+        Some((self.env.clock.now().as_millis().saturating_sub(used_at), period))
+    }
+
+    fn own_topics(&self, queue: &Declared) -> impl Iterator<Item = Arc<Topic>> {
+        let names = (0..queue.levels()).map(move |level| topic_name(queue.name(), level));
+        names.filter_map(move |name| self.broker.known_topic(&self.own, &name).ok()?)
     }
 
     /// Decides what a queue needs, given the nodes whose clients are `gone`.
@@ -183,7 +193,9 @@ impl Node {
             && self.idle_time(queue).is_some_and(|(idle, it)| idle > it.saturating_add(it / 4));
         let is_unused = after.is_empty() && (queue.has(CONSUMED) || is_expired);
         if queue.is_from_amqp() && (is_unused || queue.owner().is_some_and(is_closed)) {
-            return Step::Delete;
+            // A restore fails if one of its topics disappears.
+            let is_restoring = self.own_topics(queue).any(|topic| topic.is_restoring());
+            return if is_restoring { Step::Nothing } else { Step::Delete };
         }
         if before == after {
             return Step::Nothing;
