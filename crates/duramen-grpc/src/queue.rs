@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use duramen_auth::QuotaKind::FetchBytes;
-use duramen_broker::Broker;
+use duramen_broker::{Broker, EXCHANGE_PREFIX};
 use duramen_net::Account;
 use duramen_net::grpc::{Direct, respond};
 use duramen_proto::v1;
@@ -101,7 +101,8 @@ impl QueueService for QueueApi {
 
     async fn create_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
         let (caller, request) = split(request);
-        if request.topics.is_empty() {
+        // A restore creates the queues that store AMQP exchanges.
+        if request.topics.is_empty() && !request.queue.starts_with(EXCHANGE_PREFIX) {
             return answered(Err(invalid("topics", "must contain at least one topic")));
         }
         if !request.remove_topics.is_empty() {

@@ -150,7 +150,19 @@ impl Restore<'_> {
             set: settings.into_iter().collect(),
             ..v1::ChangeQueueRequest::default()
         };
-        Ok(self.client.backup().restore_queue(&request).await?)
+        match self.client.backup().restore_queue(&request).await {
+            // Older nodes create no queue without topics.
+            Err(error)
+                if saved.topics.is_empty() && error.code() == Some(ErrorCode::InvalidRequest) =>
+            {
+                self.progress.note(&format!(
+                    "skipped the AMQP exchange {:?}: {error}; upgrade the nodes, and restore again",
+                    saved.name
+                ));
+                Ok(())
+            }
+            created => Ok(created?),
+        }
     }
 
     /// Adds topics to an existing queue, which keeps its settings.
