@@ -224,10 +224,11 @@ impl<'a> Log<'a> {
 
     fn missing(&self) -> impl Iterator<Item = u64> {
         let first = self.reading.records.first().map_or(self.reading.end, |seen| seen.offset);
+        let offsets = self.reading.start..self.reading.end;
         let gone = self.due().filter(|(id, ..)| !self.ids.contains(id));
         gone.filter_map(move |(_, offset, write)| {
             let is_allowed = (offset < first && self.may_be_trimmed(offset, write))
-                || (offset < self.reading.end && self.may_be_compacted(offset, write));
+                || (offsets.contains(&offset) && self.may_be_compacted(offset, write));
             (!is_allowed).then_some(offset)
         })
     }

@@ -125,6 +125,8 @@ pub(super) enum Source {
 pub(super) struct Reading {
     pub(super) topic: Topic,
     pub(super) during: Range<Duration>,
+    /// The log start offset before the pass. Compaction does not move it.
+    pub(super) start: u64,
     /// The last stable offset.
     pub(super) end: u64,
     pub(super) records: Vec<Seen>,

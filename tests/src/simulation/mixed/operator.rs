@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use duramen_client::{
@@ -109,13 +110,15 @@ impl<'a> Operator<'a> {
 
     /// Waits until a topic has a leader. Returns its last stable offset.
     pub(super) async fn end(&self, topic: Topic) -> Result<u64, Failure> {
-        let ask = async || self.try_end(topic).await;
+        let ask = async || self.bounds(topic).await.map(|offsets| offsets.end);
         self.stage.retry(format!("{topic} has no leader"), ask).await
     }
 
-    async fn try_end(&self, topic: Topic) -> Result<u64, ClientError> {
+    async fn bounds(&self, topic: Topic) -> Result<Range<u64>, ClientError> {
         let ends = self.client.admin().list_offsets(topic, &BTreeMap::new()).await?;
-        Ok(ends.get(&PARTITION).map_or(0, |it| it.high_watermark.get()))
+        Ok(ends
+            .get(&PARTITION)
+            .map_or(0..0, |it| it.log_start_offset.get()..it.high_watermark.get()))
     }
 
     /// Reads topics, and adds the result to the history.
@@ -142,7 +145,8 @@ impl<'a> Operator<'a> {
 
     /// Fails if a trim overtakes the consumer, so that only compaction leaves gaps in a reading.
     async fn try_read(&self, topic: Topic) -> Result<Reading, ClientError> {
-        let (started, end) = (self.stage.world.now(), self.try_end(topic).await?);
+        let started = self.stage.world.now();
+        let Range { start, end } = self.bounds(topic).await?;
         let options = ConsumerOptions::default().until(PARTITION, Offset::new(end));
         let (mut consumer, mut records) = (self.client.consumer(topic, options).await?, Vec::new());
         while let Some(record) = consumer.next().await.transpose()? {
@@ -151,8 +155,8 @@ impl<'a> Operator<'a> {
             records.push(Seen { offset, id, key, value });
         }
         let offsets: Vec<_> = records.iter().map(|seen| seen.offset).collect();
-        self.stage.world.note(format_args!("{topic} has {offsets:?} before {end}"));
-        Ok(Reading { topic, during: started..self.stage.world.now(), end, records })
+        self.stage.world.note(format_args!("{topic} has {offsets:?} in {start}..{end}"));
+        Ok(Reading { topic, during: started..self.stage.world.now(), start, end, records })
     }
 }
 

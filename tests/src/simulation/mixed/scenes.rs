@@ -17,6 +17,9 @@ use crate::simulation::fault::FaultKind;
 /// How long a fault waits for its step of a move. An earlier fault may have delayed the step.
 const AIM_WITHIN: Duration = Duration::from_secs(3);
 
+/// How long an isolation waits for a change of settings.
+const CHANGE_WITHIN: Duration = Duration::from_secs(6);
+
 #[derive(Clone, Copy, Debug)]
 enum Scene {
     /// Settings are withdrawn, and then all nodes lose their power.
@@ -40,7 +43,7 @@ pub(super) async fn play(operator: &Operator<'_>) -> Result<(), Failure> {
         Scene::Move(DRAFTS),
         Scene::Move(rng.pick(&[BALANCES, EVENTS, JOBS])),
         Scene::Churn,
-        rng.pick(&[Scene::Isolation, Scene::Wipe]),
+        if rng.percent(60) { Scene::Isolation } else { Scene::Wipe },
     ];
     rng.shuffle(&mut scenes);
     for scene in scenes {
@@ -67,7 +70,8 @@ impl Operator<'_> {
         pause(rng, 300..=1_500).await;
         self.change(topic, lenient).await?;
         pause(rng, 2_000..=3_000).await;
-        let mode = if rng.percent(70) { Some(CrashMode::KeepNone) } else { self.draw_mode() };
+        // A disk that loses unsynced data forgets more, often the earlier change as well.
+        let mode = if rng.percent(70) { Some(CrashMode::KeepAll) } else { self.draw_mode() };
         stage.act(Action::Stop(self.nodes_except(&[]), mode));
         pause(rng, 100..=1_000).await;
         stage.act(Action::Start(early.clone()));
@@ -83,11 +87,16 @@ impl Operator<'_> {
     async fn isolation(&self) -> Result<(), Failure> {
         let (topic, lenient) = self.restrict().await?;
         self.stage.act(Action::Isolate(self.majority(topic).await?));
-        let repair = async {
-            pause(&self.rng, 5_000..=8_000).await;
-            self.stage.act(Action::Repair);
-        };
-        join(self.change(topic, lenient), repair).await.0?;
+        // The first requests may go to isolated nodes.
+        let changed = timeout(CHANGE_WITHIN, Box::pin(self.change(topic, lenient))).await;
+        if changed.is_ok() {
+            self.stage.count("changes_during_isolation");
+            pause(&self.rng, 3_000..=4_500).await;
+        }
+        self.stage.act(Action::Repair);
+        if changed.is_err() {
+            self.change(topic, lenient).await?;
+        }
         self.survey(Source::Running, &[topic]).await
     }
 
@@ -97,7 +106,7 @@ impl Operator<'_> {
         let topic = rng.pick(&[BALANCES, EVENTS]);
         let by_size = Settings { retention_bytes: Some(rng.of(1..=4_000)), ..Settings::KEEP };
         let by_time = Settings { retention: Some(Duration::from_secs(1)), ..Settings::KEEP };
-        let strict = rng.pick(&[by_size, by_size, by_time, Settings::COMPACT]);
+        let strict = rng.pick(&[by_size, by_size, by_size, by_time, Settings::COMPACT]);
         self.change(topic, strict).await?;
         // With the policy `compact`, the limits remain but have no effect.
         let compacts = strict != Settings::COMPACT && rng.percent(15);

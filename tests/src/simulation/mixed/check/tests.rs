@@ -38,7 +38,13 @@ impl History {
             Seen { offset: *id as u64, id: Some(*id), key, value }
         };
         let (topic, end) = (self.writes[0].topic, self.writes.len() as u64);
-        Reading { topic, during: at(20)..at(21), end, records: ids.iter().map(seen).collect() }
+        Reading {
+            topic,
+            during: at(20)..at(21),
+            start: 0,
+            end,
+            records: ids.iter().map(seen).collect(),
+        }
     }
 
     fn judge(&mut self, source: Source, readings: Vec<Reading>) -> Vec<(Rule, Vec<u64>)> {
@@ -119,6 +125,13 @@ fn compaction_needs_a_later_committed_record_from_its_own_time() {
     assert_eq!(history.read(&[3, 4]), [(Rule::Missing, vec![1, 2])]);
     history.writes[2].fate = Fate::Aborted;
     assert_eq!(history.read(&[1, 3, 4]), [(Rule::Missing, vec![0])]);
+}
+
+#[test]
+fn compaction_excuses_no_trim() {
+    let mut history = written(EVENTS, "aa").set(Settings::COMPACT, 0, Some(0));
+    let trimmed = Reading { start: 1, ..history.reading(&[1]) };
+    assert_eq!(history.judge(Source::Finished, vec![trimmed]), [(Rule::Missing, vec![0])]);
 }
 
 #[test]
