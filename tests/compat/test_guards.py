@@ -5,6 +5,8 @@ import os
 import socket
 import ssl
 import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pika
@@ -80,7 +82,7 @@ def test_dead_letter_needs_the_permissions_of_the_user_who_has_set_the_exchange(
             ready(reader, queue)
         wait_for(lambda: ready(admin, queue) == 1)
     assert drain(admin, "payments") == []
-    assert f"shop.declared: {EXCHANGE}=: " in str(node.affected("dead-letters-held"))
+    assert f"shop.declared: {EXCHANGE}=, {KEY}=payments: " in str(node.affected("dead-letters-held"))
 
 
 def test_expired_message_waits_until_the_owner_has_the_permission(node):
@@ -117,6 +119,14 @@ def test_copies_for_a_dead_letter_topic_need_the_permission_of_their_owner(node)
     assert wait_for(lambda: drain(admin, "failed")) == ["held"]
 
 
+def test_doctor_warns_of_an_owner_that_may_write_nowhere(node):
+    node.json("user create setup --out setup.password")
+    node.json("acl add --for setup --allow create,read --topic planned")
+    node.json("acl add --for setup --allow create,describe --queue planned")
+    node.channel("setup").queue_declare("planned", arguments={"x-dead-letter-exchange": "retries"})
+    assert f"planned: {EXCHANGE}=retries: " in str(node.affected("dead-letters-held"))
+
+
 def test_labels_need_the_permissions_of_their_effects(node):
     admin, club = node.channel("admin"), node.tenant("club")
     admin.exchange_declare("bank", "fanout")
@@ -137,8 +147,8 @@ def test_labels_need_the_permissions_of_their_effects(node):
         assert alter(f"label.amqp.{setting}") != 0, setting
     with refused(403, "no permission"):
         fresh(club).exchange_declare("club.other", arguments={"alternate-exchange": "bank"})
-    for line in "queue create left --topic left", "topic alter kept --set label.amqp.temporary=true":
-        assert "no permission to delete" in node.run(line, password_login("club"), code=1).lower()
+    for line in "queue create left --topic left", "topic alter kept --config label.amqp.temporary=true":
+        assert "no permission for delete" in node.run(line, password_login("club"), code=1)
 
 
 def test_setting_from_a_backup_works_and_is_listed_until_it_has_an_owner(tmp_path):
@@ -155,7 +165,7 @@ def test_setting_from_a_backup_works_and_is_listed_until_it_has_an_owner(tmp_pat
         shop = new.tenant("shop")
         shop.basic_publish("", "shop.wait", "late")
         assert wait_for(lambda: drain(shop, "shop.jobs")) == ["late"]
-        assert new.affected("dead-letter-owner") == [f"shop.wait: {EXCHANGE}="]
+        assert new.affected("dead-letter-owner") == [f"shop.wait: {EXCHANGE}=, {KEY}=shop.jobs"]
         new.run(f"queue alter shop.wait --set {EXCHANGE}=", password_login("shop"))
         assert new.affected("dead-letter-owner") == []
 
@@ -181,6 +191,27 @@ def test_bytes_that_a_client_causes_count_against_its_quota(node, cause):
     if cause == "moved":
         node.run(f"dlq redrive {source} --to {target}", login)
     node.wait_for_event("throttled", cause, "produce-bytes")
+
+
+def test_producers_at_the_quota_do_not_stop_the_dead_letters_of_their_user(node):
+    admin, busy = node.channel("admin"), node.tenant("busy")
+    for queue in "busy.flood", "busy.jobs":
+        busy.queue_declare(queue)
+    busy.queue_declare("busy.wait", arguments=dead_letters_to("busy.jobs", **{"x-message-ttl": 1}))
+    api, done = node.api("busy"), threading.Event()
+    node.json("quota set --for busy --produce-bytes 100000")
+
+    def produce():
+        while not done.is_set():
+            api.open("POST", "/v1/topics/busy.flood/records", "x" * 30_000).read()
+
+    with ThreadPoolExecutor(4) as pool, ExitStack() as stack:
+        stack.callback(done.set)
+        for _ in range(4):
+            pool.submit(produce)
+        node.wait_for_event("throttled", "busy", "produce-bytes")
+        admin.basic_publish("", "busy.wait", "late")
+        assert wait_for(lambda: drain(admin, "busy.jobs"), patience=15) == ["late"]
 
 
 def test_routing_counts_against_the_quota_of_requests(node):

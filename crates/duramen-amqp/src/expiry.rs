@@ -120,7 +120,7 @@ impl Node {
             }
             // Waiting messages should not be leased.
             let payer = queue.dead_letter_owner().unwrap_or_else(|| caller.clone());
-            self.broker.wait_for_quota(&payer, QuotaKind::ProduceBytes).await;
+            self.wait_to_pay(&payer, QuotaKind::ProduceBytes).await;
             // A long backlog must not keep an outdated setting in use.
             if self.current(queue)?.is_none_or(|it| !Arc::ptr_eq(&it.0, &queue.0)) {
                 return Ok(limits::RETRY_PAUSE);

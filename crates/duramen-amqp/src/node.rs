@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use duramen_auth::QuotaKind;
+use duramen_broker::limits::COPY_DEBT;
 use duramen_broker::{Broker, Caller, QueueEdit};
 use duramen_env::Env;
 use duramen_env::panics::lock;
@@ -101,9 +102,20 @@ impl Node {
         Ok(())
     }
 
-    /// Waits until a user is within a quota, and then counts usage.
+    /// Waits until a user is close to a quota. Its busy clients may never let the debt reach zero.
+    pub(crate) async fn wait_to_pay(&self, payer: &Caller, kind: QuotaKind) {
+        loop {
+            let excess = self.broker.quota_delay(payer, kind).saturating_sub(COPY_DEBT);
+            if excess.is_zero() {
+                return;
+            }
+            sleep(excess).await;
+        }
+    }
+
+    /// Waits until a user is close to a quota, and then counts usage.
     pub(crate) async fn pay(&self, payer: &Caller, kind: QuotaKind, amount: usize) {
-        self.broker.wait_for_quota(payer, kind).await;
+        self.wait_to_pay(payer, kind).await;
         self.broker.charge_quota(payer, kind, amount as u64);
     }
 

@@ -6,7 +6,7 @@ use duramen_metadata::{
 };
 use duramen_types::FeatureLevel;
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
@@ -17,7 +17,7 @@ use crate::local_node::LocalNode;
 pub struct DeadLetterReport {
     /// The queue's name.
     pub queue: String,
-    /// The setting as `KEY=VALUE`.
+    /// The setting as `KEY=VALUE`. An exchange is followed by its routing key.
     pub setting: String,
     /// The permission that the owner lacks; `None` if no owner is recorded.
     pub refusal: Option<String>,
@@ -71,39 +71,39 @@ pub(crate) fn reports(local: &LocalNode, caller: &Caller) -> Vec<DeadLetterRepor
 }
 
 fn reports_of(local: &LocalNode, queue: &Queue) -> [Option<DeadLetterReport>; 2] {
-    let report = |key: &str, value: &str, checked: Option<Result<(), BrokerError>>| {
+    let shown = |key: &&str| {
+        let value = queue.settings.get(*key)?;
+        let end = value.floor_char_boundary(duramen_queue::limits::SETTING_BYTES_MAX);
+        Some(format!("{key}={}", &value[..end]))
+    };
+    let report = |keys: &[&str], checked: Option<Result<(), BrokerError>>| {
         let refusal = match checked {
             Some(checked) => Some(checked.err()?.to_string()),
             None => None,
         };
-        let value = &value[..value.floor_char_boundary(duramen_queue::limits::SETTING_BYTES_MAX)];
-        Some(DeadLetterReport {
-            queue: queue.name.clone(),
-            setting: format!("{key}={value}"),
-            refusal,
-        })
+        let setting = keys.iter().filter_map(shown).collect::<Vec<_>>().join(", ");
+        Some(DeadLetterReport { queue: queue.name.clone(), setting, refusal })
     };
     let of_topic = dead_topic(&queue.settings).and_then(|topic| {
         let owner = queue.owners.dead_topic.as_ref().map(Caller::of_owner);
         let write = |it| local.guard.authorize(&it, Operation::Write, Resource::Topic(topic));
-        report(DEAD_TOPIC, topic, owner.map(write))
+        report(&[DEAD_TOPIC], owner.map(write))
     });
-    let of_exchange = queue.settings.get(DEAD_EXCHANGE).and_then(|exchange| {
+    let of_exchange = queue.settings.get(DEAD_EXCHANGE).and_then(|_| {
         let owner = queue.owners.dead_exchange.as_ref().map(Caller::of_owner);
-        report(DEAD_EXCHANGE, exchange, owner.map(|it| authorize_exchange(local, &it, queue)))
+        let checked = owner.map(|it| authorize_exchange(local, &it, queue));
+        report(&[DEAD_EXCHANGE, DEAD_ROUTING_KEY], checked)
     });
     [of_topic, of_exchange]
 }
 
-/// Checks what needs no routing: the source, and a fixed destination in the default exchange.
+/// Checks what needs no routing: the source, and a fixed destination or else any topic.
 fn authorize_exchange(local: &LocalNode, owner: &Caller, queue: &Queue) -> Result<(), BrokerError> {
     authorize_reading(local, owner, queue)?;
     let is_default = queue.settings.get(DEAD_EXCHANGE).is_some_and(String::is_empty);
-    let Some(key) = queue.settings.get(DEAD_ROUTING_KEY).filter(|_| is_default) else {
-        return Ok(());
+    let key = queue.settings.get(DEAD_ROUTING_KEY).filter(|_| is_default);
+    let Some(key) = key.filter(|key| local.metadata().state().topic(key).is_some()) else {
+        return local.guard.authorize_any(owner, Operation::Write, ResourceKind::Topic);
     };
-    if local.metadata().state().topic(key).is_none() {
-        return Ok(());
-    }
     local.guard.authorize(owner, Operation::Write, Resource::Topic(key))
 }
