@@ -126,8 +126,7 @@ impl RaftGroup {
         let entries = needed.attachment.into_iter().chain(needed.output);
         let index = entries.map(|it| LogIndex::new(it.get())).fold(replicated_end, LogIndex::min);
         let limit = ReplayStart { index, offset: clean.min(plan.end) };
-        ReplayStart::after_segments(&self.segments(), limit)
-            .filter(|it| it.index > plan.replay.index)
+        plan.replay.advance(&self.segments(), limit)
     }
 
     /// Proposes a plan and waits until it is committed.

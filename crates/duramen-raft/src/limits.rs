@@ -180,8 +180,8 @@ pub const COMPACTION_KEYS_MAX: usize = 4 << 20;
 /// Bytes that compaction reads or decompresses before it pauses for its rate limit.
 pub const COMPACTION_STEP_BYTES: u64 = 1 << 20;
 
-/// An active segment without records is sealed for compaction only above this size. It is more than
-/// the plans that follow one compaction, which would otherwise cause the next one.
+/// Segments without records are sealed and compacted only above this size. It is more than the
+/// plans that follow one compaction, which would otherwise cause the next one.
 pub const COMPACTION_IDLE_BYTES: u64 = 1 << 10;
 
 /// Decompressed bytes of a batch that compaction opens. Larger batches are never stored.

@@ -9,7 +9,7 @@ use duramen_client::{
     Client, ConsumerOptions, ErrorCode, MessageState, NewTopic, Offset, PartitionId, PeekOptions,
     ProducerOptions, ProducerRecord, QueueChange, Settled, Start, Timestamp,
 };
-use duramen_tests::processes::{Cluster, Outcome, eventually};
+use duramen_tests::processes::{Cluster, Outcome, eventually, segments};
 use duramen_tests::queues::steps::{self, settle, take, until_done};
 
 use crate::{cluster_with, program, small_segments, verify_all};
@@ -326,6 +326,29 @@ async fn dead_letter_survives_compaction() {
 
     queue.delete().await.unwrap();
     wait_for(&client, &last_values(&all)).await.unwrap();
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_partition_gets_no_further_plans() {
+    let (cluster, client) = single_node().await.unwrap();
+    // Each plan starts a segment, and so seals the one with the previous plan.
+    set(&client, TOPIC, "segment.ms", "1s").await.unwrap();
+    let mut all = Records::new();
+    write(&client, &mut all, [1, 1], Some("value")).await.unwrap();
+    wait_for(&client, &last_values(&all)).await.unwrap();
+    let find = async || {
+        let mut dirs = cluster.nodes[0].replica_dirs()?.into_iter();
+        Ok(dirs.find(|dir| dir.join("compacted").exists()).ok_or("no progress")?)
+    };
+    let dir = eventually("the progress is saved", find).await.unwrap();
+    let mut last_segments = Vec::new();
+    while !matches!(&last_segments[..], [.., before, after] if before == after) {
+        assert!(last_segments.len() < 5, "{last_segments:?}");
+        pass_two_compactions(&client).await.unwrap();
+        client.admin().delete_topic("clock").await.unwrap();
+        last_segments.push(segments(&dir).unwrap().pop());
+    }
     cluster.passed();
 }
 

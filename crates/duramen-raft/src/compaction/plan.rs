@@ -37,11 +37,18 @@ pub struct ReplayStart {
 }
 
 impl ReplayStart {
-    /// Returns the end of the last sealed segment that ends at or before both limits.
-    pub(super) fn after_segments(segments: &[SegmentInfo], limit: Self) -> Option<Self> {
-        let end = |it: &SegmentInfo| Self { index: it.last_index.next(), offset: it.end_offset };
-        let ends = segments.iter().filter(|it| it.sealed).map(end);
-        ends.take_while(|it| it.index <= limit.index && it.offset <= limit.offset).last()
+    /// Returns the end of the last sealed segment that ends at or before both limits, unless the step
+    /// from this position would pass nothing but a few plans.
+    pub(super) fn advance(self, segments: &[SegmentInfo], limit: Self) -> Option<Self> {
+        let later = &segments[segments.partition_point(|it| it.last_index < self.index)..];
+        let is_passed = |it: &&SegmentInfo| {
+            it.sealed && it.last_index < limit.index && it.end_offset <= limit.offset
+        };
+        let passed = &later[..later.iter().take_while(is_passed).count()];
+        let next =
+            passed.last().map(|it| Self { index: it.last_index.next(), offset: it.end_offset })?;
+        let bytes: u64 = passed.iter().map(|it| it.bytes).sum();
+        (next.offset > self.offset || bytes > limits::COMPACTION_IDLE_BYTES).then_some(next)
     }
 }
 
@@ -244,11 +251,19 @@ mod tests {
     #[test]
     fn replay_start_follows_sealed_segments_within_both_limits() {
         let segments = [0, 1, 2, 3, 4].map(segment);
-        let after = |(index, offset)| ReplayStart::after_segments(&segments, replay(index, offset));
+        let after = |(index, offset)| replay(0, 0).advance(&segments, replay(index, offset));
         assert_eq!(
             [(9, 99), (29, 99), (99, 30), (99, 99)].map(after),
             [None, Some(replay(20, 20)), Some(replay(30, 30)), Some(replay(40, 40))]
         );
+    }
+
+    #[test]
+    fn replay_start_does_not_move_for_the_plan_that_has_moved_it() {
+        let idle =
+            |bytes| [segment(0), SegmentInfo { end_offset: Offset::new(10), bytes, ..segment(1) }];
+        let next = |bytes| replay(10, 10).advance(&idle(bytes), replay(99, 99));
+        assert_eq!([272, 1_025].map(next), [None, Some(replay(20, 10))]);
     }
 
     #[test]

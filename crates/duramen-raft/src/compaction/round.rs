@@ -227,7 +227,11 @@ impl CompactionRound {
     fn next_merge(&self) -> Result<Option<Rewrite>, LogError> {
         let (segments, bytes_max) = (self.log.segments(), self.log.options().segment_bytes);
         for (one, other) in segments.iter().zip(segments.iter().skip(1)) {
+            // The sizes of the segments after the replay start tell whether it is worth moving.
+            let spans_replay =
+                one.first_index < self.filter.replay && other.last_index >= self.filter.replay;
             if self.may_merge
+                && !spans_replay
                 && other.end_offset <= self.filter.end
                 && one.bytes + other.bytes <= bytes_max
                 && one.bytes <= (2 * other.bytes).max(limits::COMPACTION_STEP_BYTES)

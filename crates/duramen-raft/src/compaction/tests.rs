@@ -219,7 +219,7 @@ impl World {
         let clean = self.members[..asked].iter().map(|it| lock(&it.done).clean).min().unwrap();
         let end = leader.log.end_offset().saturating_sub(self.random.below(20));
         let limit = ReplayStart { index: leader.log.end_index(), offset: clean };
-        let replay = ReplayStart::after_segments(&leader.log.segments(), limit).unwrap_or_default();
+        let replay = last.replay.advance(&leader.log.segments(), limit).unwrap_or_default();
         let expired = last.expire_tombstones(0, Timestamp::EPOCH, clean);
         let next = CompactionPlan { end, clean, replay, ..expired };
         self.plans.push((leader.log.end_index(), last.followed_by(next)));
