@@ -77,15 +77,17 @@ pub(super) async fn run(archive: &Archive, progress: &Progress) -> Result<Findin
             offsets.extend(result.ok().flatten().map(|offset| (content, offset)));
         }
         let offset_of = |content: Content| offsets.get(&content).copied();
-        let losses = needs::losses(&manifest, offset_of);
+        let losses = needs::describe_losses(&manifest, offset_of);
         if !losses.is_empty() || files.keys().any(|path| checked[path].is_some()) {
             found.damaged.push(number);
         }
         found
             .problems
             .extend(losses.iter().map(|it| format!("backup {number} is incomplete: {it}")));
-        let doubts = needs::doubts(&manifest, offset_of, |it| offset_of(it.content).unwrap_or(0));
-        let warnings = needs::omissions(&manifest).into_iter().chain(doubts);
+        let doubts = needs::describe_possible_losses(&manifest, offset_of, |it| {
+            offset_of(it.content).unwrap_or(0)
+        });
+        let warnings = needs::describe_left_out(&manifest).into_iter().chain(doubts);
         found.warnings.extend(warnings.map(|text| format!("backup {number}: {text}")));
         found.backups.push(Summary::of(number, &manifest, None));
     }

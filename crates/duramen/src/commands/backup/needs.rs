@@ -53,7 +53,7 @@ pub(super) fn loss(saved: &SavedPartition, offset: u64) -> Option<Loss> {
 }
 
 /// Describes the needed records that a backup lacks. `first_needed` reads a page of a ledger.
-pub(super) fn losses(
+pub(super) fn describe_losses(
     manifest: &Manifest,
     first_needed: impl Fn(Content) -> Option<u64>,
 ) -> Vec<String> {
@@ -65,7 +65,7 @@ pub(super) fn losses(
 
 /// Describes the readers that are behind removed records in a backup that does not tell when these
 /// were removed. `compacted` returns the end of the last batch that compaction has changed in a chunk.
-pub(super) fn doubts(
+pub(super) fn describe_possible_losses(
     manifest: &Manifest,
     first_needed: impl Fn(Content) -> Option<u64>,
     compacted: impl Fn(Chunk) -> u64,
@@ -86,7 +86,7 @@ pub(super) fn doubts(
 }
 
 /// Describes what `--last-stable` has left out.
-pub(super) fn omissions(manifest: &Manifest) -> Vec<String> {
+pub(super) fn describe_left_out(manifest: &Manifest) -> Vec<String> {
     let cut = manifest.partitions().filter(|(.., saved)| saved.left_out > 0);
     let describe = |(topic, partition, saved): (&SavedTopic, u32, &SavedPartition)| {
         format!(
@@ -181,8 +181,8 @@ mod tests {
             let expected = ["group \"g\"", "queue \"q\""].into_iter().filter_map(|reader| {
                 Some(format!("{reader} in t-0 needs the offsets {} during the backup", expected?))
             });
-            assert_eq!(losses(&manifest, |_| Some(offset)), expected.collect::<Vec<_>>());
-            assert!(doubts(&manifest, |_| Some(offset), |_| 9).is_empty());
+            assert_eq!(describe_losses(&manifest, |_| Some(offset)), expected.collect::<Vec<_>>());
+            assert!(describe_possible_losses(&manifest, |_| Some(offset), |_| 9).is_empty());
         }
     }
 
@@ -193,7 +193,8 @@ mod tests {
             saved.ledgers.clear();
         });
         assert!(
-            losses(&manifest, |_| None)[0].starts_with("queue \"q\" in t-0 needs the offsets 2")
+            describe_losses(&manifest, |_| None)[0]
+                .starts_with("queue \"q\" in t-0 needs the offsets 2")
         );
     }
 
@@ -201,8 +202,8 @@ mod tests {
     fn old_backup_is_doubtful_if_a_reader_is_behind_removed_records() {
         let found = |offset, compacted| {
             let manifest = backup(offset, |_| {});
-            assert!(losses(&manifest, |_| Some(offset)).is_empty());
-            doubts(&manifest, |_| Some(offset), |_| compacted)
+            assert!(describe_losses(&manifest, |_| Some(offset)).is_empty());
+            describe_possible_losses(&manifest, |_| Some(offset), |_| compacted)
         };
         assert!(found(5, 0).is_empty() && found(7, 7).is_empty());
         assert!(found(4, 0)[0].contains("at offset 4, but the records before 5 were deleted"));

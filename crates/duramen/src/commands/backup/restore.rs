@@ -53,8 +53,8 @@ pub(super) async fn run(
     }
     let selection = &select(&mut manifest, options, &Existing::read(client).await?, progress)?;
     let manifest = &manifest;
-    let doubts = needs::doubts(manifest, |_| None, |_| 0);
-    needs::omissions(manifest).iter().chain(&doubts).for_each(|text| progress.note(text));
+    let doubts = needs::describe_possible_losses(manifest, |_| None, |_| 0);
+    needs::describe_left_out(manifest).iter().chain(&doubts).for_each(|text| progress.note(text));
     let restore = Restore { client, archive, manifest, selection, progress };
     Box::pin(restore.topics(options.replicas)).await?;
     security::restore(client, &users, progress).await?;

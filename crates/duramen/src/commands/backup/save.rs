@@ -78,11 +78,18 @@ pub(super) async fn run(
         manifest.security = Some(security::save(client, archive, progress).await?);
     }
     let files = archive.complete(number, &manifest).await?;
-    needs::omissions(&manifest).iter().for_each(|text| progress.note(text));
+    needs::describe_left_out(&manifest).iter().for_each(|text| progress.note(text));
     if let Some(keep) = options.keep {
         archive.prune(keep, files).await?;
     }
     Ok(Summary::of(number, &manifest, Some(progress.bytes())))
+}
+
+/// The result of one attempt to save the readers and their records.
+enum Attempt {
+    Complete(Box<Manifest>),
+    /// Describes needed records that were removed before they were copied.
+    Incomplete(String),
 }
 
 impl Backup<'_> {
@@ -98,11 +105,11 @@ impl Backup<'_> {
         let mut attempts = 1;
         loop {
             match Box::pin(self.attempt()).await? {
-                Ok(manifest) => return Ok(manifest),
-                Err(loss) if attempts < limits::BACKUP_ATTEMPTS => {
+                Attempt::Complete(manifest) => return Ok(*manifest),
+                Attempt::Incomplete(loss) if attempts < limits::BACKUP_ATTEMPTS => {
                     self.progress.note(&format!("{loss}; reading the groups and queues again"));
                 }
-                Err(loss) => {
+                Attempt::Incomplete(loss) => {
                     return Err(CliError::Failed(format!(
                         "records are removed faster than they are copied: {loss}; raise the \
                          topic's retention or min.compaction.lag.ms, or pause what deletes its records"
@@ -113,8 +120,8 @@ impl Backup<'_> {
         }
     }
 
-    /// Returns the manifest, or describes needed records that were removed before they were copied.
-    async fn attempt(&self) -> Result<Result<Manifest, String>, CliError> {
+    /// Reads the queues and groups, and then copies the ends of the partitions.
+    async fn attempt(&self) -> Result<Attempt, CliError> {
         let (client, progress, time) =
             (self.client, self.progress, self.env.clock.now().as_millis());
         let (topics, mut queues) = (catalog(client).await?.0, readers::list_queues(client).await?);
@@ -146,8 +153,9 @@ impl Backup<'_> {
         let id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
         let (cluster, security) = (client.cluster_id().to_string(), None);
         let manifest = Manifest { id, cluster, time, producer_id_end, topics, queues, security };
-        let losses = needs::losses(&manifest, |page| self.copier.first_needed(page));
-        Ok(losses.into_iter().next().or(missed_group).map_or(Ok(manifest), Err))
+        let losses = needs::describe_losses(&manifest, |page| self.copier.first_needed(page));
+        let loss = losses.into_iter().next().or(missed_group);
+        Ok(loss.map_or_else(|| Attempt::Complete(Box::new(manifest)), Attempt::Incomplete))
     }
 
     /// Extends the partitions of topics to their high watermarks, and adds their readers.
