@@ -129,7 +129,8 @@ impl Broker {
             self.admit(caller, Operation::Read, Resource::Queue(queue))?;
             ledger = Some(find_ledger(local, queue, reader.topic_id()).await?);
         }
-        let (first_index, start) = (reader.group().replay_start(), reader.progress().log_start_offset);
+        let (first_index, start) =
+            (reader.group().replay_start(), reader.progress().log_start_offset);
         let ledgers = committed_ledgers(&reader).await?;
         if ledger.is_none() {
             // The page omits outputs for unknown topics, so these must really be deleted.

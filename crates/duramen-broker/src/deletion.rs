@@ -1,6 +1,6 @@
 //! Deletions that a node derives from settings, and their confirmation.
 //!
-//! A node's copy of the metadata can be arbitrarily old: it stands still while the node is cut off,
+//! A node's copy of the metadata can be arbitrarily old: it gets no updates while the node is cut off,
 //! and it lacks the last commands after a crash. So each such deletion takes three steps:
 //!
 //! 1. Plan it from the local copy, and fix its bound: an index, an offset or an id.

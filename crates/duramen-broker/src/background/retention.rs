@@ -33,6 +33,8 @@ use crate::{limits, metrics};
 enum TrimError {
     #[error("could not confirm the settings with the leader of the metadata")]
     Confirm(#[source] BrokerError),
+    #[error("could not catch up with the metadata of the queues")]
+    CatchUp(#[source] BrokerError),
     #[error("could not copy the open messages of the queue {queue:?} forward")]
     Carry { queue: String, source: BrokerError },
     #[error("could not commit the new log start")]
@@ -125,12 +127,12 @@ fn plan(local: &LocalNode, id: TopicPartition, handle: Arc<PartitionHandle>) -> 
     let bound = targets.map(|target| target.index).max();
     let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;
     let trim = Trim { id, handle, config, bound };
-    (local_part(local, &trim).is_some() || replicated_part(local, &trim).is_some()).then_some(trim)
+    (local_trim(local, &trim).is_some() || replicated_trim(local, &trim).is_some()).then_some(trim)
 }
 
 /// Returns how far a replica with an exhausted disk trims on its own: as far as it is certain that
 /// no queue needs the segments.
-fn local_part(local: &LocalNode, trim: &Trim) -> Option<TrimTarget> {
+fn local_trim(local: &LocalNode, trim: &Trim) -> Option<TrimTarget> {
     if local.host.disk_room() != DiskRoom::Exhausted {
         return None;
     }
@@ -145,7 +147,7 @@ fn local_part(local: &LocalNode, trim: &Trim) -> Option<TrimTarget> {
 }
 
 /// Returns the new log start that this replica should propose, if it is the leader.
-fn replicated_part(local: &LocalNode, trim: &Trim) -> Option<(QueueTrim, Term)> {
+fn replicated_trim(local: &LocalNode, trim: &Trim) -> Option<(QueueTrim, Term)> {
     let group = &trim.handle.group;
     let term = group.serving_term()?;
     if group.is_ahead_of_time() {
@@ -192,11 +194,11 @@ async fn execute_in_time(
 /// confirmation.
 async fn execute(local: &Arc<LocalNode>, trim: &Confirmed<Trim>) -> Result<(), TrimError> {
     let id = trim.id;
-    if let Some(target) = local_part(local, trim) {
+    if let Some(target) = local_trim(local, trim) {
         tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
         trim.apply_locally(target);
     }
-    let Some((QueueTrim { target, carry }, term)) = replicated_part(local, trim) else {
+    let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
         return Ok(());
     };
     prepare_queues(local, trim, carry).await?;
@@ -224,7 +226,7 @@ async fn prepare_queues(
     // A queue that is created from now on begins after the new start.
     trim.handle.queues.next_start.raise(carry.start_offset);
     let known = group.with_ledgers(Ledgers::metadata_index);
-    local.metadata().wait_for(known).await.map_err(TrimError::Confirm)?;
+    local.metadata().wait_for(known).await.map_err(TrimError::CatchUp)?;
     let had_room = may_copy(local, group);
     for (ledger, queue) in queues_of(local, trim.id) {
         let failed = |source| TrimError::Carry { queue: queue.name.clone(), source };

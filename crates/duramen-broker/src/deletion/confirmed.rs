@@ -12,8 +12,8 @@ use crate::refresh::catch_up;
 
 /// A planned deletion. It contains its bound, and the settings from which it was derived.
 pub trait Deletion {
-    /// Whether this metadata allows the deletion. Must not read the clock or the log: what became
-    /// due after the plan was made may be protected by settings that `state` does not have yet.
+    /// Whether this metadata allows the deletion. Must not read the clock or the log: records that
+    /// became due after the plan was made may be protected by a setting that is newer than `state`.
     fn is_allowed(&self, state: &State) -> bool;
 }
 
