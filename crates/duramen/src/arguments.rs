@@ -5,10 +5,10 @@
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser as _};
+use duramen_command::error::CliError;
+use duramen_command::profiles::{self, Profile, Profiles};
 
 use crate::cli::Cli;
-use crate::error::CliError;
-use crate::profiles::{self, Profile, Profiles};
 
 /// Returns the command and its profile, which is empty if none applies. Exits on wrong usage.
 pub(crate) fn parse() -> Result<(Cli, Profile), CliError> {

@@ -1,17 +1,14 @@
 //! The command line: global options and all commands.
 
 use clap::{CommandFactory, Parser, Subcommand};
+use duramen_command::context::Context;
+use duramen_command::error::CliError;
+use duramen_command::global_args::GlobalArgs;
+use duramen_command::login::{Login, LoginArgs};
+use duramen_command::profiles::{Profile, environment};
+use duramen_command::run::Run as _;
 
-use crate::commands::{
-    acl, backup, bench, certs, cluster, consume, dev, dlq, doctor, dump, explain, group, import,
-    manual, node, produce, profile, queue, quota, replay, top, topic, txn, user, verify,
-};
-use crate::context::Context;
-use crate::error::CliError;
-use crate::global_args::GlobalArgs;
-use crate::login::{Login, LoginArgs};
-use crate::profiles::{Profile, environment};
-use crate::server;
+use crate::manual;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -65,73 +62,73 @@ impl Cli {
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a local cluster without any configuration
-    Dev(dev::DevArgs),
+    Dev(duramen_dev::DevArgs),
     /// Run one node
-    Server(server::ServerArgs),
+    Server(duramen_server::ServerArgs),
     /// Check whether the node on this machine is ready
-    Health(server::health::HealthArgs),
+    Health(duramen_server::HealthArgs),
     /// Create, list, describe, alter and delete topics
     #[command(subcommand)]
-    Topic(topic::TopicCommand),
+    Topic(duramen_cli::TopicCommand),
     /// Write records from a file or stdin
-    Produce(produce::ProduceArgs),
+    Produce(duramen_cli::ProduceArgs),
     /// Read records
-    Consume(consume::ConsumeArgs),
+    Consume(duramen_cli::ConsumeArgs),
     /// Inspect and delete consumer groups, and reset their offsets
     #[command(subcommand)]
-    Group(group::GroupCommand),
+    Group(duramen_cli::GroupCommand),
     /// List and abort the transactions of Kafka clients
     #[command(subcommand)]
-    Txn(txn::TxnCommand),
+    Txn(duramen_cli::TxnCommand),
     /// Create, inspect and process queues
     #[command(subcommand)]
-    Queue(queue::QueueCommand),
+    Queue(duramen_cli::QueueCommand),
     /// Inspect, redrive and drop the dead letters of a queue
     #[command(subcommand)]
-    Dlq(dlq::DlqCommand),
+    Dlq(duramen_cli::DlqCommand),
     /// Copy a range of records to another topic or to stdout
-    Replay(replay::ReplayArgs),
+    Replay(duramen_copy::ReplayArgs),
     /// Copy topics and consumer groups from another system
     #[command(subcommand)]
-    Import(import::ImportCommand),
+    Import(duramen_copy::ImportCommand),
     /// Describe, balance, finalize and recover the cluster
     #[command(subcommand)]
-    Cluster(cluster::ClusterCommand),
+    Cluster(duramen_cli::ClusterCommand),
     /// Check the cluster and say what needs attention
-    Doctor(doctor::DoctorArgs),
+    Doctor(duramen_cli::DoctorArgs),
     /// Say why a consumer group has not received a record
-    Explain(explain::ExplainArgs),
+    Explain(duramen_cli::ExplainArgs),
     /// Watch rates, lag, leaders and disks
-    Top(top::TopArgs),
+    Top(duramen_cli::TopArgs),
     /// Save the servers and credentials of clusters under names
     #[command(subcommand)]
-    Profile(profile::ProfileCommand),
+    Profile(duramen_cli::ProfileCommand),
     /// List and remove nodes
     #[command(subcommand)]
-    Node(node::NodeCommand),
+    Node(duramen_cli::NodeCommand),
     /// Manage users, passwords and API keys
     #[command(subcommand)]
-    User(user::UserCommand),
+    User(duramen_cli::UserCommand),
     /// Grant, withdraw and explain permissions
     #[command(subcommand)]
-    Acl(acl::AclCommand),
+    Acl(duramen_cli::AclCommand),
     /// Limit the rates of users and clients
     #[command(subcommand)]
-    Quota(quota::QuotaCommand),
+    Quota(duramen_cli::QuotaCommand),
     /// Create and revoke certificates for TLS
     #[command(subcommand)]
-    Certs(certs::CertsCommand),
+    Certs(duramen_cli::CertsCommand),
     /// Save topics, queues and offsets to a directory or to S3
-    Backup(backup::BackupArgs),
+    Backup(duramen_copy::BackupArgs),
     /// Restore a backup into a running cluster
-    Restore(backup::RestoreArgs),
+    Restore(duramen_copy::RestoreArgs),
     /// Check the files of a data directory or a backup for damage
-    Verify(verify::VerifyArgs),
+    Verify(duramen_copy::VerifyArgs),
     /// Show the contents of a segment file
-    Dump(dump::DumpArgs),
+    Dump(duramen_copy::DumpArgs),
     /// Measure throughput and latency
     #[command(subcommand)]
-    Bench(bench::BenchCommand),
+    Bench(duramen_dev::BenchCommand),
     /// Print a script that completes commands in a shell
     Completions(manual::CompletionsArgs),
     /// Write a manual page for each command
@@ -146,35 +143,35 @@ impl Command {
             context.init_logging()?;
         }
         match self {
-            Self::Dev(args) => Box::pin(dev::run(args, context)).await,
-            Self::Server(args) => Box::pin(server::run(args, context)).await,
-            Self::Health(args) => Box::pin(server::health::run(args, context)).await,
-            Self::Topic(command) => Box::pin(topic::run(command, context)).await,
-            Self::Produce(args) => Box::pin(produce::run(args, context)).await,
-            Self::Consume(args) => Box::pin(consume::run(args, context)).await,
-            Self::Group(command) => Box::pin(group::run(command, context)).await,
-            Self::Queue(command) => Box::pin(queue::run(command, context)).await,
-            Self::Dlq(command) => Box::pin(dlq::run(command, context)).await,
-            Self::Replay(args) => Box::pin(replay::run(args, context)).await,
-            Self::Import(command) => Box::pin(import::run(command, context)).await,
-            Self::Cluster(command) => Box::pin(cluster::run(command, context)).await,
-            Self::Node(command) => Box::pin(node::run(command, context)).await,
-            Self::User(command) => Box::pin(user::run(command, context)).await,
-            Self::Acl(command) => Box::pin(acl::run(command, context)).await,
-            Self::Quota(command) => Box::pin(quota::run(command, context)).await,
-            Self::Txn(command) => Box::pin(txn::run(command, context)).await,
-            Self::Doctor(args) => Box::pin(doctor::run(args, context)).await,
-            Self::Explain(args) => Box::pin(explain::run(args, context)).await,
-            Self::Top(args) => Box::pin(top::run(args, context)).await,
-            Self::Profile(command) => profile::run(command, &context),
-            Self::Certs(command) => certs::run(command, &context),
-            Self::Backup(args) => Box::pin(backup::backup(args, context)).await,
-            Self::Restore(args) => Box::pin(backup::restore(args, context)).await,
-            Self::Verify(args) => Box::pin(verify::run(args, &context)).await,
+            Self::Dev(args) => args.run(context).await,
+            Self::Server(args) => args.run(context).await,
+            Self::Health(args) => args.run(context).await,
+            Self::Topic(command) => command.run(context).await,
+            Self::Produce(args) => args.run(context).await,
+            Self::Consume(args) => args.run(context).await,
+            Self::Group(command) => command.run(context).await,
+            Self::Queue(command) => command.run(context).await,
+            Self::Dlq(command) => command.run(context).await,
+            Self::Replay(args) => args.run(context).await,
+            Self::Import(command) => command.run(context).await,
+            Self::Cluster(command) => command.run(context).await,
+            Self::Node(command) => command.run(context).await,
+            Self::User(command) => command.run(context).await,
+            Self::Acl(command) => command.run(context).await,
+            Self::Quota(command) => command.run(context).await,
+            Self::Txn(command) => command.run(context).await,
+            Self::Doctor(args) => args.run(context).await,
+            Self::Explain(args) => args.run(context).await,
+            Self::Top(args) => args.run(context).await,
+            Self::Profile(command) => command.run(context).await,
+            Self::Certs(command) => command.run(context).await,
+            Self::Backup(args) => args.run(context).await,
+            Self::Restore(args) => args.run(context).await,
+            Self::Verify(args) => args.run(context).await,
             Self::Completions(args) => args.run(Cli::command()),
             Self::Man(args) => args.run(Cli::command()),
-            Self::Dump(args) => dump::run(&args, &context),
-            Self::Bench(command) => Box::pin(bench::run(command, context)).await,
+            Self::Dump(args) => args.run(context).await,
+            Self::Bench(command) => command.run(context).await,
         }
     }
 }

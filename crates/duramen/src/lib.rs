@@ -1,43 +1,15 @@
-//! The `duramen` command: a server, a local cluster for development, and tools.
+//! The `duramen` program: parses the command line, and starts a command of another crate.
 
-mod advice;
-mod archive;
 mod arguments;
-mod certificates;
 mod cli;
-mod commands;
-mod confirm;
-mod connect;
-mod context;
-mod direct;
-mod error;
-mod faults;
-#[cfg(feature = "fuzz")]
-pub mod fuzz;
-mod global_args;
-mod held_back;
 mod limits;
-mod logging;
-mod login;
-mod nodes;
-mod output;
-mod partitions;
-mod private_file;
-mod profiles;
-mod render;
-mod secret_file;
-mod server;
-mod signals;
-mod survey;
-mod table;
+mod manual;
 mod threads;
 
 use std::process::ExitCode;
 
-pub use commands::backup::{BackupError, MemoryArchive, RestoreOptions, SaveOptions, SavedRange};
-use context::Context;
-use duramen_report::{numbers, time};
-use error::CliError;
+use duramen_command::context::Context;
+use duramen_command::error::CliError;
 
 /// Runs the command and returns its exit code.
 #[must_use]
@@ -63,7 +35,7 @@ fn run() -> Result<(), CliError> {
         .build()
         .map_err(|source| CliError::System { action: "start the async runtime", source })?;
     let context = Context::new(&cli.global, cli.load_login(&profile)?);
-    let outcome = runtime.block_on(Box::pin(cli.command.run(context)));
+    let outcome = runtime.block_on(cli.command.run(context));
     // An abandoned read from stdin must not keep the process running.
     runtime.shutdown_background();
     outcome

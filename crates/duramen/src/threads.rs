@@ -2,7 +2,8 @@
 
 use std::ffi::OsStr;
 
-use crate::error::CliError;
+use duramen_command::error::CliError;
+
 use crate::limits;
 
 /// Returns half of the number of cores, unless an environment variable sets another number. The

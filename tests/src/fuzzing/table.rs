@@ -26,7 +26,10 @@ pub fn all() -> Vec<Decoder> {
         duramen_sqs::fuzz::DECODERS,
         duramen_azure::fuzz::DECODERS,
         network::DECODERS,
-        duramen::fuzz::DECODERS,
+        duramen_command::fuzz::DECODERS,
+        duramen_server::fuzz::DECODERS,
+        duramen_cli::fuzz::DECODERS,
+        duramen_copy::fuzz::DECODERS,
     ];
     lists.concat()
 }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
-use duramen::{BackupError, MemoryArchive, RestoreOptions, SaveOptions, SavedRange};
 use duramen_client::{Client, ErrorCode};
+use duramen_copy::{BackupError, MemoryArchive, RestoreOptions, SaveOptions, SavedRange};
 use tokio::time::{sleep, timeout};
 
 use super::history::{ANSWERS, JOBS, ORDERS, Source, TOPICS};

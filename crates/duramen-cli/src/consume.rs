@@ -1,0 +1,277 @@
+//! `duramen consume`: prints the records of a topic, optionally as a member of a consumer group.
+
+mod ends;
+mod group;
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use duramen_client::{
+    Admin, ClientError, Consumer, ConsumerBatch, ConsumerOptions, End, Offset, PartitionId, Start,
+    Timestamp,
+};
+use duramen_command::connect::ClientArgs;
+use duramen_command::context::Context;
+use duramen_command::error::CliError;
+use duramen_command::limits::OUTPUT_BYTES;
+use duramen_command::output;
+use duramen_command::render::{RenderArgs, Renderer, Shown};
+use duramen_command::signals::Signals;
+use duramen_report::time::TimeSpec;
+
+const EXAMPLES: &str = "\
+Examples:
+  duramen consume quakes                                   read all records and exit
+  duramen consume quakes --last 3 --json                   last three records of each partition
+  duramen consume quakes --partition 2 --offset 100 --count 10
+  duramen consume quakes -p 2 -o -5 -n 3 -f '%o %k %v'     options of rpk and kcat
+  duramen consume quakes --since 2018-02-01 --print-key
+  duramen consume quakes --offset last --follow --template '{time} {key}'
+  duramen consume quakes orders --group billing --follow   share partitions with a group
+  duramen consume --pattern 'quakes-.*' --group billing --idle-exit 10
+
+Without --follow, the command exits when it reaches the end that each partition had at the start.
+Records of different partitions are printed as they arrive; the order within a partition is kept.
+
+With --group, reading continues at the group's committed offsets. --offset first|last, --since and
+--last apply only to partitions without a committed offset. A record is committed after its line
+was written. On SIGINT or SIGTERM, the command commits, leaves the group and exits with code 0.
+Without --follow, it exits when all of its partitions are read up to the end that they had when it
+received them, and no partitions are being moved between members.";
+
+/// Options of `duramen consume`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct ConsumeArgs {
+    /// Topic to read; several topics are possible with --group
+    #[arg(value_name = "TOPIC", required_unless_present = "pattern")]
+    topics: Vec<String>,
+    /// Read only this partition; can be repeated
+    #[arg(long, short)]
+    partition: Vec<u32>,
+    /// Where to start in each partition: an offset, -N for the last N records, first or last
+    #[arg(long, short, allow_negative_numbers = true, value_name = "N|-N|first|last")]
+    #[arg(value_parser = Position::parse)]
+    #[arg(conflicts_with_all = ["since", "last"])]
+    offset: Option<Position>,
+    /// Read only records with this timestamp or a later one
+    #[arg(long, value_name = "TIME", value_parser = TimeSpec::parse, conflicts_with = "last")]
+    since: Option<TimeSpec>,
+    /// Start this many records before the end of each partition
+    #[arg(long, value_name = "N")]
+    last: Option<u64>,
+    /// Exit after this many records
+    #[arg(long, short = 'n', short_alias = 'c', value_name = "N")]
+    count: Option<u64>,
+    /// Wait for new records at the end
+    #[arg(long)]
+    follow: bool,
+    #[command(flatten)]
+    group: group::GroupArgs,
+    #[command(flatten)]
+    render: RenderArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// The value of `--offset`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Position {
+    At(u64),
+    First,
+    /// This many records before the end.
+    Last(u64),
+}
+
+impl Position {
+    fn parse(text: &str) -> Result<Self, String> {
+        match text {
+            "first" | "earliest" | "start" | "beginning" => Ok(Self::First),
+            "last" | "latest" | "end" => Ok(Self::Last(0)),
+            _ => text
+                .strip_prefix('-')
+                .map_or_else(|| text.parse().map(Self::At), |last| last.parse().map(Self::Last))
+                .map_err(|_| "must be a number, first or last".into()),
+        }
+    }
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
+    let topics = args.topics.iter().map(|topic| ("read", "topic", topic.clone()));
+    let group = args.group.group.clone().map(|group| ("read", "group", group));
+    // Only the node knows the permission that a pattern needs.
+    let needed: Vec<_> = topics.chain(group).filter(|_| args.group.pattern.is_none()).collect();
+    Box::pin(consume(args, context)).await.map_err(|error| error.needing(&needed))
+}
+
+async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
+    if let Some(group) = args.group.group.clone() {
+        return group::run(&args, &group, &context).await;
+    }
+    let topic = args.only_topic()?;
+    let since = args.since.map(|since| since.resolve(context.now()));
+    let mut sink = Sink {
+        renderer: args.render.renderer(context.json)?,
+        left: args.count.unwrap_or(u64::MAX),
+        buffer: Vec::with_capacity(OUTPUT_BYTES),
+    };
+    let client = args.client.connect(&context).await?;
+    let mut signals = Signals::with_forced_exit(&context.env)?;
+    let options = signals.interruptible(args.options(&client.admin(), topic, since)).await?;
+    let outcome = match signals.interruptible(client.consumer(topic, options)).await {
+        Ok(mut consumer) => pump(&mut consumer, &mut sink, &mut signals).await,
+        Err(error) => Err(error),
+    };
+    sink.flush()?;
+    if sink.left > 0 && !matches!(outcome, Err(CliError::Interrupted)) && !args.follow {
+        duramen_command::held_back::note(&client.admin(), [topic.to_owned()]).await;
+    }
+    match outcome {
+        // With `--follow`, a signal is the normal way to exit.
+        Err(CliError::Interrupted) if args.follow => Ok(()),
+        outcome => outcome,
+    }
+}
+
+impl ConsumeArgs {
+    fn only_topic(&self) -> Result<&str, CliError> {
+        match &self.topics[..] {
+            [topic] => Ok(topic),
+            _ => Err(CliError::Usage(
+                "only one topic can be read; use --group to read several".into(),
+            )),
+        }
+    }
+
+    fn start(&self, since: Option<Timestamp>) -> Start {
+        match (self.offset, since, self.last) {
+            (Some(Position::At(offset)), ..) => Start::Offset(Offset::new(offset)),
+            (Some(Position::Last(last)), ..) => Start::Last(last),
+            (_, Some(since), _) => Start::Timestamp(since),
+            (_, _, Some(last)) => Start::Last(last),
+            _ => Start::First,
+        }
+    }
+
+    async fn options(
+        &self,
+        admin: &Admin,
+        topic: &str,
+        since: Option<Timestamp>,
+    ) -> Result<ConsumerOptions, CliError> {
+        let start = self.start(since);
+        let mut options = ConsumerOptions::default().start(start);
+        options.times.since = since;
+        if !self.partition.is_empty() {
+            options = options.partitions(self.partition.iter().copied().map(PartitionId::new));
+        }
+        if let Start::Offset(offset) = start {
+            options.starts = self.starts(admin, topic, offset).await?;
+        }
+        options.end = if self.follow { End::Never } else { End::HighWatermark };
+        Ok(options)
+    }
+
+    /// Returns where to start in each partition. If all partitions are read, those that end before
+    /// the offset return no records. If partitions were selected, they must contain the offset.
+    async fn starts(
+        &self,
+        admin: &Admin,
+        topic: &str,
+        offset: Offset,
+    ) -> Result<BTreeMap<PartitionId, Start>, CliError> {
+        let named = self.partition.iter().copied().map(PartitionId::new);
+        let asked = named.map(|id| (id, Start::Last(0))).collect();
+        let found = admin.list_offsets(topic, &asked).await?;
+        let mut starts = BTreeMap::new();
+        for (partition, known) in found {
+            if offset > known.high_watermark && !self.partition.is_empty() {
+                return Err(CliError::Client(ClientError::OffsetOutOfRange {
+                    topic: topic.into(),
+                    partition,
+                    offset,
+                    log_start_offset: Some(known.log_start_offset),
+                    high_watermark: Some(known.high_watermark),
+                }));
+            }
+            starts.insert(partition, Start::Offset(offset.min(known.high_watermark)));
+        }
+        Ok(starts)
+    }
+}
+
+/// Prints batches until the consumer ends, the requested number of records is reached or a signal
+/// arrives.
+async fn pump(
+    consumer: &mut Consumer,
+    sink: &mut Sink,
+    signals: &mut Signals,
+) -> Result<(), CliError> {
+    while sink.left > 0 {
+        let batch = tokio::select! {
+            biased;
+            () = signals.next() => return Err(CliError::Interrupted),
+            batch = consumer.next_batch() => batch,
+            // There are no more records at the moment, so print the buffered ones.
+            () = std::future::ready(()), if sink.has_gathered() => {
+                sink.flush()?;
+                continue;
+            }
+        };
+        match batch {
+            None => return Ok(()),
+            Some(batch) => sink.take(&batch?)?,
+        }
+    }
+    Ok(())
+}
+
+/// Prints records to stdout, many at a time.
+struct Sink {
+    renderer: Renderer,
+    left: u64,
+    buffer: Vec<u8>,
+}
+
+impl Sink {
+    fn take(&mut self, batch: &ConsumerBatch) -> Result<(), CliError> {
+        let (topic, partition) = (batch.topic(), batch.partition().get());
+        for record in batch.views() {
+            if self.left == 0 {
+                break;
+            }
+            self.renderer.render(&Shown::view(topic, partition, &record), &mut self.buffer);
+            self.left -= 1;
+            if self.buffer.len() >= OUTPUT_BYTES {
+                self.flush()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn has_gathered(&self) -> bool {
+        !self.buffer.is_empty()
+    }
+
+    fn flush(&mut self) -> Result<(), CliError> {
+        let written = output::write(&self.buffer);
+        self.buffer.clear();
+        written
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn position_is_a_number_or_a_name() {
+        assert_eq!(Position::parse("12"), Ok(Position::At(12)));
+        assert_eq!(Position::parse("first"), Ok(Position::First));
+        assert_eq!(Position::parse("latest"), Ok(Position::Last(0)));
+        assert_eq!(Position::parse("-3"), Ok(Position::Last(3)));
+        assert!(Position::parse("--1").is_err());
+        assert!(Position::parse("middle").is_err());
+    }
+}

@@ -1,0 +1,109 @@
+//! `duramen group replay`: reads a range of a topic again for a group's handler, without changing
+//! the group's offsets.
+
+use clap::Args;
+use duramen_client::{Offset, PartitionId, ReplayJob, ReplayOptions, Start};
+use duramen_command::connect::ClientArgs;
+use duramen_command::context::Context;
+use duramen_command::error::CliError;
+use duramen_command::output;
+use duramen_command::render::{RenderArgs, Renderer, Shown};
+use duramen_command::signals::Signals;
+use duramen_report::time::TimeSpec;
+
+/// Options of `duramen group replay`.
+#[derive(Debug, Args)]
+pub struct ReplayArgs {
+    /// The group
+    group: String,
+    /// The topic
+    topic: String,
+    /// Name of this replay; an interrupted replay continues if the same name is used again
+    #[arg(long, default_value = "cli")]
+    id: String,
+    /// Read only this partition; can be repeated
+    #[arg(long, short)]
+    partition: Vec<u32>,
+    /// Start at this offset in each partition
+    #[arg(long, value_name = "N", conflicts_with = "since")]
+    from_offset: Option<u64>,
+    /// Stop before this offset in each partition
+    #[arg(long, value_name = "N", conflicts_with = "until")]
+    to_offset: Option<u64>,
+    /// Read only records with this timestamp or a later one
+    #[arg(long, value_name = "TIME", value_parser = TimeSpec::parse)]
+    since: Option<TimeSpec>,
+    /// Read only records with a timestamp before this one
+    #[arg(long, value_name = "TIME", value_parser = TimeSpec::parse)]
+    until: Option<TimeSpec>,
+    /// Maximum number of records per second
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    #[command(flatten)]
+    render: RenderArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Runs the command.
+pub(super) async fn run(args: &ReplayArgs, context: &Context) -> Result<(), CliError> {
+    let renderer = args.render.renderer(context.json)?;
+    let client = args.client.connect(context).await?;
+    let mut signals = Signals::with_forced_exit(&context.env)?;
+    let options = args.options(context);
+    let mut job =
+        signals.interruptible(client.replay(&args.group, &args.id, &args.topic, options)).await?;
+    let shadow = job.group().to_owned();
+    let outcome = pump(&mut job, &renderer, &mut signals).await;
+    if matches!(outcome, Err(CliError::OutputClosed)) {
+        // Closing the replay would mark the unwritten record as processed.
+        return outcome;
+    }
+    job.close().await?;
+    if matches!(outcome, Err(CliError::Interrupted)) {
+        output::note(&format!(
+            "the progress is saved in {shadow}; run the same command to continue"
+        ));
+    }
+    outcome?;
+    // The replay is complete, so the same command starts from the beginning.
+    Ok(client.groups().delete_group(&shadow).await?)
+}
+
+impl ReplayArgs {
+    fn options(&self, context: &Context) -> ReplayOptions {
+        let now = context.now();
+        let place = |offset: Option<u64>, time: Option<TimeSpec>| {
+            let time = time.map(|time| Start::Timestamp(time.resolve(now)));
+            offset.map(|offset| Start::Offset(Offset::new(offset))).or(time)
+        };
+        let partitions: Vec<_> = self.partition.iter().copied().map(PartitionId::new).collect();
+        ReplayOptions {
+            from: place(self.from_offset, self.since).unwrap_or(Start::First),
+            to: place(self.to_offset, self.until).unwrap_or(Start::Last(0)),
+            partitions: Some(partitions).filter(|partitions| !partitions.is_empty()),
+            records_per_second: self.rate,
+        }
+    }
+}
+
+/// Prints records until the end or a signal. Records are printed one by one, because requesting the
+/// next one marks the last one as processed.
+async fn pump(
+    job: &mut ReplayJob,
+    renderer: &Renderer,
+    signals: &mut Signals,
+) -> Result<(), CliError> {
+    let mut line = Vec::new();
+    loop {
+        let record = tokio::select! {
+            biased;
+            () = signals.next() => return Err(CliError::Interrupted),
+            record = job.next() => record,
+        };
+        let Some(record) = record.transpose()? else { return Ok(()) };
+        line.clear();
+        renderer.render(&Shown::owned(&record), &mut line);
+        output::write(&line)?;
+    }
+}

@@ -1,0 +1,220 @@
+//! Converts a line to a record with key, timestamp and headers.
+
+use bytes::Bytes;
+use clap::ValueEnum;
+use duramen_client::{PartitionId, ProducerRecord, RecordHeader, Timestamp};
+use duramen_report::time;
+use serde_json::Value;
+
+use super::saved;
+
+/// The format of a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum LineFormat {
+    /// Any text.
+    Lines,
+    /// A JSON value; blank lines are skipped.
+    Json,
+    /// A record as `consume --json` prints it; blank lines are skipped.
+    Records,
+}
+
+/// Why a line cannot be converted to a record.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LineError {
+    #[error("not JSON: {0}")]
+    NotJson(#[from] serde_json::Error),
+    #[error("not a record as `consume --json` prints it: {0}")]
+    NotRecord(serde_json::Error),
+    #[error("there is no field {field:?}; use null for records without a value")]
+    NoField { field: String },
+    #[error("field {field:?} cannot be used as a key; it must be a string, number or null")]
+    NoKey { field: String },
+    #[error(
+        "field {field:?} is not a time; it must be milliseconds since 1970 or RFC 3339, not {found}"
+    )]
+    NoTime { field: String, found: String },
+    #[error("there is no {separator:?} between key and value")]
+    NoSeparator { separator: String },
+}
+
+/// Converts lines to records.
+#[derive(Debug)]
+pub(crate) struct LineParser {
+    pub(super) format: LineFormat,
+    pub(super) key: Option<Bytes>,
+    pub(super) empty_as_null: bool,
+    pub(super) key_field: Option<String>,
+    pub(super) timestamp_field: Option<String>,
+    pub(super) key_separator: Option<String>,
+    pub(super) headers: Vec<RecordHeader>,
+    pub(super) partition: Option<PartitionId>,
+}
+
+impl LineParser {
+    /// Converts a line to a record. Returns `None` for a line to skip.
+    pub(crate) fn parse(&self, line: Bytes) -> Result<Option<ProducerRecord>, LineError> {
+        let mut record = ProducerRecord {
+            partition: self.partition,
+            headers: self.headers.clone(),
+            ..ProducerRecord::default()
+        };
+        match self.format {
+            LineFormat::Lines => {
+                let (key, value) = self.split(line)?;
+                record.key = key;
+                record.value = (!(self.empty_as_null && value.is_empty())).then_some(value);
+            }
+            _ if line.trim_ascii().is_empty() => return Ok(None),
+            LineFormat::Records => {
+                record = saved::parse(&line).map_err(LineError::NotRecord)?;
+                record.partition = self.partition.or(record.partition);
+                record.headers.extend_from_slice(&self.headers);
+            }
+            LineFormat::Json => {
+                let json: Value = serde_json::from_slice(&line)?;
+                if let Some(field) = &self.key_field {
+                    record.key = key(&json, field)?;
+                }
+                if let Some(field) = &self.timestamp_field {
+                    record.timestamp = timestamp(&json, field)?;
+                }
+                record.value = Some(line);
+            }
+        }
+        record.key = self.key.clone().or(record.key);
+        Ok(Some(record))
+    }
+
+    fn split(&self, line: Bytes) -> Result<(Option<Bytes>, Bytes), LineError> {
+        let Some(separator) = &self.key_separator else { return Ok((None, line)) };
+        let place = memchr::memmem::find(&line, separator.as_bytes())
+            .ok_or_else(|| LineError::NoSeparator { separator: separator.clone() })?;
+        Ok((Some(line.slice(..place)), line.slice(place + separator.len()..)))
+    }
+}
+
+/// Finds a field by its name, or by a JSON pointer (RFC 6901) if it starts with a slash.
+fn find<'a>(json: &'a Value, field: &str) -> Result<&'a Value, LineError> {
+    let found = if field.starts_with('/') { json.pointer(field) } else { json.get(field) };
+    found.ok_or_else(|| LineError::NoField { field: field.to_owned() })
+}
+
+fn key(json: &Value, field: &str) -> Result<Option<Bytes>, LineError> {
+    match find(json, field)? {
+        Value::Null => Ok(None),
+        Value::String(text) => Ok(Some(text.clone().into())),
+        plain @ (Value::Number(_) | Value::Bool(_)) => Ok(Some(plain.to_string().into())),
+        Value::Array(_) | Value::Object(_) => Err(LineError::NoKey { field: field.to_owned() }),
+    }
+}
+
+fn timestamp(json: &Value, field: &str) -> Result<Option<Timestamp>, LineError> {
+    let value = find(json, field)?;
+    let found = match value {
+        Value::Null => return Ok(None),
+        Value::Number(number) => number.as_i64().map(Timestamp::from_millis),
+        Value::String(text) => time::parse_instant(text),
+        _ => None,
+    };
+    let wrong = || LineError::NoTime { field: field.to_owned(), found: value.to_string() };
+    found.map(Some).ok_or_else(wrong)
+}
+
+/// For the fuzzer: whether any parser accepts a line.
+#[cfg(feature = "fuzz")]
+pub(crate) fn fuzz(line: &Bytes) -> bool {
+    let parser = |format, field: Option<&str>| LineParser {
+        format,
+        key: None,
+        empty_as_null: false,
+        key_field: field.map(str::to_owned),
+        timestamp_field: field.map(|_| "time".to_owned()),
+        key_separator: field.map(|_| ":".to_owned()),
+        headers: vec![],
+        partition: None,
+    };
+    let fields = [None, Some("id"), Some("/in/k")];
+    let parsers = fields
+        .into_iter()
+        .flat_map(|field| [parser(LineFormat::Lines, field), parser(LineFormat::Json, field)])
+        .chain([parser(LineFormat::Records, None)]);
+    parsers
+        .map(|parser| parser.parse(line.clone()))
+        .filter(|parsed| matches!(parsed, Ok(Some(_))))
+        .count()
+        > 1
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LINE: &str = r#" {"id":"uw61","n":7,"time":1517363399650,"at":"2018-01-31T01:49:59.650Z","no":null,"in":{"k":"deep"}} "#;
+
+    fn json(key: Option<&str>, timestamp: Option<&str>) -> LineParser {
+        LineParser {
+            format: LineFormat::Json,
+            key: None,
+            empty_as_null: false,
+            key_field: key.map(str::to_owned),
+            timestamp_field: timestamp.map(str::to_owned),
+            key_separator: None,
+            headers: vec![],
+            partition: None,
+        }
+    }
+
+    fn parsed(parser: &LineParser, line: &str) -> ProducerRecord {
+        parser.parse(Bytes::from(line.to_owned())).unwrap().unwrap()
+    }
+
+    #[test]
+    fn value_is_the_unchanged_line() {
+        let record = parsed(&json(Some("id"), Some("time")), LINE);
+        assert_eq!(record.value.as_deref(), Some(LINE.as_bytes()));
+        assert_eq!(record.key.as_deref(), Some(&b"uw61"[..]));
+        assert_eq!(record.timestamp, Some(Timestamp::from_millis(1_517_363_399_650)));
+    }
+
+    #[test]
+    fn key_can_be_a_number_or_a_nested_field() {
+        assert_eq!(parsed(&json(Some("n"), None), LINE).key.as_deref(), Some(&b"7"[..]));
+        assert_eq!(parsed(&json(Some("/in/k"), None), LINE).key.as_deref(), Some(&b"deep"[..]));
+        assert_eq!(parsed(&json(Some("no"), None), LINE).key, None);
+    }
+
+    #[test]
+    fn timestamp_can_be_a_string() {
+        let record = parsed(&json(None, Some("at")), LINE);
+        assert_eq!(record.timestamp, Some(Timestamp::from_millis(1_517_363_399_650)));
+        assert_eq!(parsed(&json(None, Some("no")), LINE).timestamp, None);
+    }
+
+    #[test]
+    fn missing_or_invalid_fields_are_errors() {
+        let error = |parser: LineParser, line: &str| {
+            parser.parse(Bytes::from(line.to_owned())).unwrap_err().to_string()
+        };
+        assert!(error(json(Some("idd"), None), LINE).contains("no field \"idd\""));
+        assert!(error(json(Some("in"), None), LINE).contains("cannot be used as a key"));
+        assert!(error(json(None, Some("id")), LINE).contains("is not a time"));
+        assert!(error(json(None, None), "{").contains("not JSON"));
+    }
+
+    #[test]
+    fn blank_lines_between_json_are_skipped() {
+        assert!(json(None, None).parse(Bytes::from_static(b" \r")).unwrap().is_none());
+    }
+
+    #[test]
+    fn plain_line_is_a_value_with_an_optional_key() {
+        let mut parser = LineParser { format: LineFormat::Lines, ..json(None, None) };
+        assert_eq!(parsed(&parser, "").value.as_deref(), Some(&b""[..]));
+        parser.key_separator = Some("::".into());
+        let record = parsed(&parser, "a::b::c");
+        assert_eq!(record.key.as_deref(), Some(&b"a"[..]));
+        assert_eq!(record.value.as_deref(), Some(&b"b::c"[..]));
+        assert!(parser.parse(Bytes::from_static(b"ab")).is_err());
+    }
+}

@@ -1,0 +1,303 @@
+//! The files of backups, in a directory or in S3-compatible storage. A file never changes after it
+//! was written, and it is durable before a manifest names it.
+
+mod dir;
+pub(crate) mod format;
+mod s3;
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use duramen_command::error::{CliError, full_text};
+use duramen_env::Tasks;
+use duramen_record::Batch;
+use futures::TryStreamExt as _;
+use object_store::local::LocalFileSystem;
+use object_store::memory::InMemory;
+use object_store::prefix::PrefixStore;
+use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
+
+use self::format::{
+    BATCHES, Chunk, Content, LEDGERS, MANIFESTS, Manifest, SECURITY, manifest_path,
+};
+use crate::limits;
+
+const S3: &str = "s3://";
+
+/// A place that holds the backups of one cluster.
+#[derive(Debug)]
+pub(crate) struct Archive {
+    location: String,
+    store: Box<dyn ObjectStore>,
+    /// `None` for S3 and memory.
+    dir: Option<PathBuf>,
+}
+
+impl Archive {
+    /// Whether a location is meant as an archive, and not as a data directory.
+    pub(crate) fn is_at(location: &Path) -> bool {
+        location.to_string_lossy().contains("://") || location.join(MANIFESTS).is_dir()
+    }
+
+    /// Opens an archive. Creates a missing directory so that only its owner can read it.
+    pub(crate) fn create(location: &str) -> Result<Self, CliError> {
+        if !location.contains("://") {
+            dir::create(location.as_ref())?;
+        }
+        Self::open(location)
+    }
+
+    pub(crate) fn open(location: &str) -> Result<Self, CliError> {
+        let failed =
+            |error| CliError::Failed(format!("could not open {location}: {}", full_text(&error)));
+        let (store, dir): (Box<dyn ObjectStore>, _) = if let Some(rest) = location.strip_prefix(S3)
+        {
+            let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+            (Box::new(PrefixStore::new(s3::open(bucket).map_err(failed)?, prefix)), None)
+        } else if location.contains("://") {
+            return Err(CliError::Usage(format!(
+                "use a directory or {S3}BUCKET/PREFIX instead of {location}"
+            )));
+        } else {
+            let files = LocalFileSystem::new_with_prefix(location).map_err(failed)?;
+            (Box::new(files.with_fsync(true)), Some(location.into()))
+        };
+        Ok(Self { location: location.to_owned(), store, dir })
+    }
+
+    pub(crate) fn in_memory() -> Self {
+        Self { location: "memory".into(), store: Box::new(InMemory::new()), dir: None }
+    }
+
+    /// Closes a directory's files to other users. Returns `false` if that is not possible.
+    pub(crate) fn make_private(&self) -> bool {
+        self.dir.as_deref().is_none_or(dir::make_private)
+    }
+
+    /// Returns the paths and sizes of all files below a directory.
+    pub(crate) async fn list(&self, dir: &str) -> Result<Vec<(String, u64)>, CliError> {
+        let files = self.store.list(Some(&dir.into())).map_ok(|it| (it.location.into(), it.size));
+        files.try_collect().await.map_err(|error| self.failed("list", dir, &error))
+    }
+
+    /// Returns the numbers of the complete backups, oldest first.
+    pub(crate) async fn numbers(&self) -> Result<BTreeSet<u32>, CliError> {
+        let files = self.list(MANIFESTS).await?;
+        let number = |path: &str| path.strip_prefix(MANIFESTS)?.strip_prefix('/')?.parse().ok();
+        Ok(files.iter().filter_map(|(path, _)| number(path)).collect())
+    }
+
+    /// Returns the number of the newest backup.
+    pub(crate) async fn newest(&self) -> Result<u32, CliError> {
+        let missing = format!("there is no complete backup in {}", self.location);
+        self.numbers().await?.pop_last().ok_or(CliError::Failed(missing))
+    }
+
+    pub(crate) async fn read_manifest(&self, number: u32) -> Result<Manifest, CliError> {
+        let path = manifest_path(number);
+        let bytes = self.get(&path, limits::MANIFEST_BYTES_MAX).await?;
+        Manifest::decode(&bytes).map_err(|problem| self.damaged(&path, &problem))
+    }
+
+    /// Returns the paths of all files except the manifests.
+    async fn files(&self) -> Result<BTreeSet<String>, CliError> {
+        let mut all = Vec::new();
+        for dir in [BATCHES, LEDGERS, SECURITY] {
+            all.extend(self.list(dir).await?);
+        }
+        let is_page = |path: &str| path.rsplit('/').next().and_then(Content::parse).is_some();
+        let paths = all.into_iter().map(|(path, _)| path);
+        Ok(paths.filter(|path| is_page(path) || Chunk::from_path(path).is_some()).collect())
+    }
+
+    /// Completes a backup, unless another run has completed one or deleted its files meanwhile.
+    ///
+    /// Returns the files for [`Self::prune`]. They are listed before the manifest is written: a run
+    /// that started before then fails here, and the new files of a later run are not in the list.
+    pub(crate) async fn complete(
+        &self,
+        number: u32,
+        manifest: &Manifest,
+    ) -> Result<BTreeSet<String>, CliError> {
+        let files = self.files().await?;
+        let has_files = manifest.files().keys().all(|path| files.contains(path));
+        let is_newest = self.numbers().await?.last() < Some(&number);
+        if !has_files || !is_newest {
+            return Err(CliError::Failed(format!(
+                "another process has changed {}: run the backup again",
+                self.location
+            )));
+        }
+        self.write_manifest(number, manifest).await?;
+        Ok(files)
+    }
+
+    /// Deletes all but the newest backups, and then those of `files` that no backup needs.
+    pub(crate) async fn prune(
+        &self,
+        keep: NonZeroUsize,
+        mut files: BTreeSet<String>,
+    ) -> Result<(), CliError> {
+        for (place, number) in self.numbers().await?.into_iter().rev().enumerate() {
+            if place < keep.get() {
+                let needed = self.read_manifest(number).await?.files();
+                files.retain(|path| !needed.contains_key(path));
+            } else {
+                self.delete_manifest(number).await?;
+            }
+        }
+        // Pages are deleted first, because a later run may need an equal page again.
+        for path in files.iter().rev() {
+            self.delete(path).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if another run has used the number.
+    async fn write_manifest(&self, number: u32, manifest: &Manifest) -> Result<(), CliError> {
+        if let Some(root) = &self.dir {
+            // A killed run may have left files whose directories it has not synced.
+            let mut dirs = BTreeSet::new();
+            for (path, _) in manifest.files() {
+                dirs.extend(Path::new(&path).ancestors().skip(1).map(|dir| root.join(dir)));
+            }
+            dirs.iter().try_for_each(|it| dir::sync(it))?;
+        }
+        let (path, bytes) = (manifest_path(number), manifest.encode());
+        if bytes.len() as u64 > limits::MANIFEST_BYTES_MAX {
+            return Err(CliError::Failed(
+                "the backup has too many files: use a new destination".into(),
+            ));
+        }
+        self.put(&path, bytes.into(), PutMode::Create).await
+    }
+
+    /// Reads a file and verifies its checksum.
+    pub(crate) async fn read(&self, path: &str, content: Content) -> Result<Bytes, CliError> {
+        let bytes = self.get(path, limits::BACKUP_FILE_BYTES_MAX).await?;
+        if Content::of(&bytes) != content {
+            return Err(self.damaged(path, "its checksum is wrong"));
+        }
+        Ok(bytes)
+    }
+
+    /// Reads the batches of a chunk in a partition's directory, and verifies them.
+    pub(crate) async fn read_chunk(&self, dir: &str, chunk: Chunk) -> Result<Vec<Batch>, CliError> {
+        let path = chunk.path(dir);
+        let file = self.read(&path, chunk.content).await?;
+        chunk.batches(file).map_err(|problem| self.damaged(&path, &problem))
+    }
+
+    /// Writes a file atomically and durably.
+    pub(crate) async fn write(&self, path: &str, bytes: Bytes) -> Result<(), CliError> {
+        self.put(path, bytes, PutMode::Overwrite).await
+    }
+
+    async fn put(&self, path: &str, bytes: Bytes, mode: PutMode) -> Result<(), CliError> {
+        let Some(root) = &self.dir else {
+            let written = self.store.put_opts(&path.into(), bytes.into(), mode.into()).await;
+            return written.map(drop).map_err(|error| self.failed("write", path, &error));
+        };
+        // `object_store` would use the umask, and needs hard links.
+        let write = if mode == PutMode::Create { dir::write_new } else { dir::write };
+        let path = root.join(path);
+        let writing = move || write(&path, &bytes).map_err(CliError::file("write", path));
+        Tasks::real().blocking("backup-write", writing).await
+    }
+
+    async fn delete(&self, path: &str) -> Result<(), CliError> {
+        match self.store.delete(&path.into()).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed("delete", path, &error)),
+        }
+    }
+
+    /// Deletes a manifest durably, so that it cannot return after its files are deleted.
+    async fn delete_manifest(&self, number: u32) -> Result<(), CliError> {
+        self.delete(&manifest_path(number)).await?;
+        self.dir.iter().try_for_each(|root| dir::sync(&root.join(MANIFESTS)))
+    }
+
+    pub(crate) fn damaged(&self, path: &str, problem: &str) -> CliError {
+        CliError::Failed(format!("{}/{path} is not usable: {problem}", self.location))
+    }
+
+    async fn get(&self, path: &str, bytes_max: u64) -> Result<Bytes, CliError> {
+        let failed = |error| self.failed("read", path, &error);
+        let file = self.store.get(&path.into()).await.map_err(failed)?;
+        if file.meta.size > bytes_max {
+            return Err(self.damaged(path, "it is too large"));
+        }
+        file.bytes().await.map_err(failed)
+    }
+
+    fn failed(&self, action: &str, path: &str, error: &object_store::Error) -> CliError {
+        let hint = match self.dir {
+            Some(_) => "",
+            None => "; check the AWS_* variables in `duramen backup --help`",
+        };
+        CliError::Failed(format!(
+            "could not {action} {}/{path}: {}{hint}",
+            self.location,
+            full_text(error)
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn oversized_files_of_a_backup_are_not_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = Archive::create(dir.path().to_str().unwrap()).unwrap();
+        let grow = |path: &str, most: u64| File::create(dir.path().join(path))?.set_len(most + 1);
+        grow(&manifest_path(1), limits::MANIFEST_BYTES_MAX).unwrap();
+        grow("file", limits::BACKUP_FILE_BYTES_MAX).unwrap();
+        let file = archive.read("file", Content::of(&[])).await.unwrap_err();
+        for error in [file, archive.read_manifest(1).await.unwrap_err()] {
+            assert!(error.to_string().ends_with("too large"), "{error}");
+        }
+    }
+
+    /// Writes the files of a backup whose page has a name of its own.
+    async fn copy(archive: &Archive, page: u32) -> Manifest {
+        let json = format::EXAMPLE.replace("\"14-", &format!("\"{page}-"));
+        let manifest = Manifest::decode(&Manifest::with_header(json.as_bytes())).unwrap();
+        for path in manifest.files().keys() {
+            archive.write(path, Bytes::new()).await.unwrap();
+        }
+        manifest
+    }
+
+    #[tokio::test]
+    async fn pruning_spares_the_files_of_a_later_run() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = &Archive::create(dir.path().to_str().unwrap()).unwrap();
+        let files = archive.complete(1, &copy(archive, 1).await).await.unwrap();
+        let later = copy(archive, 2).await;
+        archive.prune(NonZeroUsize::MIN, files).await.unwrap();
+        let files = archive.complete(2, &later).await.unwrap();
+        for files in [files.clone(), files] {
+            archive.prune(NonZeroUsize::MIN, files).await.unwrap();
+        }
+        assert!(archive.files().await.unwrap().iter().eq(later.files().keys()));
+    }
+
+    #[tokio::test]
+    async fn backup_fails_if_it_was_overtaken_or_lacks_a_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let archive = &Archive::create(dir.path().to_str().unwrap()).unwrap();
+        let (slow, fast) = (copy(archive, 1).await, copy(archive, 2).await);
+        let files = archive.complete(2, &fast).await.unwrap();
+        assert!(archive.complete(1, &slow).await.is_err());
+        archive.prune(NonZeroUsize::MIN, files).await.unwrap();
+        assert!(archive.complete(3, &slow).await.is_err());
+        assert_eq!(archive.numbers().await.unwrap(), [2].into());
+    }
+}

@@ -1,0 +1,165 @@
+//! `duramen backup`, `duramen restore`, and `duramen verify` for backups.
+
+mod check;
+mod copy;
+mod image;
+mod memory;
+mod needs;
+mod packer;
+mod progress;
+mod readers;
+mod report;
+mod restore;
+mod save;
+mod security;
+mod selection;
+mod transactions;
+
+use std::num::{NonZeroU32, NonZeroUsize};
+use std::time::Duration;
+
+use clap::Args;
+use duramen_command::connect::ClientArgs;
+use duramen_command::context::Context;
+use duramen_command::error::CliError;
+use duramen_command::output;
+use duramen_command::signals::Signals;
+
+pub(crate) use self::check::verify;
+pub use self::memory::{BackupError, MemoryArchive, SavedRange};
+use self::progress::Progress;
+use crate::archive::Archive;
+
+const BACKUP_EXAMPLES: &str = "\
+Examples:
+  duramen backup /mnt/backups/duramen
+  duramen backup s3://backups/duramen --keep 14 --security --json
+
+Saves all topics, queues and offsets of consumer groups while the cluster runs. Each run adds a
+numbered backup and copies only what is new, also after an interruption. Run only one backup at a
+time for each destination.
+
+The backup waits for open transactions, and fails if one stays open. With --last-stable, it ends
+that partition before the transaction instead. The committed records behind the transaction are
+then missing, and the programs that wrote them do not write them again after a restore.
+
+S3 uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, or the machine's role. Other
+providers need AWS_ENDPOINT_URL, and AWS_ALLOW_HTTP=true if they have no TLS.";
+
+const RESTORE_EXAMPLES: &str = "\
+Examples:
+  duramen restore /mnt/backups/duramen --servers new-1:7650
+  duramen restore s3://backups/duramen --number 12 --replicas 3
+  duramen restore /mnt/backups/duramen --topic orders --topic invoices
+
+Creates the saved topics, none of which may exist, with their queues and group offsets. Records keep
+their offsets, so consumers and workers continue. Clients cannot use the topics until the restore is
+complete. Run the same command again to resume it. `duramen verify SOURCE` lists the backups with
+their numbers.";
+
+/// Options of `duramen backup`.
+#[derive(Debug, Args)]
+#[command(after_help = BACKUP_EXAMPLES)]
+pub struct BackupArgs {
+    /// A directory, or s3://BUCKET/PREFIX
+    #[arg(value_name = "DEST")]
+    destination: String,
+    #[command(flatten)]
+    options: SaveOptions,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// How a backup is made.
+#[derive(Clone, Debug, Default, Args)]
+pub struct SaveOptions {
+    /// Afterwards, delete all but this many backups; default: delete nothing
+    #[arg(long, value_name = "N")]
+    pub keep: Option<NonZeroUsize>,
+    /// Also save users, API keys, ACLs and quotas, including the hashes of passwords
+    #[arg(long)]
+    pub security: bool,
+    /// If a transaction stays open, save its partitions only up to its first record
+    #[arg(long)]
+    pub last_stable: bool,
+    /// How long to wait for an open transaction; default: 75s, or 10s with --last-stable
+    #[arg(long, value_name = "DURATION", value_parser = duramen_types::parse_duration)]
+    pub transaction_wait: Option<Duration>,
+}
+
+/// Options of `duramen restore`.
+#[derive(Debug, Args)]
+#[command(after_help = RESTORE_EXAMPLES)]
+pub struct RestoreArgs {
+    /// A directory, or s3://BUCKET/PREFIX
+    source: String,
+    #[command(flatten)]
+    options: RestoreOptions,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// What is restored, and how.
+#[derive(Clone, Debug, Default, Args)]
+pub struct RestoreOptions {
+    /// The number of the backup; default: the newest
+    #[arg(long, value_name = "N")]
+    pub number: Option<u32>,
+    /// Replicas per partition; default: as saved, but at most one per node
+    #[arg(long, value_name = "N")]
+    pub replicas: Option<NonZeroU32>,
+    /// Restore only this topic, with its queues and group offsets; can be repeated
+    #[arg(long = "topic", value_name = "NAME")]
+    pub topics: Vec<String>,
+    /// Do not restore queues
+    #[arg(long)]
+    pub no_queues: bool,
+    /// Do not restore the offsets of consumer groups
+    #[arg(long)]
+    pub no_groups: bool,
+    /// Also add the saved users, API keys, ACLs and quotas; existing ones stay as they are
+    #[arg(long)]
+    pub security: bool,
+}
+
+/// Runs `duramen backup`.
+pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), CliError> {
+    let work = async {
+        let client = args.client.connect(&context).await?;
+        let archive = Archive::create(&args.destination)?;
+        if !archive.make_private() {
+            output::note("warning: other users can read the destination, and chmod has no effect");
+        }
+        let summary =
+            save::run(&client, &archive, &args.options, &context.env, &Progress::shown()).await?;
+        summary.print("saved", &context)
+    };
+    until_signal(&context, Box::pin(work)).await
+}
+
+/// Runs `duramen restore`.
+pub(crate) async fn restore(args: RestoreArgs, context: Context) -> Result<(), CliError> {
+    let work = async {
+        let archive = Archive::open(&args.source)?;
+        let number = args.options.number.unwrap_or(archive.newest().await?);
+        let client = args.client.connect(&context).await?;
+        let summary =
+            restore::run(&client, &archive, number, &args.options, &Progress::shown()).await?;
+        summary.print("restored", &context)
+    };
+    until_signal(&context, Box::pin(work)).await
+}
+
+async fn until_signal(
+    context: &Context,
+    work: impl Future<Output = Result<(), CliError>>,
+) -> Result<(), CliError> {
+    let mut signals = Signals::with_forced_exit(&context.env)?;
+    tokio::select! {
+        done = work => done,
+        () = signals.next() => {
+            output::note("run the same command again to resume");
+            Err(CliError::Interrupted)
+        }
+    }
+}

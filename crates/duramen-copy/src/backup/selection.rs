@@ -1,0 +1,182 @@
+//! Decides which parts of a backup a restore adds to a cluster, before it changes anything.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use duramen_broker::{EXCHANGE_PREFIX, SCHEMAS_TOPIC};
+use duramen_client::{Client, TopicId};
+use duramen_command::error::CliError;
+use duramen_proto::v1::CatalogTopic;
+use duramen_queue::Policy;
+use duramen_report::shell::duramen;
+
+use super::RestoreOptions;
+use super::progress::Progress;
+use super::readers::list_queues;
+use crate::archive::format::{Manifest, SavedQueue};
+
+/// The work of a restore, apart from the topics of its manifest.
+#[derive(Debug)]
+pub(super) struct Selection {
+    /// The queues to create, including those that store AMQP exchanges.
+    pub(super) new_queues: Vec<SavedQueue>,
+    /// The existing queues, each with the topics that it lacks.
+    pub(super) extended_queues: Vec<SavedQueue>,
+    /// The topics that come from this backup, in this run or an earlier one.
+    pub(super) restored_topics: BTreeSet<String>,
+}
+
+/// What the cluster has before a restore.
+pub(super) struct Existing {
+    cluster: String,
+    topics: BTreeMap<String, CatalogTopic>,
+    queues: BTreeMap<String, SavedQueue>,
+}
+
+impl Existing {
+    pub(super) async fn read(client: &Client) -> Result<Self, CliError> {
+        let topics = client.backup().catalog().await?.topics.into_iter();
+        let queues = list_queues(client).await?.into_iter();
+        Ok(Self {
+            cluster: client.cluster_id().to_string(),
+            topics: topics.map(|topic| (topic.name.clone(), topic)).collect(),
+            queues: queues.map(|queue| (queue.name.clone(), queue)).collect(),
+        })
+    }
+
+    /// Fails if a topic's name is taken. The cluster checks each name again.
+    fn check_topic(&self, name: &str, backup: &str) -> Result<(), CliError> {
+        let problem = match self.topics.get(name).filter(|topic| topic.backup != backup) {
+            None => return Ok(()),
+            Some(CatalogTopic { restoring: true, .. }) => format!(
+                "topic {name:?} is being restored from another backup: resume that one with \
+                 --number, or delete its topics and queues"
+            ),
+            Some(_) if name == SCHEMAS_TOPIC => "the cluster has its own schemas: restore into \
+                 another cluster, or select topics with --topic"
+                .to_owned(),
+            Some(_) => format!(
+                "topic {name:?} exists: delete it, select other topics with --topic, or restore \
+                 into another cluster"
+            ),
+        };
+        Err(CliError::Failed(problem))
+    }
+}
+
+/// Reduces a manifest to what the options select, and checks that the cluster has room for it.
+pub(super) fn select(
+    manifest: &mut Manifest,
+    options: &RestoreOptions,
+    existing: &Existing,
+    progress: &Progress,
+) -> Result<Selection, CliError> {
+    let has_schemas = manifest.topics.iter().any(|topic| topic.name == SCHEMAS_TOPIC);
+    // The topics that the cluster has never lost.
+    let originals = manifest.topics.iter().filter(|saved| {
+        let id = existing.topics.get(&saved.name).and_then(|it| TopicId::from_slice(&it.id));
+        id.is_some_and(|id| id.to_string() == saved.id)
+    });
+    let originals: BTreeSet<_> = originals.map(|topic| topic.name.clone()).collect();
+    let has_exchanges = manifest.queues.iter().any(is_exchange);
+    reduce(manifest, options)?;
+    manifest.topics.iter().try_for_each(|topic| existing.check_topic(&topic.name, &manifest.id))?;
+    let earlier = existing.topics.values().filter(|topic| topic.backup == manifest.id);
+    let selected = manifest.topics.iter().map(|topic| topic.name.clone());
+    let restored_topics: BTreeSet<_> = earlier.map(|it| it.name.clone()).chain(selected).collect();
+    let has = |topic: &str| restored_topics.contains(topic) || originals.contains(topic);
+    if has_schemas && !has(SCHEMAS_TOPIC) {
+        progress.note(&format!("the schemas are not restored without --topic {SCHEMAS_TOPIC}"));
+    }
+    if has_exchanges && !options.topics.is_empty() && !manifest.queues.is_empty() {
+        progress.note("AMQP exchanges and bindings are not restored with --topic");
+    }
+    let (mut new_queues, mut extended_queues) = (Vec::new(), Vec::new());
+    for mut queue in manifest.queues.iter().filter(|queue| !is_exchange(queue)).cloned() {
+        let name = &queue.name;
+        if queue.topics.is_empty() {
+            progress.note(&format!("skipped queue {name:?}, which has no topics"));
+        }
+        queue.topics.retain(|topic, _| existing.topics.get(topic).is_none_or(|it| it.restoring));
+        if queue.topics.is_empty() {
+            continue;
+        }
+        if let Some(own) = existing.queues.get(name) {
+            // The workers of an unrelated queue must not get these messages.
+            let is_restored = own.topics.keys().any(|topic| restored_topics.contains(topic));
+            if existing.cluster != manifest.cluster && !is_restored {
+                return Err(CliError::Failed(format!(
+                    "queue {name:?} exists: delete it, add --no-queues, or restore into another \
+                     cluster"
+                )));
+            }
+            queue.topics.retain(|topic, _| !own.topics.contains_key(topic));
+            extended_queues.extend((!queue.topics.is_empty()).then_some(queue));
+            continue;
+        }
+        let policy = Policy::parse(name, &queue.settings).ok();
+        if let Some(topic) = policy.and_then(|it| it.dead_letter_topic).filter(|it| !has(it)) {
+            let set = duramen("queue alter")
+                .operand(name)
+                .option("--set", format!("dead.letters={topic}"));
+            progress.note(&format!(
+                "queue {name:?}: skipped dead.letters, because the saved topic {topic} is not in \
+                 the cluster; to use another one with its name: {set}"
+            ));
+            queue.settings.remove("dead.letters");
+        }
+        new_queues.push(queue);
+    }
+    new_queues.extend(missing_exchanges(manifest, existing, progress));
+    Ok(Selection { new_queues, extended_queues, restored_topics })
+}
+
+/// An AMQP exchange is a queue without topics, and its bindings are labels. It has no dead-letter
+/// setting, for which a queue without topics would get the permissions of the restoring user.
+fn is_exchange(queue: &SavedQueue) -> bool {
+    let is_owned = |key: &String| key == "dead.letters" || key.contains("dead-letter");
+    queue.topics.is_empty()
+        && queue.name.starts_with(EXCHANGE_PREFIX)
+        && !queue.settings.keys().any(is_owned)
+}
+
+fn missing_exchanges(
+    manifest: &Manifest,
+    existing: &Existing,
+    progress: &Progress,
+) -> Vec<SavedQueue> {
+    let mut missing = Vec::new();
+    for saved in manifest.queues.iter().filter(|queue| is_exchange(queue)) {
+        match existing.queues.get(&saved.name) {
+            None => missing.push(saved.clone()),
+            Some(own) if own == saved => {}
+            Some(_) => progress.note(&format!(
+                "the AMQP exchange {:?} exists, and does not get its saved bindings",
+                &saved.name[EXCHANGE_PREFIX.len()..]
+            )),
+        }
+    }
+    missing
+}
+
+fn reduce(manifest: &mut Manifest, options: &RestoreOptions) -> Result<(), CliError> {
+    if !options.topics.is_empty() {
+        let is_saved = |name: &String| manifest.topics.iter().any(|topic| topic.name == *name);
+        if let Some(name) = options.topics.iter().find(|name| !is_saved(name)) {
+            return Err(CliError::Failed(format!(
+                "this backup has no topic {name:?}: select an earlier one with --number"
+            )));
+        }
+        manifest.topics.retain(|topic| options.topics.contains(&topic.name));
+        manifest.queues.retain_mut(|queue| {
+            queue.topics.retain(|name, _| options.topics.contains(name));
+            !queue.topics.is_empty()
+        });
+    }
+    manifest.queues.retain(|_| !options.no_queues);
+    manifest.security.take_if(|_| !options.security);
+    for saved in manifest.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        saved.groups.retain(|_, _| !options.no_groups);
+        saved.ledgers.retain(|_, _| !options.no_queues);
+    }
+    Ok(())
+}

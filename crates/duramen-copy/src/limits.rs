@@ -1,0 +1,56 @@
+//! Limits and timings of backups and copies, with their reasons.
+
+use std::time::Duration;
+
+/// Maximum decompressed size of a batch.
+pub(crate) const DECOMPRESSED_BYTES: usize = 128 << 20;
+
+/// How often a replay saves its state.
+pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum number of attempts of a replay whose sequence the nodes refuse, in addition to one for
+/// each partition of the target. Late requests of an interrupted run arrive within moments.
+pub(crate) const REPLAY_ATTEMPTS: usize = 4;
+
+/// Number of partitions of a topic that an import copies at the same time.
+pub(crate) const IMPORT_PARTITIONS: usize = 8;
+
+/// Partitions or files that a backup, a restore or a check works on at the same time.
+pub(crate) const BACKUP_JOBS: usize = 4;
+
+/// Bytes of batches in one call of a backup or a restore. A larger batch is sent alone.
+pub(crate) const BACKUP_CALL_BYTES: u32 = 1 << 20;
+
+/// How often a backup repeats a step whose result the cluster has outdated, before it fails.
+pub(crate) const BACKUP_ATTEMPTS: u32 = 5;
+
+/// How often a backup checks whether the open transactions of a partition have ended.
+pub(crate) const BACKUP_STABLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A backup names an open transaction after this wait. Most transactions end much earlier.
+pub(crate) const BACKUP_QUIET_WAIT: Duration = Duration::from_secs(5);
+
+/// A backup fails after this wait for a transaction. An abandoned one with Kafka's default timeout
+/// of a minute has ended by then.
+pub(crate) const BACKUP_TRANSACTION_WAIT: Duration = Duration::from_secs(75);
+
+/// The wait with `--last-stable`. The transactions of pipelines end within nine seconds.
+pub(crate) const BACKUP_LAST_STABLE_WAIT: Duration = Duration::from_secs(10);
+
+/// A request to S3 fails after this time without progress.
+pub(crate) const S3_STALL: Duration = Duration::from_secs(30);
+
+/// The slowest upload whose response is awaited. Four of them need a link of 260 kbit/s.
+pub(crate) const S3_BYTES_PER_SECOND_MIN: u64 = 8 << 10;
+
+/// A failed request to S3 is repeated for this long. One file takes minutes on a slow link.
+pub(crate) const S3_RETRY_TIME: Duration = Duration::from_secs(30 * 60);
+
+/// A file of batches ends after this size. Each job holds one file in memory.
+pub(crate) const CHUNK_BYTES: usize = 8 << 20;
+
+/// Size of a file of a backup: more than a full chunk and the largest batch.
+pub(crate) const BACKUP_FILE_BYTES_MAX: u64 = 32 << 20;
+
+/// Size of a backup's manifest. It has room for the names of six million files, or 48 TB.
+pub(crate) const MANIFEST_BYTES_MAX: u64 = 512 << 20;

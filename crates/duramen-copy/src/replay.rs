@@ -1,0 +1,237 @@
+//! `duramen replay`: copies a range of a topic to another topic or to stdout.
+
+mod pace;
+mod plan;
+mod source;
+mod state;
+mod tail;
+mod transfer;
+
+use std::path::PathBuf;
+
+use clap::Args;
+use duramen_client::{Client, TopicDescription};
+use duramen_command::connect::ClientArgs;
+use duramen_command::context::Context;
+use duramen_command::error::CliError;
+use duramen_command::limits::OUTPUT_BYTES;
+use duramen_command::output;
+use duramen_command::render::{RenderArgs, Renderer, Shown};
+use duramen_command::signals::Signals;
+use duramen_report::time::TimeSpec;
+
+use pace::Pace;
+use plan::Plan;
+use source::Source;
+use state::Selection;
+#[cfg(feature = "fuzz")]
+pub(crate) use state::fuzz as fuzz_state;
+use transfer::Transfer;
+
+const EXAMPLES: &str = "\
+Examples:
+  duramen replay quakes --since 2018-02-01 --until 2018-02-02 --to quakes-again
+  duramen replay quakes --partition 2 --from-offset 100 --to-offset 200
+  duramen replay quakes --tempo 3600 --template '{time} {key}'    one hour per second
+  duramen replay quakes --to copy --rate 1000 --by-key
+
+With --to, records keep their exact key, value, headers and timestamp. They also keep their
+partition, or get the partition of their key with --by-key. The range ends where the topic ends when
+the command starts. If a replay to a topic is interrupted, run the same command again to continue:
+no record is written twice. Until the replay is complete, its state is in a file (--state).";
+
+/// Options of `duramen replay`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct ReplayArgs {
+    /// Topic to read
+    topic: String,
+    /// Read only this partition; can be repeated
+    #[arg(long, short)]
+    partition: Vec<u32>,
+    /// Start at this offset in each partition
+    #[arg(long, value_name = "N")]
+    from_offset: Option<u64>,
+    /// Stop before this offset in each partition
+    #[arg(long, value_name = "N")]
+    to_offset: Option<u64>,
+    /// Read only records with this timestamp or a later one
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Read only records with an earlier timestamp
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+    /// Topic to write to; default: stdout
+    #[arg(long, value_name = "TOPIC")]
+    to: Option<String>,
+    /// Choose each record's partition by its key; required if the numbers of partitions differ
+    #[arg(long, requires = "to")]
+    by_key: bool,
+    /// Maximum number of records per second
+    #[arg(long, value_parser = positive)]
+    rate: Option<f64>,
+    /// Replay records in the order of their timestamps, this many times faster than they were
+    /// created
+    #[arg(long, value_name = "FACTOR", value_parser = positive, conflicts_with = "rate")]
+    tempo: Option<f64>,
+    /// File for saving the progress; default: a separate file for each pair of topics
+    #[arg(long, value_name = "FILE", requires = "to")]
+    state: Option<PathBuf>,
+    /// Discard the progress of an interrupted replay and start again
+    #[arg(long, requires = "to")]
+    restart: bool,
+    #[command(flatten)]
+    render: RenderArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+fn positive(text: &str) -> Result<f64, String> {
+    let number = text.parse::<f64>().ok().filter(|number| number.is_finite() && *number > 0.0);
+    number.ok_or_else(|| "must be a number above 0".into())
+}
+
+/// Runs the command.
+pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliError> {
+    if args.to.as_ref() == Some(&args.topic) {
+        return Err(CliError::Usage("--to must be a different topic than the one to read".into()));
+    }
+    let (since, until) = args.times(&context)?;
+    let client = args.client.connect(&context).await?;
+    let mut signals = Signals::with_forced_exit(&context.env)?;
+    let topic = signals.interruptible(client.admin().describe_topic(&args.topic)).await?;
+    duramen_command::held_back::note(&client.admin(), [args.topic.clone()]).await;
+    let Some(to) = args.to.clone() else {
+        let plan = signals
+            .interruptible(Plan::new(&client, &topic, &args.selection(), since, until))
+            .await?;
+        return show(&args, &context, &client, &plan, &mut signals).await;
+    };
+    let target = signals.interruptible(client.admin().describe_topic(&to)).await?;
+    args.check_partitions(&topic, &target)?;
+    let path = match &args.state {
+        Some(path) => path.clone(),
+        None => state::default_path(client.cluster_id(), topic.id, target.id)?,
+    };
+    let transfer = Transfer {
+        context,
+        client,
+        source: topic,
+        target,
+        path,
+        selection: args.selection(),
+        since,
+        until,
+        restart: args.restart,
+        merge: args.by_key || args.tempo.is_some(),
+    };
+    transfer.run(args.pace(), &mut signals).await
+}
+
+impl ReplayArgs {
+    fn times(&self, context: &Context) -> Result<(Option<i64>, Option<i64>), CliError> {
+        let now = context.now();
+        let read = |text: &Option<String>| match text.as_deref().map(TimeSpec::parse) {
+            None => Ok(None),
+            Some(Ok(spec)) => Ok(Some(spec.resolve(now).as_millis())),
+            Some(Err(error)) => Err(CliError::Usage(error.to_string())),
+        };
+        Ok((read(&self.since)?, read(&self.until)?))
+    }
+
+    fn selection(&self) -> Selection {
+        Selection {
+            partitions: self.partition.clone(),
+            from_offset: self.from_offset,
+            to_offset: self.to_offset,
+            since: self.since.clone(),
+            until: self.until.clone(),
+            by_key: self.by_key,
+        }
+    }
+
+    fn pace(&self) -> Pace {
+        match (self.rate, self.tempo) {
+            (Some(rate), _) => Pace::rate(rate),
+            (_, Some(tempo)) => Pace::tempo(tempo),
+            _ => Pace::full_speed(),
+        }
+    }
+
+    fn check_partitions(
+        &self,
+        source: &TopicDescription,
+        target: &TopicDescription,
+    ) -> Result<(), CliError> {
+        let (from, to) = (source.partitions.len(), target.partitions.len());
+        if self.by_key || from == to {
+            return Ok(());
+        }
+        Err(CliError::Usage(format!(
+            "{} has {from} partitions and {} has {to}: use --by-key, or create a topic with {from} \
+             partitions",
+            source.name, target.name
+        )))
+    }
+}
+
+/// Replays to stdout.
+async fn show(
+    args: &ReplayArgs,
+    context: &Context,
+    client: &Client,
+    plan: &Plan,
+    signals: &mut Signals,
+) -> Result<(), CliError> {
+    let renderer = args.render.renderer(context.json)?;
+    let mut source = signals
+        .interruptible(Source::open(client, &args.topic, plan, args.tempo.is_some()))
+        .await?;
+    let mut buffer = Vec::with_capacity(OUTPUT_BYTES);
+    let shown = print(&mut source, args.pace(), &renderer, &mut buffer, signals).await;
+    output::write(&buffer)?;
+    shown
+}
+
+async fn print(
+    source: &mut Source,
+    mut pace: Pace,
+    renderer: &Renderer,
+    buffer: &mut Vec<u8>,
+    signals: &mut Signals,
+) -> Result<(), CliError> {
+    loop {
+        let record = tokio::select! {
+            biased;
+            () = signals.next() => return Err(CliError::Interrupted),
+            record = source.next() => record?,
+        };
+        let Some(record) = record else { return Ok(()) };
+        if let Some(due) = pace.due(record.timestamp) {
+            output::write(buffer)?;
+            buffer.clear();
+            tokio::select! {
+                () = tokio::time::sleep_until(due) => {}
+                () = signals.next() => return Err(CliError::Interrupted),
+            }
+        }
+        renderer.render(&Shown::owned(&record), buffer);
+        if buffer.len() >= OUTPUT_BYTES {
+            output::write(buffer)?;
+            buffer.clear();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rate_must_be_positive() {
+        assert_eq!(positive("2.5"), Ok(2.5));
+        for wrong in ["0", "-1", "nan", "inf", "x"] {
+            assert!(positive(wrong).is_err(), "{wrong}");
+        }
+    }
+}

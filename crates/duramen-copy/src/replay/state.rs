@@ -1,0 +1,364 @@
+//! The state of a replay into a topic: a small file that is replaced atomically.
+//!
+//! Invariants:
+//! - Every record of a range before its `next` is stored in the target.
+//! - Of the later records that are due in a target partition, the next `stored` ones are stored.
+//! - Any further record that the replay stored there has a sequence of at least `sequence`, and an
+//!   offset of at least `offset`.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use duramen_client::{
+    ClusterId, PartitionId, ProducerEpoch, ProducerId, ProducerPosition, Sequence, TopicId,
+};
+use duramen_command::error::CliError;
+use duramen_env::{Disk, OpenMode};
+use serde::{Deserialize, Serialize};
+
+use super::plan::Plan;
+
+/// The version of the file that this program writes and reads.
+const FORMAT: u32 = 2;
+
+/// The maximum size of a valid file, which contains only a few numbers per partition.
+const BYTES_MAX: u64 = 64 << 20;
+
+/// The selected records, as given on the command line.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Selection {
+    pub(super) partitions: Vec<u32>,
+    pub(super) from_offset: Option<u64>,
+    pub(super) to_offset: Option<u64>,
+    pub(super) since: Option<String>,
+    pub(super) until: Option<String>,
+    pub(super) by_key: bool,
+}
+
+/// The progress of a replay.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct State {
+    format: u32,
+    cluster: String,
+    source: String,
+    target: String,
+    selection: Selection,
+    /// The ranges with their progress.
+    pub(super) plan: Plan,
+    /// The producer id under which all runs of the replay write.
+    pub(super) producer: u64,
+    /// The partitions that the target had when the replay began.
+    pub(super) targets: BTreeMap<u32, Target>,
+    /// Records known to be stored, over all runs.
+    pub(super) written: u64,
+    /// Whether the replay has stored nothing beyond this state.
+    pub(super) is_exact: bool,
+}
+
+/// What the replay has written to one partition of the target.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Target {
+    /// Records that are not included in this state are stored at or after this offset.
+    pub(super) offset: u64,
+    /// The producer's epoch in this partition.
+    pub(super) epoch: u16,
+    /// The sequence of the next record that is written.
+    pub(super) sequence: u32,
+    /// How many of the next records for this partition were stored by an earlier run.
+    pub(super) stored: u64,
+}
+
+impl State {
+    /// Creates the initial state.
+    pub(super) fn new(
+        cluster: ClusterId,
+        (source, target): (TopicId, TopicId),
+        selection: Selection,
+        plan: Plan,
+        producer: ProducerId,
+        ends: BTreeMap<u32, u64>,
+    ) -> Self {
+        let place = |(partition, offset)| (partition, Target { offset, ..Target::default() });
+        Self {
+            format: FORMAT,
+            cluster: cluster.to_string(),
+            source: source.to_string(),
+            target: target.to_string(),
+            selection,
+            plan,
+            producer: producer.get(),
+            targets: ends.into_iter().map(place).collect(),
+            written: 0,
+            is_exact: true,
+        }
+    }
+
+    /// Records that this run has stored a record. `source` and `target` are partitions, each with
+    /// the offset after the record.
+    pub(super) fn stored(&mut self, source: (u32, u64), target: (u32, u64)) {
+        self.advance(source);
+        let state = self.targets.entry(target.0).or_default();
+        state.offset = state.offset.max(target.1);
+        state.sequence = Sequence::new(state.sequence).advance(1).get();
+    }
+
+    /// Records that the next record for a target partition was stored by an earlier run.
+    pub(super) fn skipped(&mut self, source: (u32, u64), target: u32) {
+        self.advance(source);
+        let state = self.targets.entry(target).or_default();
+        state.stored = state.stored.saturating_sub(1);
+    }
+
+    fn advance(&mut self, source: (u32, u64)) {
+        if let Some(range) = self.plan.ranges.get_mut(&source.0) {
+            range.next = range.next.max(source.1);
+        }
+        self.written += 1;
+    }
+
+    /// Starts a new epoch in a target partition whose nodes have forgotten the producer.
+    pub(super) fn renew_epoch(&mut self, partition: u32) {
+        let target = self.targets.entry(partition).or_default();
+        target.epoch = target.epoch.wrapping_add(1);
+        target.sequence = 0;
+    }
+
+    /// Returns the position at which the producer of the next run continues.
+    pub(super) fn position(&self) -> ProducerPosition {
+        let place = |(partition, target): (&u32, &Target)| {
+            let place = (ProducerEpoch::new(target.epoch), Sequence::new(target.sequence));
+            (PartitionId::new(*partition), place)
+        };
+        let partitions = self.targets.iter().map(place).collect();
+        ProducerPosition { id: ProducerId::new(self.producer), partitions }
+    }
+
+    /// Whether this is the state of the same replay.
+    ///
+    /// # Errors
+    /// An error with the difference and a hint.
+    pub(super) fn check(
+        &self,
+        cluster: ClusterId,
+        (source, target): (TopicId, TopicId),
+        selection: &Selection,
+        path: &Path,
+    ) -> Result<(), CliError> {
+        let same = self.cluster == cluster.to_string()
+            && self.source == source.to_string()
+            && self.target == target.to_string();
+        let path = path.display();
+        if !same {
+            return Err(CliError::Failed(format!(
+                "{path} belongs to a replay of other topics, or of topics that were deleted and \
+                 created again: use another --state, or --restart to discard it"
+            )));
+        }
+        if self.selection != *selection {
+            return Err(CliError::Failed(format!(
+                "a replay between these topics with other options was interrupted (see {path}): \
+                 repeat it to finish it, or add --restart to discard it"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Reads the state from a file. Returns `None` if the file does not exist.
+    pub(super) fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Self>, CliError> {
+        let file = match disk.open(path, OpenMode::Read) {
+            Ok(file) => file,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(CliError::file("open", path)(error)),
+        };
+        let len = file.len().map_err(CliError::file("read", path))?.min(BYTES_MAX);
+        let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
+        let read = file.read_at(&mut bytes, 0).map_err(CliError::file("read", path))?;
+        bytes.truncate(read);
+        match serde_json::from_slice::<Format>(&bytes) {
+            Ok(Format { format: FORMAT }) => {}
+            Ok(Format { format }) => return Err(other_version(path, format)),
+            Err(error) => return Err(unreadable(path, &error)),
+        }
+        serde_json::from_slice(&bytes).map(Some).map_err(|error| unreadable(path, &error))
+    }
+
+    /// Writes the state durably.
+    pub(super) fn save(&self, disk: &dyn Disk, path: &Path) -> Result<(), CliError> {
+        let bytes = serde_json::to_vec_pretty(self)
+            .map_err(|error| CliError::file("write", path)(error.into()))?;
+        let temporary = path.with_extension("new");
+        let write = || {
+            let file = disk.open(&temporary, OpenMode::OpenOrCreate)?;
+            file.set_len(0)?;
+            file.write_at(&bytes, 0)?;
+            file.sync_data()?;
+            disk.rename(&temporary, path)?;
+            disk.sync_dir(parent(path))
+        };
+        write().map_err(CliError::file("write", path))
+    }
+}
+
+/// The part of a state that every version can read.
+#[derive(Deserialize)]
+struct Format {
+    format: u32,
+}
+
+fn other_version(path: &Path, format: u32) -> CliError {
+    let version = if format < FORMAT { "an earlier" } else { "a newer" };
+    CliError::Failed(format!(
+        "{} was written by {version} version of duramen: finish the replay with that version, or \
+         add --restart to write all records again",
+        path.display()
+    ))
+}
+
+fn unreadable(path: &Path, why: &serde_json::Error) -> CliError {
+    CliError::Failed(format!(
+        "{} is not the state of a replay ({why}): use another --state, or --restart",
+        path.display()
+    ))
+}
+
+/// Returns the directory of a file.
+pub(super) fn parent(path: &Path) -> &Path {
+    match path.parent() {
+        Some(parent) if !parent.as_os_str().is_empty() => parent,
+        _ => Path::new("."),
+    }
+}
+
+/// Returns the default path: in the user's state directory, with the ids of the cluster and the
+/// topics.
+pub(super) fn default_path(
+    cluster: ClusterId,
+    source: TopicId,
+    target: TopicId,
+) -> Result<PathBuf, CliError> {
+    let dir = |name: &str| std::env::var_os(name).filter(|dir| !dir.is_empty()).map(PathBuf::from);
+    let base = dir("XDG_STATE_HOME").or_else(|| Some(dir("HOME")?.join(".local/state")));
+    let base = base.ok_or_else(|| {
+        CliError::Usage("HOME is not set: use --state FILE for the replay's state".into())
+    })?;
+    let name = format!("{source}-{target}.json");
+    Ok(base.join("duramen").join("replay").join(cluster.to_string()).join(name))
+}
+
+/// Access to the state file for the fuzzer.
+#[cfg(feature = "fuzz")]
+pub(crate) mod fuzz {
+    use duramen_env::{Disk as _, OpenMode, SimDisk};
+
+    use super::super::plan::Range;
+    use super::{ClusterId, Path, Plan, ProducerId, Selection, State, TopicId};
+
+    /// Loads a file with these bytes. If it is valid, updates, saves and reloads it. Returns
+    /// whether the reloaded state is the same, or `None` if the file was invalid.
+    pub(crate) fn reload(bytes: &[u8]) -> Option<bool> {
+        let (disk, path) = (SimDisk::new(1), Path::new("/replay.json"));
+        let file = disk.open(path, OpenMode::CreateNew).ok()?;
+        file.write_at(bytes, 0).ok()?;
+        let mut state = State::load(&disk, path).ok()??;
+        state.stored((3, 15), (3, 107));
+        let saved = state.save(&disk, path).and_then(|()| State::load(&disk, path));
+        Some(saved.is_ok_and(|again| again.as_ref() == Some(&state)))
+    }
+
+    /// Returns a valid state file.
+    pub(crate) fn seed() -> Vec<u8> {
+        let range = Range { start: 10, end: 20, next: 10 };
+        let plan = Plan { ranges: [(3, range)].into(), since_ms: Some(5), until_ms: None };
+        let topics = (TopicId::NIL, TopicId::NIL);
+        let selection = Selection::default();
+        let producer = ProducerId::new(9);
+        let ends = [(3, 100)].into();
+        let state = State::new(ClusterId::NIL, topics, selection, plan, producer, ends);
+        serde_json::to_vec_pretty(&state).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_env::RealDisk;
+
+    use super::super::plan::Range;
+    use super::*;
+
+    fn state() -> State {
+        let range = Range { start: 10, end: 20, next: 10 };
+        let plan = Plan { ranges: [(3, range)].into(), ..Plan::default() };
+        State::new(
+            ClusterId::NIL,
+            (TopicId::NIL, TopicId::NIL),
+            Selection::default(),
+            plan,
+            ProducerId::new(9),
+            [(3, 100)].into(),
+        )
+    }
+
+    #[test]
+    fn saved_state_can_be_loaded() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("replay.json");
+        assert_eq!(State::load(&RealDisk, &path).unwrap(), None);
+        let mut state = state();
+        state.save(&RealDisk, &path).unwrap();
+        state.stored((3, 12), (3, 105));
+        state.save(&RealDisk, &path).unwrap();
+        assert_eq!(State::load(&RealDisk, &path).unwrap(), Some(state));
+    }
+
+    #[test]
+    fn progress_never_decreases() {
+        let mut state = state();
+        state.stored((3, 15), (3, 107));
+        state.stored((3, 12), (1, 4));
+        assert_eq!(state.plan.ranges[&3].next, 15);
+        let places = |state: &State| -> Vec<(u32, u64, u32, u64)> {
+            let place = |(partition, target): (&u32, &Target)| {
+                (*partition, target.offset, target.sequence, target.stored)
+            };
+            state.targets.iter().map(place).collect()
+        };
+        assert_eq!(places(&state), [(1, 4, 1, 0), (3, 107, 1, 0)]);
+        state.targets.entry(3).or_default().stored = 2;
+        state.skipped((3, 16), 3);
+        assert_eq!(places(&state), [(1, 4, 1, 0), (3, 107, 1, 1)], "its offset is unknown");
+        assert_eq!((state.plan.ranges[&3].next, state.written), (16, 3));
+    }
+
+    #[test]
+    fn error_for_the_state_of_another_version_names_the_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("replay.json");
+        for (format, version) in [(1, "an earlier version"), (3, "a newer version")] {
+            std::fs::write(&path, format!("{{\"format\":{format},\"other\":0}}")).unwrap();
+            let error = State::load(&RealDisk, &path).unwrap_err().full_text();
+            assert!(error.contains(version), "{error}");
+        }
+    }
+
+    #[test]
+    fn state_of_another_replay_is_rejected() {
+        let (state, path, topics) = (state(), Path::new("s"), (TopicId::NIL, TopicId::NIL));
+        let same = Selection::default();
+        state.check(ClusterId::NIL, topics, &same, path).unwrap();
+        let other = Selection { by_key: true, ..same.clone() };
+        assert!(state.check(ClusterId::NIL, topics, &other, path).is_err());
+        let again = (TopicId::NIL, TopicId::from_bytes([1; 16]));
+        assert!(state.check(ClusterId::NIL, again, &same, path).is_err());
+    }
+
+    #[test]
+    fn invalid_state_file_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("replay.json");
+        for bytes in ["", "{}", "null", "{\"format\":2}"] {
+            std::fs::write(&path, bytes).unwrap();
+            assert!(State::load(&RealDisk, &path).is_err(), "{bytes}");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Limits and timings of the server process, with their reasons.
+
+use std::time::Duration;
+
+/// HTTP connections that a node always accepts, so that clients cannot keep health checks out.
+pub(crate) const HTTP_CONNECTIONS: usize = 64;
+
+/// HTTP connections while the node has files left for clients. Many applications may start together
+/// and ask for their schemas.
+pub(crate) const HTTP_CONNECTIONS_MAX: usize = 1_024;
+
+/// Buffer of an HTTP connection. It must hold the head of a request with the largest token.
+pub(crate) const HTTP_BUFFER_BYTES: usize = 64 << 10;
+
+/// Time limit for receiving the head of an HTTP request.
+pub(crate) const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum size of the key set that verifies tokens. Usual ones have a few kilobytes.
+pub(crate) const JWKS_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum time to read or fetch the key set.
+pub(crate) const JWKS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the key set is fetched from a URL. Tokens with a withdrawn key are accepted until then.
+pub(crate) const JWKS_FETCH_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The least time between two loads of the key set, which anybody can cause with a forged token. A
+/// login can wait for the pause and a fetch.
+pub(crate) const JWKS_PAUSE: Duration = Duration::from_secs(3);
+
+/// How often the key set is read from a file, and how soon a failed fetch is retried.
+pub(crate) const JWKS_READ_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time for a server to close its logs. Each needs several fsyncs, and there may be thousands.
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Default of `stop_wait`. With [`CLOSE_TIMEOUT`], it fits into the minute that supervisors allow.
+pub(crate) const STOP_WAIT: Duration = Duration::from_secs(30);
+
+/// How often `health --wait` and the reports to systemd check the node.
+pub(crate) const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Timeout of one health check. Container engines allow a few seconds.
+pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Bytes that `health` reads of a response, which is one line after its headers.
+pub(crate) const HEALTH_RESPONSE_BYTES: u64 = 8 << 10;

@@ -1,0 +1,109 @@
+//! Secures a running node: its files, its certificates, the keys for tokens, and the setup token.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use duramen_auth::Mode;
+use duramen_broker::{Broker, SecurityOptions};
+use duramen_command::error::CliError;
+use duramen_command::{output, private_file};
+use duramen_env::{Env, TaskHandle};
+use duramen_net::tls::{NodeTls, Plaintext};
+use duramen_report::shell::duramen;
+
+use super::config::ServerConfig;
+use super::jwks::Source;
+
+/// The file in the data directory with the token that creates the first administrator.
+const SETUP_TOKEN_FILE: &str = "setup-token";
+
+/// The security of a node.
+pub(super) struct Security {
+    tls: Option<NodeTls>,
+}
+
+impl Security {
+    /// Makes new files private, reads the certificates, and adds TLS to the network of `env`.
+    pub(super) async fn open(config: &ServerConfig, env: &mut Env) -> Result<Self, CliError> {
+        rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+        let security = &config.security;
+        let Some(dir) = &security.tls_dir else { return Ok(Self { tls: None }) };
+        // A wrong file stops the start, but an unreachable identity provider must not.
+        if let Some(jwks) = &security.jwks
+            && matches!(jwks.source, Source::File(_))
+        {
+            jwks.load(env).await?;
+        }
+        let plaintext =
+            if security.mode == Mode::Enforce { Plaintext::Rejected } else { Plaintext::Allowed };
+        let tls = NodeTls::open(env, dir, config.id, plaintext).map_err(|error| {
+            CliError::Failed(format!("could not use --tls-dir {}: {error}", dir.display()))
+        })?;
+        env.net = Arc::new(tls.clone());
+        Ok(Self { tls: Some(tls) })
+    }
+
+    pub(super) fn options(&self, config: &ServerConfig) -> SecurityOptions {
+        let config = &config.security;
+        let clients = self.tls.as_ref().map(NodeTls::clients).unwrap_or_default();
+        SecurityOptions {
+            mode: config.mode,
+            clients: match config.connections_per_address {
+                0 => clients,
+                connections => clients.with_connections_per_address(connections),
+            },
+            peers: self.tls.as_ref().map(NodeTls::peers).unwrap_or_default(),
+            name_rules: config.name_rules.clone(),
+            connections_per_user: config.connections_per_user,
+            memory: config.memory,
+        }
+    }
+
+    /// Starts the background tasks. `env` is the machine's environment, without the node's TLS.
+    pub(super) fn start(
+        self,
+        config: &ServerConfig,
+        env: &Env,
+        broker: &Arc<Broker>,
+    ) -> Vec<TaskHandle<()>> {
+        let Some(tls) = self.tls else { return Vec::new() };
+        let setup = offer_setup(env.clone(), Arc::clone(broker), config.dir.join(SETUP_TOKEN_FILE));
+        let mut tasks = vec![
+            env.tasks.critical("tls-watch", tls.watch()),
+            env.tasks.critical("setup-token", setup),
+        ];
+        if let Some(jwks) = config.security.jwks.clone() {
+            broker.expect_token_verifier();
+            let (broker, own) = (Arc::clone(broker), env.clone());
+            let refresh = async move {
+                let apply = |keys, as_of| broker.set_token_verifier_as_of(keys, as_of);
+                jwks.refresh(own, || broker.unknown_token_key(), apply).await;
+            };
+            tasks.push(env.tasks.critical("jwks-refresh", refresh));
+        }
+        tasks
+    }
+}
+
+/// Stores and prints a setup token if the cluster has no administrator. The token is never logged.
+async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf) {
+    let token = Box::pin(broker.setup_token()).await;
+    let offer = move || {
+        let Some(token) = token else {
+            // The file of an earlier start is useless, and usually missing.
+            drop(std::fs::remove_file(&path));
+            return Ok(());
+        };
+        let (token, file) = (token.expose(), path.display());
+        let stored = private_file::write(&path, &format!("{token}\n"));
+        tracing::info!(%file, "the cluster has no administrator: create one with the setup token");
+        let create = duramen("user create admin --admin").option("--token-file", &file);
+        stored.and(output::multiline(&format!(
+            "The cluster has no administrator. This token creates the first one:\n  {token}\n\
+             Run:\n  {create}"
+        )))
+    };
+    if let Err(error) = env.tasks.blocking("setup-token", offer).await {
+        tracing::warn!(error = error.full_text(), "could not store or print the setup token");
+    }
+}
