@@ -1,8 +1,8 @@
 //! The generated gRPC code: the public API ([`v1`]) and the protocol between nodes (`internal`).
 //! All messages are documented in `proto/`.
 //!
-//! The public messages and clients are committed: run `cargo xtask proto` after changing them. The
-//! feature `server` generates everything else during the build.
+//! The code is committed: run `cargo xtask proto` after a change. The SDK needs only the public
+//! messages and clients; the feature `server` adds everything else.
 //!
 //! One message is handwritten: [`RecordList`]. A record of two bytes on the wire can occupy more
 //! than a hundred bytes in memory, so the decoder stops at [`limits::RECORD_ITEMS_MAX`].
@@ -25,13 +25,13 @@ pub use record_list::RecordList;
 pub mod v1 {
     include!("generated/duramen.v1.rs");
     #[cfg(feature = "server")]
-    tonic::include_proto!("duramen.v1");
+    include!("generated/duramen.v1.server.rs");
 
     pub use crate::RecordList;
 
     /// The encoded file descriptors of the public API, for the reflection service.
     #[cfg(feature = "server")]
-    pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/public.bin"));
+    pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/duramen.v1.bin");
 
     /// Name of the trailer that carries an encoded [`Error`] when a unary call fails.
     pub const ERROR_TRAILER: &str = "duramen-error-bin";
@@ -50,5 +50,5 @@ pub mod v1 {
 )]
 #[cfg(feature = "server")]
 pub mod internal {
-    tonic::include_proto!("duramen.internal.v1");
+    include!("generated/duramen.internal.v1.rs");
 }

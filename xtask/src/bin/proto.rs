@@ -1,42 +1,69 @@
-//! Generates the messages and clients of the public API, which are committed so that users of the
-//! SDK build no generator. With `--check`, fails if the committed code is stale.
+//! Generates the code for `proto/`, which is committed so that no build needs the generator. With
+//! `--check`, fails if the committed code is stale.
 //!
 //! `cargo xtask proto` runs this program in the workspace's directory.
 
 use std::error::Error;
 use std::fs;
+use std::path::Path;
 
-const SOURCES: &str = "proto/duramen/v1";
-const COMMITTED: &str = "crates/duramen-proto/src/generated/duramen.v1.rs";
+use protox::prost_reflect::prost::Message as _;
+use protox::prost_reflect::prost_types::FileDescriptorSet;
+use tonic_prost_build::Builder;
+
+const PUBLIC: &str = "duramen.v1";
+const INTERNAL: &str = "duramen.internal.v1";
+const COMMITTED: &str = "crates/duramen-proto/src/generated";
 const HEADER: &str = "// Do not edit. Change proto/ and run `cargo xtask proto`.\n";
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let code = generate()?;
-    // Rewriting an unchanged file would rebuild most of the workspace.
-    if fs::read_to_string(COMMITTED).is_ok_and(|committed| committed == code) {
-        return Ok(());
+type Outcome<T> = Result<T, Box<dyn Error>>;
+
+fn main() -> Outcome<()> {
+    for (name, content) in generate_all()? {
+        let path = Path::new(COMMITTED).join(name);
+        // Rewriting an unchanged file would rebuild most of the workspace.
+        if fs::read(&path).is_ok_and(|committed| committed == content) {
+            continue;
+        }
+        if std::env::args().any(|argument| argument == "--check") {
+            return Err(format!("{} is stale: run `cargo xtask proto`", path.display()).into());
+        }
+        fs::write(path, content)?;
     }
-    if std::env::args().any(|argument| argument == "--check") {
-        return Err(format!("{COMMITTED} is stale: run `cargo xtask proto`").into());
-    }
-    Ok(fs::write(COMMITTED, code)?)
+    Ok(())
 }
 
-fn generate() -> Result<String, Box<dyn Error>> {
-    let paths = fs::read_dir(SOURCES)?.map(|entry| entry.map(|entry| entry.path()));
-    let mut files = paths.collect::<Result<Vec<_>, _>>()?;
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
-    files.sort();
-    let out = tempfile::tempdir()?;
-    tonic_prost_build::configure()
-        .bytes(".")
+/// Returns the name and content of each generated file.
+fn generate_all() -> Outcome<[(&'static str, Vec<u8>); 4]> {
+    let common = tonic_prost_build::configure().bytes(".").build_transport(false);
+    let sdk = common
+        .clone()
         // Handwritten, to limit the number of decoded records.
         .extern_path(".duramen.v1.RecordList", "crate::RecordList")
         // Few settlements have a reply, and a call has thousands of them.
         .boxed(".duramen.v1.Settlement.reply")
-        .build_server(false)
-        .build_transport(false)
-        .out_dir(out.path())
-        .compile_fds(protox::compile(&files, ["proto"])?)?;
-    Ok(HEADER.to_owned() + &fs::read_to_string(out.path().join("duramen.v1.rs"))?)
+        .build_server(false);
+    let node = common.extern_path(".duramen.v1", "crate::v1");
+    Ok([
+        ("duramen.v1.rs", generate(sdk, PUBLIC)?),
+        ("duramen.v1.server.rs", generate(node.clone().build_client(false), PUBLIC)?),
+        ("duramen.internal.v1.rs", generate(node, INTERNAL)?),
+        ("duramen.v1.bin", parse(PUBLIC)?.encode_to_vec()),
+    ])
+}
+
+fn generate(generator: Builder, package: &str) -> Outcome<Vec<u8>> {
+    let out = tempfile::tempdir()?;
+    generator.out_dir(out.path()).compile_fds(parse(package)?)?;
+    Ok([HEADER.as_bytes(), &fs::read(out.path().join(format!("{package}.rs")))?].concat())
+}
+
+/// Returns the descriptors of a package's files and of their imports.
+fn parse(package: &str) -> Outcome<FileDescriptorSet> {
+    let entries = fs::read_dir(Path::new("proto").join(package.replace('.', "/")))?;
+    let paths = entries.map(|entry| entry.map(|entry| entry.path()));
+    let mut files = paths.collect::<Result<Vec<_>, _>>()?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "proto"));
+    files.sort();
+    Ok(protox::compile(&files, ["proto"])?)
 }
