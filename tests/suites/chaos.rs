@@ -1,7 +1,6 @@
 //! A short version of `cargo xtask chaos`: a few rounds of each quick fault, and the quick
 //! scenarios.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use duramen_tests::chaos::campaign::{RunOptions, run};
@@ -9,6 +8,8 @@ use duramen_tests::chaos::scenarios::{ALL, run_one};
 use duramen_tests::chaos::{LOAD, Nemesis, Network, namespaces};
 use duramen_tests::processes::LoadOptions;
 use duramen_tests::processes::{say, size};
+
+use crate::program;
 
 /// Faults that are quick and have an effect even under little load.
 const QUICK: [Nemesis; 11] = [
@@ -24,12 +25,6 @@ const QUICK: [Nemesis; 11] = [
     Nemesis::RollingRestart,
     Nemesis::Wipe,
 ];
-
-/// Returns the path of the program under test.
-fn program() -> PathBuf {
-    std::env::var_os("DURAMEN_PROGRAM")
-        .map_or_else(|| env!("CARGO_BIN_EXE_duramen-under-test").into(), PathBuf::from)
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_records_survive_all_faults() {

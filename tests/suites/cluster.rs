@@ -3,94 +3,51 @@
 //!
 //! The tests are small by default; `DURAMEN_ROUNDS`, `DURAMEN_FREEZES`, `DURAMEN_POWER_ROUNDS`,
 //! `DURAMEN_REPLAY_POINTS`, `DURAMEN_COMPACTION_MB` and `DURAMEN_LIFE_ROUNDS` make them larger.
-//! `DURAMEN_PROGRAM` selects another program to test, such as a release build.
 
-#[path = "cluster/addresses.rs"]
 mod addresses;
-#[path = "cluster/balance.rs"]
 mod balance;
-#[path = "cluster/bench.rs"]
 mod bench;
-#[path = "cluster/command_line.rs"]
 mod command_line;
-#[path = "cluster/compaction.rs"]
 mod compaction;
-#[path = "cluster/compaction_load.rs"]
 mod compaction_load;
-#[path = "cluster/damage.rs"]
 mod damage;
-#[path = "cluster/deployment.rs"]
 mod deployment;
-#[path = "cluster/dev.rs"]
 mod dev;
-#[path = "cluster/down.rs"]
 mod down;
-#[path = "cluster/examples.rs"]
 mod examples;
-#[path = "cluster/exported.rs"]
 mod exported;
-#[path = "cluster/failover.rs"]
 mod failover;
-#[path = "cluster/faults.rs"]
 mod faults;
-#[path = "cluster/forged.rs"]
 mod forged;
-#[path = "cluster/grow.rs"]
 mod grow;
-#[path = "cluster/largest.rs"]
 mod largest;
-#[path = "cluster/late.rs"]
 mod late;
-#[path = "cluster/life.rs"]
 mod life;
-#[path = "cluster/limits.rs"]
 mod limits;
-#[path = "cluster/moves.rs"]
 mod moves;
-#[path = "cluster/panics.rs"]
 mod panics;
-#[path = "cluster/partitions.rs"]
 mod partitions;
-#[path = "cluster/ready.rs"]
 mod ready;
-#[path = "cluster/recover.rs"]
 mod recover;
-#[path = "cluster/rejoin.rs"]
 mod rejoin;
-#[path = "cluster/replay.rs"]
 mod replay;
-#[path = "cluster/requests.rs"]
 mod requests;
-#[path = "cluster/restore.rs"]
 mod restore;
-#[path = "cluster/retention.rs"]
 mod retention;
-#[path = "cluster/schemas.rs"]
 mod schemas;
-#[path = "cluster/secure.rs"]
 mod secure;
-#[path = "cluster/secure_http.rs"]
 mod secure_http;
-#[path = "cluster/seeds.rs"]
 mod seeds;
-#[path = "cluster/stalled.rs"]
 mod stalled;
-#[path = "cluster/stopping.rs"]
 mod stopping;
-#[path = "cluster/tools.rs"]
 mod tools;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use duramen_client::{Client, NewTopic};
 use duramen_tests::processes::{Cluster, Finding, Outcome, Verified};
 
-/// Returns the path of the program under test.
-fn program() -> PathBuf {
-    std::env::var_os("DURAMEN_PROGRAM")
-        .map_or_else(|| env!("CARGO_BIN_EXE_duramen-under-test").into(), PathBuf::from)
-}
+use crate::program;
 
 /// Starts three nodes and creates a topic with a replica on each of them.
 async fn cluster_with(topic: NewTopic) -> Outcome<(Cluster, Client)> {

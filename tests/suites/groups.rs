@@ -1,34 +1,19 @@
 //! Tests consumer groups on clusters of real processes: assignments, commits, and the reasons for
 //! missing progress.
-//!
-//! `DURAMEN_PROGRAM` selects another program to test, such as a release build.
 
-#[path = "groups/command_line.rs"]
 mod command_line;
-#[path = "groups/explain.rs"]
 mod explain;
-#[path = "groups/load.rs"]
 mod load;
-#[path = "groups/metrics.rs"]
 mod metrics;
-#[path = "groups/protocol.rs"]
 mod protocol;
-#[path = "groups/size.rs"]
 mod size;
-#[path = "groups/subscriptions.rs"]
 mod subscriptions;
-
-use std::path::PathBuf;
 
 use duramen_client::{Client, NewTopic};
 use duramen_proto::v1;
 use duramen_tests::processes::{Cluster, Outcome, Wire, coordinator, refused};
 
-/// Returns the path of the program under test.
-fn program() -> PathBuf {
-    std::env::var_os("DURAMEN_PROGRAM")
-        .map_or_else(|| env!("CARGO_BIN_EXE_duramen-under-test").into(), PathBuf::from)
-}
+use crate::program;
 
 /// Starts three nodes and creates a topic with this many partitions.
 async fn cluster_with(topic: &str, partitions: u32) -> Outcome<(Cluster, Client)> {

@@ -2,7 +2,6 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,11 +13,7 @@ use duramen_tests::hostile::{HostileOptions, PausedConsumer, hostile};
 use duramen_tests::processes::{Cluster, Node, Outcome, free_addresses, say, size};
 use tokio::task::JoinSet;
 
-/// The program under test.
-fn program() -> PathBuf {
-    std::env::var_os("DURAMEN_PROGRAM")
-        .map_or_else(|| env!("CARGO_BIN_EXE_duramen-under-test").into(), PathBuf::from)
-}
+use crate::program;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_and_other_clients_do_not_notice_hostile_clients() {

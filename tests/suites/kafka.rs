@@ -3,18 +3,12 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
-#[path = "kafka/external.rs"]
 mod external;
-#[path = "kafka/groups.rs"]
 mod groups;
-#[path = "kafka/records.rs"]
 mod records;
-#[path = "kafka/share.rs"]
 mod share;
-#[path = "kafka/transactions.rs"]
 mod transactions;
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
@@ -35,12 +29,9 @@ use kafka_protocol::protocol::{Decodable, Request, StrBytes};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-const TOPIC: &str = "elms";
+use crate::program;
 
-fn program() -> PathBuf {
-    std::env::var_os("DURAMEN_PROGRAM")
-        .map_or_else(|| env!("CARGO_BIN_EXE_duramen-under-test").into(), PathBuf::from)
-}
+const TOPIC: &str = "elms";
 
 /// Starts a node with a Kafka listener, and creates a topic with one partition.
 async fn node() -> (Cluster, Wire) {

@@ -5,9 +5,7 @@
 //! makes the cluster tests longer. `DURAMEN_PROGRAM` selects another program to test, such as a
 //! release build.
 
-#[path = "powercut/cluster.rs"]
 mod cluster;
-#[path = "powercut/disk.rs"]
 mod disk;
 
 use duramen_tests::faultfs::FaultFs;

@@ -1,9 +1,14 @@
 //! Chooses free addresses. They are below the range of outgoing connections, so that a restarted
 //! node can use its port again.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::net::TcpListener;
 use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use super::Outcome;
 
@@ -14,6 +19,9 @@ const PORTS: Range<u16> = 10_000..20_000;
 const BLOCK: u16 = 30;
 
 static NEXT: AtomicU16 = AtomicU16::new(0);
+
+/// The blocks of this process by their first port, each with the socket that reserves it.
+static RESERVED: Mutex<BTreeMap<u16, UnixDatagram>> = Mutex::new(BTreeMap::new());
 
 /// The addresses of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +34,7 @@ pub struct NodeAddresses {
     pub peer: String,
 }
 
-/// Returns addresses for `count` nodes, at most ten. No other cluster of this process uses them.
+/// Returns addresses for `count` nodes, at most ten. No other test uses them.
 ///
 /// # Errors
 /// There are not enough free ports.
@@ -53,7 +61,7 @@ fn addresses_on(count: u16, host: impl Fn(u16) -> String) -> Outcome<Vec<NodeAdd
         let address = |step: u16| format!("{}:{}", host(step / 3), first + step);
         let held: Result<Vec<_>, _> =
             (0..3 * count).map(|step| TcpListener::bind(address(step))).collect();
-        if held.is_ok() {
+        if held.is_ok() && reserve(first) {
             let node = |place| {
                 let step = 3 * place;
                 let (client, http, peer) = (address(step), address(step + 1), address(step + 2));
@@ -63,4 +71,13 @@ fn addresses_on(count: u16, host: impl Fn(u16) -> String) -> Outcome<Vec<NodeAdd
         }
     }
     Err("no block of ports is free".into())
+}
+
+/// Keeps other test processes from a block until this one ends, also while its nodes are down.
+/// Returns `false` if another process has the block.
+fn reserve(first: u16) -> bool {
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
+    let Entry::Vacant(entry) = reserved.entry(first) else { return true };
+    let name = SocketAddr::from_abstract_name(format!("duramen-test-ports-{first}"));
+    name.and_then(|name| UnixDatagram::bind_addr(&name)).map(|socket| entry.insert(socket)).is_ok()
 }

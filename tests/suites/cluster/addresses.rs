@@ -6,7 +6,7 @@ use duramen_tests::processes::{
 };
 use duramen_tests::workload::Recorder;
 
-use crate::cluster_with;
+use super::cluster_with;
 
 const TOPIC: &str = "rings";
 

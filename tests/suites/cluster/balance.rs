@@ -6,7 +6,7 @@ use duramen_tests::processes::{
 };
 use serde_json::{Value, json};
 
-use crate::{cluster_with, program};
+use super::{cluster_with, program};
 
 const TOPIC: &str = "rings";
 

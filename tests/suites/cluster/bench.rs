@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
-use crate::dev::kill;
+use super::dev::kill;
 use crate::program;
 
 /// The fields that the output must have.

@@ -12,7 +12,7 @@ use duramen_client::{
 use duramen_tests::processes::{Cluster, Outcome, eventually, segments};
 use duramen_tests::queues::steps::{self, settle, take, until_done};
 
-use crate::{cluster_with, program, small_segments, verify_all};
+use super::{cluster_with, program, small_segments, verify_all};
 
 const TOPIC: &str = "rings";
 const PARTITION: PartitionId = PartitionId::new(0);

@@ -14,8 +14,8 @@ use duramen_env::{Random as _, SeededRandom};
 use duramen_tests::processes::{Cluster, Outcome, say, size};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster_with;
-use crate::compaction::wait_equal;
+use super::cluster_with;
+use super::compaction::wait_equal;
 
 const TOPIC: &str = "rings";
 const VALUE_BYTES: usize = 1_000;

@@ -14,7 +14,7 @@ use duramen_tests::processes::{
 };
 use duramen_tests::workload::Recorder;
 
-use crate::{check_histories, cluster_with, small_segments, verify_all};
+use super::{check_histories, cluster_with, small_segments, verify_all};
 
 const TOPIC: &str = "rings";
 

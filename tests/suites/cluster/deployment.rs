@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use duramen_tests::processes::{Cluster, Node, NodeAddresses, Outcome, Tool, eventually, get, say};
 use rustix::process::Signal;
 
-use crate::dev::{Dev, kill, pid, wait_gone};
+use super::dev::{Dev, kill, pid, wait_gone};
 use crate::program;
 
 fn configuration(node: u64) -> PathBuf {

@@ -8,7 +8,7 @@ use duramen_client::{
 };
 use duramen_tests::processes::{Cluster, Load, LoadOptions, Outcome, say, size};
 
-use crate::{check_histories, cluster_with, verify_all};
+use super::{check_histories, cluster_with, verify_all};
 
 const TOPIC: &str = "rings";
 const PARTITIONS: u32 = 3;

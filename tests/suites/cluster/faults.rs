@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tonic::{Code, Streaming};
 
-use crate::dev::Dev;
+use super::dev::Dev;
 use crate::program;
 
 const TOPIC: &str = "orders";
@@ -314,7 +314,7 @@ async fn paused_node_stops_when_dev_is_killed() {
     let data = data.display().to_string();
     let arguments = ["--nodes", "1", "--dir", &data, "--faults", &file];
     let mut dev = Dev::start(home.path(), &arguments).unwrap();
-    let node = crate::dev::pid(&dev.event("node").await.unwrap());
+    let node = super::dev::pid(&dev.event("node").await.unwrap());
     dev.event("ready").await.unwrap();
     eventually("the node is paused", async || {
         let stat = std::fs::read_to_string(format!("/proc/{node}/stat"))?;
@@ -324,7 +324,7 @@ async fn paused_node_stops_when_dev_is_killed() {
     .unwrap();
     dev.signal(rustix::process::Signal::KILL).unwrap();
     dev.ended().await.unwrap();
-    crate::dev::wait_gone(node).await.unwrap();
+    super::dev::wait_gone(node).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

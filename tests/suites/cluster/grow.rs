@@ -9,7 +9,7 @@ use duramen_tests::processes::{
     Cluster, Load, LoadOptions, Node, NodeAddresses, Outcome, eventually, free_addresses,
 };
 
-use crate::{cluster_with, program};
+use super::{cluster_with, program};
 
 const TOPIC: &str = "rings";
 

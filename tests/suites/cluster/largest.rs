@@ -9,7 +9,7 @@ use duramen_proto::v1;
 use duramen_record::{BatchBuilder, Compression, HEADER_BYTES, RecordRef};
 use duramen_tests::processes::{Cluster, Outcome};
 
-use crate::{check_histories, cluster_with, verify_all};
+use super::{check_histories, cluster_with, verify_all};
 
 /// Size of a record in a batch without its value, if the value has between 1 and 128 MiB.
 const RECORD_BYTES: usize = 13;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use duramen_client::NewTopic;
 use duramen_tests::processes::{Cluster, Node, Outcome, eventually, free_addresses};
 
-use crate::{cluster_with, program};
+use super::{cluster_with, program};
 
 const TOPIC: &str = "rings";
 

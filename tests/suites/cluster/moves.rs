@@ -5,7 +5,7 @@ use std::time::Duration;
 use duramen_client::{Admin, NewTopic, NodeId, PartitionId, ReplicaMove};
 use duramen_tests::processes::{Cluster, Load, LoadOptions, Outcome, eventually};
 
-use crate::{check_histories, program, verify_all};
+use super::{check_histories, program, verify_all};
 
 const TOPIC: &str = "rings";
 

@@ -3,7 +3,7 @@
 use duramen_client::{ConsumerOptions, NewTopic, PartitionId, ProducerOptions, ProducerRecord};
 use serde_json::json;
 
-use crate::cluster_with;
+use super::cluster_with;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topic_grows_changes_its_leader_and_loses_its_oldest_records() {

@@ -6,7 +6,7 @@ use duramen_client::NewTopic;
 use duramen_tests::processes::{Node, Outcome};
 use futures::future::try_join_all;
 
-use crate::cluster_with;
+use super::cluster_with;
 
 /// Partitions: enough that their elections after a restart take a while.
 const PARTITIONS: u32 = 60;

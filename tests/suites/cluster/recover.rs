@@ -8,7 +8,7 @@ use duramen_client::{GroupOffset, NamedPartition, NewTopic, Offset, PartitionId}
 use duramen_tests::processes::{Cluster, Node, Output, eventually};
 use serde_json::{Value, json};
 
-use crate::{cluster_with, program};
+use super::{cluster_with, program};
 
 const TOPIC: &str = "rings";
 const ACCEPT: &str = "--accept-loss";

@@ -12,7 +12,7 @@ use duramen_tests::processes::{
 };
 use duramen_types::{ClusterId, NodeId};
 
-use crate::{check_histories, cluster_with, verify_all};
+use super::{check_histories, cluster_with, verify_all};
 
 const TOPIC: &str = "rings";
 

@@ -8,7 +8,7 @@ use duramen_proto::v1;
 use duramen_record::{BatchBuilder, RecordRef};
 use duramen_tests::processes::{Cluster, Outcome, Wire, eventually, refused};
 
-use crate::{cluster_with, program};
+use super::{cluster_with, program};
 
 const TOPIC: &str = "rings";
 

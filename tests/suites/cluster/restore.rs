@@ -17,7 +17,7 @@ use duramen_tests::queues::steps::{number_of, numbered, produce, read, settle, t
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::{check_histories, cluster_with, program, small_segments, verify_all};
+use super::{check_histories, cluster_with, program, small_segments, verify_all};
 
 async fn named(client: &Client, topic: &str, partition: u32) -> Outcome<NamedPartition> {
     let topic_id = client.admin().describe_topic(topic).await?.id;

@@ -3,7 +3,7 @@
 use duramen_client::{ErrorCode, PartitionId};
 use duramen_tests::processes::{Cluster, Load, LoadOptions, Outcome, eventually, say};
 
-use crate::{check_histories, cluster_with, small_segments, verify_all};
+use super::{check_histories, cluster_with, small_segments, verify_all};
 
 const TOPIC: &str = "rings";
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::dev::Dev;
+use super::dev::Dev;
 use crate::program;
 
 const SHOP: &str = "--user shop --password-file shop.password";
@@ -174,6 +174,6 @@ async fn http(shell: &Shell<'_>) -> Outcome {
     shell.json("user key create shop --out shop.key").await?;
     shell.json("acl add --for robot --allow describe --cluster").await?;
     let [denied, allowed] = ["shop.key", "robot.key"].map(|name| secret(&shell.home.join(name)));
-    crate::secure_http::check_routes(&shell.http, &std::fs::read(&shell.ca)?, &denied?, &allowed?)
+    super::secure_http::check_routes(&shell.http, &std::fs::read(&shell.ca)?, &denied?, &allowed?)
         .await
 }

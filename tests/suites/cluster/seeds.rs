@@ -8,7 +8,7 @@ use duramen_client::{Client, ClientOptions, ErrorCode, NewTopic, PartitionId};
 use duramen_tests::processes::{Cluster, Fate, Load, LoadOptions, Outcome, eventually};
 use duramen_tests::workload::{Recorder, content_of};
 
-use crate::cluster_with;
+use super::cluster_with;
 
 const TOPIC: &str = "rings";
 

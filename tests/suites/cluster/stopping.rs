@@ -9,7 +9,7 @@ use duramen_tests::processes::{
 };
 use tokio::net::UnixDatagram;
 
-use crate::{cluster_with, program};
+use super::{cluster_with, program};
 
 const TOPIC: &str = "rings";
 const PARTITIONS: u32 = 6;

@@ -10,8 +10,8 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 
-use crate::dev::Dev;
-use crate::{cluster_with, program};
+use super::dev::Dev;
+use super::{cluster_with, program};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -4,7 +4,7 @@ use duramen_client::{Client, ErrorCode, NewTopic};
 use duramen_proto::v1;
 use duramen_tests::processes::{Cluster, Member, Outcome, coordinator, eventually};
 
-use crate::{cluster_with, commit, describe, offset_of, produce, produce_values};
+use super::{cluster_with, commit, describe, offset_of, produce, produce_values};
 
 const TOPIC: &str = "rings";
 

@@ -2,7 +2,7 @@
 
 use duramen_tests::processes::{coordinator, eventually};
 
-use crate::{cluster_with, commit, produce};
+use super::{cluster_with, commit, produce};
 
 const TOPIC: &str = "rings";
 

@@ -10,7 +10,7 @@ use duramen_tests::processes::{
     Cluster, Member, Node, Outcome, coordinator, eventually, free_addresses, refused,
 };
 
-use crate::{cluster_with, describe, offset_of, produce, program};
+use super::{cluster_with, describe, offset_of, produce, program};
 
 const TOPIC: &str = "rings";
 

@@ -10,7 +10,7 @@ use duramen_tests::processes::{
 };
 use futures::{StreamExt as _, TryStreamExt as _};
 
-use crate::{cluster_with, describe, program};
+use super::{cluster_with, describe, program};
 
 /// Number of groups with offsets. All belong to the same shard.
 const GROUPS: usize = 110;

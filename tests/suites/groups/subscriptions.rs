@@ -7,7 +7,7 @@ use duramen_proto::v1;
 use duramen_proto::v1::member_request::Request;
 use duramen_tests::processes::Member;
 
-use crate::{cluster_with, commit, produce};
+use super::{cluster_with, commit, produce};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn topic_created_after_the_subscription_is_read_from_its_start() {

@@ -12,7 +12,7 @@ use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable as _, Encodable as _, StrBytes};
 
-use crate::{TOPIC, Wire, nodes, text};
+use super::{TOPIC, Wire, nodes, text};
 
 const GROUP: &str = "readers";
 

@@ -10,7 +10,7 @@ use duramen_types::Timestamp;
 use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 
-use crate::{TOPIC, batch, fetch, node, produce, stored, text};
+use super::{TOPIC, batch, fetch, node, produce, stored, text};
 
 /// The Go client sarama sends such batches.
 #[tokio::test]

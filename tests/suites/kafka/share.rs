@@ -10,7 +10,7 @@ use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic, 
 use kafka_protocol::messages::*;
 use kafka_protocol::records::RecordBatchDecoder;
 
-use crate::{TOPIC, Wire, batch, node, nodes, produce, stored, text};
+use super::{TOPIC, Wire, batch, node, nodes, produce, stored, text};
 
 const GROUP: &str = "workers";
 

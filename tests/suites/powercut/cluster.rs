@@ -1,17 +1,10 @@
 //! Tests clusters on disks that lose unsynced writes, and checks that data loss would be detected.
 
-use std::path::PathBuf;
-
 use duramen_tests::powercut::{PowercutOptions, control, forget_metadata, run};
 use duramen_tests::processes::{say, size};
 
-use crate::can_mount;
-
-/// Returns the path of the program under test.
-fn program() -> PathBuf {
-    std::env::var_os("DURAMEN_PROGRAM")
-        .map_or_else(|| env!("CARGO_BIN_EXE_duramen-under-test").into(), PathBuf::from)
-}
+use super::can_mount;
+use crate::program;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_records_survive_power_failures() {

@@ -11,7 +11,7 @@ use duramen_env::{CrashMode, Disk, OpenMode, RealDisk};
 use duramen_tests::faultfs::{FaultFs, FaultFsOptions};
 use tempfile::TempDir;
 
-use crate::can_mount;
+use super::can_mount;
 
 /// A disk with its mount point.
 struct Mounted {
