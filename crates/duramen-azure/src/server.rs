@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_auth::QuotaKind;
 use duramen_broker::{Broker, BrokerError, Caller, random_id};
-use duramen_env::{Env, Listener};
+use duramen_env::{Boxed, Env, Listener};
 use duramen_net::Place;
 use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::Response;
@@ -21,15 +21,17 @@ use crate::target::{Query, Resource};
 const VERSION: &str = "x-ms-version";
 
 /// Serves clients until `shutdown` completes.
-pub async fn serve(
-    env: &Env,
+pub fn serve<'a>(
+    env: &'a Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    let (acceptor, memory) = (broker.acceptor().clone(), Arc::clone(broker.client_memory()));
-    let server = Arc::new(Server { env: env.clone(), broker });
-    http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
+    shutdown: Boxed<'a>,
+) -> Boxed<'a> {
+    Box::pin(async move {
+        let (acceptor, memory) = (broker.acceptor().clone(), Arc::clone(broker.client_memory()));
+        let server = Arc::new(Server { env: env.clone(), broker });
+        http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
+    })
 }
 
 struct Server {

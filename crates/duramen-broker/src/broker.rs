@@ -8,7 +8,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use duramen_env::{Env, Listener};
+use duramen_env::{Boxed, Env, Listener};
 use duramen_net::{Admission, ClientMemory, Place, Places, ServerOptions, Share};
 use duramen_proto::internal::peer_service_server::PeerServiceServer;
 use duramen_proto::v1;
@@ -257,46 +257,48 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`NodeError`] if the process should exit.
-    pub async fn run(self: &Arc<Self>, peers: Arc<dyn Listener>) -> Result<(), NodeError> {
-        let mut stopping = self.shutdown.subscribe();
-        let cluster = tokio::select! {
-            biased;
-            _ = stopping.wait_for(|stop| *stop) => return Ok(()),
-            exchanged = self.identity.exchanged(&self.env.tasks) => return Err(exchanged.into()),
-            cluster = self.bootstrap(Arc::clone(&peers)) => cluster?,
-        };
-        let local = tokio::select! {
-            biased;
-            local = self.open_or_rejoin(cluster) => local?,
-            _ = stopping.wait_for(|stop| *stop) => return Ok(()),
-        };
-        let served = {
-            let routes =
-                local.host.peer_routes(Arc::new(peer_calls::Handler::new(Arc::clone(&local))));
+    pub fn run(self: &Arc<Self>, peers: Arc<dyn Listener>) -> Boxed<'_, Result<(), NodeError>> {
+        Box::pin(async move {
             let mut stopping = self.shutdown.subscribe();
-            let stopped = async move { drop(stopping.wait_for(|stop| *stop).await) };
-            let options = self.peer_options();
-            let tasks = self.env.tasks.clone();
-            let serving = duramen_net::serve(tasks, peers, routes, options, stopped);
-            self.env.tasks.critical("peer-listener", serving)
-        };
-        self.status.send_replace("joining the metadata group".to_owned());
-        let background = background::run(&local, &self.identity, &self.status);
-        let outcome = tokio::select! {
-            biased;
-            reason = self.fail_stop.failed() => Err(NodeError::Failed(reason)),
-            outcome = background => outcome,
-            _ = stopping.wait_for(|stop| *stop) => Ok(()),
-            exchanged = self.identity.exchanged(&self.env.tasks) => {
-                self.stop();
-                // A clean shutdown would write to the wrong directory.
-                return Err(exchanged.into());
-            }
-        };
-        self.stop();
-        drop(served);
-        local.shutdown().await;
-        outcome
+            let cluster = tokio::select! {
+                biased;
+                _ = stopping.wait_for(|stop| *stop) => return Ok(()),
+                exchanged = self.identity.exchanged(&self.env.tasks) => return Err(exchanged.into()),
+                cluster = self.bootstrap(Arc::clone(&peers)) => cluster?,
+            };
+            let local = tokio::select! {
+                biased;
+                local = self.open_or_rejoin(cluster) => local?,
+                _ = stopping.wait_for(|stop| *stop) => return Ok(()),
+            };
+            let served = {
+                let routes =
+                    local.host.peer_routes(Arc::new(peer_calls::Handler::new(Arc::clone(&local))));
+                let mut stopping = self.shutdown.subscribe();
+                let stopped = async move { drop(stopping.wait_for(|stop| *stop).await) };
+                let options = self.peer_options();
+                let tasks = self.env.tasks.clone();
+                let serving = duramen_net::serve(tasks, peers, routes, options, stopped);
+                self.env.tasks.critical("peer-listener", serving)
+            };
+            self.status.send_replace("joining the metadata group".to_owned());
+            let background = background::run(&local, &self.identity, &self.status);
+            let outcome = tokio::select! {
+                biased;
+                reason = self.fail_stop.failed() => Err(NodeError::Failed(reason)),
+                outcome = background => outcome,
+                _ = stopping.wait_for(|stop| *stop) => Ok(()),
+                exchanged = self.identity.exchanged(&self.env.tasks) => {
+                    self.stop();
+                    // A clean shutdown would write to the wrong directory.
+                    return Err(exchanged.into());
+                }
+            };
+            self.stop();
+            drop(served);
+            local.shutdown().await;
+            outcome
+        })
     }
 
     fn peer_options(&self) -> ServerOptions {

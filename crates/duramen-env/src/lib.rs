@@ -31,7 +31,7 @@ pub use net::{Connection, Listener, Net, NoNet, RealNet};
 pub use random::{Random, RealRandom, SeededRandom};
 pub use resolver::use_built_in_resolver;
 pub use rope::{Rope, UNCOPIED_BYTES_MIN};
-pub use tasks::{SimDelays, TaskHandle, Tasks};
+pub use tasks::{Boxed, SimDelays, TaskHandle, Tasks};
 
 use std::sync::Arc;
 

@@ -7,8 +7,10 @@
 mod delays;
 mod workers;
 
+use std::any::Any;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
+use std::pin::Pin;
 
 use tokio::task::JoinHandle;
 
@@ -16,6 +18,16 @@ pub use delays::SimDelays;
 use workers::Workers;
 
 use crate::panics;
+
+/// A future whose code is generated once, where it is boxed.
+///
+/// The code of an `async fn` is generated again in each crate that polls it, with that crate's
+/// optimization, and the runtime's code again for each type of future. So the entry points of a
+/// crate return this type, and tasks are spawned as this type.
+pub type Boxed<'a, T = ()> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The result of blocking work. One type for all keeps the runtime's code from being repeated.
+type Erased = Box<dyn Any + Send>;
 
 /// Shared by the whole process, because all tasks share its processors and disks.
 static WORKERS: Workers = Workers::new();
@@ -66,7 +78,7 @@ impl Tasks {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        TaskHandle { name, join: Some(spawn(panics::critical(name, future))) }
+        TaskHandle { name, join: Some(spawn(Box::pin(panics::critical(name, future)))) }
     }
 
     /// Spawns the task of one request or stream. A panic ends only this task, and
@@ -76,7 +88,7 @@ impl Tasks {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
-        TaskHandle { name, join: Some(spawn(future)) }
+        TaskHandle { name, join: Some(spawn(Box::pin(future))) }
     }
 
     /// Spawns a task that serves one connection. A panic is logged by the panic hook and ends only
@@ -85,7 +97,7 @@ impl Tasks {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let task = spawn(future);
+        let task = spawn(Box::pin(future));
         drop(task);
         tracing::trace!(name, "connection task started");
     }
@@ -99,8 +111,8 @@ impl Tasks {
         T: Send + 'static,
         W: FnOnce() -> T + Send + 'static,
     {
-        match self.offload(name, work).await {
-            Ok(value) => value,
+        match self.offload(name, Box::new(|| Box::new(work()))).await {
+            Ok(value) => restore(value),
             Err(panic) => panics::critical_panic(name, panic),
         }
     }
@@ -115,30 +127,30 @@ impl Tasks {
         T: Send + 'static,
         W: FnOnce() -> T + Send + 'static,
     {
-        match self.offload(name, work).await {
-            Ok(value) => value,
+        match self.offload(name, Box::new(|| Box::new(work()))).await {
+            Ok(value) => restore(value),
             Err(panic) => std::panic::resume_unwind(panic),
         }
     }
 
     /// Runs work outside the async threads. Returns its result or its panic.
-    async fn offload<T, W>(&self, name: &'static str, work: W) -> std::thread::Result<T>
-    where
-        T: Send + 'static,
-        W: FnOnce() -> T + Send + 'static,
-    {
+    async fn offload(
+        &self,
+        name: &'static str,
+        work: Box<dyn FnOnce() -> Erased + Send>,
+    ) -> std::thread::Result<Erased> {
         let join = match &self.blocking {
             Blocking::Inline => return Ok(work()),
             #[expect(clippy::disallowed_methods, reason = "this is the real implementation")]
             Blocking::Pool => tokio::task::spawn_blocking(work),
             Blocking::Delayed(delays) => {
                 let delay = delays.draw(name);
-                spawn(async move {
+                spawn(Box::pin(async move {
                     pause(delay.before).await;
                     let value = work();
                     pause(delay.after).await;
                     value
-                })
+                }))
             }
         };
         match join.await {
@@ -156,6 +168,10 @@ impl Tasks {
     where
         W: FnOnce() + Send + 'static,
     {
+        self.detach(name, Box::new(work));
+    }
+
+    fn detach(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
         let guarded = move || {
             if let Err(panic) = std::panic::catch_unwind(AssertUnwindSafe(work)) {
                 panics::critical_panic(name, panic);
@@ -164,27 +180,27 @@ impl Tasks {
         match &self.blocking {
             // Not inline: the caller does not expect the work to have run when this function
             // returns.
-            Blocking::Inline => drop(spawn(async move { guarded() })),
+            Blocking::Inline => drop(spawn(Box::pin(async move { guarded() }))),
             Blocking::Pool => WORKERS.run(Box::new(guarded)),
             Blocking::Delayed(delays) => {
                 let delay = delays.draw(name);
-                drop(spawn(async move {
+                drop(spawn(Box::pin(async move {
                     pause(delay.before).await;
                     guarded();
                     pause(delay.after).await;
-                }));
+                })));
             }
         }
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the real implementation")]
-fn spawn<F>(future: F) -> JoinHandle<F::Output>
-where
-    F: Future + Send + 'static,
-    F::Output: Send + 'static,
-{
+fn spawn<T: Send + 'static>(future: Boxed<'static, T>) -> JoinHandle<T> {
     tokio::spawn(future)
+}
+
+fn restore<T: 'static>(value: Erased) -> T {
+    *value.downcast().unwrap_or_else(|_| unreachable!("the work has returned this type"))
 }
 
 async fn pause(duration: std::time::Duration) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_broker::{Broker, CallFaults};
-use duramen_env::{Env, Listener};
+use duramen_env::{Boxed, Env, Listener};
 use duramen_net::grpc::{Beside, Metered};
 use duramen_net::{Admission, ServerOptions, Share};
 use duramen_proto::v1;
@@ -49,76 +49,78 @@ pub async fn serve<S>(env: &Env, listener: Arc<dyn Listener>, broker: Arc<Broker
 where
     S: Future<Output = ()> + Send,
 {
-    serve_with(env, listener, broker, GrpcOptions::default(), shutdown).await;
+    serve_with(env, listener, broker, GrpcOptions::default(), Box::pin(shutdown)).await;
 }
 
 /// Like [`serve`], with options.
-pub async fn serve_with(
-    env: &Env,
+pub fn serve_with<'a>(
+    env: &'a Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
     GrpcOptions { external, faults }: GrpcOptions,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    let (reporter, health) = tonic_health::server::health_reporter();
-    let watched = env.tasks.critical("health", watch(Arc::clone(&broker), reporter));
-    let mut routes = RoutesBuilder::default();
-    let (request_bytes, response_bytes) =
-        (limits::SMALL_REQUEST_BYTES_MAX, duramen_net::limits::MESSAGE_BYTES_MAX);
-    let name_bytes = limits::NAME_REQUEST_BYTES_MAX;
-    let log = Arc::new(LogApi::new(log_handler(BrokerHandler::new(env, &broker), faults)));
-    let log_service = LogServiceServer::from_arc(Arc::clone(&log))
-        .max_decoding_message_size(request_bytes)
-        .max_encoding_message_size(response_bytes);
-    let groups = Arc::new(GroupApi::new(env.clone(), Arc::clone(&broker)));
-    let group_service = GroupServiceServer::from_arc(Arc::clone(&groups))
-        .max_decoding_message_size(request_bytes)
-        .max_encoding_message_size(response_bytes);
-    let queues = Arc::new(QueueApi::new(Arc::clone(&broker)));
-    let queue_service = QueueServiceServer::from_arc(Arc::clone(&queues))
-        .max_decoding_message_size(request_bytes)
-        .max_encoding_message_size(response_bytes);
-    let admin_service = AdminServiceServer::new(AdminApi::new(Arc::clone(&broker)))
-        .max_decoding_message_size(request_bytes)
-        .max_encoding_message_size(response_bytes);
-    let discovery_service = DiscoveryServiceServer::new(DiscoveryApi::new(Arc::clone(&broker)))
-        .max_decoding_message_size(request_bytes);
-    let backups = Arc::new(BackupApi::new(Arc::clone(&broker)));
-    let backup_service = BackupServiceServer::from_arc(Arc::clone(&backups))
-        .max_decoding_message_size(request_bytes);
-    let security_service = SecurityServiceServer::new(SecurityApi::new(Arc::clone(&broker)))
-        .max_decoding_message_size(request_bytes)
-        .max_encoding_message_size(response_bytes);
-    routes
-        .add_service(Beside::new(Metered::new(log_service), move |request| log.direct(request)))
-        .add_service(Metered::new(admin_service))
-        .add_service(Beside::new(Metered::new(group_service), move |request| {
-            groups.direct(request)
-        }))
-        .add_service(Beside::new(Metered::new(queue_service), move |request| {
-            queues.direct(request)
-        }))
-        .add_service(Beside::new(Metered::new(backup_service), move |it| backups.direct(it)))
-        .add_service(Metered::new(discovery_service))
-        .add_service(Metered::new(security_service))
-        // Health needs no identity, so it must not take memory from users. Its messages are small.
-        .add_service(health.max_decoding_message_size(name_bytes));
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
-        .build_v1();
-    match reflection {
-        Ok(reflection) => {
-            routes.add_service(Metered::new(reflection.max_decoding_message_size(name_bytes)));
+    shutdown: Boxed<'a>,
+) -> Boxed<'a> {
+    Box::pin(async move {
+        let (reporter, health) = tonic_health::server::health_reporter();
+        let watched = env.tasks.critical("health", watch(Arc::clone(&broker), reporter));
+        let mut routes = RoutesBuilder::default();
+        let (request_bytes, response_bytes) =
+            (limits::SMALL_REQUEST_BYTES_MAX, duramen_net::limits::MESSAGE_BYTES_MAX);
+        let name_bytes = limits::NAME_REQUEST_BYTES_MAX;
+        let log = Arc::new(LogApi::new(log_handler(BrokerHandler::new(env, &broker), faults)));
+        let log_service = LogServiceServer::from_arc(Arc::clone(&log))
+            .max_decoding_message_size(request_bytes)
+            .max_encoding_message_size(response_bytes);
+        let groups = Arc::new(GroupApi::new(env.clone(), Arc::clone(&broker)));
+        let group_service = GroupServiceServer::from_arc(Arc::clone(&groups))
+            .max_decoding_message_size(request_bytes)
+            .max_encoding_message_size(response_bytes);
+        let queues = Arc::new(QueueApi::new(Arc::clone(&broker)));
+        let queue_service = QueueServiceServer::from_arc(Arc::clone(&queues))
+            .max_decoding_message_size(request_bytes)
+            .max_encoding_message_size(response_bytes);
+        let admin_service = AdminServiceServer::new(AdminApi::new(Arc::clone(&broker)))
+            .max_decoding_message_size(request_bytes)
+            .max_encoding_message_size(response_bytes);
+        let discovery_service = DiscoveryServiceServer::new(DiscoveryApi::new(Arc::clone(&broker)))
+            .max_decoding_message_size(request_bytes);
+        let backups = Arc::new(BackupApi::new(Arc::clone(&broker)));
+        let backup_service = BackupServiceServer::from_arc(Arc::clone(&backups))
+            .max_decoding_message_size(request_bytes);
+        let security_service = SecurityServiceServer::new(SecurityApi::new(Arc::clone(&broker)))
+            .max_decoding_message_size(request_bytes)
+            .max_encoding_message_size(response_bytes);
+        routes
+            .add_service(Beside::new(Metered::new(log_service), move |request| log.direct(request)))
+            .add_service(Metered::new(admin_service))
+            .add_service(Beside::new(Metered::new(group_service), move |request| {
+                groups.direct(request)
+            }))
+            .add_service(Beside::new(Metered::new(queue_service), move |request| {
+                queues.direct(request)
+            }))
+            .add_service(Beside::new(Metered::new(backup_service), move |it| backups.direct(it)))
+            .add_service(Metered::new(discovery_service))
+            .add_service(Metered::new(security_service))
+            // Health needs no identity, so it must not take memory from users. Its messages are small.
+            .add_service(health.max_decoding_message_size(name_bytes));
+        let reflection = tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(v1::FILE_DESCRIPTOR_SET)
+            .build_v1();
+        match reflection {
+            Ok(reflection) => {
+                routes.add_service(Metered::new(reflection.max_decoding_message_size(name_bytes)));
+            }
+            Err(error) => tracing::error!(%error, "could not build the reflection service"),
         }
-        Err(error) => tracing::error!(%error, "could not build the reflection service"),
-    }
-    let routes = protect(routes.routes(), &broker);
-    let acceptor = broker.acceptor().clone();
-    let memory = Some(Arc::clone(broker.client_memory()));
-    let admission = Admission::Clients(Arc::clone(broker.places()), Share::All);
-    let options = ServerOptions { admission, memory, acceptor, external };
-    duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
-    drop(watched);
+        let routes = protect(routes.routes(), &broker);
+        let acceptor = broker.acceptor().clone();
+        let memory = Some(Arc::clone(broker.client_memory()));
+        let admission = Admission::Clients(Arc::clone(broker.places()), Share::All);
+        let options = ServerOptions { admission, memory, acceptor, external };
+        duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
+        drop(watched);
+    })
 }
 
 fn log_handler(inner: BrokerHandler, faults: Option<Arc<dyn CallFaults>>) -> Box<dyn LogHandler> {

@@ -7,6 +7,7 @@ use axum::body::Body;
 use axum::response::IntoResponse as _;
 use duramen_auth::QuotaKind;
 use duramen_broker::{Broker, BrokerError, Caller};
+use duramen_env::Boxed;
 use duramen_net::Account;
 use http::{Method, Request, Response, StatusCode, Uri};
 use tower_service::Service as _;
@@ -52,13 +53,13 @@ impl Api {
     }
 
     /// Answers a request.
-    pub async fn answer(
-        &self,
-        broker: &Arc<Broker>,
+    pub fn answer<'a>(
+        &'a self,
+        broker: &'a Arc<Broker>,
         client: Client,
         request: Request<Body>,
-    ) -> Response<Body> {
-        self.try_answer(broker, client, request).await.into_response()
+    ) -> Boxed<'a, Response<Body>> {
+        Box::pin(async move { self.try_answer(broker, client, request).await.into_response() })
     }
 
     async fn try_answer(

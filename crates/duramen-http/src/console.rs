@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
 use duramen_broker::{Broker, ErrorCode};
-use duramen_env::Env;
+use duramen_env::{Boxed, Env};
 use duramen_net::Remote;
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -72,31 +72,34 @@ impl Console {
     }
 
     /// Answers a request.
-    pub async fn answer(
-        &self,
-        broker: &Arc<Broker>,
-        (remote, client): (&Arc<Remote>, Client),
+    pub fn answer<'a>(
+        &'a self,
+        broker: &'a Arc<Broker>,
+        (remote, client): (&'a Arc<Remote>, Client),
         request: Request<Body>,
-    ) -> Response<Body> {
-        let (head, body) = request.into_parts();
-        let answered = match (self.admit(remote, &head), files::find(head.uri.path())) {
-            (Err(error), _) => Err(error),
-            (_, Some(file)) if matches!(head.method, Method::GET | Method::HEAD) => {
-                Ok(file.respond(&head.headers))
-            }
-            (_, Some(_)) => Err(StatusCode::METHOD_NOT_ALLOWED.into()),
-            (_, None) if origin::is_foreign(&head, remote.is_encrypted) => {
-                Err(ApiError::new(ErrorCode::Denied, "pages of other sites must not use this API"))
-            }
-            (_, None) => Box::pin(self.api.answer(broker, (remote, client), head, body)).await,
-        };
-        let mut response = answered.into_response();
-        let headers = response.headers_mut();
-        headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
-        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
-        headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
-        response
+    ) -> Boxed<'a, Response<Body>> {
+        Box::pin(async move {
+            let (head, body) = request.into_parts();
+            let answered = match (self.admit(remote, &head), files::find(head.uri.path())) {
+                (Err(error), _) => Err(error),
+                (_, Some(file)) if matches!(head.method, Method::GET | Method::HEAD) => {
+                    Ok(file.respond(&head.headers))
+                }
+                (_, Some(_)) => Err(StatusCode::METHOD_NOT_ALLOWED.into()),
+                (_, None) if origin::is_foreign(&head, remote.is_encrypted) => Err(ApiError::new(
+                    ErrorCode::Denied,
+                    "pages of other sites must not use this API",
+                )),
+                (_, None) => Box::pin(self.api.answer(broker, (remote, client), head, body)).await,
+            };
+            let mut response = answered.into_response();
+            let headers = response.headers_mut();
+            headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+            headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            headers.insert(REFERRER_POLICY, HeaderValue::from_static("same-origin"));
+            headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
+            response
+        })
     }
 
     fn admit(&self, remote: &Remote, head: &Parts) -> Result<(), ApiError> {

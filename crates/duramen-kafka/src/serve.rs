@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use duramen_broker::{Broker, Caller};
-use duramen_env::{Connection, Env, Listener};
+use duramen_env::{Boxed, Connection, Env, Listener};
 use duramen_net::{Account, Listeners, Remote};
 use tokio::sync::watch;
 
@@ -16,62 +16,62 @@ use crate::limits;
 
 /// Serves Kafka clients on a listener. Returns when `shutdown` has completed and all connections
 /// have ended.
-pub async fn serve<S>(
-    env: &Env,
+pub fn serve<'a>(
+    env: &'a Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
     mut options: KafkaOptions,
-    shutdown: S,
-) where
-    S: Future<Output = ()> + Send,
-{
-    let (stop, stopping) = watch::channel(false);
-    tokio::pin!(shutdown);
-    let listeners = Listeners { internal: listener, external: options.external.take() };
-    let share = Arc::default();
-    for number in 0..u64::MAX {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut shutdown => break,
-            accepted = listeners.accept() => accepted,
-        };
-        let (connection, peer, side) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "could not accept a connection of a Kafka client");
-                tokio::time::sleep(limits::ACCEPT_RETRY).await;
+    shutdown: Boxed<'a>,
+) -> Boxed<'a> {
+    Box::pin(async move {
+        let (stop, stopping) = watch::channel(false);
+        tokio::pin!(shutdown);
+        let listeners = Listeners { internal: listener, external: options.external.take() };
+        let share = Arc::default();
+        for number in 0..u64::MAX {
+            let accepted = tokio::select! {
+                biased;
+                () = &mut shutdown => break,
+                accepted = listeners.accept() => accepted,
+            };
+            let (connection, peer, side) = match accepted {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    tracing::warn!(%error, "could not accept a connection of a Kafka client");
+                    tokio::time::sleep(limits::ACCEPT_RETRY).await;
+                    continue;
+                }
+            };
+            let Some(place) = broker.take_place() else {
+                // The client then tries another node.
+                tracing::debug!(%peer, "rejected a connection: the node has too many of them");
                 continue;
-            }
-        };
-        let Some(place) = broker.take_place() else {
-            // The client then tries another node.
-            tracing::debug!(%peer, "rejected a connection: the node has too many of them");
-            continue;
-        };
-        let context = Context {
-            env: env.clone(),
-            broker: Arc::clone(&broker),
-            options: options.clone(),
-            share: Arc::clone(&share),
-            connection: number,
-            side,
-            host: peer.ip().to_string().into(),
-            account: Account::open(broker.client_memory()),
-            remote: Arc::new(Remote::plaintext(peer.ip())),
-            caller: Caller::anonymous(peer.ip()),
-        };
-        let (connection, stopping) = (place.occupy(connection), stopping.clone());
-        env.tasks.connection("kafka-connection", async move {
-            if let Err(error) =
-                Box::pin(serve_connection(context, connection, peer, stopping)).await
-            {
-                tracing::debug!(%peer, %error, "closing the connection of a Kafka client");
-            }
-        });
-    }
-    drop(stopping);
-    stop.send_replace(true);
-    stop.closed().await;
+            };
+            let context = Context {
+                env: env.clone(),
+                broker: Arc::clone(&broker),
+                options: options.clone(),
+                share: Arc::clone(&share),
+                connection: number,
+                side,
+                host: peer.ip().to_string().into(),
+                account: Account::open(broker.client_memory()),
+                remote: Arc::new(Remote::plaintext(peer.ip())),
+                caller: Caller::anonymous(peer.ip()),
+            };
+            let (connection, stopping) = (place.occupy(connection), stopping.clone());
+            env.tasks.connection("kafka-connection", async move {
+                if let Err(error) =
+                    Box::pin(serve_connection(context, connection, peer, stopping)).await
+                {
+                    tracing::debug!(%peer, %error, "closing the connection of a Kafka client");
+                }
+            });
+        }
+        drop(stopping);
+        stop.send_replace(true);
+        stop.closed().await;
+    })
 }
 
 async fn serve_connection(

@@ -5,7 +5,7 @@ use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 
-use duramen_env::{Connection, Listener, Tasks};
+use duramen_env::{Boxed, Connection, Listener, Tasks};
 use futures::future::Either;
 use http::{Request, Response};
 use hyper::body::Incoming as RequestBody;
@@ -46,50 +46,60 @@ impl fmt::Debug for ServerOptions {
 
 /// Serves gRPC on a listener. Returns when `shutdown` has completed and all open calls have ended.
 /// Failed accepts and connections do not end the server.
-pub async fn serve<S>(
+pub async fn serve(
     tasks: Tasks,
     listener: Arc<dyn Listener>,
     routes: Routes,
     options: ServerOptions,
-    shutdown: S,
-) where
-    S: Future<Output = ()> + Send,
-{
-    // Notifies all connections of the shutdown, even if this future is dropped.
-    let (stopping, _) = watch::channel(());
-    let routes = routes.prepare();
-    let listeners = Listeners { internal: listener, external: options.external };
-    let mut incoming = Incoming::new(listeners, options.admission);
-    tokio::pin!(shutdown);
-    loop {
-        let Admitted { connection: accepted, peer, side, others, until_call } = tokio::select! {
-            () = &mut shutdown => break,
-            accepted = incoming.next() => accepted,
-        };
-        let account = options.memory.as_ref().map(Account::open);
-        let window = account.as_ref().map_or(Window::NODE, |_| Window::of_client(others));
-        let (acceptor, routes, own_tasks) =
-            (options.acceptor.clone(), routes.clone(), tasks.clone());
-        let mut stopping = stopping.subscribe();
-        tasks.connection("grpc-connection", async move {
-            let admitted = tokio::select! {
-                biased;
-                admitted = acceptor.accept_with(Box::new(accepted), peer, Alpn::Http2) => admitted,
-                _ = stopping.changed() => return,
+    shutdown: impl Future<Output = ()> + Send,
+) {
+    serve_boxed(tasks, listener, routes, options, Box::pin(shutdown)).await;
+}
+
+fn serve_boxed(
+    tasks: Tasks,
+    listener: Arc<dyn Listener>,
+    routes: Routes,
+    options: ServerOptions,
+    shutdown: Boxed<'_>,
+) -> Boxed<'_> {
+    Box::pin(async move {
+        // Notifies all connections of the shutdown, even if this future is dropped.
+        let (stopping, _) = watch::channel(());
+        let routes = routes.prepare();
+        let listeners = Listeners { internal: listener, external: options.external };
+        let mut incoming = Incoming::new(listeners, options.admission);
+        tokio::pin!(shutdown);
+        loop {
+            let Admitted { connection: accepted, peer, side, others, until_call } = tokio::select! {
+                () = &mut shutdown => break,
+                accepted = incoming.next() => accepted,
             };
-            let Ok((mut connection, remote)) = admitted else { return };
-            if remote.is_encrypted {
-                // The layer below TLS has counted the handshake as the preface.
-                connection = Box::new(Accepted::new(connection, Arc::default()));
-            }
-            let calls = Calls { routes, account, remote, side, tasks: own_tasks, until_call };
-            serve_connection(connection, window, calls, stopping).await;
-        });
-    }
-    // Closes the listener while the open calls end.
-    drop(incoming);
-    stopping.send_replace(());
-    stopping.closed().await;
+            let account = options.memory.as_ref().map(Account::open);
+            let window = account.as_ref().map_or(Window::NODE, |_| Window::of_client(others));
+            let (acceptor, routes, own_tasks) =
+                (options.acceptor.clone(), routes.clone(), tasks.clone());
+            let mut stopping = stopping.subscribe();
+            tasks.connection("grpc-connection", async move {
+                let admitted = tokio::select! {
+                    biased;
+                    admitted = acceptor.accept_with(Box::new(accepted), peer, Alpn::Http2) => admitted,
+                    _ = stopping.changed() => return,
+                };
+                let Ok((mut connection, remote)) = admitted else { return };
+                if remote.is_encrypted {
+                    // The layer below TLS has counted the handshake as the preface.
+                    connection = Box::new(Accepted::new(connection, Arc::default()));
+                }
+                let calls = Calls { routes, account, remote, side, tasks: own_tasks, until_call };
+                serve_connection(connection, window, calls, stopping).await;
+            });
+        }
+        // Closes the listener while the open calls end.
+        drop(incoming);
+        stopping.send_replace(());
+        stopping.closed().await;
+    })
 }
 
 /// How much a connection may receive before it is read, in bytes.

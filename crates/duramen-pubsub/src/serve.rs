@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use duramen_broker::Broker;
-use duramen_env::{Env, Listener};
+use duramen_env::{Boxed, Env, Listener};
 use duramen_net::grpc::{Charged, Parcel, respond};
 use duramen_net::{Admission, ServerOptions, Share};
 use futures::future::BoxFuture;
@@ -23,25 +23,28 @@ use crate::window::Windows;
 use crate::{acknowledge, pull, snapshots, stream, subscriptions, topics};
 
 /// Serves clients on a listener until `shutdown` completes and the open calls have ended.
-pub async fn serve(
-    env: &Env,
+pub fn serve<'a>(
+    env: &'a Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    let (stop, stopping) = watch::channel(());
-    let windows = Windows::default();
-    let node = Arc::new(Node { env: env.clone(), broker: Arc::clone(&broker), windows, stopping });
-    let routes = AxumRouter::new().fallback_service(Router(node)).into();
-    let acceptor = broker.acceptor().clone();
-    let memory = Some(Arc::clone(broker.client_memory()));
-    let admission = Admission::Clients(Arc::clone(broker.places()), Share::Most);
-    let options = ServerOptions { admission, memory, acceptor, external: None };
-    let shutdown = async {
-        shutdown.await;
-        drop(stop);
-    };
-    duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
+    shutdown: Boxed<'a>,
+) -> Boxed<'a> {
+    Box::pin(async move {
+        let (stop, stopping) = watch::channel(());
+        let windows = Windows::default();
+        let node =
+            Arc::new(Node { env: env.clone(), broker: Arc::clone(&broker), windows, stopping });
+        let routes = AxumRouter::new().fallback_service(Router(node)).into();
+        let acceptor = broker.acceptor().clone();
+        let memory = Some(Arc::clone(broker.client_memory()));
+        let admission = Admission::Clients(Arc::clone(broker.places()), Share::Most);
+        let options = ServerOptions { admission, memory, acceptor, external: None };
+        let shutdown = async {
+            shutdown.await;
+            drop(stop);
+        };
+        duramen_net::serve(env.tasks.clone(), listener, routes, options, shutdown).await;
+    })
 }
 
 #[derive(Clone)]

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use duramen_env::panics::{lock, poisoned};
 use duramen_env::planted::{Planted, is_planted};
-use duramen_env::{Env, TaskHandle};
+use duramen_env::{Boxed, Env, TaskHandle};
 use duramen_log::{Log, LogError, LogIdentity, LogOptions, OpenError};
 use duramen_types::{FeatureLevel, NodeId, ReplicaId, Term};
 use openraft::{Config, Raft};
@@ -259,7 +259,11 @@ impl RaftHost {
     ///
     /// # Errors
     /// [`GroupOpenError`]; the replica is not started.
-    pub async fn open_group(&self, spec: GroupSpec) -> Result<Arc<RaftGroup>, GroupOpenError> {
+    pub fn open_group(&self, spec: GroupSpec) -> Boxed<'_, Result<Arc<RaftGroup>, GroupOpenError>> {
+        Box::pin(self.start_group(spec))
+    }
+
+    async fn start_group(&self, spec: GroupSpec) -> Result<Arc<RaftGroup>, GroupOpenError> {
         let id = spec.id;
         let io = |action| {
             move |source: Box<dyn std::error::Error + Send + Sync>| GroupOpenError::Io {

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use duramen_env::panics;
+use duramen_env::{Boxed, panics};
 use futures::future::Either;
 use openraft::{AsyncRuntime, Instant as _, OptionalSend};
 use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
@@ -84,7 +84,8 @@ impl AsyncRuntime for EnvRuntime {
         T::Output: OptionalSend + 'static,
     {
         // Otherwise openraft would log the panic and continue without the group's core.
-        TokioRuntime::spawn(panics::critical("raft", future))
+        let future: Boxed<'static, T::Output> = Box::pin(panics::critical("raft", future));
+        TokioRuntime::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

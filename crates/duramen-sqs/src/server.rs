@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use duramen_auth::QuotaKind;
 use duramen_broker::{Broker, Caller, random_id};
-use duramen_env::{Env, Listener};
+use duramen_env::{Boxed, Env, Listener};
 use duramen_net::Place;
 use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::{HeaderValue, Method, Response};
@@ -25,16 +25,19 @@ use crate::signature::{ALGORITHM, Signature};
 const REGION: &str = "us-east-1";
 
 /// Serves clients until `shutdown` completes.
-pub async fn serve(
-    env: &Env,
+pub fn serve<'a>(
+    env: &'a Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
-    shutdown: impl Future<Output = ()> + Send,
-) {
-    let (acceptor, memory) = (broker.acceptor().clone(), Arc::clone(broker.client_memory()));
-    let (moves, unverified) = (MoveTasks::default(), Semaphore::new(limits::UNVERIFIED_BYTES_MAX));
-    let server = Arc::new(Server { env: env.clone(), broker, moves, unverified });
-    http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
+    shutdown: Boxed<'a>,
+) -> Boxed<'a> {
+    Box::pin(async move {
+        let (acceptor, memory) = (broker.acceptor().clone(), Arc::clone(broker.client_memory()));
+        let (moves, unverified) =
+            (MoveTasks::default(), Semaphore::new(limits::UNVERIFIED_BYTES_MAX));
+        let server = Arc::new(Server { env: env.clone(), broker, moves, unverified });
+        http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
+    })
 }
 
 struct Server {

@@ -171,7 +171,8 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
         }
         let listener = Arc::from(env.net.listen("0.0.0.0:9092").await?);
         let (broker, options) = (Arc::clone(&broker), KafkaOptions::default());
-        duramen_kafka::serve(env, listener, broker, options, std::future::pending()).await;
+        duramen_kafka::serve(env, listener, broker, options, Box::pin(std::future::pending()))
+            .await;
         Ok::<(), std::io::Error>(())
     };
     tokio::select! {

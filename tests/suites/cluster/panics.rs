@@ -76,7 +76,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
         let faults = Arc::new(Panics);
         let never = std::future::pending();
         let options = duramen_grpc::GrpcOptions { external: None, faults: Some(faults) };
-        duramen_grpc::serve_with(&serving, clients.into(), served, options, never).await;
+        duramen_grpc::serve_with(&serving, clients.into(), served, options, Box::pin(never)).await;
     };
     env.tasks.critical("clients", serving).detach();
     Ok((broker, peers.into()))
@@ -122,7 +122,7 @@ async fn panic_in_a_request_ends_only_that_request() {
     let dir = tempfile::tempdir().unwrap();
     let (broker, peers) = open(&Env::real(), dir.path()).await.unwrap();
     tokio::select! {
-        ended = Box::pin(broker.run(peers)) => panic!("the node ended: {ended:?}"),
+        ended = broker.run(peers) => panic!("the node ended: {ended:?}"),
         outcome = panic_beside_a_bystander(&broker) => outcome.unwrap(),
     }
 }

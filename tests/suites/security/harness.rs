@@ -151,9 +151,9 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
             kafka.into(),
             Arc::clone(&node),
             Default::default(),
-            pending(),
+            Box::pin(pending()),
         );
-        let running = async { Box::pin(node.run(peers.into())).await.unwrap() };
+        let running = async { node.run(peers.into()).await.unwrap() };
         tokio::join!(grpc, kafka, running);
     };
     env.tasks.critical("node", serving).detach();

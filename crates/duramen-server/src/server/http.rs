@@ -203,10 +203,9 @@ impl Session {
             let client = Client { caller, is_encrypted: remote.is_encrypted, account };
             let request = request.map(Body::new);
             if is_console {
-                return Box::pin(self.pages.console.answer(broker, (remote, client), request))
-                    .await;
+                return self.pages.console.answer(broker, (remote, client), request).await;
             }
-            return Box::pin(self.pages.api.answer(broker, client, request)).await;
+            return self.pages.api.answer(broker, client, request).await;
         }
         if !Page::at(path).is_some_and(Page::is_open)
             && let Err(error) = caller.and_then(|it| broker.authorize(&it, operation, cluster))

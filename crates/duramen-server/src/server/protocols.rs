@@ -49,10 +49,14 @@ impl Protocol {
         let own = env.clone();
         env.tasks.critical(self.flag(), async move {
             match self {
-                Self::PubSub => duramen_pubsub::serve(&own, listener, broker, shutdown).await,
-                Self::Sqs => duramen_sqs::serve(&own, listener, broker, shutdown).await,
-                Self::Amqp => duramen_amqp::serve(&own, listener, broker, shutdown).await,
-                Self::Azure => duramen_azure::serve(&own, listener, broker, shutdown).await,
+                Self::PubSub => {
+                    duramen_pubsub::serve(&own, listener, broker, Box::pin(shutdown)).await
+                }
+                Self::Sqs => duramen_sqs::serve(&own, listener, broker, Box::pin(shutdown)).await,
+                Self::Amqp => duramen_amqp::serve(&own, listener, broker, Box::pin(shutdown)).await,
+                Self::Azure => {
+                    duramen_azure::serve(&own, listener, broker, Box::pin(shutdown)).await
+                }
             }
         })
     }

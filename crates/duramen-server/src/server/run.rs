@@ -126,7 +126,7 @@ pub(super) async fn run(
     announce(&config);
     let (orders, reporting) = faults.map(|faults| faults.start(&env, Arc::clone(&broker))).unzip();
     let stop = Box::pin(stop_on_request(&broker, signals, (stdin, orders), config.stop_wait));
-    let outcome = end(Box::pin(broker.run(peers)), stop).await?;
+    let outcome = end(broker.run(peers), stop).await?;
     ending.send_replace(true);
     let deadline = Instant::now() + STOP_TIMEOUT / 2;
     // Open client streams must not block the shutdown forever.
@@ -150,7 +150,8 @@ fn serve_kafka(
     over: impl Future<Output = ()> + Send + 'static,
 ) -> TaskHandle<()> {
     let own = env.clone();
-    let serving = async move { duramen_kafka::serve(&own, listener, broker, options, over).await };
+    let serving =
+        async move { duramen_kafka::serve(&own, listener, broker, options, Box::pin(over)).await };
     env.tasks.critical("kafka-listener", serving)
 }
 
@@ -372,5 +373,5 @@ async fn serve_grpc(
     options: GrpcOptions,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    duramen_grpc::serve_with(&env, listener, broker, options, shutdown).await;
+    duramen_grpc::serve_with(&env, listener, broker, options, Box::pin(shutdown)).await;
 }
