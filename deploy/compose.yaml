@@ -1,5 +1,5 @@
 # Three nodes for development, WITHOUT encryption or authentication. All ports are published on
-# loopback only. docs/deploy.md has the addresses.
+# loopback only. docs/operate/deploy.md has the addresses.
 #
 #   cargo xtask dist
 #   docker compose -f deploy/compose.yaml up -d

@@ -111,4 +111,4 @@ def test_errors_have_standard_details(followers, name):
 
 @pytest.mark.parametrize("script", ["producer.py", "worker.py"])
 def test_documentation_contains_the_script(script):
-    assert f"```python\n{(SCRIPTS / script).read_text()}```" in (ROOT / "docs/queues.md").read_text()
+    assert f"```python\n{(SCRIPTS / script).read_text()}```" in (ROOT / "docs/use/queues.md").read_text()

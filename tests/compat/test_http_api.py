@@ -434,7 +434,7 @@ def test_staged_reasons_for_a_missing_message_are_reported(cluster, apis, api, r
 
 
 def test_every_curl_line_of_the_documentation_works(cluster, api, run):
-    text = (DOCS / "http-api.md").read_text()
+    text = (DOCS / "use/http-api.md").read_text()
     lines = [line for block in re.findall(r"```sh\n(.*?)```", text, re.S) for line in block.splitlines()]
     assert sum(line.startswith("curl") for line in lines) == len(re.findall(r"^\s*curl ", text, re.M)) > 10
     script = "\n".join(line for line in lines if line != "duramen dev").replace("localhost:7651", api.address)

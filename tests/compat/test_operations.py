@@ -1,6 +1,6 @@
 """Operates a cluster while Kafka and native clients run, and prints what they saw.
 
-Each test runs only if the variable with its size is set: see docs/kafka-tests.md.
+Each test runs only if the variable with its size is set: see docs/internals/client-tests.md.
 """
 
 import contextlib

@@ -23,7 +23,7 @@ from google.pubsub_v1.services.subscriber.transports import SubscriberGrpcTransp
 from protocols.pubsub import Client
 from secured import PATIENCE, PROGRAM, wait_for
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/pubsub.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/use/pubsub.md"
 PROJECT = "projects/test"
 
 pytestmark = pytest.mark.filterwarnings("ignore:The return_immediately flag")

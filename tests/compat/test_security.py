@@ -1,4 +1,4 @@
-"""Checks the commands of docs/security.md, every way to log in, and that secrets stay secret."""
+"""Checks the commands of docs/operate/security.md, every way to log in, and that secrets stay secret."""
 
 import base64
 import json
@@ -29,7 +29,7 @@ def grpcurl():
 
 
 def test_documented_commands_work(tmp_path):
-    servers, page = Servers(tmp_path, 1), (ROOT / "docs/security.md").read_text()
+    servers, page = Servers(tmp_path, 1), (ROOT / "docs/operate/security.md").read_text()
     for port, listener in [(7650, GRPC), (7651, HTTP), (9092, KAFKA)]:
         page = page.replace(f"a.example.com:{port}", servers.addresses(listener))
     page = page.replace("a.example.com", HOST).replace("--replicas 3", "--replicas 1")
@@ -68,7 +68,7 @@ def test_documented_commands_work(tmp_path):
         run("Passwords and keys")
         run("Certificates")
         assert "admin (administrator)" in run("If the administrator is locked out")
-    print(f"\n{len(ran)} examples of docs/security.md ran")
+    print(f"\n{len(ran)} examples of docs/operate/security.md ran")
 
 
 def openssl(home, line):

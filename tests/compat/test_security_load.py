@@ -1,6 +1,6 @@
 """Measures a secured cluster. Each test runs only if the variable with its size is set.
 
-Use an optimized program and an idle machine: see docs/kafka-tests.md.
+Use an optimized program and an idle machine: see docs/internals/client-tests.md.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 //! The listener for clients of Azure Storage Queue, in its REST protocol.
 //!
 //! An Azure queue is the queue with its name, and putting a message stores a record in the topic
-//! with that name. `docs/azure.md` lists the differences from the original service.
+//! with that name. `docs/use/azure.md` lists the differences from the original service.
 
 mod call;
 mod error;

@@ -9,7 +9,7 @@
 //!
 //! The bound is older than the read, and the settings are at least as new. Everything within the
 //! bound was therefore due under settings that were in force, however long the third step takes.
-//! `docs/decisions/deletion.md` lists all deletions.
+//! `docs/internals/design/deletion.md` lists all deletions.
 
 mod confirmed;
 mod records;

@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn documentation_lists_all_apis_and_versions() {
-        let page = include_str!("../../../docs/kafka.md");
+        let page = include_str!("../../../docs/use/kafka.md");
         let (_, table) = page.split_once("| API | versions |\n|---|---|\n").unwrap();
         let mut expected = String::new();
         for api in Api::ALL {

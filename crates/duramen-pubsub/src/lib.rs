@@ -1,7 +1,7 @@
 //! The Google Cloud Pub/Sub listener: serves `google.pubsub.v1` over gRPC.
 //!
 //! A topic is a topic, and a subscription is a queue. Snapshots and the fields without a setting are
-//! labels. Only the flow control of open streams is kept in memory. `docs/pubsub.md` lists the
+//! labels. Only the flow control of open streams is kept in memory. `docs/use/pubsub.md` lists the
 //! differences from Google's service.
 
 mod acknowledge;

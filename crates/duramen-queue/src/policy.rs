@@ -31,7 +31,7 @@ const fn setting(name: &'static str, default: &'static str, expected: &'static s
     Setting { name, default, expected }
 }
 
-/// All settings. `docs/queues.md` explains them.
+/// All settings. `docs/use/queues.md` explains them.
 pub const SETTINGS: [Setting; 13] = [
     setting("start", "latest", "latest, earliest or a time such as 2026-01-31T12:00:00Z"),
     setting("lease", "30s", "a duration from 1s to 12h"),

@@ -1,7 +1,7 @@
 //! The listener for clients of Amazon SQS, in its JSON protocol.
 //!
 //! An SQS queue is the queue with its name, and sending stores a record in the topic with that name.
-//! Attributes for which queues have no setting are labels. `docs/sqs.md` lists the differences.
+//! Attributes for which queues have no setting are labels. `docs/use/sqs.md` lists the differences.
 
 mod attributes;
 mod call;

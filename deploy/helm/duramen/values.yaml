@@ -4,7 +4,7 @@ replicas: 3
 seeds: 3
 
 image:
-  # Build the image (docs/deploy.md), and push it to your registry.
+  # Build the image (docs/operate/deploy.md), and push it to your registry.
   repository: localhost/duramen
   # Default: the chart's appVersion.
   tag: ""
@@ -17,7 +17,7 @@ security: enforce
 # The Secret with ca.pem, and with node-ID.pem and node-ID.key for each node. Default: RELEASE-tls.
 tlsSecret: ""
 
-# Further keys of docs/configuration.md, such as `auto_create_topics: true`.
+# Further keys of docs/reference/configuration.md, such as `auto_create_topics: true`.
 # With `amqp_listen: 0.0.0.0:5672`, the service and the network policy also get that port. The same
 # holds for sqs_listen, pubsub_listen and azure_listen.
 settings: {}

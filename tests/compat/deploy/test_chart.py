@@ -79,7 +79,7 @@ def test_installation_warns_unless_security_is_enforced(security):
 
 def create_secret(home, ids):
     """Runs the script of the documentation, with the addresses of the load balancers."""
-    script = re.search(r"```sh\n(mkdir.*?)```", (ROOT / "docs/deploy.md").read_text(), re.S)[1]
+    script = re.search(r"```sh\n(mkdir.*?)```", (ROOT / "docs/operate/deploy.md").read_text(), re.S)[1]
     script = script.replace("1 2 3", ids).replace("$id=", "$id=127.0.7.$id,")
     run("sh -ec", script.replace("duramen certs", f"{PROGRAM} certs"), cwd=home)
 

@@ -1,6 +1,6 @@
 """Runs the tests of librdkafka or of the crate rdkafka, each against a new cluster.
 
-The tests that docs/kafka-tests.md lists as exceptions do not run.
+The tests that docs/internals/client-tests.md lists as exceptions do not run.
 """
 
 import argparse
@@ -47,7 +47,7 @@ class Case:
 
 def exceptions():
     """Returns the names in the first column of the tables of exceptions."""
-    page = (HERE.parents[2] / "docs/kafka-tests.md").read_text().split("## Exceptions")[1]
+    page = (HERE.parents[2] / "docs/internals/client-tests.md").read_text().split("## Exceptions")[1]
     cells = re.findall(r"^\|(.*?)\|", page, re.MULTILINE)
     return {name for cell in cells for name in re.findall("`(.*?)`", cell)}
 

@@ -59,7 +59,7 @@ pub(super) const DECODERS: &[Decoder] = &[
 static PARSED: LazyLock<Value> =
     LazyLock::new(|| serde_json::from_slice(VECTORS).expect("the file is valid"));
 
-/// Returns changes as `docs/format/access.md` describes them.
+/// Returns changes as `docs/internals/format/access.md` describes them.
 fn changes() -> Vec<Vec<u8>> {
     let acl = [1, 1, b'u', 3, 1, b'q', 0, 2, 1, 0, 10, 0, 0, 2, 1];
     vec![

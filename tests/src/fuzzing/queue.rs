@@ -48,7 +48,7 @@ fn setting(bytes: &[u8]) -> Verdict {
     verdict(Policy::parse("billing", &[(key.to_owned(), value.to_owned())].into()).is_ok())
 }
 
-/// Returns entries as `docs/format/ledger.md` describes them.
+/// Returns entries as `docs/internals/format/ledger.md` describes them.
 fn ledgers() -> Vec<Vec<u8>> {
     let ledger = |change: &[u8]| [&[0, 1], change].concat();
     let route = |change: &[u8]| [&[2][..], &[7; 16], &[0], change].concat();
@@ -72,7 +72,7 @@ fn backup_page(page: &[u8]) -> Verdict {
     }
 }
 
-/// Returns pages as `docs/format/backup.md` describes them.
+/// Returns pages as `docs/internals/format/backup.md` describes them.
 fn backup_pages() -> Vec<Vec<u8>> {
     let mut builder = BatchBuilder::new(Compression::None);
     PlainRecord::default().append_to(&mut builder).expect("the batch has room");

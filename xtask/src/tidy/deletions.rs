@@ -3,7 +3,7 @@
 use super::{File, Finding};
 
 /// The page that explains each entry of [`CALLS`].
-const PAGE: &str = "docs/decisions/deletion.md";
+const PAGE: &str = "docs/internals/design/deletion.md";
 
 /// The crate that implements the calls.
 const OWNER: &str = "crates/duramen-raft/";

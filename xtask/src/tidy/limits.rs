@@ -1,11 +1,11 @@
-//! Checks that every limit in the code has a row in `docs/limits.md` with the tests that reach it.
+//! Checks that every limit in the code has a row in `docs/internals/tested-limits.md` with the tests that reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{File, Finding};
 
 /// The page with the table.
-const PAGE: &str = "docs/limits.md";
+const PAGE: &str = "docs/internals/tested-limits.md";
 
 /// Replaces the tests for limits that stored data cannot reach.
 const TUNING: &str = "tuning";
@@ -123,15 +123,17 @@ mod tests {
         let missing = "## duramen-a\n| `A_MAX` | `it_is_full` |\n";
         assert_eq!(
             found(LIMITS, missing),
-            ["crates/duramen-a/src/limits.rs:2: B_MAX has no row in docs/limits.md"]
+            [
+                "crates/duramen-a/src/limits.rs:2: B_MAX has no row in docs/internals/tested-limits.md"
+            ]
         );
         let wrong = "## duramen-a\n| `A_MAX`, `C` | `gone` |\n| `B_MAX` | later |\n";
         assert_eq!(
             found(LIMITS, wrong),
             [
-                "docs/limits.md:2: there is no test gone",
-                "docs/limits.md:3: a limit without a test that is not called \"tuning\"",
-                "docs/limits.md:2: duramen-a has no limit C",
+                "docs/internals/tested-limits.md:2: there is no test gone",
+                "docs/internals/tested-limits.md:3: a limit without a test that is not called \"tuning\"",
+                "docs/internals/tested-limits.md:2: duramen-a has no limit C",
             ]
         );
     }

@@ -31,7 +31,7 @@ import { resetOffsets } from "./reset.js";
 /** The reasons that need no action. */
 const HARMLESS = new Set(["at-end", "reading"]);
 
-/** The title and the advice for the common reasons. docs/groups.md lists all of them. @type {Record<string, [string, string]>} */
+/** The title and the advice for the common reasons. docs/use/groups.md lists all of them. @type {Record<string, [string, string]>} */
 const CAUSES = {
   "no-members": ["No consumer is running", "Start a consumer with this group's name."],
   "nothing-matches": ["The subscription matches no topic", "Compare it with the list of topics."],

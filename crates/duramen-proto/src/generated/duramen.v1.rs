@@ -1431,7 +1431,7 @@ pub struct ExportLedgerRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportLedgerResponse {
-    /// See docs/format/backup.md. May be empty.
+    /// See docs/internals/format/backup.md. May be empty.
     #[prost(bytes = "bytes", tag = "1")]
     pub page: ::prost::bytes::Bytes,
     /// Empty after the last page.
@@ -1518,7 +1518,7 @@ pub struct ExportSecurityRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportSecurityResponse {
-    /// See docs/format/backup.md.
+    /// See docs/internals/format/backup.md.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// There are further pages.
@@ -2284,7 +2284,7 @@ pub struct Explanation {
     pub partition: u32,
     #[prost(uint64, optional, tag = "3")]
     pub offset: ::core::option::Option<u64>,
-    /// A name such as no-worker or key-parked. docs/queues.md lists all of them.
+    /// A name such as no-worker or key-parked. docs/use/queues.md lists all of them.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
     /// The details and what to do.

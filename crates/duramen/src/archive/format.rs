@@ -1,4 +1,4 @@
-//! The manifest of a backup and the names of its files; see `docs/format/backup.md`.
+//! The manifest of a backup and the names of its files; see `docs/internals/format/backup.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -30,7 +30,7 @@ This is the last resort: records that only the lost nodes had are gone afterward
 and all surviving nodes first. Without --accept-loss, the command only shows what is at risk.
 
 With survivors on several machines, run it with --plan on each in turn and carry the file along.
-Then copy the final file to all of them and add --accept-loss. See docs/recovery.md.";
+Then copy the final file to all of them and add --accept-loss. See docs/operate/recovery.md.";
 
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {

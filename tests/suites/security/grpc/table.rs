@@ -1,4 +1,4 @@
-//! Every call with the permissions of `docs/permissions.md`. The rows run in order.
+//! Every call with the permissions of `docs/reference/permissions.md`. The rows run in order.
 
 use std::collections::BTreeSet;
 
