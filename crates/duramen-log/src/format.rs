@@ -1,7 +1,8 @@
 //! The layouts of all files of the log. All integers are little-endian.
 //!
 //! Only these modules know the positions of fields. Decoders accept any bytes and return a value or
-//! a typed error. `docs/internals/format/log.md` shows the layouts and lists the assumptions about disks.
+//! a typed error. `docs/internals/format/log.md` shows the layouts and lists the assumptions
+//! about disks.
 
 pub(crate) mod frame;
 pub(crate) mod index;

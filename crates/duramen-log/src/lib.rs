@@ -24,7 +24,8 @@
 //! - After the first failed write or sync, the log is poisoned until it is reopened. A full disk is
 //!   an exception: the next sync retries the write.
 //!
-//! `docs/internals/format/log.md` describes the formats. Only the `format` modules access fields by position.
+//! `docs/internals/format/log.md` describes the formats. Only the `format` modules access fields
+//! by position.
 
 mod boundary;
 mod checked;

@@ -1,4 +1,5 @@
-//! Checks that every limit in the code has a row in `docs/internals/tested-limits.md` with the tests that reach it.
+//! Checks that every limit in the code has a row in `docs/internals/tested-limits.md` with the
+//! tests that reach it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
