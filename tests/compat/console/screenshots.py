@@ -1,4 +1,4 @@
-"""Takes the screenshots in docs/console: every page, light and dark, of a cluster with generated data."""
+"""Takes the screenshots in docs/console, of a cluster with generated data."""
 
 import argparse
 import io
@@ -18,6 +18,8 @@ from .proxy import Proxy
 from .shop import Shop
 
 DESKTOP, PHONE = (1280, 800), (390, 844)
+MANUAL = Path(__file__).parents[3] / "docs/console"
+IN_MANUAL = {"overview-light", "record-dark", "explain-light"}
 
 
 def with_palette(image):
@@ -61,7 +63,8 @@ class Camera:
             page.until(lambda: "leader does not answer" not in page.text())
             page.run("return new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))")
             image = Image.open(io.BytesIO(page.driver.get_screenshot_as_png())).convert("RGB")
-            with_palette(image).save(self.directory / f"{name}-{theme}.png", optimize=True)
+            if self.directory != MANUAL or f"{name}-{theme}" in IN_MANUAL:
+                with_palette(image).save(self.directory / f"{name}-{theme}.png", optimize=True)
         print(name, flush=True)
 
 
@@ -121,7 +124,7 @@ def take_secured(camera, home):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", type=float, default=10, help="how long the charts are filled; at least 1")
-    parser.add_argument("--out", type=Path, default=Path(__file__).parents[3] / "docs/console")
+    parser.add_argument("--out", type=Path, default=MANUAL, help="another directory gets every page, light and dark")
     options = parser.parse_args()
     options.out.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as shop_home, tempfile.TemporaryDirectory() as secured_home, Browser() as page:
