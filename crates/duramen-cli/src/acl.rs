@@ -38,6 +38,7 @@ The exit code is 1 if the operation is denied. Without --host, only the ACLs for
 
 /// The commands for permissions.
 #[derive(Debug, Subcommand)]
+#[expect(missing_docs, reason = "the comments of flattened fields would replace the help")]
 pub enum AclCommand {
     /// Allow or deny operations
     #[command(after_help = ADD)]

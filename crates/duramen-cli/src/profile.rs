@@ -32,6 +32,7 @@ another one for a shell, and --profile for a command.";
 
 /// The commands for profiles.
 #[derive(Debug, Subcommand)]
+#[expect(missing_docs, reason = "the comments of flattened fields would replace the help")]
 pub enum ProfileCommand {
     /// Save servers and credentials under a name
     #[command(after_help = CREATE)]

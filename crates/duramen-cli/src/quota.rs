@@ -26,6 +26,7 @@ Examples:
 
 /// The commands for quotas.
 #[derive(Debug, Subcommand)]
+#[expect(missing_docs, reason = "the comments of flattened fields would replace the help")]
 pub enum QuotaCommand {
     /// Set limits; the other limits of the quota remain
     #[command(after_help = SET)]

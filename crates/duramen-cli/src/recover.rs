@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use duramen_broker::recovery::{Plan, RecoveryError, Surveys, Survivor};
 use duramen_command::context::Context;
-use duramen_command::error::{CliError, full_text};
+use duramen_command::error::CliError;
 use duramen_command::{output, private_file, table};
 use duramen_report::time;
 use duramen_types::{NodeId, Timestamp};
@@ -48,16 +48,10 @@ pub struct RecoverArgs {
     accept_loss: bool,
 }
 
-impl From<RecoveryError> for CliError {
-    fn from(error: RecoveryError) -> Self {
-        Self::Failed(full_text(&error))
-    }
-}
-
 /// Runs the command.
 pub(crate) async fn run(args: RecoverArgs, context: Context) -> Result<(), CliError> {
     let opened = args.dirs.iter().map(|dir| Survivor::open(&context.env, dir));
-    let survivors = opened.collect::<Result<Vec<_>, _>>()?;
+    let survivors = opened.collect::<Result<Vec<_>, _>>().map_err(CliError::failed)?;
     if survivors.iter().map(Survivor::node).collect::<BTreeSet<_>>().len() < survivors.len() {
         return Err(CliError::Usage("two of the directories belong to the same node".into()));
     }
@@ -72,15 +66,18 @@ pub(crate) async fn run(args: RecoverArgs, context: Context) -> Result<(), CliEr
                 "copy the plan to node {node} and run this command there"
             ));
         }
-        plan => plan?,
+        plan => plan.map_err(CliError::failed)?,
     };
-    check_lost(&plan).await?;
+    check_lost(&plan).await.map_err(CliError::failed)?;
     if args.accept_loss {
         // All directories get the surveys first, so that a repeated command finds them.
-        survivors.iter().try_for_each(|survivor| survivor.begin(&surveys))?;
+        survivors
+            .iter()
+            .try_for_each(|survivor| survivor.begin(&surveys))
+            .map_err(CliError::failed)?;
         for survivor in survivors {
             let progress = progress("recovered", survivor.node());
-            survivor.finish(&plan, progress).await?;
+            survivor.finish(&plan, progress).await.map_err(CliError::failed)?;
         }
     }
     let report = Report::new(&plan, args.accept_loss);
@@ -94,7 +91,11 @@ async fn collect(
     survivors: &[Survivor],
     context: &Context,
 ) -> Result<Surveys, CliError> {
-    let unfinished = survivors.iter().map(Survivor::unfinished).collect::<Result<Vec<_>, _>>()?;
+    let unfinished = survivors
+        .iter()
+        .map(Survivor::unfinished)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(CliError::failed)?;
     let (mut surveys, is_final) = match (unfinished.iter().flatten().next(), &args.plan) {
         (Some(surveys), _) => (surveys.clone(), true),
         (None, None) => (Surveys::default(), false),
@@ -102,9 +103,11 @@ async fn collect(
             Err(error) if error.kind() == ErrorKind::NotFound && !args.accept_loss => {
                 (Surveys::default(), false)
             }
-            read => {
-                (Surveys::decode(&read.map_err(CliError::file("read", path))?)?, args.accept_loss)
-            }
+            read => (
+                Surveys::decode(&read.map_err(CliError::file("read", path))?)
+                    .map_err(CliError::failed)?,
+                args.accept_loss,
+            ),
         },
     };
     let pending: Vec<_> = survivors
@@ -115,9 +118,10 @@ async fn collect(
         })
         .collect();
     for (survivor, _) in pending {
-        let survey = survivor.survey(progress("read", survivor.node())).await?;
+        let survey =
+            survivor.survey(progress("read", survivor.node())).await.map_err(CliError::failed)?;
         if is_final && !surveys.contains(&survey) {
-            return Err(RecoveryError::Changed(survivor.node()).into());
+            return Err(CliError::failed(RecoveryError::Changed(survivor.node())));
         }
         surveys.add(survey, &*context.env.random);
     }

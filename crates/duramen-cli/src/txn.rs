@@ -19,6 +19,7 @@ at once. The producer cannot commit the transaction afterwards.";
 
 /// The commands for transactions.
 #[derive(Debug, Subcommand)]
+#[expect(missing_docs, reason = "the comments of flattened fields would replace the help")]
 pub enum TxnCommand {
     /// List the transactions that have not finished, the oldest first
     #[command(after_help = "Example:\n  duramen txn list")]

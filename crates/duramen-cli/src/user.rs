@@ -37,6 +37,7 @@ Use the key with --token-file, as a bearer token, or as the password of SASL/PLA
 
 /// The commands for users.
 #[derive(Debug, Subcommand)]
+#[expect(missing_docs, reason = "the comments of flattened fields would replace the help")]
 pub enum UserCommand {
     /// Create a user
     #[command(after_help = CREATE)]

@@ -20,6 +20,7 @@ use duramen_types::Timestamp;
 use crate::error::CliError;
 use crate::private_file;
 
+/// The file with the private key of the CA.
 pub const CA_KEY_FILE: &str = "ca.key";
 const CA_DAYS: u16 = 20 * 365;
 const HOUR_MS: i64 = 60 * 60 * 1_000;

@@ -49,6 +49,7 @@ pub struct LoginArgs {
 /// How a command connects. The default is plaintext without an identity.
 #[derive(Clone, Debug, Default)]
 pub struct Login {
+    /// The certificates, if the connection is encrypted.
     pub tls: Option<TlsOptions>,
     /// Present only with `tls`.
     pub credentials: Option<Credentials>,

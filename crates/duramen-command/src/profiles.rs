@@ -22,6 +22,7 @@ pub fn environment(name: &str) -> Option<String> {
 /// Defaults for the variables of the same names. It has no `Debug`, because it may hold secrets.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
+#[expect(missing_docs, reason = "the fields are the options of the same names")]
 pub struct Profile {
     pub servers: Vec<String>,
     #[serde(default)]
@@ -82,6 +83,7 @@ impl Profile {
 pub struct Profiles {
     /// The profile that `duramen profile use` has selected.
     pub current: Option<String>,
+    /// The profiles by name.
     #[serde(default)]
     pub profiles: BTreeMap<String, Profile>,
 }
@@ -120,6 +122,7 @@ impl Profiles {
         environment("DURAMEN_PROFILE").or_else(|| self.current.clone()).filter(|name| name != NONE)
     }
 
+    /// Returns a profile, or an error that names it.
     pub fn get(&self, name: &str) -> Result<&Profile, CliError> {
         self.profiles.get(name).ok_or_else(|| {
             CliError::Failed(format!("there is no profile {name:?}; see: duramen profile list"))

@@ -11,22 +11,23 @@ use duramen_record::RecordView;
 
 use crate::error::CliError;
 pub use json::{ContentJson, RecordJson, text_or_base64};
-#[cfg(feature = "fuzz")]
 pub use template::Template;
-#[cfg(not(feature = "fuzz"))]
-use template::Template;
 use text::TextFormat;
 
 /// A record to be printed.
 #[derive(Clone, Debug)]
 pub struct Shown<'a> {
-    pub topic: &'a str,
-    pub partition: u32,
+    pub(crate) topic: &'a str,
+    pub(crate) partition: u32,
+    /// The offset in the partition.
     pub offset: u64,
+    /// The timestamp.
     pub timestamp: Timestamp,
+    /// The key, unless it is null.
     pub key: Option<&'a [u8]>,
+    /// The value, unless it is null.
     pub value: Option<&'a [u8]>,
-    pub headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
+    pub(crate) headers: Vec<(&'a [u8], Option<&'a [u8]>)>,
 }
 
 impl<'a> Shown<'a> {
@@ -75,7 +76,7 @@ pub(crate) enum RecordFormat {
 pub struct RenderArgs {
     /// Format of records; --json is the same as --format json
     #[arg(long, value_enum)]
-    pub format: Option<RecordFormat>,
+    format: Option<RecordFormat>,
     /// Print the timestamp before the value
     #[arg(long)]
     print_timestamp: bool,
@@ -117,8 +118,11 @@ pub struct RenderArgs {
 /// Formats records.
 #[derive(Clone, Debug)]
 pub enum Renderer {
+    /// As JSON objects.
     Json,
+    /// As columns of text.
     Text(TextFormat),
+    /// By a template.
     Template(Template),
 }
 

@@ -170,6 +170,7 @@ pub struct E2eArgs {
 }
 
 impl BenchCommand {
+    /// Whether the benchmark starts its own cluster.
     pub const fn starts_cluster(&self) -> bool {
         self.common().servers.is_empty()
     }

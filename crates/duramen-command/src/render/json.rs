@@ -46,6 +46,7 @@ impl<'a> RecordJson<'a> {
 }
 
 impl<'a> ContentJson<'a> {
+    /// Describes the key, value and headers of a record.
     pub fn new(
         key: Option<&'a [u8]>,
         value: Option<&'a [u8]>,

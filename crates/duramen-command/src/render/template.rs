@@ -42,7 +42,7 @@ pub(crate) enum TemplateError {
 
 impl Template {
     /// Parses a template.
-    pub fn parse(text: &str, null: &str) -> Result<Self, TemplateError> {
+    pub(crate) fn parse(text: &str, null: &str) -> Result<Self, TemplateError> {
         let mut parts = Vec::new();
         let mut plain = String::new();
         let mut rest = text.chars().peekable();

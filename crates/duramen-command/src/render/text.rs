@@ -9,7 +9,7 @@ use super::{Shown, headers_text};
 /// The selected columns.
 #[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "one flag per column, as on the command line")]
-pub(crate) struct TextFormat {
+pub struct TextFormat {
     pub(super) timestamp: bool,
     pub(super) partition: bool,
     pub(super) offset: bool,

@@ -81,10 +81,10 @@ async fn count_after(
         return Ok(after);
     }
     let Some((lowest, _)) = after.first_key_value() else { return Ok(after) };
-    let (first, _) = source.bounds(topic, partition).await?;
+    let (first, _) = source.bounds(topic, partition).await.map_err(CliError::failed)?;
     let mut next = first.max(*lowest);
     while next < copied.source {
-        let read = source.fetch(topic, partition, next).await?;
+        let read = source.fetch(topic, partition, next).await.map_err(CliError::failed)?;
         for batch in &read.batches {
             count(batch, next, copied.source, &mut after)?;
         }

@@ -169,7 +169,7 @@ pub(super) fn call_name(call: Call) -> &'static str {
 
 /// The effect of a fault, without time and target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Action {
+pub struct Action {
     /// The kind of the fault.
     pub kind: Kind,
     /// The probability of affecting an operation, in millionths.
@@ -181,7 +181,7 @@ pub(crate) struct Action {
     /// Affect only calls for this partition of the topic.
     pub partition: Option<u32>,
     /// The error for rejected calls.
-    pub error: Refusal,
+    pub(crate) error: Refusal,
     /// The names of the calls to reject.
     pub(crate) calls: Vec<String>,
     /// The number of records to deliver again.

@@ -49,7 +49,7 @@ impl fmt::Display for Target {
 
 /// A fault: its effect, time and target.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub struct Fault {
     /// Its line in the file, starting at 1.
     pub line: usize,
     /// The effect.

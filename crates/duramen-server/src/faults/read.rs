@@ -14,7 +14,7 @@ const NEAR: f64 = 0.7;
 
 /// Why a plan is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PlanError {
+pub enum PlanError {
     /// The file is not valid TOML.
     #[error("{message}")]
     Syntax {

@@ -13,18 +13,22 @@ use super::address::{OFF, check_reach};
 /// The protocol of another queue system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
+    /// Google Cloud Pub/Sub.
     PubSub,
+    /// Amazon SQS.
     Sqs,
+    /// AMQP 0-9-1.
     Amqp,
+    /// Azure Storage Queue.
     Azure,
 }
 
 impl Protocol {
     /// All protocols, in the order of the fields in [`ProtocolLayer`].
-    pub(crate) const ALL: [Self; 4] = [Self::PubSub, Self::Sqs, Self::Amqp, Self::Azure];
+    pub const ALL: [Self; 4] = [Self::PubSub, Self::Sqs, Self::Amqp, Self::Azure];
 
     /// The option with the listener's address.
-    pub(crate) const fn flag(self) -> &'static str {
+    pub const fn flag(self) -> &'static str {
         match self {
             Self::PubSub => "pubsub-listen",
             Self::Sqs => "sqs-listen",
@@ -34,7 +38,7 @@ impl Protocol {
     }
 
     /// The name in JSON output.
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         self.flag().trim_end_matches("-listen")
     }
 
