@@ -1,6 +1,5 @@
 //! Accepts the connections of Kafka clients.
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 

@@ -49,7 +49,7 @@ pub mod metadata_command {
         AlterQueue(super::MetadataQueue),
         #[prost(message, tag = "17")]
         DeleteQueue(super::DeleteQueue),
-        /// A change of users, keys, ACLs or quotas: docs/format/access.md.
+        /// A change of users, keys, ACLs or quotas: docs/internals/format/access.md.
         #[prost(bytes, tag = "18")]
         ChangeAccess(::prost::bytes::Bytes),
         #[prost(message, tag = "19")]
@@ -438,7 +438,7 @@ pub struct MetadataRefusal {
     /// The node, partition or replica that the code refers to.
     #[prost(uint64, tag = "3")]
     pub number: u64,
-    /// The reason for the code ACCESS: docs/format/access.md.
+    /// The reason for the code ACCESS: docs/internals/format/access.md.
     #[prost(bytes = "bytes", tag = "4")]
     pub access: ::prost::bytes::Bytes,
 }
@@ -479,7 +479,7 @@ pub struct MetadataSnapshot {
     /// Sorted by name.
     #[prost(message, repeated, tag = "12")]
     pub queues: ::prost::alloc::vec::Vec<MetadataQueue>,
-    /// Users, keys, ACLs and quotas: docs/format/access.md. Empty in their initial state.
+    /// Users, keys, ACLs and quotas: docs/internals/format/access.md. Empty in their initial state.
     #[prost(bytes = "bytes", tag = "13")]
     pub access: ::prost::bytes::Bytes,
     #[prost(bool, tag = "14")]
