@@ -16,7 +16,7 @@ LABELS = {
 }
 
 
-def test_restore_is_not_disturbed_by_the_deletion_of_temporary_queues(old, store, tmp_path, monkeypatch):
+def test_restore_is_not_disturbed_by_the_deletion_of_temporary_queues(old, store, tmp_path, monkeypatch):  # noqa: F811
     # The old node has no AMQP listener, so it keeps the queues.
     for name, labels in LABELS.items():
         old.create(name, options=f"--partitions 1 -c label.amqp.temporary=true -c label.created-for-queue={name}")

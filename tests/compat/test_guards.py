@@ -235,10 +235,10 @@ def test_nested_json_needs_little_memory(node):
     node.run("topic create nest.events")
     api, before = node.api("nest"), node.memory_kib(1, "VmHWM")
     nested = ",".join(["[" * 100 + "0" + "]" * 100] * 5_000)
-    body = '{"records":[{"value":"v","decoded":[%s]}]}' % ",".join([nested] * 3)
+    body = '{"records":[{"value":"v","decoded":[' + ",".join([nested] * 3) + "]}]}"
     assert api.error("POST", "/v1/topics/other/produce", body)[0] == 403
     assert api.error("POST", "/v1/topics/nest.events/produce", body)[0] == 400
-    schema = json.dumps({"schema": '{"type":"int","x":[%s]}' % nested})
+    schema = json.dumps({"schema": '{"type":"int","x":[' + nested + "]}"})
     assert api.open("POST", "/subjects/nest.events-value/versions", schema).status == 422
     assert api.error("GET", "/v1/topics/nest.events/records", since="18446744073709551615s1000ms")[0] == 400
     assert node.memory_kib(1, "VmHWM") - before < 50_000

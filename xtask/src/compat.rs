@@ -3,10 +3,10 @@
 //! The clients are installed from the registries of their languages when a suite first runs.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 
-use crate::steps::{cargo_command, given_program, succeeds};
-use crate::{dist, say};
+use crate::steps::{cargo_command, given_program, succeeds, target_dir};
+use crate::{dist, python, say};
 
 const USAGE: &str = "\
 usage: cargo xtask compat [SUITE[,SUITE...] [ARGUMENT...]]
@@ -34,35 +34,42 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
 
 const ALL: &str = "python,java,spring,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
 
-/// Runs the chosen suites, even if one of them fails.
-pub(crate) fn run(root: &Path, arguments: &[String]) -> ExitCode {
+/// Runs the chosen suites, even if one of them fails. Returns whether all passed.
+pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
     let names = arguments.first().map_or(ALL, String::as_str).split(',');
     let suites: Option<Vec<_>> = names.map(|name| Some((name, suite(root, name)?))).collect();
     let Some(suites) = suites else {
         say(USAGE);
-        return ExitCode::FAILURE;
+        return false;
     };
     let build = if suites.iter().any(|(name, _)| *name == "deploy") { dist::build } else { build };
-    let Some(program) = given_program().or_else(|| build(root)) else { return ExitCode::FAILURE };
-    let mut code = ExitCode::SUCCESS;
+    let Some(program) = given_program().or_else(|| build(root)) else { return false };
+    let mut all_passed = true;
     for (name, (mut install, mut test)) in suites {
         say(&format!("==> {name}"));
         test.args(arguments.iter().skip(1)).env("DURAMEN", &program);
-        if install.iter_mut().all(succeeds) && succeeds(&mut test) {
-            say(&format!("    {name} passed"));
-        } else {
-            say(&format!("    {name} FAILED"));
-            code = ExitCode::FAILURE;
-        }
+        let passed = install.iter_mut().all(succeeds) && succeeds(&mut test);
+        say(&format!("    {name} {}", if passed { "passed" } else { "FAILED" }));
+        all_passed &= passed;
     }
-    code
+    all_passed
+}
+
+/// Runs the suite `python` with the program that the Rust tests have built.
+pub(crate) fn in_check(root: &Path) -> bool {
+    suite(root, "python").is_some_and(|(mut install, mut test)| {
+        test.env("DURAMEN", target_dir(root).join("debug/duramen-under-test"));
+        // Without this, the tests of the console are skipped if a tool is missing.
+        test.env("DURAMEN_REQUIRE_BROWSER", "1").args(["--timeout=600", "--durations=15"]);
+        install.iter_mut().all(succeeds) && succeeds(&mut test)
+    })
 }
 
 /// Builds an optimized program.
 fn build(root: &Path) -> Option<PathBuf> {
     let mut build = cargo_command(root);
-    build.args(["build", "--locked", "--quiet", "--profile", "campaign", "--package", "duramen"]);
-    succeeds(&mut build).then(|| root.join("target/campaign/duramen"))
+    build.args(["build", "--locked", "--quiet", "--release", "--package", "duramen"]);
+    succeeds(&mut build).then(|| target_dir(root).join("release/duramen"))
 }
 
 /// Returns the commands that install a suite, and the command that runs it.
@@ -74,13 +81,8 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
     };
     let tool = |program: &str, arguments: &str| command(name, Path::new(program), arguments);
     let python = |arguments: &str| {
-        let python = root.join("target/compat/python/bin/python");
-        let mut install = Vec::new();
-        if !python.exists() {
-            install.push(command("", Path::new("python3"), "-m venv ../../target/compat/python"));
-        }
-        let pip = "-m pip install --quiet --disable-pip-version-check -r requirements.txt";
-        install.push(command("", &python, pip));
+        let (python, install) =
+            python::environment(root, "python", "tests/compat/requirements.txt");
         (install, command("", &python, arguments))
     };
     Some(match name {

@@ -4,7 +4,7 @@ use std::env::var_os;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::steps::{cargo_command, given_program, succeeds};
+use crate::steps::{cargo_command, given_program, succeeds, target_dir};
 
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 
@@ -19,7 +19,7 @@ pub(crate) fn run(root: &Path) -> bool {
     succeeds(&mut package)
 }
 
-/// Builds a program that needs no libraries and contains no paths of this machine.
+/// Builds a fully optimized program that needs no libraries and contains no paths of this machine.
 pub(crate) fn build(root: &Path) -> Option<PathBuf> {
     let default_home = std::env::home_dir().unwrap_or_default().join(".cargo");
     let cargo_home = var_os("CARGO_HOME").map_or(default_home, PathBuf::from);
@@ -27,6 +27,8 @@ pub(crate) fn build(root: &Path) -> Option<PathBuf> {
     // These flags replace those of .cargo/config.toml.
     let flags = [
         "--cfg=tokio_unstable",
+        // Overrides the levels that the release profile has chosen for a short build.
+        "-Copt-level=3",
         "-Ctarget-feature=+crt-static",
         &format!("--remap-path-prefix={}=/duramen", root.display()),
         &format!("--remap-path-prefix={dependencies}"),
@@ -34,10 +36,10 @@ pub(crate) fn build(root: &Path) -> Option<PathBuf> {
     let mut build = cargo_command(root);
     build
         .args(["build", "--locked", "--release", "--target", TARGET])
+        .args(["--config", "profile.release.lto='thin'"])
         .args(["--package", "duramen", "--bin", "duramen"])
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
-        .env("CFLAGS", format!("-ffile-prefix-map={dependencies}"))
+        .env("CFLAGS", format!("-O3 -ffile-prefix-map={dependencies}"))
         .env("SOURCE_DATE_EPOCH", BUILD_TIME);
-    let output = root.join(var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()));
-    succeeds(&mut build).then(|| output.join(TARGET).join("release/duramen"))
+    succeeds(&mut build).then(|| target_dir(root).join(TARGET).join("release/duramen"))
 }

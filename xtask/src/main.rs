@@ -1,12 +1,11 @@
-//! Commands for developers and CI: `cargo xtask check`, `fix`, `tidy`, and the long test programs.
-//!
-//! `check` writes only build output, `fix` changes source files. CI runs `check` and a part of
-//! `compat`, so developers can run everything that CI does.
+//! Commands for developers and CI. CI runs `cargo xtask check`, which writes only build output.
 
 mod campaigns;
 mod compat;
 mod dist;
+mod python;
 mod steps;
+mod testing;
 mod tidy;
 
 use std::io::Write;
@@ -16,7 +15,9 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  check  check format, tidy, generated code, clippy, tests, docs and licenses; changes no files
+  quick  format, tidy, and the tests of the packages with uncommitted changes
+  test   all Rust tests, or those whose names contain an argument
+  check  all that CI runs: lints, licenses, Rust tests, clients and console; changes no files
   dist   write a static program and its packages to target/dist; DURAMEN=PROGRAM skips the build
   fix    format the code and apply clippy's suggestions
   proto  regenerate the committed code after a change in proto/
@@ -45,16 +46,15 @@ fn main() -> ExitCode {
     if let Some(campaign) = campaigns::find(&command) {
         return campaigns::run(&root, campaign, &arguments);
     }
-    if command == "compat" {
-        return compat::run(&root, &arguments);
-    }
-    let command = if arguments.is_empty() { command } else { String::new() };
-    let passed = match command.as_str() {
-        "check" => steps::run(&root, &steps::CHECK),
-        "dist" => dist::run(&root),
-        "fix" => steps::run(&root, &steps::FIX),
-        "proto" => steps::run(&root, &steps::PROTO),
-        "tidy" => steps::run(&root, &steps::TIDY),
+    let passed = match (command.as_str(), &arguments[..]) {
+        ("compat", arguments) => compat::run(&root, arguments),
+        ("test", filters) => testing::all(&root, filters),
+        ("check", []) => steps::run(&root, &steps::CHECK),
+        ("dist", []) => dist::run(&root),
+        ("fix", []) => steps::run(&root, &steps::FIX),
+        ("proto", []) => steps::run(&root, &steps::PROTO),
+        ("quick", []) => steps::run(&root, &steps::QUICK),
+        ("tidy", []) => steps::run(&root, &steps::TIDY),
         _ => {
             say(USAGE);
             false

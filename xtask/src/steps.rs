@@ -1,168 +1,143 @@
 //! The steps of each command. They run in order until one fails.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
-use crate::say;
-use crate::tidy;
+use crate::{compat, python, say, testing, tidy};
 
-/// One step.
-pub(crate) struct Step {
-    name: &'static str,
-    work: Work,
-}
+/// One step, with its name.
+pub(crate) struct Step(&'static str, Work);
 
 enum Work {
-    /// Runs `cargo` with these arguments and environment variables.
-    Cargo(&'static [&'static str], &'static [(&'static str, &'static str)]),
-    /// The same, if this cargo subcommand is installed.
-    IfInstalled(&'static str, &'static [&'static str]),
-    /// Runs clippy on one package, without the features that the rest of the workspace enables.
-    Alone(&'static str),
-    /// Runs the generator of the protobuf code with these arguments.
-    Proto(&'static [&'static str]),
-    /// Checks the project's own rules.
-    Tidy,
+    /// Runs `cargo` with these arguments, which are separated by spaces.
+    Cargo(&'static str),
+    /// The same with the lowest priority. The output is printed only after a failure.
+    Background(&'static str),
+    /// Calls a function that returns whether the step has passed.
+    Call(fn(&Path) -> bool),
+    /// Runs two lists of steps at the same time.
+    Both(&'static [Step], &'static [Step]),
 }
 
-const STEP_TIDY: Step = Step { name: "tidy", work: Work::Tidy };
+const FORMAT: Step = Step("format", Work::Cargo("fmt --all"));
+const RULES: Step = Step("tidy", Work::Call(tidy::passes));
 
 /// The steps of `cargo xtask check`, starting with the fast ones. `--locked` leaves Cargo.lock
 /// unchanged.
-pub(crate) const CHECK: [Step; 9] = [
-    Step { name: "format", work: Work::Cargo(&["fmt", "--all", "--check"], &[]) },
-    STEP_TIDY,
-    Step { name: "generated code", work: Work::Proto(&["--check"]) },
-    Step {
-        name: "clippy",
-        work: Work::Cargo(
-            &["clippy", "--locked", "--workspace", "--all-targets", "--", "-D", "warnings"],
-            &[],
-        ),
-    },
-    Step { name: "SDK with default features", work: Work::Alone("duramen-client") },
-    Step { name: "batches without codecs", work: Work::Alone("duramen-record") },
-    Step { name: "tests", work: Work::Cargo(&["test", "--locked", "--workspace"], &[]) },
-    Step {
-        name: "documentation",
-        work: Work::Cargo(
-            &["doc", "--locked", "--workspace", "--no-deps"],
-            &[("RUSTDOCFLAGS", "-D warnings")],
-        ),
-    },
-    Step {
-        name: "licenses and advisories",
-        work: Work::IfInstalled("deny", &["deny", "--locked", "check"]),
-    },
+pub(crate) const CHECK: [Step; 6] = [
+    Step("format", Work::Cargo("fmt --all --check")),
+    RULES,
+    Step("Python files", Work::Call(python::check)),
+    Step("licenses and bans", Work::Cargo("deny --locked check licenses bans sources")),
+    Step("build", Work::Cargo("test --locked --workspace --tests --no-run")),
+    // The tests often wait for timeouts and disks, so the lints can use that time.
+    Step("tests and lints", Work::Both(&TESTS, &LINTS)),
 ];
+
+const TESTS: [Step; 2] = [
+    Step("tests", Work::Call(|root| testing::all(root, &[]))),
+    Step("clients and console", Work::Call(compat::in_check)),
+];
+
+/// The profile `tool` has its own directory, so these steps do not wait for the tests' lock.
+const LINTS: [Step; 5] = [
+    Step(
+        "clippy",
+        Work::Background("clippy --locked --profile=tool --workspace --all-targets -- -Dwarnings"),
+    ),
+    // Without the features that the rest of the workspace enables.
+    Step(
+        "SDK with default features",
+        Work::Background("clippy --locked --profile=tool -p duramen-client -- -Dwarnings"),
+    ),
+    Step(
+        "batches without codecs",
+        Work::Background("clippy --locked --profile=tool -p duramen-record -- -Dwarnings"),
+    ),
+    Step(
+        "generated code",
+        Work::Background("run --locked --profile=tool -p xtask -F proto --bin=proto -- --check"),
+    ),
+    Step("documentation", Work::Background("doc --locked --profile=tool --workspace --no-deps")),
+];
+
+/// The steps of `cargo xtask quick`.
+pub(crate) const QUICK: [Step; 3] =
+    [FORMAT, RULES, Step("tests of changed packages", Work::Call(testing::changed))];
 
 /// The steps of `cargo xtask fix`.
 pub(crate) const FIX: [Step; 2] = [
-    Step {
-        name: "clippy --fix",
-        work: Work::Cargo(
-            &["clippy", "--fix", "--allow-dirty", "--allow-staged", "--workspace", "--all-targets"],
-            &[],
-        ),
-    },
-    Step { name: "format", work: Work::Cargo(&["fmt", "--all"], &[]) },
+    Step(
+        "clippy --fix",
+        Work::Cargo("clippy --profile=tool --fix --allow-dirty --workspace --all-targets"),
+    ),
+    FORMAT,
 ];
 
 /// The steps of `cargo xtask proto`.
-pub(crate) const PROTO: [Step; 1] = [Step { name: "generate", work: Work::Proto(&[]) }];
+pub(crate) const PROTO: [Step; 1] =
+    [Step("generate", Work::Cargo("run --locked --profile=tool -p xtask -F proto --bin=proto"))];
 
 /// The steps of `cargo xtask tidy`.
-pub(crate) const TIDY: [Step; 1] = [STEP_TIDY];
-
-/// The result of a step.
-enum Result {
-    Passed,
-    Failed,
-    /// The step was not run, for this reason.
-    Skipped(String),
-}
+pub(crate) const TIDY: [Step; 1] = [RULES];
 
 /// Runs the steps until one fails. Returns whether all of them passed.
 pub(crate) fn run(root: &Path, steps: &[Step]) -> bool {
-    for step in steps {
-        say(&format!("==> {}", step.name));
-        #[expect(clippy::disallowed_methods, reason = "prints the duration")]
-        let start = Instant::now();
-        let result = step.work.run(root);
-        let seconds = start.elapsed().as_secs_f64();
-        match result {
-            Result::Passed => say(&format!("    {} passed, {seconds:.1} s", step.name)),
-            Result::Skipped(reason) => say(&format!("    {} SKIPPED: {reason}", step.name)),
-            Result::Failed => {
-                say(&format!("    {} FAILED, {seconds:.1} s", step.name));
-                return false;
-            }
-        }
-    }
-    true
+    let failed = AtomicBool::new(false);
+    run_until(&failed, root, steps);
+    !failed.into_inner()
 }
 
-impl Work {
-    fn run(&self, root: &Path) -> Result {
-        match self {
-            Self::Cargo(arguments, variables) => cargo(root, arguments, variables),
-            Self::IfInstalled(name, arguments) => {
-                if is_installed(name) {
-                    cargo(root, arguments, &[])
-                } else {
-                    Result::Skipped(format!("cargo-{name} is not installed"))
-                }
+/// Runs steps until one of them, or one of another thread, has failed.
+fn run_until(failed: &AtomicBool, root: &Path, steps: &[Step]) {
+    for Step(name, work) in steps.iter().take_while(|_| !failed.load(Ordering::Relaxed)) {
+        say(&format!("==> {name}"));
+        #[expect(clippy::disallowed_methods, reason = "prints the duration")]
+        let start = Instant::now();
+        let passed = match work {
+            Work::Cargo(arguments) => succeeds(cargo_command(root).args(arguments.split(' '))),
+            Work::Background(arguments) => in_background(root, arguments),
+            Work::Call(function) => function(root),
+            Work::Both(first, second) => {
+                std::thread::scope(|scope| {
+                    scope.spawn(|| run_until(failed, root, second));
+                    run_until(failed, root, first);
+                });
+                !failed.load(Ordering::Relaxed)
             }
-            Self::Alone(package) => {
-                let clippy =
-                    ["clippy", "--locked", "--profile=tool", "-p", package, "--", "-Dwarnings"];
-                cargo(root, &clippy, &[])
-            }
-            Self::Proto(arguments) => {
-                let run = ["run", "--locked", "--profile=tool", "--package=xtask"];
-                let generator = ["--features=proto", "--bin=proto", "--"];
-                cargo(root, &[&run[..], &generator, arguments].concat(), &[])
-            }
-            Self::Tidy => match tidy::run(root) {
-                Ok(findings) if findings.is_empty() => Result::Passed,
-                Ok(findings) => {
-                    findings.iter().for_each(|finding| say(&finding.to_string()));
-                    Result::Failed
-                }
-                Err(error) => {
-                    say(&format!("could not check the rules: {error}"));
-                    Result::Failed
-                }
-            },
-        }
+        };
+        failed.fetch_or(!passed, Ordering::Relaxed);
+        let result = if passed { "passed" } else { "FAILED" };
+        say(&format!("    {name} {result}, {:.1} s", start.elapsed().as_secs_f64()));
     }
+}
+
+fn in_background(root: &Path, arguments: &str) -> bool {
+    let mut command = Command::new("nice");
+    command.args(["-n", "19"]).arg(cargo()).args(arguments.split(' ')).current_dir(root);
+    // Only `cargo doc` reads it.
+    command.env("RUSTDOCFLAGS", "-D warnings");
+    output(&mut command).is_some()
+}
+
+fn cargo() -> OsString {
+    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
 /// Returns a command for the cargo that runs this program.
 pub(crate) fn cargo_command(root: &Path) -> Command {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let mut command = Command::new(cargo);
+    let mut command = Command::new(cargo());
     command.current_dir(root);
     command
 }
 
-fn cargo(root: &Path, arguments: &[&str], variables: &[(&str, &str)]) -> Result {
-    let mut command = cargo_command(root);
-    command.args(arguments).envs(variables.iter().copied());
-    match command.status() {
-        Ok(status) if status.success() => Result::Passed,
-        Ok(_) => Result::Failed,
-        Err(error) => {
-            say(&format!("could not run cargo: {error}"));
-            Result::Failed
-        }
-    }
-}
-
-fn is_installed(subcommand: &str) -> bool {
-    let mut command = Command::new(format!("cargo-{subcommand}"));
-    command.arg("--version").stdout(Stdio::null()).stderr(Stdio::null());
+/// Returns whether a subcommand of cargo is installed.
+pub(crate) fn is_installed(subcommand: &str) -> bool {
+    let mut command = Command::new(cargo());
+    command.args([subcommand, "--version"]).stdout(Stdio::null()).stderr(Stdio::null());
     command.status().is_ok_and(|status| status.success())
 }
 
@@ -177,8 +152,47 @@ pub(crate) fn succeeds(command: &mut Command) -> bool {
     }
 }
 
+/// Runs a command and returns its stdout. Prints its stderr if it fails.
+fn output(command: &mut Command) -> Option<String> {
+    match command.output() {
+        Ok(done) if done.status.success() => {
+            return Some(String::from_utf8_lossy(&done.stdout).into_owned());
+        }
+        Ok(done) => say(&String::from_utf8_lossy(&done.stderr)),
+        Err(error) => say(&format!("could not run {}: {error}", command.get_program().display())),
+    }
+    None
+}
+
+/// Runs git with arguments that are separated by spaces, and returns the lines of its output.
+pub(crate) fn git_lines(root: &Path, arguments: &str) -> Option<Vec<String>> {
+    let text = output(Command::new("git").args(arguments.split(' ')).current_dir(root))?;
+    Some(text.lines().map(str::to_owned).collect())
+}
+
+/// Returns the directory to which cargo writes.
+pub(crate) fn target_dir(root: &Path) -> PathBuf {
+    root.join(std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()))
+}
+
 /// Returns the absolute path of the program in the variable `DURAMEN`.
 pub(crate) fn given_program() -> Option<PathBuf> {
     let given = std::env::var_os("DURAMEN")?;
     Some(std::path::absolute(&given).unwrap_or_else(|_| given.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_in_either_list_ends_the_command() {
+        const PASSES: [Step; 1] = [Step("passes", Work::Call(|_| true))];
+        const FAILS: [Step; 1] = [Step("fails", Work::Call(|_| false))];
+        const LATER: Step = Step("later", Work::Call(|_| unreachable!()));
+        let root = Path::new(".");
+        assert!(run(root, &[Step("both", Work::Both(&PASSES, &PASSES))]));
+        assert!(!run(root, &[Step("both", Work::Both(&PASSES, &FAILS)), LATER]));
+        assert!(!run(root, &[Step("both", Work::Both(&FAILS, &PASSES)), LATER]));
+    }
 }

@@ -12,6 +12,7 @@ use std::fmt;
 use std::fs;
 use std::path::Path;
 
+use crate::say;
 use crate::steps::cargo_command;
 
 /// A violation of a rule.
@@ -52,8 +53,21 @@ impl File {
     }
 }
 
-/// Checks all rules.
-pub(crate) fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
+/// Checks all rules and prints the findings. Returns whether there are none.
+pub(crate) fn passes(root: &Path) -> bool {
+    match run(root) {
+        Ok(findings) => {
+            findings.iter().for_each(|finding| say(&finding.to_string()));
+            findings.is_empty()
+        }
+        Err(error) => {
+            say(&format!("could not check the rules: {error}"));
+            false
+        }
+    }
+}
+
+fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
     let mut files = Vec::new();
     collect(root, root, &mut files)?;
     let metadata = cargo_output(root, "metadata --no-deps --format-version 1")?;
@@ -73,7 +87,7 @@ pub(crate) fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
             findings.extend(packages::check_profile(file));
         }
         if file.has_extension("md") {
-            findings.extend(documents::check(file, |path| root.join(path).exists()));
+            findings.extend(documents::check(file, &files, |path| root.join(path).exists()));
         }
     }
     Ok(findings)
@@ -87,7 +101,7 @@ fn collect(root: &Path, dir: &Path, files: &mut Vec<File>) -> std::io::Result<()
     for entry in entries {
         let path = entry.path();
         let kind = entry.file_type()?;
-        if ["target", ".git", "node_modules", "generated"]
+        if ["target", ".git", "node_modules", "generated", ".ruff_cache", ".mypy_cache"]
             .iter()
             .any(|name| entry.file_name() == *name)
         {

@@ -29,7 +29,7 @@ def explicit(settings: list[Json]) -> Json:
 
 def for_each(read: Callable[[str], Any], names: list[str]) -> Json:
     with ThreadPoolExecutor(4) as pool:
-        return dict(zip(names, pool.map(read, names)))
+        return dict(zip(names, pool.map(read, names), strict=True))
 
 
 def place(record: Json) -> tuple[str, int, int]:
@@ -192,7 +192,7 @@ def check_contains(actual: Any, expected: Any, path: str) -> None:
     """Checks equality, but lets a newer version add labels, and fields to the objects in a list."""
     if isinstance(expected, list):
         assert len(actual) == len(expected), f"{path}: {actual} != {expected}"[:2000]
-        for index, (one, other) in enumerate(zip(actual, expected)):
+        for index, (one, other) in enumerate(zip(actual, expected, strict=False)):
             check_contains(pick(one, " ".join(other)) if isinstance(other, dict) else one, other, f"{path}[{index}]")
     elif isinstance(expected, dict):
         keys = {key for key in actual if key in expected or not key.startswith("label.")}

@@ -1,0 +1,71 @@
+//! `cargo xtask test` and `quick`: runs all Rust tests, or those of the changed packages.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use crate::say;
+use crate::steps::{cargo_command, git_lines, is_installed, succeeds};
+
+/// Runs the tests whose names contain one of the filters. Without a filter, it runs all tests and
+/// the examples in the documentation.
+pub(crate) fn all(root: &Path, filters: &[String]) -> bool {
+    let examples = ["test", "--locked", "--workspace", "--doc", "--quiet"];
+    run(root, &["--workspace".into()], filters)
+        && (!filters.is_empty() || succeeds(cargo_command(root).args(examples)))
+}
+
+/// Runs the tests of each package that has uncommitted changes.
+pub(crate) fn changed(root: &Path) -> bool {
+    let lists = ["diff --name-only HEAD", "ls-files --others --exclude-standard"];
+    let files: Option<Vec<_>> = lists.into_iter().map(|list| git_lines(root, list)).collect();
+    let Some(files) = files.map(|lists| lists.concat()) else { return false };
+    let dirs: BTreeSet<_> = files.iter().filter_map(|file| package_dir(file)).collect();
+    if dirs.is_empty() {
+        say("    no package has uncommitted changes");
+    }
+    // One build for each package: together, they would build the dependencies with other features.
+    let manifests = dirs.into_iter().map(|dir| root.join(dir).join("Cargo.toml"));
+    manifests
+        .filter(|manifest| manifest.exists())
+        .all(|manifest| run(root, &[format!("--manifest-path={}", manifest.display())], &[]))
+}
+
+/// Returns the directory of the package whose tests read a file.
+fn package_dir(file: &str) -> Option<String> {
+    match file.split('/').collect::<Vec<_>>()[..] {
+        ["crates", name, _, ..] => Some(format!("crates/{name}")),
+        ["tests", "src" | "suites", ..] => Some("tests".into()),
+        ["xtask", ..] => Some("xtask".into()),
+        _ => None,
+    }
+}
+
+fn run(root: &Path, packages: &[String], filters: &[String]) -> bool {
+    let mut command = cargo_command(root);
+    if is_installed("nextest") {
+        command.args(["nextest", "run", "--no-tests=warn"]);
+    } else {
+        say("    cargo-nextest is not installed, so the tests have no time limit");
+        command.args(["test", "--tests", "--no-fail-fast"]);
+    }
+    succeeds(command.arg("--locked").args(packages).arg("--").args(filters))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_belong_to_their_packages() {
+        for (file, dir) in [
+            ("crates/duramen-broker/src/a/b.rs", Some("crates/duramen-broker")),
+            ("crates/duramen/Cargo.toml", Some("crates/duramen")),
+            ("tests/suites/main.rs", Some("tests")),
+            ("xtask/src/main.rs", Some("xtask")),
+            ("tests/compat/conftest.py", None),
+            ("README.md", None),
+        ] {
+            assert_eq!(package_dir(file).as_deref(), dir, "{file}");
+        }
+    }
+}
