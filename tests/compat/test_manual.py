@@ -7,6 +7,7 @@ machines or programs, so only their options are checked.
 import os
 import re
 import shlex
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -14,7 +15,7 @@ import pytest
 from conftest import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]
-PROGRAM = os.environ.get("DURAMEN", "duramen")
+PROGRAM = shutil.which(os.environ.get("DURAMEN", "duramen"))
 PAGES = [ROOT / "README.md", *sorted(page for part in ["use", "operate", "reference"] for page in (ROOT / "docs" / part).glob("*.md"))]
 # These have their own tests, which set up what they need.
 TESTED_ELSEWHERE = ["docs/operate/security.md", "docs/operate/deploy.md", "docs/use/http-api.md"]
@@ -25,12 +26,16 @@ def name_of(page):
 
 
 def blocks(page, language):
-    return re.findall(rf"^```{language}\n(.*?)^```", page.read_text().replace("\\\n", " "), re.S | re.M)
+    return re.findall(rf"^ *```{language}\n(.*?)^ *```", page.read_text().replace("\\\n", " "), re.S | re.M)
 
 
-def interrupted(line):
+def prepared(line):
     command, _, comment = line.partition(" # ")
-    return f"timeout -s INT 3 {command} || test $? = 124" if "Ctrl-C" in comment else line
+    if command.startswith("duramen dev") and "--port" not in command:
+        command += " --port 0"
+    if "Ctrl-C" in comment:
+        return f"timeout -s INT 3 {command} || test $? = 124"
+    return f"{command} started+=($!)" if command.rstrip().endswith("&") else line
 
 
 def run_page(page, home):
@@ -39,12 +44,12 @@ def run_page(page, home):
     (home / "bin/duramen").symlink_to(PROGRAM)
     cluster = Cluster(3)
     try:
-        script = "\n".join(interrupted(line) for block in blocks(page, "sh") for line in block.splitlines())
+        script = "\n".join(prepared(line) for block in blocks(page, "sh") for line in block.splitlines())
         for port, listener in [(7650, "grpc"), (7651, "http"), (9092, "kafka")]:
             script = re.sub(rf"(127\.0\.0\.1|localhost):{port}", cluster.nodes[1][listener], script)
         env = {"PATH": f"{home / 'bin'}:{os.environ['PATH']}", "HOME": str(home), "DURAMEN_SERVERS": cluster.grpc}
-        command = ["bash", "-exc", script + "\nwait"]
-        done = subprocess.run(command, cwd=home, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=300)
+        command = ["bash", "-o", "pipefail", "-exc", script + '\nfor pid in "${started[@]}"; do wait "$pid"; done']
+        done = subprocess.run(command, cwd=home, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180)
     finally:
         cluster.stop()
     assert done.returncode == 0, done.stdout[-3000:]
@@ -64,7 +69,7 @@ def test_commands_of_a_page_succeed(page, tmp_path):
 
 @pytest.mark.parametrize("page", [page for page in PAGES if "duramen " in "".join(blocks(page, "bash"))], ids=name_of)
 def test_commands_that_cannot_run_have_valid_options(page):
-    for line in re.findall(r"(?:^|[|;&] +|sudo )duramen ([^|;&<>\n]*)", "".join(blocks(page, "bash")), re.M):
+    for line in re.findall(r"(?:^ *|[|;&] +|sudo )duramen ([^|;&<>\n]*)", "".join(blocks(page, "bash")), re.M):
         words = shlex.split(line.split(" -- ")[0], comments=True)
         # The parser reports an unknown option or a bad value before it reaches --help.
         done = subprocess.run([PROGRAM, *words, "--help"], capture_output=True, text=True, timeout=60)

@@ -28,9 +28,11 @@ pub(crate) fn environment(root: &Path, name: &str, requirements: &str) -> (PathB
 
 /// Lints all files that are not exempt, and checks the types of those that are not tests.
 pub(crate) fn check(root: &Path) -> bool {
-    let Some(all) = git_lines(root, "ls-files --cached --others --exclude-standard *.py") else {
+    let Some(mut all) = git_lines(root, "ls-files --cached --others --exclude-standard *.py")
+    else {
         return false;
     };
+    all.retain(|file| root.join(file).exists());
     let exempt = std::fs::read_to_string(root.join(EXEMPT)).unwrap_or_default();
     let (linted, typed) = select(&all, &exempt);
     say(&format!("    ruff reads {} files, mypy {}", linted.len(), typed.len()));

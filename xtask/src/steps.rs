@@ -31,7 +31,7 @@ pub(crate) const CHECK: [Step; 6] = [
     Step("format", Work::Cargo("fmt --all --check")),
     RULES,
     Step("Python files", Work::Call(python::check)),
-    Step("licenses and bans", Work::Cargo("deny --locked check licenses bans sources")),
+    Step("licenses and bans", Work::Call(check_dependencies)),
     Step("build", Work::Cargo("test --locked --workspace --tests --no-run")),
     // The tests often wait for timeouts and disks, so the lints can use that time.
     Step("tests and lints", Work::Both(&TESTS, &LINTS)),
@@ -115,6 +115,11 @@ fn run_until(failed: &AtomicBool, root: &Path, steps: &[Step]) {
     }
 }
 
+fn check_dependencies(root: &Path) -> bool {
+    let arguments = ["deny", "--locked", "check", "licenses", "bans", "sources"];
+    is_installed(root, "deny") && succeeds(cargo_command(root).args(arguments))
+}
+
 fn in_background(root: &Path, arguments: &str) -> bool {
     let mut command = Command::new("nice");
     command.args(["-n", "19"]).arg(cargo()).args(arguments.split(' ')).current_dir(root);
@@ -127,18 +132,26 @@ fn cargo() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
-/// Returns a command for the cargo that runs this program.
+/// Returns a command for the cargo that runs this program. It also finds the subcommands that
+/// `.ci/run` has installed.
 pub(crate) fn cargo_command(root: &Path) -> Command {
+    let mut path = std::env::var_os("PATH").unwrap_or_default();
+    path.push(":");
+    path.push(root.join("target/compat/cargo/bin"));
     let mut command = Command::new(cargo());
-    command.current_dir(root);
+    command.current_dir(root).env("PATH", path);
     command
 }
 
-/// Returns whether a subcommand of cargo is installed.
-pub(crate) fn is_installed(subcommand: &str) -> bool {
-    let mut command = Command::new(cargo());
+/// Returns whether a subcommand of cargo is installed, and says so if it is not.
+pub(crate) fn is_installed(root: &Path, subcommand: &str) -> bool {
+    let mut command = cargo_command(root);
     command.args([subcommand, "--version"]).stdout(Stdio::null()).stderr(Stdio::null());
-    command.status().is_ok_and(|status| status.success())
+    let found = command.status().is_ok_and(|status| status.success());
+    if !found {
+        say(&format!("    cargo-{subcommand} is not installed; .ci/run installs it"));
+    }
+    found
 }
 
 /// Runs a command. Returns whether it succeeded.

@@ -20,8 +20,8 @@ pub(crate) fn changed(root: &Path) -> bool {
     let files: Option<Vec<_>> = lists.into_iter().map(|list| git_lines(root, list)).collect();
     let Some(files) = files.map(|lists| lists.concat()) else { return false };
     let dirs: BTreeSet<_> = files.iter().filter_map(|file| package_dir(file)).collect();
-    if dirs.is_empty() {
-        say("    no package has uncommitted changes");
+    for file in files.iter().filter(|file| package_dir(file).is_none()) {
+        say(&format!("    {file} belongs to no package; `cargo xtask check` tests it"));
     }
     // One build for each package: together, they would build the dependencies with other features.
     let manifests = dirs.into_iter().map(|dir| root.join(dir).join("Cargo.toml"));
@@ -42,10 +42,10 @@ fn package_dir(file: &str) -> Option<String> {
 
 fn run(root: &Path, packages: &[String], filters: &[String]) -> bool {
     let mut command = cargo_command(root);
-    if is_installed("nextest") {
+    if is_installed(root, "nextest") {
         command.args(["nextest", "run", "--no-tests=warn"]);
     } else {
-        say("    cargo-nextest is not installed, so the tests have no time limit");
+        say("    without it, the tests have no time limit");
         command.args(["test", "--tests", "--no-fail-fast"]);
     }
     succeeds(command.arg("--locked").args(packages).arg("--").args(filters))

@@ -1,6 +1,7 @@
 """Checks that a transactional changelog stays small, and that five clients read it and its restored copy.
 
-TRANSACTIONS sets the size of the first part. The second part is twice as large.
+TRANSACTIONS sets the size of the first part. The second part is twice as large. With fewer than 20,000, aborted records stay in the
+active segment, and kafka-go returns them, as it does from Kafka.
 """
 
 import json

@@ -58,10 +58,13 @@ fn addresses_on(count: u16, host: impl Fn(u16) -> String) -> Outcome<Vec<NodeAdd
     for _ in 0..blocks {
         let turn = NEXT.fetch_add(1, Ordering::Relaxed).wrapping_mul(7);
         let first = PORTS.start + (begin.wrapping_add(turn) % blocks) * BLOCK;
+        if !reserve(first) {
+            continue;
+        }
         let address = |step: u16| format!("{}:{}", host(step / 3), first + step);
         let held: Result<Vec<_>, _> =
             (0..3 * count).map(|step| TcpListener::bind(address(step))).collect();
-        if held.is_ok() && reserve(first) {
+        if held.is_ok() {
             let node = |place| {
                 let step = 3 * place;
                 let (client, http, peer) = (address(step), address(step + 1), address(step + 2));

@@ -316,7 +316,7 @@ impl ServerConfig {
             Some(kafka) => Some(kafka),
             // Only the server on the default port uses Kafka's, so that several can share a
             // machine.
-            None if port == DEV_PORT => Some(format!("{host}:{}", KAFKA_PORT)),
+            None if port == DEV_PORT => Some(format!("{host}:{KAFKA_PORT}")),
             None => Some(behind(KAFKA_PORT_STEP)?),
         };
         let may_expose = layer.insecure == Some(true) || layer.security.mode() == Mode::Enforce;
