@@ -68,8 +68,8 @@ pub(crate) fn in_check(root: &Path) -> bool {
 /// Builds an optimized program.
 fn build(root: &Path) -> Option<PathBuf> {
     let mut build = cargo_command(root);
-    build.args(["build", "--locked", "--quiet", "--release", "--package", "duramen"]);
-    succeeds(&mut build).then(|| target_dir(root).join("release/duramen"))
+    build.args(["build", "--locked", "--quiet", "--profile", "campaign", "--package", "duramen"]);
+    succeeds(&mut build).then(|| target_dir(root).join("campaign/duramen"))
 }
 
 /// Returns the commands that install a suite, and the command that runs it.

@@ -19,7 +19,7 @@ pub(crate) fn run(root: &Path) -> bool {
     succeeds(&mut package)
 }
 
-/// Builds a fully optimized program that needs no libraries and contains no paths of this machine.
+/// Builds a program with LTO that needs no libraries and contains no paths of this machine.
 pub(crate) fn build(root: &Path) -> Option<PathBuf> {
     let default_home = std::env::home_dir().unwrap_or_default().join(".cargo");
     let cargo_home = var_os("CARGO_HOME").map_or(default_home, PathBuf::from);
@@ -27,8 +27,6 @@ pub(crate) fn build(root: &Path) -> Option<PathBuf> {
     // These flags replace those of .cargo/config.toml.
     let flags = [
         "--cfg=tokio_unstable",
-        // Overrides the levels that the release profile has chosen for a short build.
-        "-Copt-level=3",
         "-Ctarget-feature=+crt-static",
         &format!("--remap-path-prefix={}=/duramen", root.display()),
         &format!("--remap-path-prefix={dependencies}"),
@@ -39,7 +37,7 @@ pub(crate) fn build(root: &Path) -> Option<PathBuf> {
         .args(["--config", "profile.release.lto='thin'"])
         .args(["--package", "duramen", "--bin", "duramen"])
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
-        .env("CFLAGS", format!("-O3 -ffile-prefix-map={dependencies}"))
+        .env("CFLAGS", format!("-ffile-prefix-map={dependencies}"))
         .env("SOURCE_DATE_EPOCH", BUILD_TIME);
     succeeds(&mut build).then(|| target_dir(root).join(TARGET).join("release/duramen"))
 }

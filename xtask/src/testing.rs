@@ -46,9 +46,9 @@ fn run(root: &Path, packages: &[String], filters: &[String]) -> bool {
         command.args(["nextest", "run", "--no-tests=warn"]);
     } else {
         say("    without it, the tests have no time limit");
-        command.args(["test", "--tests", "--no-fail-fast"]);
+        command.args(["test", "--no-fail-fast"]);
     }
-    succeeds(command.arg("--locked").args(packages).arg("--").args(filters))
+    succeeds(command.args(["--locked", "--tests"]).args(packages).arg("--").args(filters))
 }
 
 #[cfg(test)]
