@@ -48,7 +48,11 @@ impl Disk for RealDisk {
         for entry in std::fs::read_dir(dir)? {
             let entry = entry?;
             let Ok(name) = entry.file_name().into_string() else { continue };
-            let metadata = entry.metadata()?;
+            let metadata = match entry.metadata() {
+                // Another thread has renamed or removed the file meanwhile.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                metadata => metadata?,
+            };
             let is_dir = metadata.is_dir();
             entries.push(Entry { name, is_dir, len: if is_dir { 0 } else { metadata.len() } });
         }
@@ -202,6 +206,26 @@ pub fn read_ahead(bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn directory_can_be_listed_while_its_files_are_renamed() {
+        let dir = tempfile::tempdir().unwrap();
+        let [first, second, kept] = ["first", "second", "kept"].map(|name| dir.path().join(name));
+        for path in [&first, &kept] {
+            std::fs::write(path, b"").unwrap();
+        }
+        std::thread::scope(|scope| {
+            let renaming = scope.spawn(|| {
+                for (from, to) in [(&first, &second), (&second, &first)].iter().cycle().take(20_000)
+                {
+                    std::fs::rename(from, to).unwrap();
+                }
+            });
+            while !renaming.is_finished() {
+                assert!(RealDisk.list(dir.path()).unwrap().iter().any(|it| it.name == "kept"));
+            }
+        });
+    }
 
     #[test]
     fn read_ahead_does_not_change_bytes() {
