@@ -60,6 +60,8 @@ impl Archive {
             return Err(CliError::Usage(format!(
                 "use a directory or {S3}BUCKET/PREFIX instead of {location}"
             )));
+        } else if std::fs::exists(location).is_ok_and(|exists| !exists) {
+            return Err(CliError::Failed(format!("there is no directory {location}")));
         } else {
             let files = LocalFileSystem::new_with_prefix(location).map_err(failed)?;
             (Box::new(files.with_fsync(true)), Some(location.into()))
@@ -93,6 +95,17 @@ impl Archive {
     pub(crate) async fn newest(&self) -> Result<u32, CliError> {
         let missing = format!("there is no complete backup in {}", self.location);
         self.numbers().await?.pop_last().ok_or(CliError::Failed(missing))
+    }
+
+    /// Returns the wanted number if there is such a backup, or by default that of the newest.
+    pub(crate) async fn select(&self, wanted: Option<u32>) -> Result<u32, CliError> {
+        let newest = self.newest().await?;
+        match wanted {
+            Some(number) if !self.numbers().await?.contains(&number) => Err(CliError::Failed(
+                format!("there is no backup {number} in {}; the newest is {newest}", self.location),
+            )),
+            wanted => Ok(wanted.unwrap_or(newest)),
+        }
     }
 
     pub(crate) async fn read_manifest(&self, number: u32) -> Result<Manifest, CliError> {
@@ -134,19 +147,26 @@ impl Archive {
         Ok(files)
     }
 
-    /// Deletes all but the newest backups, and then those of `files` that no backup needs.
+    /// Deletes all but the newest backups, and then those of `files` that no backup needs. The
+    /// newest backup that leaves out no records always stays.
     pub(crate) async fn prune(
         &self,
         keep: NonZeroUsize,
         mut files: BTreeSet<String>,
     ) -> Result<(), CliError> {
+        let mut has_whole = false;
         for (place, number) in self.numbers().await?.into_iter().rev().enumerate() {
-            if place < keep.get() {
-                let needed = self.read_manifest(number).await?.files();
-                files.retain(|path| !needed.contains_key(path));
-            } else {
-                self.delete_manifest(number).await?;
+            if place < keep.get() || !has_whole {
+                let manifest = self.read_manifest(number).await?;
+                let is_whole = manifest.partitions().all(|(.., saved)| saved.left_out == 0);
+                has_whole |= is_whole;
+                if place < keep.get() || is_whole {
+                    let needed = manifest.files();
+                    files.retain(|path| !needed.contains_key(path));
+                    continue;
+                }
             }
+            self.delete_manifest(number).await?;
         }
         // Pages are deleted first, because a later run may need an equal page again.
         for path in files.iter().rev() {
@@ -287,6 +307,34 @@ mod tests {
             archive.prune(NonZeroUsize::MIN, files).await.unwrap();
         }
         assert!(archive.files().await.unwrap().iter().eq(later.files().keys()));
+    }
+
+    #[tokio::test]
+    async fn pruning_spares_the_newest_backup_that_leaves_nothing_out() {
+        let archive = &Archive::in_memory();
+        for (number, left_out, kept) in
+            [(1, 0, &[1][..]), (2, 5, &[1, 2]), (3, 5, &[1, 3]), (4, 0, &[4])]
+        {
+            let mut manifest = copy(archive, number).await;
+            manifest.topics[0].partitions[0].left_out = left_out;
+            let files = archive.complete(number, &manifest).await.unwrap();
+            archive.prune(NonZeroUsize::MIN, files).await.unwrap();
+            assert!(archive.numbers().await.unwrap().iter().eq(kept), "after backup {number}");
+            let oldest = archive.read_manifest(kept[0]).await.unwrap().files();
+            let files = archive.files().await.unwrap();
+            assert!(oldest.keys().all(|path| files.contains(path)), "after backup {number}");
+        }
+    }
+
+    #[tokio::test]
+    async fn missing_directory_and_number_are_named() {
+        let error = Archive::open("no/such/directory").unwrap_err();
+        assert_eq!(error.to_string(), "there is no directory no/such/directory");
+        let archive = &Archive::in_memory();
+        archive.complete(4, &copy(archive, 1).await).await.unwrap();
+        assert_eq!(archive.select(None).await.unwrap(), 4);
+        let error = archive.select(Some(9)).await.unwrap_err();
+        assert_eq!(error.to_string(), "there is no backup 9 in memory; the newest is 4");
     }
 
     #[tokio::test]

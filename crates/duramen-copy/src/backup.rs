@@ -52,10 +52,10 @@ Examples:
   duramen restore s3://backups/duramen --number 12 --replicas 3
   duramen restore /mnt/backups/duramen --topic orders --topic invoices
 
-Creates the saved topics, none of which may exist, with their queues and group offsets. Records keep
-their offsets, so consumers and workers continue. Clients cannot use the topics until the restore is
-complete. Run the same command again to resume it. `duramen verify SOURCE` lists the backups with
-their numbers.";
+Creates the saved topics, or those named with --topic, with their queues and group offsets. None of
+these topics may exist. Records keep their offsets, so consumers and workers continue. Clients
+cannot use the topics until the restore is complete. Run the same command again to resume it.
+`duramen verify SOURCE` lists the backups with their numbers.";
 
 /// Options of `duramen backup`.
 #[derive(Debug, Args)]
@@ -73,7 +73,7 @@ pub struct BackupArgs {
 /// How a backup is made.
 #[derive(Clone, Debug, Default, Args)]
 pub struct SaveOptions {
-    /// Afterwards, delete all but this many backups; default: delete nothing
+    /// Afterwards, delete all but this many backups and the newest whole one; default: delete nothing
     #[arg(long, value_name = "N")]
     pub keep: Option<NonZeroUsize>,
     /// Also save users, API keys, ACLs and quotas, including the hashes of passwords
@@ -141,7 +141,7 @@ pub(crate) async fn backup(args: BackupArgs, context: Context) -> Result<(), Cli
 pub(crate) async fn restore(args: RestoreArgs, context: Context) -> Result<(), CliError> {
     let work = async {
         let archive = Archive::open(&args.source)?;
-        let number = args.options.number.unwrap_or(archive.newest().await?);
+        let number = archive.select(args.options.number).await?;
         let client = args.client.connect(&context).await?;
         let summary =
             restore::run(&client, &archive, number, &args.options, &Progress::shown()).await?;

@@ -90,8 +90,9 @@ pub(super) fn describe_left_out(manifest: &Manifest) -> Vec<String> {
     let cut = manifest.partitions().filter(|(.., saved)| saved.left_out > 0);
     let describe = |(topic, partition, saved): (&SavedTopic, u32, &SavedPartition)| {
         format!(
-            "{}-{partition} leaves out the offsets {} to {} behind an open transaction; groups and \
-             queues that have written results there will not write them again after a restore",
+            "{}-{partition} leaves out the offsets {} to {}, both included, with the committed \
+             records behind an open transaction; groups and queues that have written results there \
+             will not write them again after a restore",
             topic.name,
             saved.end,
             saved.end.saturating_add(saved.left_out - 1)

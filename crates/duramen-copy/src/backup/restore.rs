@@ -56,7 +56,12 @@ pub(super) async fn run(
     let doubts = needs::describe_possible_losses(manifest, |_| None, |_| 0);
     needs::describe_left_out(manifest).iter().chain(&doubts).for_each(|text| progress.note(text));
     let restore = Restore { client, archive, manifest, selection, progress };
-    Box::pin(restore.topics(options.replicas)).await?;
+    Box::pin(restore.topics(options.replicas)).await.inspect_err(|_| {
+        progress.note(
+            "topics that this restore has created cannot be used, and keep backups from working, \
+             until you run it again or delete them",
+        );
+    })?;
     security::restore(client, &users, progress).await?;
     Ok(Summary::of(number, manifest, Some(progress.bytes())))
 }

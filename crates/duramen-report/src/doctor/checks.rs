@@ -206,8 +206,8 @@ pub(super) const DEAD_LETTER_OWNER: Check = Check {
     severity: Severity::Note,
     name: "dead-letter-owner",
     problem: "dead-letter settings have no owner, so they work with the permissions of other users",
-    advice: "finalize the upgrade, then set each value again as the user whose permissions should \
-             apply: duramen queue alter QUEUE --set KEY=VALUE",
+    advice: "finalize a pending upgrade, and set each value again as the user whose permissions \
+             should apply: duramen queue alter QUEUE --set KEY=VALUE",
 };
 
 pub(super) const NOT_CHECKED: Check = Check {
