@@ -43,7 +43,7 @@ const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
 /// How long an unused group is kept. A monthly job keeps its offsets even if it misses two runs.
 const GROUP_RETENTION_DAYS: u64 = 100;
 
-/// The environment variables, in the order of the fields in [`Layer`].
+/// The environment variables, in the order of the fields in `Layer`.
 pub const ENVIRONMENT: [&str; 27] = [
     "DURAMEN_ID",
     "DURAMEN_DIR",

@@ -24,7 +24,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// All protocols, in the order of the fields in [`ProtocolLayer`].
+    /// All protocols, in the order of the fields in `ProtocolLayer`.
     pub const ALL: [Self; 4] = [Self::PubSub, Self::Sqs, Self::Amqp, Self::Azure];
 
     /// The option with the listener's address.
@@ -66,7 +66,7 @@ impl Protocol {
     }
 }
 
-/// The environment variables, in the order of the fields in [`ProtocolLayer`].
+/// The environment variables, in the order of the fields in `ProtocolLayer`.
 pub const PROTOCOL_ENVIRONMENT: [&str; 4] =
     ["DURAMEN_PUBSUB_LISTEN", "DURAMEN_SQS_LISTEN", "DURAMEN_AMQP_LISTEN", "DURAMEN_AZURE_LISTEN"];
 

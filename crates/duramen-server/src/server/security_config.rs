@@ -18,7 +18,7 @@ const CONNECTIONS_PER_ADDRESS: usize = 1_000;
 /// The default number of connections per user on a secured node.
 const CONNECTIONS_PER_USER: usize = 10_000;
 
-/// The environment variables, in the order of the fields in [`SecurityLayer`].
+/// The environment variables, in the order of the fields in `SecurityLayer`.
 pub const SECURITY_ENVIRONMENT: [&str; 11] = [
     "DURAMEN_TLS_DIR",
     "DURAMEN_SECURITY",
