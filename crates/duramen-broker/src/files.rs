@@ -1,22 +1,42 @@
 //! How a node divides the files that its process may have open:
 //!
-//! `replicas * FILES_PER_REPLICA + connections of clients + FILES_RESERVED <= files_max`
+//! `files of logs + connections of clients + FILES_RESERVED <= files_max`
 //!
 //! The reserve is for files that must always be available: votes, new segments, snapshots and
-//! connections between nodes. The connections of all listeners count together. If there are too few
-//! files, connections of clients are rejected or closed first, and then new replicas are rejected.
+//! connections between nodes. The connections of all listeners count together. Logs share a pool,
+//! which closes and opens their files as needed. Without enough files for a useful pool, each
+//! replica needs its own: connections are rejected or closed first, and then new replicas.
 
-use crate::limits::{CONNECTIONS_MAX, CONNECTIONS_MIN, FILES_PER_REPLICA, FILES_RESERVED};
+use crate::limits::{
+    CONNECTIONS_MAX, CONNECTIONS_MIN, FILE_POOL_MIN, FILES_PER_REPLICA, FILES_RESERVED,
+    POOLED_REPLICAS_MAX,
+};
+
+/// The files that logs may use at most.
+const fn spare(files_max: usize) -> usize {
+    files_max.saturating_sub(FILES_RESERVED + CONNECTIONS_MIN)
+}
+
+/// Returns how many files the logs may keep open.
+pub(crate) fn pool_files(files_max: usize) -> usize {
+    let spare = spare(files_max);
+    (spare / 2).max(FILE_POOL_MIN).min(spare)
+}
 
 /// Returns how many replicas a node may have.
-pub(crate) const fn replicas_max(files_max: usize) -> usize {
-    files_max.saturating_sub(FILES_RESERVED + CONNECTIONS_MIN) / FILES_PER_REPLICA
+pub(crate) fn replicas_max(files_max: usize) -> usize {
+    let with_own_files = spare(files_max) / FILES_PER_REPLICA;
+    if spare(files_max) < FILE_POOL_MIN {
+        with_own_files
+    } else {
+        with_own_files.max(POOLED_REPLICAS_MAX)
+    }
 }
 
 /// Returns how many clients may be connected to a node with this many replicas.
 pub(crate) fn connections_max(files_max: usize, replicas: usize) -> usize {
-    let for_replicas = replicas.saturating_mul(FILES_PER_REPLICA);
-    files_max.saturating_sub(FILES_RESERVED).saturating_sub(for_replicas).min(CONNECTIONS_MAX)
+    let for_logs = replicas.saturating_mul(FILES_PER_REPLICA).min(pool_files(files_max));
+    files_max.saturating_sub(FILES_RESERVED).saturating_sub(for_logs).min(CONNECTIONS_MAX)
 }
 
 #[cfg(test)]
@@ -25,12 +45,19 @@ mod tests {
 
     #[test]
     fn full_node_keeps_its_reserve_and_some_connections() {
-        for files_max in [0, 256, 1_024, 4_096, 1 << 20, usize::MAX] {
+        for files_max in [0, 256, 500, 1_024, 4_096, 1 << 20, usize::MAX] {
             let replicas = replicas_max(files_max);
             let connections = connections_max(files_max, replicas);
-            let used = replicas.saturating_mul(FILES_PER_REPLICA).saturating_add(connections);
+            let logs = replicas.saturating_mul(FILES_PER_REPLICA).min(pool_files(files_max));
+            let used = logs.saturating_add(connections);
             assert!(used <= files_max.saturating_sub(FILES_RESERVED), "{files_max}: {used}");
             assert!(replicas == 0 || connections >= CONNECTIONS_MIN, "{files_max}: {connections}");
         }
+    }
+
+    #[test]
+    fn usual_limits_of_files_do_not_limit_the_replicas() {
+        assert_eq!([1_024, 4_096].map(replicas_max), [POOLED_REPLICAS_MAX; 2]);
+        assert!(connections_max(4_096, 20_000) > 1_900);
     }
 }

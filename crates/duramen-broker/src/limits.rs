@@ -272,6 +272,13 @@ pub const LAG_METRICS_MAX: usize = 20_000;
 /// twice (with and without the page cache), and the previous segment until it is synced.
 pub const FILES_PER_REPLICA: usize = 4;
 
+/// The smallest pool of files that any number of logs can share. It is far more than the logs that
+/// are read and written at one moment, whose files cannot be closed.
+pub const FILE_POOL_MIN: usize = 512;
+
+/// Replicas on a node whose logs share a pool of files. They take 12 GiB of memory.
+pub const POOLED_REPLICAS_MAX: usize = 100_000;
+
 /// Open files that neither replicas nor clients may use. They are for listeners, 64 connections for
 /// HTTP, 32 new ones to the peer listener, connections between nodes, and files that are only open
 /// while they are written (votes, snapshots, indexes).

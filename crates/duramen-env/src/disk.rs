@@ -11,6 +11,7 @@ mod direct;
 mod faulty;
 mod file_system;
 mod open_files;
+mod pool;
 mod real;
 mod sim;
 
@@ -24,6 +25,7 @@ use bytes::Bytes;
 pub use direct::BufferedDisk;
 pub use faulty::{DiskFaults, FaultyDisk};
 pub use open_files::{open_files_max, raise_open_files};
+pub use pool::{FilePool, PooledFile};
 pub use real::{RealDisk, read_ahead};
 pub use sim::{Corruption, CrashMode, DiskCall, DiskImage, Fault, SimDisk};
 
@@ -71,6 +73,9 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// # Errors
     /// Any error of the operating system.
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>>;
+
+    /// The pool for files of this disk that stay open between uses.
+    fn file_pool(&self) -> &FilePool;
 
     /// Creates a directory and its missing parents. Succeeds if it exists already. The new names
     /// are durable after [`Disk::sync_dir`] of each parent.

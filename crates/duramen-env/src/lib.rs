@@ -22,8 +22,8 @@ pub mod witness;
 pub use clock::{Clock, RealClock, SimClock, TokioClock};
 pub use disk::{
     BufferedDisk, Corruption, CrashMode, DIRECT_BYTES, DirLock, Disk, DiskCall, DiskFaults,
-    DiskFile, DiskImage, Entry, Fault, FaultyDisk, OpenMode, RealDisk, SimDisk, open_files_max,
-    raise_open_files, read_ahead,
+    DiskFile, DiskImage, Entry, Fault, FaultyDisk, FilePool, OpenMode, PooledFile, RealDisk,
+    SimDisk, open_files_max, raise_open_files, read_ahead,
 };
 #[cfg(feature = "sim")]
 pub use net::SimNet;

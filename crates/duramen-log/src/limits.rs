@@ -31,7 +31,10 @@ pub(crate) const TAIL_CACHE_BYTES: u64 = 8 << 20;
 pub(crate) const INFLIGHT_BYTES_MAX: u64 = 64 << 20;
 
 /// The first extent of a segment: small, because most partitions are idle.
-pub(crate) const EXTENT_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const EXTENT_BYTES_MIN: u64 = 16 << 10;
+
+/// The next extent of a reopened segment is as large as the segment, but at most this large.
+pub(crate) const EXTENT_BYTES_REOPENED: u64 = 1 << 20;
 
 /// The largest extent of a segment, so that allocations are rare in large segments.
 pub(crate) const EXTENT_BYTES_MAX: u64 = 64 << 20;
@@ -45,6 +48,12 @@ pub(crate) const WRITE_BYTES: usize = 1 << 20;
 
 /// How many zeros to write ahead of small direct writes: enough for several dozen of them.
 pub(crate) const COVER_BYTES: usize = 256 << 10;
+
+/// Zeros are written ahead only in a log with this many writes within [`COVER_WINDOW_MS`].
+pub(crate) const COVER_AFTER_WRITES: u32 = 8;
+
+/// The time in which writes are counted, by the append times of their frames.
+pub(crate) const COVER_WINDOW_MS: u64 = 1_000;
 
 /// Payloads of at least this size are written without copying, unless writes are direct. For
 /// smaller ones, a copy is cheaper than another system call.

@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use duramen_env::{Disk, DiskFile, OpenMode};
+use duramen_env::{Disk, DiskFile, OpenMode, PooledFile};
 use duramen_types::LogIndex;
 
 use crate::error::OpenError;
@@ -23,10 +23,13 @@ pub(crate) fn path(dir: &Path) -> PathBuf {
     dir.join(NAME)
 }
 
-/// The open file.
+/// The file and its newest record.
 #[derive(Debug)]
 pub(crate) struct MetaFile {
-    file: Arc<dyn DiskFile>,
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    /// It may be closed after a hint, because a hint may be lost.
+    file: PooledFile,
     record: MetaRecord,
     /// The slot that holds `record`.
     latest: usize,
@@ -36,7 +39,11 @@ pub(crate) struct MetaFile {
 
 impl MetaFile {
     /// Creates the file and makes it and its name durable.
-    pub(crate) fn create(disk: &dyn Disk, dir: &Path, identity: LogIdentity) -> io::Result<Self> {
+    pub(crate) fn create(
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        identity: LogIdentity,
+    ) -> io::Result<Self> {
         let record = MetaRecord {
             identity,
             sequence: 1,
@@ -56,17 +63,24 @@ impl MetaFile {
         file.sync_data()?;
         disk.rename(&temporary, &path(dir))?;
         disk.sync_dir(dir)?;
-        Ok(Self { file, record, latest: 0, stable: Some(0) })
+        let (disk, file) = (Arc::clone(disk), PooledFile::default());
+        Ok(Self { disk, path: path(dir), file, record, latest: 0, stable: Some(0) })
     }
 
     /// Opens the file and reads the newer of its valid slots.
-    pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, OpenError> {
-        let file = disk.open(&path(dir), OpenMode::Write).map_err(|error| match error.kind() {
+    pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Self, OpenError> {
+        let (path, file) = (path(dir), PooledFile::default());
+        let opened = file.get(disk.file_pool(), || disk.open(&path, OpenMode::Write));
+        let opened = opened.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => OpenError::MetaLost,
             _ => OpenError::io("open the metadata")(error),
         })?;
-        let (latest, record) = newest_slot(file.as_ref())?;
-        Ok(Self { file, record, latest, stable: None })
+        let (latest, record) = newest_slot(opened.as_ref())?;
+        Ok(Self { disk: Arc::clone(disk), path, file, record, latest, stable: None })
+    }
+
+    fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
+        self.file.get(self.disk.file_pool(), || self.disk.open(&self.path, OpenMode::Write))
     }
 
     /// The contents of the newest slot.
@@ -96,8 +110,9 @@ impl MetaFile {
 
     /// Writes a record durably. The file sets the identity and the sequence.
     pub(crate) fn store(&mut self, record: MetaRecord) -> io::Result<()> {
+        let file = self.file()?;
         let slot = self.write(MetaRecord { identity: self.record.identity, ..record })?;
-        self.file.sync_data()?;
+        file.sync_data()?;
         self.stable = Some(slot);
         Ok(())
     }
@@ -106,7 +121,7 @@ impl MetaFile {
     fn write(&mut self, record: MetaRecord) -> io::Result<usize> {
         let record = MetaRecord { sequence: self.record.sequence + 1, ..kept(record) };
         let slot = 1 - self.stable_slot()?;
-        self.file.write_at(&encode(&record), slot_position(slot))?;
+        self.file()?.write_at(&encode(&record), slot_position(slot))?;
         (self.record, self.latest) = (record, slot);
         Ok(slot)
     }
@@ -118,8 +133,9 @@ impl MetaFile {
         if let Some(slot) = self.stable {
             return Ok(slot);
         }
-        self.file.write_at(&encode(&self.record), slot_position(self.latest))?;
-        self.file.sync_data()?;
+        let file = self.file()?;
+        file.write_at(&encode(&self.record), slot_position(self.latest))?;
+        file.sync_data()?;
         self.stable = Some(self.latest);
         Ok(self.latest)
     }

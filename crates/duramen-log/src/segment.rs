@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::panics::poisoned;
-use duramen_env::{Disk, DiskFile, OpenMode};
+use duramen_env::{Disk, DiskFile, OpenMode, PooledFile};
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use crate::boundary::Boundary;
@@ -202,6 +202,9 @@ pub(crate) struct SegmentFile {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     index_path: PathBuf,
+    file: PooledFile,
+    /// Keeps the file open from a write until its sync.
+    written: Mutex<Option<Arc<dyn DiskFile>>>,
     held: Mutex<Held>,
     /// The open file, once its name may refer to a rewritten segment.
     pinned: OnceLock<Arc<dyn DiskFile>>,
@@ -209,7 +212,6 @@ pub(crate) struct SegmentFile {
 
 #[derive(Debug, Default)]
 struct Held {
-    file: Option<Arc<dyn DiskFile>>,
     map: Option<Bytes>,
     checked: Arc<Checked>,
     sparse: Option<Arc<SparseIndex>>,
@@ -221,6 +223,8 @@ impl SegmentFile {
             disk: Arc::clone(disk),
             path: dir.join(log_name(first_index)),
             index_path: dir.join(index_name(first_index)),
+            file: PooledFile::default(),
+            written: Mutex::new(None),
             held: Mutex::new(Held::default()),
             pinned: OnceLock::new(),
         }
@@ -232,26 +236,37 @@ impl SegmentFile {
 
     /// Creates the file. An existing file with this name is a leftover and is replaced.
     pub(crate) fn create(&self) -> io::Result<Arc<dyn DiskFile>> {
-        let file = match self.disk.open(&self.path, OpenMode::CreateNew) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                self.disk.remove_file(&self.path)?;
-                self.disk.open(&self.path, OpenMode::CreateNew)?
+        self.file.close();
+        self.file.get(self.disk.file_pool(), || {
+            match self.disk.open(&self.path, OpenMode::CreateNew) {
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                    self.disk.remove_file(&self.path)?;
+                    self.disk.open(&self.path, OpenMode::CreateNew)
+                }
+                other => other,
             }
-            other => other?,
-        };
-        self.held().file = Some(Arc::clone(&file));
-        Ok(file)
+        })
     }
 
     /// Returns the open file.
     pub(crate) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
-        let mut held = self.held();
-        if let Some(file) = self.pinned.get().or(held.file.as_ref()) {
+        let _held = self.held();
+        if let Some(file) = self.pinned.get() {
             return Ok(Arc::clone(file));
         }
-        let file = self.disk.open(&self.path, OpenMode::Write)?;
-        held.file = Some(Arc::clone(&file));
+        self.file.get(self.disk.file_pool(), || self.disk.open(&self.path, OpenMode::Write))
+    }
+
+    /// Returns the file, and keeps it open until [`Self::synced`].
+    pub(crate) fn file_to_write(&self) -> io::Result<Arc<dyn DiskFile>> {
+        let file = self.file()?;
+        *self.written.lock().unwrap_or_else(poisoned) = Some(Arc::clone(&file));
         Ok(file)
+    }
+
+    /// Allows the file to be closed, because all writes to it are synced.
+    pub(crate) fn synced(&self) {
+        *self.written.lock().unwrap_or_else(poisoned) = None;
     }
 
     /// Keeps the file open for as long as this value exists, so that readers never find another file
@@ -264,9 +279,15 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Opens the file for direct writes, if the file system supports them.
-    pub(crate) fn direct(&self) -> io::Result<Option<Arc<dyn DiskFile>>> {
-        self.disk.open_direct(&self.path)
+    /// Returns the file for direct writes in a slot, if the file system supports them.
+    pub(crate) fn direct(&self, slot: &PooledFile) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        let mut is_supported = true;
+        let file = slot.get(self.disk.file_pool(), || {
+            let file = self.disk.open_direct(&self.path)?;
+            is_supported = file.is_some();
+            file.ok_or_else(|| io::ErrorKind::Unsupported.into())
+        });
+        if is_supported { file.map(Some) } else { Ok(None) }
     }
 
     /// Maps the first `len` bytes, and returns them with their verified ranges. The caller
@@ -282,7 +303,7 @@ impl SegmentFile {
         let map = self.file()?.map(len)?;
         let mut held = self.held();
         // The mapping stays valid without the file descriptor.
-        held.file = None;
+        self.file.close();
         held.map = Some(map.clone());
         Ok((map, Arc::clone(&held.checked)))
     }
@@ -300,6 +321,7 @@ impl SegmentFile {
     /// Releases the file descriptor, the mapping and the index.
     pub(crate) fn shed(&self) {
         *self.held() = Held::default();
+        self.file.close();
     }
 
     /// Returns the position for starting a search in a sealed segment with an index file. If the

@@ -16,13 +16,17 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_env::{DIRECT_BYTES, DiskFile};
+use duramen_env::{DIRECT_BYTES, DiskFile, PooledFile};
+use duramen_types::Timestamp;
 
 use crate::error::is_full;
 use crate::format::frame::{Envelope, encode_head, padding};
 use crate::format::segment::{SEGMENT_HEAD_BYTES, SegmentHead, encode};
 use crate::frame::FrameHeader;
-use crate::limits::{COVER_BYTES, DIRECT_PAYLOAD_BYTES, WRITE_BYTES};
+use crate::limits::{
+    COVER_AFTER_WRITES, COVER_BYTES, COVER_WINDOW_MS, DIRECT_PAYLOAD_BYTES, EXTENT_BYTES_REOPENED,
+    WRITE_BYTES,
+};
 use crate::options::LogOptions;
 use crate::segment::SegmentFile;
 
@@ -86,16 +90,17 @@ impl fmt::Debug for SegmentWriter {
 /// The segment that was written last.
 struct Open {
     segment: Arc<SegmentFile>,
-    file: Arc<dyn DiskFile>,
-    /// The file for direct writes, if the file system supports them.
-    direct: Option<Arc<dyn DiskFile>>,
+    /// The file for direct writes; `None` if the file system does not support them.
+    direct: Option<PooledFile>,
+    /// The append time of a recent write, and the number of writes since.
+    recent: (Timestamp, u32),
     /// The end of the written data and the contents of its last block, if known.
     tail: Option<(u64, Vec<u8>)>,
     /// The end of the blocks that were written since the file was opened here.
     covered: u64,
     /// The end of the allocated space.
     allocated: u64,
-    /// The size of the next extent; 0 before the first one.
+    /// The size of the next extent, unless that is less than the smallest one.
     extent: u64,
 }
 
@@ -109,9 +114,8 @@ impl SegmentWriter {
         while let Some(PendingWrite { file, kind }) = pending.first() {
             let count = match kind {
                 WriteKind::Fit { bytes } => {
-                    let open = self.open(file)?;
-                    if open.allocated > *bytes {
-                        open.file.set_len(*bytes)?;
+                    if self.open(file)?.allocated > *bytes {
+                        file.file_to_write()?.set_len(*bytes)?;
                     }
                     self.open = None;
                     1
@@ -140,9 +144,11 @@ impl SegmentWriter {
             Some(_) => (self.create(file)?, 0),
             None => (self.open(file)?, first.position),
         };
-        open.reserve(end, options)?;
+        let files = open.files()?;
+        open.reserve(&*files.buffered, end, options)?;
+        open.count_write(first.header.append_time);
         STAGE.with_borrow_mut(|stage| {
-            let mut run = Run::begin(open, stage, begin)?;
+            let mut run = Run::begin(open, files, stage, begin)?;
             run.put_frame(first)?;
             let mut count = 1;
             for frame in frames {
@@ -162,7 +168,7 @@ impl SegmentWriter {
     fn open(&mut self, segment: &Arc<SegmentFile>) -> io::Result<&mut Open> {
         let open = match self.open.take() {
             Some(open) if Arc::ptr_eq(&open.segment, segment) => open,
-            _ => Open::new(segment, segment.file()?)?,
+            _ => Open::new(segment, &*segment.file()?)?,
         };
         Ok(self.open.insert(open))
     }
@@ -170,26 +176,47 @@ impl SegmentWriter {
     /// Creates the file of a new segment.
     fn create(&mut self, segment: &Arc<SegmentFile>) -> io::Result<&mut Open> {
         self.open = None;
-        Ok(self.open.insert(Open::new(segment, segment.create()?)?))
+        Ok(self.open.insert(Open::new(segment, &*segment.create()?)?))
     }
 }
 
+/// The handles of a segment during a write.
+struct Files {
+    buffered: Arc<dyn DiskFile>,
+    direct: Option<Arc<dyn DiskFile>>,
+}
+
 impl Open {
-    fn new(segment: &Arc<SegmentFile>, file: Arc<dyn DiskFile>) -> io::Result<Self> {
+    fn new(segment: &Arc<SegmentFile>, file: &dyn DiskFile) -> io::Result<Self> {
+        let allocated = file.len()?;
         Ok(Self {
             segment: Arc::clone(segment),
-            direct: segment.direct()?,
+            direct: Some(PooledFile::default()),
+            recent: (Timestamp::MIN, 0),
             tail: None,
             covered: 0,
-            allocated: file.len()?,
-            extent: 0,
-            file,
+            allocated,
+            extent: allocated.min(EXTENT_BYTES_REOPENED),
         })
+    }
+
+    fn files(&mut self) -> io::Result<Files> {
+        let direct = self.direct.as_ref().map_or(Ok(None), |slot| self.segment.direct(slot))?;
+        if direct.is_none() {
+            self.direct = None;
+        }
+        Ok(Files { buffered: self.segment.file_to_write()?, direct })
+    }
+
+    fn count_write(&mut self, append_time: Timestamp) {
+        let (since, writes) = self.recent;
+        let is_recent = append_time.millis_since(since) < COVER_WINDOW_MS;
+        self.recent = if is_recent { (since, writes.saturating_add(1)) } else { (append_time, 1) };
     }
 
     /// Allocates space up to a position. Each extent is larger than the one before, unless the disk
     /// has only room for what is needed now.
-    fn reserve(&mut self, end: u64, options: &LogOptions) -> io::Result<()> {
+    fn reserve(&mut self, file: &dyn DiskFile, end: u64, options: &LogOptions) -> io::Result<()> {
         let end = room_for(end);
         if end <= self.allocated {
             return Ok(());
@@ -197,9 +224,9 @@ impl Open {
         let extent = self.extent.max(options.extent_bytes_min).min(options.extent_bytes_max);
         let wanted = self.allocated.saturating_add(extent).min(options.segment_bytes);
         let wanted = room_for(wanted).max(end);
-        self.allocated = match self.file.allocate(self.allocated, wanted - self.allocated) {
+        self.allocated = match file.allocate(self.allocated, wanted - self.allocated) {
             Err(error) if is_full(&error) && end < wanted => {
-                self.file.allocate(self.allocated, end - self.allocated)?;
+                file.allocate(self.allocated, end - self.allocated)?;
                 end
             }
             allocated => allocated.map(|()| wanted)?,
@@ -240,17 +267,23 @@ impl Stage {
 /// Consecutive bytes that are being written to a file.
 struct Run<'a> {
     open: &'a mut Open,
+    files: Files,
     stage: &'a mut Stage,
     /// The file position of the buffered bytes.
     position: u64,
 }
 
 impl<'a> Run<'a> {
-    fn begin(open: &'a mut Open, stage: &'a mut Stage, position: u64) -> io::Result<Self> {
+    fn begin(
+        open: &'a mut Open,
+        files: Files,
+        stage: &'a mut Stage,
+        position: u64,
+    ) -> io::Result<Self> {
         let before = open.tail.take().filter(|(end, _)| *end == position);
         stage.len = 0;
-        let mut run = Self { open, stage, position };
-        if run.open.direct.is_some() {
+        let mut run = Self { open, files, stage, position };
+        if run.files.direct.is_some() {
             let part = position % DIRECT_BYTES as u64;
             run.position -= part;
             let part = usize::try_from(part).unwrap_or(0);
@@ -258,7 +291,7 @@ impl<'a> Run<'a> {
                 Some((_, tail)) => run.put(&tail)?,
                 None => {
                     let mut tail = vec![0; part];
-                    if run.open.file.read_at(&mut tail, run.position)? < part {
+                    if run.files.buffered.read_at(&mut tail, run.position)? < part {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }
                     run.put(&tail)?;
@@ -274,9 +307,9 @@ impl<'a> Run<'a> {
             self.put(&encode(head))?;
         }
         self.put(&encode_head(envelope, header))?;
-        if self.open.direct.is_none() && payload.len() >= DIRECT_PAYLOAD_BYTES {
+        if self.files.direct.is_none() && payload.len() >= DIRECT_PAYLOAD_BYTES {
             self.flush()?;
-            self.open.file.write_at(payload, self.position)?;
+            self.files.buffered.write_at(payload, self.position)?;
             self.position += payload.len() as u64;
         } else {
             self.put(payload)?;
@@ -302,7 +335,7 @@ impl<'a> Run<'a> {
     /// Writes the buffered bytes. With direct writes, they are whole blocks.
     fn flush(&mut self) -> io::Result<()> {
         if self.stage.len > 0 {
-            let file = self.open.direct.as_ref().unwrap_or(&self.open.file);
+            let file = self.files.direct.as_ref().unwrap_or(&self.files.buffered);
             file.write_at(self.stage.staged(), self.position)?;
             self.position += self.stage.len as u64;
             self.stage.len = 0;
@@ -311,7 +344,7 @@ impl<'a> Run<'a> {
     }
 
     fn finish(mut self) -> io::Result<()> {
-        if self.open.direct.is_none() {
+        if self.files.direct.is_none() {
             return self.flush();
         }
         let end = self.position + self.stage.len as u64;
@@ -328,10 +361,12 @@ impl<'a> Run<'a> {
 
     /// Writes zeros ahead of small writes. After the first write to a block, a sync must also
     /// update the file system's journal. For a block that was written before, this is not
-    /// necessary, and the sync takes half the time. For large writes, this makes no difference.
+    /// necessary, and the sync takes half the time. For large writes, this makes no difference,
+    /// and for rare ones it is not worth the zeros.
     fn cover(&mut self, end: u64) -> io::Result<()> {
         let small = self.stage.len < COVER_BYTES / 4;
-        if !small || self.position + self.stage.len as u64 <= self.open.covered {
+        let is_busy = self.open.recent.1 >= COVER_AFTER_WRITES;
+        if !small || !is_busy || self.position + self.stage.len as u64 <= self.open.covered {
             return Ok(());
         }
         let room = self.open.allocated / DIRECT_BYTES as u64 * DIRECT_BYTES as u64;

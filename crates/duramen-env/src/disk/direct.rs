@@ -8,7 +8,7 @@ use std::sync::{Arc, Once};
 
 use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
 
-use super::{DirLock, Disk, DiskFile, Entry, OpenMode};
+use super::{DirLock, Disk, DiskFile, Entry, FilePool, OpenMode};
 
 /// Opens a file for direct writes. Returns `None` if the file system does not support them, like
 /// some in-memory and FUSE ones.
@@ -51,6 +51,10 @@ impl Disk for BufferedDisk {
 
     fn open_direct(&self, _: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
         Ok(None)
+    }
+
+    fn file_pool(&self) -> &FilePool {
+        self.0.file_pool()
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{DirLock, Disk, DiskFile, Entry, OpenMode};
+use super::{DirLock, Disk, DiskFile, Entry, FilePool, OpenMode};
 
 /// Chooses the faults of a [`FaultyDisk`]. Called from any thread.
 pub trait DiskFaults: Send + Sync + fmt::Debug {
@@ -48,6 +48,10 @@ impl Disk for FaultyDisk {
         Ok(file.map(|file| {
             Arc::new(FaultyFile { file, faults: Arc::clone(&self.faults) }) as Arc<dyn DiskFile>
         }))
+    }
+
+    fn file_pool(&self) -> &FilePool {
+        self.disk.file_pool()
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, FlockOperation};
 
-use super::{DirLock, Disk, DiskFile, Entry, OpenMode, direct, file_system};
+use super::{DirLock, Disk, DiskFile, Entry, FilePool, OpenMode, direct, file_system};
 
 /// The machine's file system.
 #[derive(Debug)]
@@ -37,6 +37,12 @@ impl Disk for RealDisk {
 
     fn open_direct(&self, path: &Path) -> io::Result<Option<Arc<dyn DiskFile>>> {
         Ok(direct::open(path)?.map(|file| Arc::new(RealFile(file)) as Arc<dyn DiskFile>))
+    }
+
+    fn file_pool(&self) -> &FilePool {
+        // The limit of open files applies to the whole process.
+        static POOL: FilePool = FilePool::new();
+        &POOL
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

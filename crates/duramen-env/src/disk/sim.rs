@@ -26,7 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub use fault::{Corruption, CrashMode, DiskCall, Fault};
 pub use machine::DiskImage;
 
-use super::{DirLock, Disk, DiskFile, Entry, OpenMode};
+use super::{DirLock, Disk, DiskFile, Entry, FilePool, OpenMode};
 use content::SECTOR_BYTES;
 use draw::Draw;
 use handle::{SimFile, SimLock};
@@ -37,6 +37,7 @@ use tree::ROOT;
 #[derive(Clone, Debug)]
 pub struct SimDisk {
     machine: Arc<Mutex<Machine>>,
+    pool: Arc<FilePool>,
 }
 
 /// Control of the disk by tests.
@@ -48,7 +49,7 @@ impl SimDisk {
     }
 
     fn of(machine: Machine) -> Self {
-        Self { machine: Arc::new(Mutex::new(machine)) }
+        Self { machine: Arc::new(Mutex::new(machine)), pool: Arc::default() }
     }
 
     /// Returns a copy of the disk, without injected faults and planned crashes. Handles of the
@@ -331,6 +332,10 @@ impl Disk for SimDisk {
             return Ok(None);
         }
         self.open(path, OpenMode::Write).map(Some)
+    }
+
+    fn file_pool(&self) -> &FilePool {
+        &self.pool
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

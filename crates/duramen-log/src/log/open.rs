@@ -50,8 +50,8 @@ impl Log {
         if let Some(parent) = dir.parent() {
             disk.sync_dir(parent).map_err(OpenError::io("sync the directory above the log"))?;
         }
-        let meta = MetaFile::create(disk.as_ref(), dir, identity)
-            .map_err(OpenError::io("write the metadata"))?;
+        let meta =
+            MetaFile::create(disk, dir, identity).map_err(OpenError::io("write the metadata"))?;
         let recovered = Recovered {
             segments: VecDeque::new(),
             end: Boundary::ORIGIN,
@@ -79,7 +79,7 @@ impl Log {
                 && !segment_firsts(disk.as_ref(), dir)?.is_empty();
             return Err(if has_segments { OpenError::MetaLost } else { OpenError::Missing });
         }
-        let mut meta = MetaFile::open(disk.as_ref(), dir)?;
+        let mut meta = MetaFile::open(disk, dir)?;
         let found = meta.record().identity;
         if found.cluster != identity.cluster {
             return Err(OpenError::WrongCluster { found: found.cluster });

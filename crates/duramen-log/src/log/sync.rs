@@ -117,6 +117,7 @@ impl Log {
         for segment in state.segments.range_mut(unsettled..) {
             if segment.dirty.is_some_and(|write| write <= capture.writes) {
                 segment.dirty = None;
+                segment.file.synced();
             }
         }
         state.durable_end = state.durable_end.max(capture.end.index);

@@ -1,7 +1,11 @@
 //! Writes of small and large frames, with and without direct writes.
 
+use duramen_env::{Disk as _, OpenMode, PooledFile};
+use duramen_types::Timestamp;
+
 use super::{World, all, append, at, data_of};
 use crate::limits::{COVER_BYTES, WRITE_BYTES};
+use crate::{LogOptions, NewFrame};
 
 /// Sizes around the boundaries of blocks and writes.
 const SIZES: [usize; 10] = [
@@ -90,24 +94,62 @@ fn unwritten_frames_are_read_from_memory() {
     assert_eq!(all(&log).len(), 200);
 }
 
-#[test]
-fn small_writes_go_to_blocks_that_were_written_before() {
+/// Syncs 200 small frames that are appended some time apart. Returns the length of each write.
+fn write_lengths(apart_ms: i64) -> Vec<usize> {
     let world = world(true);
     let log = world.create();
     world.sim.set_trace(true);
-    let mut lens: Vec<usize> = Vec::new();
     for index in 0..200 {
-        append(&log, index..index + 1, 1).unwrap();
+        let append_time = Timestamp::from_millis(i64::try_from(index).unwrap() * apart_ms);
+        log.append(&[NewFrame { append_time, ..data_of(index, 1, 50) }]).unwrap();
         log.sync().unwrap();
-        let lines = world.sim.take_trace();
-        let writes = lines.iter().filter(|line| line.starts_with("Write") && line.contains(".log"));
-        let len = |line: &String| -> Option<usize> {
-            line.split(" len ").nth(1)?.split(' ').next()?.parse().ok()
-        };
-        lens.extend(writes.filter_map(len));
     }
-    let (first, later) = lens.split_first().unwrap();
-    assert!(*first > COVER_BYTES, "{first}");
-    assert_eq!(later.len(), 199);
-    assert!(later.iter().all(|len| *len <= 8_192), "{later:?}");
+    let lines = world.sim.take_trace();
+    let writes = lines.iter().filter(|line| line.starts_with("Write") && line.contains(".log"));
+    writes.filter_map(|line| line.split(" len ").nth(1)?.split(' ').next()?.parse().ok()).collect()
+}
+
+#[test]
+fn zeros_are_written_ahead_of_frequent_small_writes_but_not_of_rare_ones() {
+    for (apart_ms, with_zeros) in [(1, 1), (500, 0)] {
+        let lengths = write_lengths(apart_ms);
+        let large: Vec<_> = lengths.iter().filter(|len| **len > 8_192).collect();
+        assert_eq!((lengths.len(), large.len()), (200, with_zeros), "{large:?}");
+        assert!(large.iter().all(|len| **len > COVER_BYTES), "{large:?}");
+    }
+}
+
+#[test]
+fn log_with_one_small_frame_takes_little_space() {
+    let mut world = World::new(1);
+    world.options = LogOptions::default();
+    let log = world.create();
+    append(&log, 0..1, 1).unwrap();
+    log.sync().unwrap();
+    let bytes: u64 = world.sim.list(log.dir()).unwrap().iter().map(|file| file.len).sum();
+    assert!(bytes <= 32 << 10, "{bytes}");
+}
+
+#[test]
+fn file_stays_open_from_a_write_until_its_sync_and_is_opened_again_later() {
+    let world = world(true);
+    world.sim.file_pool().set_limit(0);
+    let log = world.create();
+    let opens_segment = |work: &dyn Fn()| {
+        // Each file that is opened closes all others that it can.
+        let other = || world.sim.open(&world.path("meta"), OpenMode::Read);
+        PooledFile::default().get(world.sim.file_pool(), other).unwrap();
+        world.sim.set_trace(true);
+        work();
+        world.sim.take_trace().iter().any(|line| line.starts_with("Open") && line.contains(".log"))
+    };
+    for round in 0..3 {
+        append(&log, round..round + 1, 1).unwrap();
+        assert!(opens_segment(&|| log.write_out().unwrap()));
+        assert!(!opens_segment(&|| assert_eq!(log.sync().unwrap(), Some(at(round)))));
+    }
+    let before = all(&log);
+    drop(log);
+    world.sim.kill();
+    assert_eq!(all(&world.open().0), before);
 }
