@@ -175,23 +175,28 @@ async fn form(local: &LocalNode, placed: &[Placed]) -> bool {
         let partition = state.partition(placed.id);
         partition.and_then(|p| p.member(placed.replica)).is_some_and(|found| !found.formed)
     };
-    let mut marks = Vec::new();
-    let mut settled = true;
-    for new in placed.iter().filter(is_unformed) {
-        // A directory without a mark comes from an interrupted attempt. It has never been used, and
-        // may be incomplete.
-        let (group, options) = (GroupId::Partition(new.id), partition_log(&new.topic));
-        if let Err(error) = local.host.create_replica(group, new.replica, options).await {
-            stop_if_newer(local, &error);
-            let error = with_causes(&error);
-            tracing::warn!(partition = %new.id, error, "could not create a replica yet");
-            settled = false;
-            continue;
-        }
-        let (topic, partition) = (new.id.topic, new.id.partition);
-        marks.push(FormedMark { topic, partition, replica: Some(new.replica) });
-    }
+    let new: Vec<_> = placed.iter().filter(is_unformed).cloned().collect();
+    let count = new.len();
+    let creating = new.into_iter().map(|new| create(local, new));
+    // Syncs that run at the same time share a commit of the file system's journal.
+    let created = futures::stream::iter(creating).buffered(limits::OPENED_IN_PARALLEL);
+    let marks: Vec<_> = created.filter_map(std::future::ready).collect().await;
+    let settled = marks.len() == count;
     mark(local, marks).await && settled
+}
+
+/// Creates the log of a replica, and returns its mark. A directory without a mark comes from an
+/// interrupted attempt. It has never been used, and may be incomplete.
+async fn create(local: &LocalNode, new: Placed) -> Option<FormedMark> {
+    let (group, options) = (GroupId::Partition(new.id), partition_log(&new.topic));
+    if let Err(error) = local.host.create_replica(group, new.replica, options).await {
+        stop_if_newer(local, &error);
+        let error = with_causes(&error);
+        tracing::warn!(partition = %new.id, error, "could not create a replica yet");
+        return None;
+    }
+    let (topic, partition) = (new.id.topic, new.id.partition);
+    Some(FormedMark { topic, partition, replica: Some(new.replica) })
 }
 
 /// Records marks in the metadata. Returns whether they are recorded.

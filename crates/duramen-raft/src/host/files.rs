@@ -55,14 +55,9 @@ impl RaftHost {
                     Err(_) => env.disk.remove_dir_all(&path)?,
                 }
             }
-            env.disk.create_dir_all(&path)?;
-            if let Some(parent) = path.parent() {
-                env.disk.sync_dir(parent)?;
-            }
-            Log::create(&env.disk, &env.random, &path, identity, options)
-                .map_err(io::Error::other)?
-                .close()
-                .map_err(io::Error::other)
+            // A new log is durable and marked as closed.
+            let created = Log::create(&env.disk, &env.random, &path, identity, options);
+            created.map(drop).map_err(io::Error::other)
         };
         let created = self.env.tasks.blocking("replica-create", creating).await;
         created.map_err(|source| {
