@@ -1,12 +1,14 @@
 //! One replica of one Raft group, as the rest of the node uses it.
 
+mod candidacy;
 mod clock;
+mod heartbeats;
 mod leadership;
 mod maintenance;
-mod tick;
+mod visit;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use duramen_env::TaskHandle;
@@ -22,11 +24,14 @@ use openraft::{Raft, RaftMetrics, ServerState};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub(crate) use self::candidacy::Candidacy;
 use self::clock::GroupClock;
+use self::heartbeats::Demand;
 use self::maintenance::maintain;
+pub(crate) use self::visit::Round;
+use self::visit::Visits;
 use crate::DiskRoom;
 use crate::condition::NodeCondition;
-use crate::hibernation::Hibernation;
 use crate::limits;
 use crate::machine::Machine;
 use crate::metrics;
@@ -92,6 +97,7 @@ pub struct Proposed {
     answer: tokio::sync::oneshot::Receiver<ClientWriteResult<TypeConfig>>,
     term: Term,
     started: Instant,
+    _demand: Demand,
 }
 
 impl Proposed {
@@ -128,7 +134,8 @@ pub struct RaftGroup {
     members: Members,
     acknowledged: Arc<Acknowledged>,
     clock: GroupClock,
-    hibernation: Hibernation,
+    visits: std::sync::Mutex<Visits>,
+    demand: Demand,
     condition: watch::Receiver<NodeCondition>,
     pub(crate) links: Arc<Links>,
     /// One past the highest index that a leader has reported as committed.
@@ -162,29 +169,27 @@ impl RaftGroup {
     ) -> Self {
         let clock = GroupClock::new();
         let maintenance = std::sync::Mutex::new(None);
-        let hibernation = Hibernation::new();
         let watched = Watched {
             all: raft.metrics(),
             data: raft.data_metrics(),
             server: raft.server_metrics(),
         };
         let end_when_opened = replica.log.end_index();
-        let group = Self {
+        Self {
             replica,
             raft,
             watched,
             members,
             acknowledged,
             clock,
-            hibernation,
+            visits: std::sync::Mutex::default(),
+            demand: Demand::default(),
             condition,
             links,
             leader_commit_end: AtomicU64::new(0),
             maintenance,
             end_when_opened,
-        };
-        group.clock.draw_timeout(&*group.replica.env.random);
-        group
+        }
     }
 
     /// Starts the group's background work.
@@ -333,11 +338,11 @@ impl RaftGroup {
     pub async fn propose(&self, proposal: Proposal, term: Term) -> Result<Proposed, ProposeError> {
         check_entry_bytes(proposal.payload_bytes())?;
         let started = Instant::now();
-        self.awaken().await;
+        let _demand = self.awaken().await;
         let (responder, answer) = OneshotResponder::new_pair();
         let write = self.raft.write(proposal).with_leader(term.get()).responder(responder);
         write.await.map_err(|_| ProposeError::Stopped)?;
-        Ok(Proposed { answer, term, started })
+        Ok(Proposed { answer, term, started, _demand })
     }
 
     /// Proposes a new log start (retention) and waits for the outcome.
@@ -366,28 +371,14 @@ impl RaftGroup {
         self.raft.trigger().purge_log(last.get()).await.map_err(|_| ProposeError::Stopped)
     }
 
-    /// Restarts the election timeout.
-    pub(crate) fn heard_from_leader(&self) {
-        self.clock.heard_ms.store(self.clock.now_ms(), Ordering::Relaxed);
-    }
-
-    /// Restarts the election timeout with a new random length. Otherwise, the replica with the
-    /// longest one would lose almost every election.
-    pub(crate) fn restart_election_timeout(&self) {
-        self.heard_from_leader();
-        self.clock.draw_timeout(&*self.replica.env.random);
-    }
-
     /// Records that a leader has contacted this replica.
     pub(crate) fn led(&self) {
-        self.led_at(Instant::now());
+        self.clock.note_leader();
     }
 
-    /// Like [`Self::led`], with the current time.
-    pub(crate) fn led_at(&self, now: Instant) {
-        let now = self.clock.at_ms(now);
-        self.clock.led_ms.store(now, Ordering::Relaxed);
-        self.clock.heard_ms.store(now, Ordering::Relaxed);
+    /// When a request or a beat last confirmed another replica as the leader.
+    fn heard_leader(&self) -> Option<Instant> {
+        self.clock.led().max(self.replica.liveness.following.beaten())
     }
 
     /// Time since another replica last contacted this one as its leader, or since this replica was
@@ -395,12 +386,7 @@ impl RaftGroup {
     /// replica does not vote, or finds no majority, that may never happen.
     #[must_use]
     pub fn leader_silent_for(&self) -> Duration {
-        let led = self.clock.led_ms.load(Ordering::Relaxed);
-        Duration::from_millis(self.clock.now_ms().saturating_sub(led))
-    }
-
-    pub(crate) const fn hibernation(&self) -> &Hibernation {
-        &self.hibernation
+        self.heard_leader().unwrap_or(self.clock.opened()).elapsed()
     }
 
     /// The log's end index when this replica was opened. Later entries were checked when they were
@@ -410,21 +396,19 @@ impl RaftGroup {
         self.end_when_opened
     }
 
-    /// When the election timeout was last restarted, and its length; in ms.
-    #[cfg(test)]
-    pub(crate) fn waits_ms(&self) -> (u64, u64) {
-        let GroupClock { heard_ms, timeout_ms, .. } = &self.clock;
-        (heard_ms.load(Ordering::Relaxed), timeout_ms.load(Ordering::Relaxed))
+    /// How many appends and heartbeats this replica has sent.
+    pub(crate) fn requests_sent(&self) -> u64 {
+        self.acknowledged.requests()
     }
 
     /// Stops the replica and keeps its data. Acknowledged entries are already durable; a clean
     /// close only makes the next start faster.
     pub(crate) async fn close(&self) {
-        self.hibernation.resign();
         drop(lock(&self.maintenance).take());
         if self.raft.shutdown().await.is_err() {
             tracing::warn!(group = %self.id(), "the group's task had failed before its shutdown");
         }
+        self.replica.liveness.end();
         let replica = Arc::clone(&self.replica);
         let closing = move || {
             replica.save_final_checkpoint()?;

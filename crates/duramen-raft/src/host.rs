@@ -30,6 +30,7 @@ use crate::group::RaftGroup;
 use crate::group_commit::GroupCommit;
 use crate::hard_state::{HardState, Owner};
 use crate::level::ClusterLevel;
+use crate::liveness::Mark;
 use crate::machine::Machine;
 use crate::network::service::{PeerHandler, PeerServer};
 use crate::network::{GroupNetworkFactory, Links};
@@ -432,6 +433,7 @@ impl RaftHost {
             time: self.time.clone(),
             snapshot_entries: limits::SNAPSHOT_AFTER_ENTRIES,
             fail_stop: self.fail_stop.clone(),
+            stirred: Arc::clone(&self.groups.stirred),
         }
     }
 
@@ -446,7 +448,7 @@ impl RaftHost {
     ) -> Result<(), GroupOpenError> {
         let voters: BTreeMap<u64, ()> = voters.iter().map(|id| (id.get(), ())).collect();
         // This starts an election. The ticker should not start another one right away.
-        group.heard_from_leader();
+        group.restart_election_timeout();
         let done = group.raft().initialize(voters).await;
         done.map_err(|error| GroupOpenError::Io {
             group: group.id(),
@@ -458,7 +460,11 @@ impl RaftHost {
     /// Sets the node of each replica of a group.
     pub fn set_members(&self, id: GroupId, members: BTreeMap<ReplicaId, NodeId>) {
         if let Some(group) = self.groups.get(id) {
-            *group.members().write().unwrap_or_else(poisoned) = members;
+            let mut known = group.members().write().unwrap_or_else(poisoned);
+            if *known != members {
+                *known = members;
+                group.replica.liveness.attention.mark(Mark::Stirred);
+            }
         }
     }
 

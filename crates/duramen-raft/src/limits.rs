@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Interval at which a leader sends heartbeats to idle followers.
+/// Interval of beats between nodes, and of heartbeats to followers that beats do not cover.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 
 /// For this long after hearing from its leader, a voter votes for no other candidate. For this long
@@ -36,21 +36,54 @@ pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(850);
 /// Interval at which the shared ticker checks the groups.
 pub const TICK: Duration = Duration::from_millis(25);
 
-/// Elections that a node starts per tick; each takes about a millisecond of work. If too many
-/// elections compete for the same cores and disk, all of them time out and have to be repeated.
-pub const CAMPAIGNS_PER_TICK: u32 = 16;
+/// A follower wakes when the last beat of its leader's node is this old, in time for its campaign.
+pub const BEAT_LATE: Duration = Duration::from_millis(500);
 
-/// Elections that an overloaded node starts at the full rate: its share of a failover in a cluster
-/// with 3,000 partitions. After that, it starts one per tick.
-pub const CAMPAIGN_BURST: u32 = 512;
+const _: () = assert!(BEAT_LATE.as_millis() + TICK.as_millis() < ELECTION_TIMEOUT_MIN.as_millis());
 
-/// A node counts as overloaded for this long after a late tick.
-pub const OVERLOADED_FOR: Duration = Duration::from_secs(1);
+/// A node that has not answered this many beats gets no more, and counts as silent.
+pub const BEATS_UNANSWERED_MAX: usize = 6;
 
-/// How long a group must be idle before it hibernates. This is longer than the timeout for
-/// responses to beats, so that no response refers to an earlier hibernation of the group.
+/// Each voter campaigns this much later than the one before it, whose election has usually ended by
+/// then.
+pub const SUCCESSOR_DELAY: Duration = Duration::from_millis(150);
+
+/// Elections that a node runs at a time. Each takes about a millisecond of work, and all must end
+/// within an election timeout even if other nodes share the cores.
+pub const ELECTIONS_RUNNING_MAX: usize = 96;
+
+/// A partition that was written within this time is elected before idle ones.
+pub const ELECTION_URGENT_FOR: Duration = Duration::from_secs(60);
+
+/// After this many campaigns without a leader, a group waits behind all others.
+pub const ELECTION_ATTEMPTS_URGENT: u32 = 3;
+
+/// A leader that has work but sends nothing for this long lets its followers elect another one.
+pub const LEADER_STALL_MAX: Duration = Duration::from_millis(450);
+
+/// If a majority last responded this long ago, a proposal waits for a round of heartbeats. The rest
+/// of [`LEADER_LEASE`] is time for the proposal to reach openraft on a busy node.
+pub const LEASE_RENEWAL: Duration = Duration::from_millis(300);
+
+/// Rounds of heartbeats that idle groups send per beat, for example to a node that has returned.
+/// They take a quarter of a core.
+pub const IDLE_HEARTBEATS_PER_BEAT: usize = 256;
+
+/// Heartbeats that wait for a response on one link. The rest of its queue is for beats and votes.
+pub const HEARTBEATS_IN_FLIGHT_MAX: usize = LINK_QUEUE_FRAMES / 2;
+
+/// Hibernating replicas that the ticker checks per beat: 20,000 in twelve seconds.
+pub const HIBERNATING_CHECKS_PER_BEAT: usize = 256;
+
+/// How long a replica must be unused before it releases its memory and files.
 pub const HIBERNATE_AFTER: Duration = Duration::from_secs(3);
-const _: () = assert!(HIBERNATE_AFTER.as_millis() > 2 * ELECTION_TIMEOUT_MAX.as_millis());
+
+/// How long a stream of appends waits for a lost link before it fails. openraft does not trim
+/// entries that a stream has yet to send.
+pub const LINK_WAIT: Duration = Duration::from_secs(1);
+
+/// The same for a hibernating group, which has nothing to trim.
+pub const LINK_WAIT_IDLE: Duration = Duration::from_secs(60);
 
 /// Memory for the latest frames of all logs of a node. Followers and readers at the log end are
 /// served from it.

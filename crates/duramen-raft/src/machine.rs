@@ -16,6 +16,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use crate::entry;
 use crate::limits;
+use crate::liveness::Mark;
 use crate::replica::Replica;
 use crate::snapshot::Growth;
 use crate::state_machine::StateImage;
@@ -115,6 +116,7 @@ impl Machine {
             progress.high_watermark = progress.high_watermark.max(header.end_offset());
             progress.leader_term = header.term;
         });
+        self.replica.liveness.attention.mark(Mark::Changed);
         if self.replica.has_checkpoint_ready() || self.replica.note_growth(self.growth) {
             self.replica.wake.notify_one();
         }
@@ -126,6 +128,13 @@ impl Machine {
         // another thread.
         let state = self.replica.machine.as_ref().map(|machine| lock(machine).snapshot());
         SnapshotBuilder { replica: Arc::clone(&self.replica), at: self.at.clone(), state }
+    }
+}
+
+/// openraft drops it when the replica has stopped.
+impl Drop for Machine {
+    fn drop(&mut self) {
+        self.replica.liveness.attention.mark(Mark::Stirred);
     }
 }
 
@@ -192,6 +201,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let installing = move || install(&replica, &snapshot);
         self.replica.write_when_room("snapshot-install", installing).await?;
         self.at = at;
+        self.replica.liveness.attention.mark(Mark::Changed);
         self.growth = Growth::default();
         self.replica.progress.send_modify(|progress| {
             progress.applied_end = self.at.end_index();
@@ -271,6 +281,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         let builder = self.clone();
         let building = move || builder.build();
         let snapshot = self.replica.write_when_room("snapshot-build", building).await?;
+        // Keeps streams to unreachable members from delaying the trim that follows.
+        self.replica.liveness.attention.mark(Mark::Used);
         Ok(snapshot.into_raft())
     }
 }

@@ -190,13 +190,13 @@ impl RaftGroup {
         let metrics = self.data().borrow_watched();
         let end = metrics.last_log.map_or(0, |last| last.index + 1);
         let heard = metrics.heartbeat.as_ref();
-        let vouchers = self.hibernation().vouchers();
+        let covers = &self.replica.liveness.covers;
         let lag = |(id, matched): (&u64, &Option<LogId>)| {
             let have = matched.map_or(0, |matched| matched.index + 1);
             let matched = matched.map(|matched| LogIndex::new(matched.index));
             let silent_for = heard.and_then(|heard| Some((*heard.get(id)?)?.elapsed()));
-            let vouched = vouchers.get(&ReplicaId::new(*id)).copied();
-            let silent_for = silent_for.into_iter().chain(vouched).min();
+            let confirmed = covers.confirmed(ReplicaId::new(*id)).map(|sent| sent.elapsed());
+            let silent_for = silent_for.into_iter().chain(confirmed).min();
             let entries = end.saturating_sub(have);
             (ReplicaId::new(*id), ReplicaLag { matched, entries, silent_for })
         };
@@ -210,7 +210,7 @@ impl RaftGroup {
     /// # Errors
     /// [`ChangeError`].
     pub async fn add_learner(&self, replica: ReplicaId) -> Result<(), ChangeError> {
-        self.awaken().await;
+        let _demand = self.awaken().await;
         changed(self.raft().add_learner(replica.get(), (), false).await)
     }
 
@@ -220,7 +220,7 @@ impl RaftGroup {
     /// [`ChangeError`]; `Invalid` if the replica is a voter.
     pub async fn remove_learner(&self, replica: ReplicaId) -> Result<(), ChangeError> {
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([replica.get()]));
-        self.awaken().await;
+        let _demand = self.awaken().await;
         changed(self.raft().change_membership(change, false).await)
     }
 
@@ -248,7 +248,7 @@ impl RaftGroup {
         keep_former: bool,
     ) -> Result<(), ChangeError> {
         let voters: BTreeSet<u64> = voters.iter().map(|id| id.get()).collect();
-        self.awaken().await;
+        let _demand = self.awaken().await;
         changed(self.raft().change_membership(voters, keep_former).await)
     }
 
@@ -263,7 +263,7 @@ impl RaftGroup {
         from: &BTreeSet<ReplicaId>,
         to: &BTreeSet<ReplicaId>,
     ) -> Result<(), ChangeError> {
-        self.awaken().await;
+        let _demand = self.awaken().await;
         let voters: BTreeSet<u64> = to.iter().map(|id| id.get()).collect();
         let (seen, is_appended) = {
             let metrics = self.server().borrow_watched();
@@ -323,7 +323,7 @@ impl RaftGroup {
         if !self.membership().voters.contains(&to) {
             return Err(TransferError::NotVoter { to });
         }
-        self.awaken().await;
+        let _demand = self.awaken().await;
         let lag = self.replication().and_then(|members| members.get(&to).copied());
         let Some(lag) = lag else { return Err(TransferError::Silent { to }) };
         if lag.silent_for.is_none_or(|silent_for| silent_for >= limits::ELECTION_TIMEOUT_MIN) {

@@ -1,22 +1,54 @@
 //! The Raft groups that are open on a node.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::{Arc, RwLock};
 
 use duramen_env::panics::poisoned;
+use duramen_proto::internal as pb;
 
 use crate::group::RaftGroup;
+use crate::liveness::{Sources, Stirred};
 use crate::types::GroupId;
+use crate::wire;
 
 /// The groups of a node by id.
 #[derive(Debug, Default)]
 pub(crate) struct RaftGroups {
     by_id: RwLock<BTreeMap<GroupId, Arc<RaftGroup>>>,
+    pub(crate) stirred: Arc<Stirred>,
+    pub(crate) sources: Sources,
 }
 
 impl RaftGroups {
     pub(crate) fn get(&self, id: GroupId) -> Option<Arc<RaftGroup>> {
         self.by_id.read().unwrap_or_else(poisoned).get(&id).cloned()
+    }
+
+    /// Returns the replica to which a message is sent, or why there is none.
+    pub(crate) fn find(
+        &self,
+        address: Option<&pb::GroupAddress>,
+    ) -> Result<Arc<RaftGroup>, String> {
+        let address = address.ok_or_else(|| "the request names no group".to_owned())?;
+        let id = wire::group_from_wire(address).map_err(|error| error.to_string())?;
+        let group = self.get(id).ok_or_else(|| format!("no replica of {id} is served here"))?;
+        if group.replica().get() == address.to_replica {
+            Ok(group)
+        } else {
+            Err(format!("the replica of {id} was replaced"))
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.by_id.read().unwrap_or_else(poisoned).len()
+    }
+
+    /// Returns the groups that follow one in the order of ids, or the first ones.
+    pub(crate) fn after(&self, last: Option<GroupId>, count: usize) -> Vec<Arc<RaftGroup>> {
+        let range = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let by_id = self.by_id.read().unwrap_or_else(poisoned);
+        by_id.range(range).take(count).map(|(_, group)| Arc::clone(group)).collect()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<RaftGroup>> {
@@ -28,11 +60,14 @@ impl RaftGroups {
     }
 
     pub(crate) fn insert(&self, group: Arc<RaftGroup>) {
-        let mut by_id = self.by_id.write().unwrap_or_else(poisoned);
-        by_id.insert(group.id(), group);
+        let id = group.id();
+        self.by_id.write().unwrap_or_else(poisoned).insert(id, group);
+        self.stirred.add(id);
     }
 
     pub(crate) fn remove(&self, id: GroupId) -> Option<Arc<RaftGroup>> {
-        self.by_id.write().unwrap_or_else(poisoned).remove(&id)
+        let removed = self.by_id.write().unwrap_or_else(poisoned).remove(&id);
+        self.stirred.add(id);
+        removed
     }
 }

@@ -36,6 +36,7 @@ use crate::group_commit::GroupCommit;
 use crate::hard_state::HardState;
 use crate::level::ClusterLevel;
 use crate::limits;
+use crate::liveness::{Liveness, Stirred};
 use crate::log_transfer::LogInbox;
 use crate::state_machine::StateMachine;
 use crate::state_transfer::StateInbox;
@@ -57,6 +58,7 @@ pub(crate) struct Replica {
     pub(crate) log: Arc<Log>,
     pub(crate) hard_state: Arc<HardState>,
     pub(crate) commit: GroupCommit,
+    pub(crate) liveness: Liveness,
     pub(crate) progress: watch::Sender<Progress>,
     /// The state machine; `None` for partitions.
     pub(crate) machine: Option<Mutex<Box<dyn StateMachine>>>,
@@ -134,13 +136,16 @@ pub(crate) struct ReplicaParts {
     pub(crate) time: ClusterTime,
     pub(crate) snapshot_entries: u64,
     pub(crate) fail_stop: FailStop,
+    pub(crate) stirred: Arc<Stirred>,
 }
 
 impl Replica {
     /// Creates the replica and updates its tracked state to the log's end. Also returns the last
     /// applied entry, in the form of a snapshot without a state. Reads the disk.
     pub(crate) fn open(parts: ReplicaParts) -> io::Result<(Self, SnapshotFile)> {
+        let vote = parts.hard_state.get(parts.group, parts.id);
         let replica = Self {
+            liveness: Liveness::new(parts.group, vote, parts.stirred),
             env: parts.env,
             group: parts.group,
             id: parts.id,

@@ -21,6 +21,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use crate::entry;
 use crate::limits;
+use crate::liveness::Mark;
 use crate::metrics;
 use crate::proposal::{Batches, ProducerRun, Proposal, Restored};
 use crate::replica::Replica;
@@ -369,10 +370,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if is_founding {
             replica.commit.synced().await?;
         }
+        replica.liveness.vote_changes(vote);
         let saved = replica.hard_state.save(replica.group, replica.id, *vote).await;
         saved.inspect_err(|error| {
             replica.fail_stop.fail(format!("a vote could not be saved: {error}"));
         })?;
+        replica.liveness.vote_saved(vote);
         let candidate = ReplicaId::new(vote.leader_id.voted_for);
         let (term, elected) = (Term::new(vote.leader_id.term), vote.committed);
         replica.report(ReplicaEvent::Voted { term, candidate, elected });
@@ -408,7 +411,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
         let last = entries.last().map(|entry| entry.log_id);
+        let is_used = entries
+            .iter()
+            .any(|entry| matches!(entry.payload, LogPayload::Proposed(_) | LogPayload::Stored));
         self.write(entries).await?;
+        self.replica.liveness.attention.mark(if is_used { Mark::Used } else { Mark::Changed });
         let replica = Arc::clone(&self.replica);
         let report = move |outcome: Result<(), Arc<io::Error>>| {
             if let (Ok(()), Some(id)) = (&outcome, last) {

@@ -1,85 +1,146 @@
-//! A common ticker for all groups of a node, because openraft's own ticks cost more per idle group
-//! than its heartbeats.
+//! The one timer of all groups of a node. It sends the beats, visits the replicas that are awake,
+//! and starts elections. Its work does not grow with the number of hibernating replicas.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use tokio::time::Instant;
 
-use crate::group::RaftGroup;
-use crate::hibernation::leader::Beats;
-use crate::limits;
-use crate::metrics;
+use crate::elections::Elections;
+use crate::group::{RaftGroup, Round};
+use crate::liveness::{Beats, Mark};
 use crate::network::Links;
 use crate::registry::RaftGroups;
+use crate::types::GroupId;
+use crate::{limits, metrics};
 
-/// Returns how many bytes of its latest frames each awake log may keep. The value has few steps, so
-/// that it rarely changes.
+/// Returns how many bytes of its latest frames each awake log may keep.
 fn tail_share(awake: usize) -> u64 {
     let awake = u64::try_from(awake.next_power_of_two()).unwrap_or(u64::MAX);
     (limits::TAIL_BYTES_MAX / awake).max(limits::TAIL_BYTES_MIN)
 }
 
-/// Slows a long series of elections down while the node is overloaded. Otherwise, their heartbeats
-/// arrive late and cause further elections, and the groups never hibernate.
-struct CampaignCredit {
-    left: u32,
-    /// The last time at which a tick was more than one tick late.
-    overloaded_at: Option<Instant>,
-}
-
-impl CampaignCredit {
-    const FULL: Self = Self { left: limits::CAMPAIGN_BURST, overloaded_at: None };
-
-    /// Takes back what the previous tick did not use. Returns the elections that this one may start.
-    fn take(&mut self, unused: u32, due: Instant, now: Instant) -> u32 {
-        if now > due + limits::TICK {
-            self.overloaded_at = Some(now);
-        }
-        let is_overloaded = self.overloaded_at.is_some_and(|at| now < at + limits::OVERLOADED_FOR);
-        let earned = if is_overloaded { 1 } else { limits::CAMPAIGNS_PER_TICK };
-        let credit = (self.left + unused + earned).min(limits::CAMPAIGN_BURST);
-        self.left = credit.saturating_sub(limits::CAMPAIGNS_PER_TICK);
-        credit - self.left
-    }
-}
-
-/// Ticks all groups until it is dropped, and sends beats for hibernating groups.
+/// Ticks until it is dropped.
 pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
     let mut interval = tokio::time::interval(limits::TICK);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    let mut beats = Beats::new(links);
-    // The awake groups at the time of the last beat. The others are only checked with each beat,
-    // because their election timeouts are longer.
-    let mut awake: Vec<Weak<RaftGroup>> = Vec::new();
-    let mut beaten = Instant::now();
-    let (mut credit, mut campaigns) = (CampaignCredit::FULL, 0);
+    let mut ticker = Ticker {
+        groups,
+        beats: Beats::new(links),
+        elections: Elections::default(),
+        awake: BTreeMap::new(),
+        led: BTreeSet::new(),
+        campaigning: Vec::new(),
+        heartbeats: limits::IDLE_HEARTBEATS_PER_BEAT,
+        first_visited: GroupId::Metadata,
+        last_checked: None,
+    };
+    let mut beaten = interval.tick().await;
     loop {
         let due = interval.tick().await;
-        let now = Instant::now();
-        campaigns = credit.take(campaigns, due, now);
-        if now.saturating_duration_since(beaten) < limits::HEARTBEAT_INTERVAL {
-            for group in awake.iter().filter_map(Weak::upgrade) {
-                group.tick(now, &mut campaigns);
-            }
-            beats.take_answers();
-            continue;
+        let is_beat = due >= beaten + limits::HEARTBEAT_INTERVAL;
+        if is_beat {
+            beaten = due;
         }
-        beaten = now;
-        awake.clear();
-        let mut counts = metrics::RaftGroups::default();
-        groups.each(|group| {
-            counts.all += 1;
-            counts.led += usize::from(group.tick(now, &mut campaigns));
-            if group.hibernates() {
-                counts.hibernating += 1;
-            } else {
-                awake.push(Arc::downgrade(group));
+        ticker.tick(Instant::now(), is_beat);
+    }
+}
+
+struct Ticker {
+    groups: Arc<RaftGroups>,
+    beats: Beats,
+    elections: Elections,
+    awake: BTreeMap<GroupId, Weak<RaftGroup>>,
+    led: BTreeSet<GroupId>,
+    /// The replicas whose campaign may become due before the next beat.
+    campaigning: Vec<(Instant, Weak<RaftGroup>)>,
+    /// Rounds of heartbeats that idle groups may send until the next beat.
+    heartbeats: usize,
+    /// Where the last beat ran out of them. The next one continues there.
+    first_visited: GroupId,
+    last_checked: Option<GroupId>,
+}
+
+impl Ticker {
+    fn tick(&mut self, now: Instant, is_beat: bool) {
+        let stir = |group: &Arc<RaftGroup>| group.replica.liveness.attention.mark(Mark::Stirred);
+        if self.beats.receive(&self.groups) {
+            self.groups.each(stir);
+        }
+        let late = self.groups.sources.newly_late(now);
+        late.into_iter().filter_map(|id| self.groups.get(id)).for_each(|group| stir(&group));
+        let woken = self.take_stirred();
+        if is_beat {
+            self.beat(now);
+        } else {
+            for id in woken {
+                self.visit(id, now);
             }
-        });
-        beats.beat(&groups);
-        let share = tail_share(counts.all - counts.hibernating);
-        groups.each(|group| group.fit_memory(share));
-        counts.report();
+        }
+        for (_, group) in self.campaigning.extract_if(.., |(due, _)| *due <= now) {
+            if let Some(group) = group.upgrade() {
+                self.elections.offer(&group, now);
+            }
+        }
+        self.elections.advance(now);
+    }
+
+    /// Returns the groups that were opened or woken, and forgets those that were closed.
+    fn take_stirred(&mut self) -> Vec<GroupId> {
+        let stirred = self.groups.stirred.take();
+        for id in &stirred {
+            self.elections.forget(*id);
+            if let Some(group) = self.groups.get(*id) {
+                self.awake.insert(*id, Arc::downgrade(&group));
+            } else {
+                self.awake.remove(id);
+                self.led.remove(id);
+            }
+        }
+        stirred
+    }
+
+    fn beat(&mut self, now: Instant) {
+        self.campaigning.clear();
+        self.heartbeats = limits::IDLE_HEARTBEATS_PER_BEAT;
+        // A change that marks no replica, such as new members in a snapshot, is noticed here.
+        let checked = self.groups.after(self.last_checked, limits::HIBERNATING_CHECKS_PER_BEAT);
+        let is_full = checked.len() == limits::HIBERNATING_CHECKS_PER_BEAT;
+        self.last_checked = checked.last().filter(|_| is_full).map(|group| group.id());
+        self.awake.extend(checked.iter().map(|group| (group.id(), Arc::downgrade(group))));
+
+        let first = self.first_visited;
+        let awake = self.awake.range(first..).chain(self.awake.range(..first));
+        for id in awake.map(|(id, _)| *id).collect::<Vec<_>>() {
+            if self.heartbeats > 0 {
+                self.first_visited = id;
+            }
+            self.visit(id, now);
+        }
+        self.beats.send();
+        let all = self.groups.count();
+        let hibernating = all.saturating_sub(self.awake.len());
+        metrics::RaftGroups { all, led: self.led.len(), hibernating }.report();
+    }
+
+    fn visit(&mut self, id: GroupId, now: Instant) {
+        let Some(group) = self.awake.get(&id).and_then(Weak::upgrade) else { return };
+        let (beats, tail_share) = (&self.beats, tail_share(self.awake.len()));
+        let visited =
+            group.visit(&mut Round { now, beats, tail_share, heartbeats: &mut self.heartbeats });
+        if visited.is_leader {
+            self.led.insert(id);
+        } else {
+            self.led.remove(&id);
+        }
+        if visited.hibernates {
+            self.awake.remove(&id);
+        }
+        match visited.campaigns_at {
+            None => self.elections.forget(id),
+            Some(_) if self.elections.is_waiting(id) => {}
+            Some(due) => self.campaigning.push((due, Arc::downgrade(&group))),
+        }
     }
 }
 
@@ -94,17 +155,5 @@ mod tests {
             assert!(all <= limits::TAIL_BYTES_MAX, "{awake} logs keep {all} bytes");
         }
         assert_eq!(tail_share(1_000_000), limits::TAIL_BYTES_MIN);
-    }
-
-    #[test]
-    fn overloaded_node_slows_elections_down_after_a_burst() {
-        let (mut credit, due) = (CampaignCredit::FULL, Instant::now());
-        let (late, full) = (due + 2 * limits::TICK, limits::CAMPAIGNS_PER_TICK);
-        assert!((0..100).all(|_| credit.take(0, due, due) == full), "ticks are on time");
-        assert!((0..100).all(|_| credit.take(full, due, late) == full), "nothing is used");
-        let allowed: Vec<_> = (0..100).map(|_| credit.take(0, due, late)).collect();
-        assert_eq!((allowed[30], allowed[99]), (full, 1));
-        let recovered = late + limits::OVERLOADED_FOR;
-        assert_eq!(credit.take(0, recovered, recovered), full);
     }
 }

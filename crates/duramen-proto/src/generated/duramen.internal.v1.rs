@@ -962,9 +962,8 @@ pub struct HeartbeatReplies {
     #[prost(uint32, repeated, tag = "3")]
     pub places: ::prost::alloc::vec::Vec<u32>,
 }
-/// Replaces the heartbeats of all hibernating groups that the sender leads and the receiver follows:
-/// it confirms that their leaders are alive. The beats of a link are numbered. Number 0 starts a new
-/// sequence without hibernating groups.
+/// Replaces the heartbeats of the groups that it covers: it confirms that their leaders on the sender
+/// are alive. The beats of a link are numbered. Number 0 starts a new sequence that covers no group.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Beat {
     #[prost(uint64, tag = "1")]
@@ -978,14 +977,14 @@ pub struct Beat {
     #[prost(message, repeated, tag = "4")]
     pub hibernate: ::prost::alloc::vec::Vec<HibernateCall>,
 }
-/// Asks a follower to hibernate. It agrees if its last vote is this one, and if this entry is the
-/// last in its log and has been applied.
+/// Asks to cover a follower. It agrees if its last vote is this one and it does not campaign.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HibernateCall {
     #[prost(message, optional, tag = "1")]
     pub group: ::core::option::Option<GroupAddress>,
     #[prost(message, optional, tag = "2")]
     pub vote: ::core::option::Option<Vote>,
+    /// If set, this entry must be the last in its log and applied. Needed below feature level 7.
     #[prost(message, optional, tag = "3")]
     pub last_log_id: ::core::option::Option<LogId>,
 }
@@ -993,10 +992,10 @@ pub struct HibernateCall {
 pub struct BeatReply {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// The beat was not the next one on this link, so no group hibernates on this node any longer.
+    /// The beat was not the next one on this link, so no group is covered any longer.
     #[prost(bool, tag = "2")]
     pub lost: bool,
-    /// Groups that do not hibernate on this node, with the addresses from the calls.
+    /// Groups that have refused or ended their cover, with the addresses from the calls.
     #[prost(message, repeated, tag = "3")]
     pub awake: ::prost::alloc::vec::Vec<GroupAddress>,
 }

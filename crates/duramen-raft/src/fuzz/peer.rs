@@ -15,7 +15,7 @@ use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use prost::Message as _;
 
 use super::{membership, partition, snapshot_file, stored_membership, vote};
-use crate::hibernation::follower::call_from_wire;
+use crate::liveness::call_from_wire;
 use crate::log_transfer::LogPart;
 use crate::network::receiver::append_request;
 use crate::state_transfer::StatePart;
@@ -127,7 +127,7 @@ fn hibernate(call: pb::HibernateCall) -> Verdict {
     let again = pb::HibernateCall {
         group: Some(read.address),
         vote: Some(wire::vote_to_wire(&read.vote)),
-        last_log_id: Some(wire::log_id_to_wire(read.last)),
+        last_log_id: read.last.map(wire::log_id_to_wire),
     };
     if again == call { Verdict::Accepted } else { LOSSY }
 }

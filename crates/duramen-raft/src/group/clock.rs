@@ -1,22 +1,23 @@
-//! The election timeout of a replica.
+//! When a replica last heard from a leader.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use duramen_env::Random;
 use tokio::time::Instant;
 
 use crate::limits;
 
-/// When the replica last heard from a leader and when it will start an election, in milliseconds
-/// since `base`.
+/// Times are kept in milliseconds since `base`.
 #[derive(Debug)]
 pub(super) struct GroupClock {
     base: Instant,
-    pub(super) heard_ms: AtomicU64,
-    /// Like `heard_ms`, but not updated by elections or votes of this replica.
-    pub(super) led_ms: AtomicU64,
-    pub(super) timeout_ms: AtomicU64,
-    pub(super) beat_ms: AtomicU64,
+    /// The last request of a leader; 0 if there was none.
+    led_ms: AtomicU64,
+    /// When to campaign if the election under way fails; 0 if a leader was heard since.
+    retry_ms: AtomicU64,
+    /// The start of its last campaign; 0 if there was none.
+    campaigned_ms: AtomicU64,
     /// The last term whose leader wanted to transfer its leadership.
     pub(super) handed_over_term: AtomicU64,
 }
@@ -25,36 +26,54 @@ impl GroupClock {
     pub(super) fn new() -> Self {
         Self {
             base: Instant::now(),
-            heard_ms: AtomicU64::new(0),
             led_ms: AtomicU64::new(0),
-            timeout_ms: AtomicU64::new(0),
-            beat_ms: AtomicU64::new(0),
+            retry_ms: AtomicU64::new(0),
+            campaigned_ms: AtomicU64::new(0),
             handed_over_term: AtomicU64::new(0),
         }
     }
 
-    pub(super) fn now_ms(&self) -> u64 {
-        self.at_ms(Instant::now())
+    /// Rounds up, so that a lease never ends early.
+    fn ms(&self, at: Instant) -> u64 {
+        let since = at.saturating_duration_since(self.base).as_millis();
+        u64::try_from(since + 1).unwrap_or(u64::MAX)
     }
 
-    pub(super) fn at_ms(&self, now: Instant) -> u64 {
-        let since = now.saturating_duration_since(self.base);
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    fn instant(&self, ms: &AtomicU64) -> Option<Instant> {
+        let ms = ms.load(Ordering::Relaxed);
+        (ms > 0).then(|| self.base + Duration::from_millis(ms))
     }
 
-    /// Chooses a new random election timeout.
-    pub(super) fn draw_timeout(&self, random: &dyn Random) {
-        let min = limits::ELECTION_TIMEOUT_MIN.as_millis();
-        let span = limits::ELECTION_TIMEOUT_MAX.as_millis() - min;
+    pub(super) const fn opened(&self) -> Instant {
+        self.base
+    }
+
+    pub(super) fn note_leader(&self) {
+        self.led_ms.store(self.ms(Instant::now()), Ordering::Relaxed);
+        self.retry_ms.store(0, Ordering::Relaxed);
+    }
+
+    pub(super) fn led(&self) -> Option<Instant> {
+        self.instant(&self.led_ms)
+    }
+
+    /// Gives an election a random time, so that two candidates do not meet again.
+    pub(super) fn note_election(&self, random: &dyn Random) {
+        let span = (limits::ELECTION_TIMEOUT_MAX - limits::ELECTION_TIMEOUT_MIN).as_millis();
         let draw = random.below(u64::try_from(span).unwrap_or(0));
-        let timeout = u64::try_from(min).unwrap_or(0) + draw;
-        self.timeout_ms.store(timeout, Ordering::Relaxed);
+        let earliest = self.ms(Instant::now() + limits::ELECTION_TIMEOUT_MIN);
+        self.retry_ms.store(earliest + draw, Ordering::Relaxed);
     }
 
-    /// Extends the election timeout by a few random ticks, so that the same replica is not always
-    /// last when many are waiting.
-    pub(super) fn postpone(&self, random: &dyn Random) {
-        let some = u64::try_from(limits::TICK.as_millis() * 4).unwrap_or(u64::MAX);
-        self.timeout_ms.fetch_add(1 + random.below(some), Ordering::Relaxed);
+    pub(super) fn note_campaign(&self) {
+        self.campaigned_ms.store(self.ms(Instant::now()), Ordering::Relaxed);
+    }
+
+    pub(super) fn campaigned(&self) -> Option<Instant> {
+        self.instant(&self.campaigned_ms)
+    }
+
+    pub(super) fn retry(&self) -> Option<Instant> {
+        self.instant(&self.retry_ms)
     }
 }

@@ -1,5 +1,6 @@
 //! Whether this replica leads, or knows a leader.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 
 use super::RaftGroup;
 use crate::limits;
+use crate::liveness::Mark;
 use crate::types::LogId;
 
 impl RaftGroup {
@@ -19,11 +21,18 @@ impl RaftGroup {
     #[must_use]
     pub fn led_ago(&self) -> Option<Duration> {
         let answered = self.answered_ago()?;
-        Some(self.hibernation.vouched_ago().map_or(answered, |vouched| vouched.min(answered)))
+        let confirmed = (answered > limits::TICK).then(|| self.confirmed_ago()).flatten();
+        Some(confirmed.map_or(answered, |confirmed| confirmed.min(answered)))
     }
 
-    /// Time since a majority last responded according to openraft, which does not see the beats of
-    /// a hibernating group.
+    /// Time since the last beats were sent that a majority has answered for this leader.
+    pub(super) fn confirmed_ago(&self) -> Option<Duration> {
+        let members = Arc::clone(&self.watched.server.borrow_watched().membership_config);
+        let voters = members.membership().get_joint_config();
+        Some(self.replica.liveness.covers.confirmed_by_majority(voters)?.elapsed())
+    }
+
+    /// Time since a majority last responded according to openraft, which does not see beats.
     pub(crate) fn answered_ago(&self) -> Option<Duration> {
         let metrics = self.watched.all.borrow_watched();
         let mut voters = metrics.membership_config.membership().voter_ids();
@@ -70,7 +79,7 @@ impl RaftGroup {
     /// Returns a time in the past if this replica does not lead, or if a majority has been silent
     /// for [`limits::MAJORITY_SILENCE_MAX`].
     pub async fn wait_for_write_lease(&self) -> Instant {
-        self.awaken().await;
+        let _demand = self.awaken().await;
         let mut metrics = self.raft.metrics();
         let silent_for = self.led_ago().unwrap_or(Duration::MAX);
         let until = Instant::now() + limits::MAJORITY_SILENCE_MAX.saturating_sub(silent_for);
@@ -91,6 +100,7 @@ impl RaftGroup {
     /// may elect another leader at any time, even if the transfer fails.
     pub(crate) fn hand_over(&self, term: u64) {
         self.clock.handed_over_term.fetch_max(term, Ordering::Relaxed);
+        self.replica.liveness.attention.mark(Mark::Stirred);
     }
 
     /// Whether the leader of a term has started a leadership transfer.
@@ -124,7 +134,7 @@ impl RaftGroup {
     #[must_use]
     pub fn has_serving_leader(&self) -> bool {
         let status = self.status();
-        let is_heard = self.clock.led_ms.load(Ordering::Relaxed) > 0;
+        let is_heard = self.clock.led().is_some();
         let is_applied = self.replica.progress.borrow().leader_term == status.term;
         !status.stopped && is_applied && (status.is_leader || (status.leader.is_some() && is_heard))
     }

@@ -20,7 +20,7 @@ use duramen_types::{LogIndex, ReplicaId, Term};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 
 use crate::metrics;
-use crate::types::{GroupId, LogId, TypeConfig, Vote};
+use crate::types::{GroupId, LogId, TypeConfig, Vote, end_of};
 
 /// A replica that lacks an entry which it acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +57,8 @@ pub(super) struct Asked {
     pub(super) last: Option<LogId>,
     /// The last index that the replica had acknowledged when the request was sent.
     before: Option<u64>,
+    /// The end of the entries that the request names as committed, as far as it has checked them.
+    committed: LogIndex,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,9 @@ struct Memory {
     term: u64,
     last: BTreeMap<ReplicaId, u64>,
     losses: BTreeMap<ReplicaId, Loss>,
+    /// The end of the entries that each replica knows to be committed.
+    informed: BTreeMap<ReplicaId, LogIndex>,
+    requests: u64,
 }
 
 /// What the other replicas of a group have acknowledged.
@@ -88,6 +93,24 @@ impl Acknowledged {
         self.lock().trust(replica)
     }
 
+    pub(crate) fn is_trusted(&self, replica: ReplicaId) -> bool {
+        self.trust(replica).is_ok()
+    }
+
+    /// How many appends and heartbeats this replica has sent.
+    pub(crate) fn requests(&self) -> u64 {
+        self.lock().requests
+    }
+
+    /// The end of the entries that a replica knows to be committed; `None` before its first answer.
+    pub(crate) fn informed(&self, replica: ReplicaId) -> Option<LogIndex> {
+        self.lock().informed.get(&replica).copied()
+    }
+
+    pub(crate) fn forget_informed(&self, replica: ReplicaId) {
+        self.lock().informed.remove(&replica);
+    }
+
     /// Records that a request is being sent.
     pub(super) fn ask(&self, to: ReplicaId, request: &AppendEntriesRequest<TypeConfig>) -> Asked {
         let prev = request.prev_log_id;
@@ -96,7 +119,10 @@ impl Acknowledged {
         let mut memory = self.lock();
         memory.begin(term);
         let before = memory.last.get(&to).copied().filter(|_| memory.term == term);
-        Asked { to, term, prev, last, before }
+        memory.requests += 1;
+        let end = |id: Option<LogId>| id.map_or(LogIndex::ZERO, end_of);
+        let committed = end(request.leader_commit).min(end(last));
+        Asked { to, term, prev, last, before, committed }
     }
 
     /// Records a response. Fails if the response must be ignored.
@@ -115,7 +141,11 @@ impl Acknowledged {
             return Ok(());
         }
         match answer {
-            AppendEntriesResponse::Success => memory.note(asked.to, asked.last),
+            AppendEntriesResponse::Success => {
+                memory.note(asked.to, asked.last);
+                let informed = memory.informed.entry(asked.to).or_default();
+                *informed = asked.committed.max(*informed);
+            }
             AppendEntriesResponse::PartialSuccess(matching) => memory.note(asked.to, *matching),
             AppendEntriesResponse::HigherVote(_) => {}
             AppendEntriesResponse::Conflict => {
@@ -160,6 +190,7 @@ impl Memory {
         if term > self.term {
             self.term = term;
             self.last.clear();
+            self.informed.clear();
         }
     }
 

@@ -112,13 +112,7 @@ where
                 Step::Answer(Some((seq, result))) => {
                     self.early.insert(seq, result);
                 }
-                Step::Answer(None) => {
-                    // openraft only waits between attempts if it sends a request: see `refused`.
-                    if self.next_seq == 0 && !self.input_ended {
-                        drop(self.input.next().await);
-                    }
-                    return Some(Err(unreachable("the peer link was lost")));
-                }
+                Step::Answer(None) => return Some(Err(unreachable("the peer link was lost"))),
                 Step::TimedOut => {
                     return Some(Err(unreachable("the follower stopped responding to appends")));
                 }

@@ -3,7 +3,7 @@
 mod snapshot;
 
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::future::{Future, ready};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -150,6 +150,33 @@ impl GroupNetwork {
         self.links.get(node, class).ok_or_else(|| unreachable("the node's address is not known"))
     }
 
+    /// Waits for the bulk link, so that nothing is read or retried for a node that is away.
+    async fn wait_for_link(&self) -> Result<Arc<Link>, RPCError<TypeConfig>> {
+        let connected = async {
+            loop {
+                let connected = self.links.connected.notified();
+                let link = self.link(pb::LinkClass::Bulk)?;
+                if link.is_up() {
+                    return Ok(link);
+                }
+                drop(link);
+                connected.await;
+            }
+        };
+        let patience = async {
+            tokio::time::sleep(limits::LINK_WAIT).await;
+            let mut progress = self.replica.progress.subscribe();
+            if self.replica.liveness.attention.hibernates() {
+                drop(tokio::time::timeout(limits::LINK_WAIT_IDLE, progress.changed()).await);
+            }
+        };
+        tokio::select! {
+            biased;
+            link = connected => link,
+            () = patience => Err(unreachable("the peer link is down")),
+        }
+    }
+
     async fn call(
         &self,
         call: pb::raft_call::Call,
@@ -286,16 +313,25 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
             };
             return beats.boxed();
         }
-        let opened = async move {
-            match self.link(pb::LinkClass::Bulk) {
-                Ok(link) => {
-                    let told = (self.target, Arc::clone(&self.acknowledged));
-                    Ok(pipelined(told, link, input).boxed())
-                }
-                Err(error) => Ok(refused(input, error).boxed()),
-            }
+        let network = &*self;
+        let opening = async move {
+            let link = match network.link(pb::LinkClass::Bulk) {
+                Ok(link) if link.is_up() => link,
+                Ok(_) => match Box::pin(network.wait_for_link()).await {
+                    Ok(link) => link,
+                    Err(error) => return futures::stream::iter([Err(error)]).boxed(),
+                },
+                Err(error) => return refused(input, error).boxed(),
+            };
+            let told = (network.target, Arc::clone(&network.acknowledged));
+            // openraft reads the commit index after it has checked its term. If it pauses in
+            // between, it sends the index of a later term, and a follower commits a wrong entry.
+            let replica = Arc::clone(&network.replica);
+            let input = input.take_while(move |it| ready(!replica.liveness.has_passed(&it.vote)));
+            pipelined(told, link, input).boxed()
         };
-        opened.boxed()
+        // The wait is part of the stream, because openraft can only cancel that.
+        ready(Ok(opening.boxed().flatten_stream().boxed())).boxed()
     }
 
     async fn vote(

@@ -16,7 +16,7 @@ use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_frame::Frame;
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
 use futures::Stream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
 
 use super::handshake::{LINK_PATH, NodeIdentity};
 use crate::limits;
@@ -61,6 +61,8 @@ struct Shared {
     class: pb::LinkClass,
     channel: Channel,
     up: AtomicBool,
+    /// Notified whenever a link of this node comes up.
+    connected: Arc<Notify>,
     /// The newest feature level that the other node supports. It is sent when the link is opened.
     level: AtomicU32,
     /// Whether the other node has reported that its disk is short of space.
@@ -75,6 +77,7 @@ struct Shared {
 pub(super) struct Link {
     shared: Arc<Shared>,
     out: mpsc::Sender<Outgoing>,
+    heartbeats: Semaphore,
     _task: TaskHandle<()>,
 }
 
@@ -91,6 +94,7 @@ impl Link {
         local: NodeIdentity,
         (to, address): (NodeId, &str),
         class: pb::LinkClass,
+        connected: Arc<Notify>,
     ) -> Self {
         let (out, queue) = mpsc::channel(limits::LINK_QUEUE_FRAMES);
         let shared = Arc::new(Shared {
@@ -100,6 +104,7 @@ impl Link {
             class,
             channel: Channel::new(env, address),
             up: AtomicBool::new(false),
+            connected,
             level: AtomicU32::new(FeatureLevel::BASE.get()),
             short_of_space: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
@@ -107,7 +112,12 @@ impl Link {
             waiting: Mutex::new(Waiting::default()),
         });
         let task = env.tasks.critical("peer-link", run(Arc::clone(&shared), queue));
-        Self { shared, out, _task: task }
+        Self {
+            shared,
+            out,
+            heartbeats: Semaphore::new(limits::HEARTBEATS_IN_FLIGHT_MAX),
+            _task: task,
+        }
     }
 
     pub(super) fn is_up(&self) -> bool {
@@ -149,6 +159,7 @@ impl Link {
         &self,
         heartbeat: pb::Heartbeat,
     ) -> Result<pb::AppendResult, LinkError> {
+        let _permit = self.heartbeats.acquire().await;
         let (done, result) = oneshot::channel();
         self.send(Outgoing::Heartbeat(heartbeat, done))?;
         result.await.map_err(|_| LinkError::Down)
@@ -401,6 +412,7 @@ async fn connect_and_pump(shared: &Arc<Shared>, queue: &Queue) -> String {
         Err(_) => return "the node did not send a greeting in time".to_owned(),
     }
     shared.up.store(true, Ordering::Relaxed);
+    shared.connected.notify_waiters();
     loop {
         match incoming.message().await {
             Ok(Some(pb::PeerFrame { frame: Some(frame) })) => shared.answered(frame),

@@ -7,7 +7,7 @@ use duramen_env::Env;
 use duramen_env::panics::poisoned;
 use duramen_proto::internal as pb;
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
 use super::handshake::NodeIdentity;
 use super::link::Link;
@@ -18,6 +18,8 @@ pub(crate) struct Links {
     env: Env,
     local: NodeIdentity,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// Notified whenever a link comes up.
+    pub(super) connected: Arc<Notify>,
 }
 
 #[derive(Debug)]
@@ -25,11 +27,13 @@ struct Peer {
     address: String,
     urgent: Arc<Link>,
     bulk: Arc<Link>,
+    /// Whether it has stopped answering beats.
+    is_silent: bool,
 }
 
 impl Links {
     pub(crate) fn new(env: &Env, local: NodeIdentity) -> Self {
-        Self { env: env.clone(), local, peers: Mutex::new(BTreeMap::new()) }
+        Self { env: env.clone(), local, peers: Mutex::default(), connected: Arc::default() }
     }
 
     /// Sets the address of a node and connects to it. A new address replaces the links.
@@ -41,11 +45,15 @@ impl Links {
         if peers.get(&node).is_some_and(|peer| peer.address == address) {
             return;
         }
-        let link = |class| Arc::new(Link::start(&self.env, self.local, (node, address), class));
+        let link = |class| {
+            let connected = Arc::clone(&self.connected);
+            Arc::new(Link::start(&self.env, self.local, (node, address), class, connected))
+        };
         let peer = Peer {
             address: address.to_owned(),
             urgent: link(pb::LinkClass::Urgent),
             bulk: link(pb::LinkClass::Bulk),
+            is_silent: false,
         };
         peers.insert(node, peer);
     }
@@ -82,6 +90,24 @@ impl Links {
     /// Whether the urgent link to a node is up.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.local.node || self.lock().get(&node).is_some_and(|peer| peer.urgent.is_up())
+    }
+
+    /// Whether a node's link is up and it answers beats. A frozen node keeps its link for a while.
+    pub(crate) fn answers(&self, node: NodeId) -> bool {
+        let answers = |peer: &Peer| peer.urgent.is_up() && !peer.is_silent;
+        node == self.local.node || self.lock().get(&node).is_some_and(answers)
+    }
+
+    pub(crate) fn set_silent(&self, node: NodeId, is_silent: bool) {
+        if let Some(peer) = self.lock().get_mut(&node) {
+            peer.is_silent = is_silent;
+        }
+    }
+
+    /// The newest feature level of each other node whose urgent link is up.
+    pub(crate) fn levels(&self) -> BTreeMap<NodeId, FeatureLevel> {
+        let peers = self.lock();
+        peers.iter().filter_map(|(node, peer)| Some((*node, peer.urgent.level()?))).collect()
     }
 
     /// The newest feature level that a node supports; `None` if the urgent link to it is down.

@@ -14,10 +14,11 @@ use duramen_env::Clock;
 use duramen_net::grpc::Messages;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_frame::Frame;
-use duramen_types::ReplicaId;
 use futures::stream::{FuturesUnordered, SelectAll};
 use futures::{FutureExt as _, Stream, StreamExt as _};
-use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -25,8 +26,8 @@ use tonic::Status;
 use crate::DiskRoom;
 use crate::condition::NodeCondition;
 use crate::group::RaftGroup;
-use crate::hibernation::follower::Sleepers;
 use crate::limits;
+use crate::liveness::{BeatReceiver, Mark};
 use crate::log_transfer::LogPart;
 use crate::registry::RaftGroups;
 use crate::state_transfer::{StateId, StatePart, install_timeout};
@@ -47,7 +48,7 @@ pub(super) async fn serve(
 ) {
     let mut parked: FuturesUnordered<Parked> = FuturesUnordered::new();
     let mut heartbeats: SelectAll<Replies> = SelectAll::new();
-    let mut sleepers = Sleepers::default();
+    let mut beats = BeatReceiver::default();
     if let Some(condition) =
         condition.as_mut().filter(|it| *it.borrow() != NodeCondition::default())
     {
@@ -76,7 +77,7 @@ pub(super) async fn serve(
                 Ok(Some(pb::PeerFrame { frame: Some(frame) })) => {
                     let reply = match frame {
                         // Beats are answered immediately, which preserves their order.
-                        Frame::Beat(beat) => Frame::BeatReply(sleepers.beat(&groups, beat)),
+                        Frame::Beat(beat) => Frame::BeatReply(beats.beat(&groups, beat)),
                         Frame::ClockCall(pb::ClockCall { id }) => {
                             Frame::ClockReply(pb::ClockReply { id, now: clock.now().as_millis() })
                         }
@@ -139,24 +140,13 @@ fn late<E>(_: E) -> String {
     "the replica did not respond in time".to_owned()
 }
 
-fn find(groups: &RaftGroups, address: Option<&pb::GroupAddress>) -> Result<Arc<RaftGroup>, String> {
-    let address = address.ok_or_else(|| "the request names no group".to_owned())?;
-    let id = wire::group_from_wire(address).map_err(|error| error.to_string())?;
-    let group = groups.get(id).ok_or_else(|| format!("no replica of {id} is served here"))?;
-    if group.replica() == ReplicaId::new(address.to_replica) {
-        Ok(group)
-    } else {
-        Err(format!("the replica of {id} was replaced"))
-    }
-}
-
 fn refused(reason: String) -> pb::AppendResult {
     pb::AppendResult { result: Some(pb::append_result::Result::Refused(reason)) }
 }
 
 async fn append(groups: Arc<RaftGroups>, request: pb::AppendRequest) -> Frame {
     let (stream, seq) = (request.stream, request.seq);
-    let result = match find(&groups, request.group.as_ref()) {
+    let result = match groups.find(request.group.as_ref()) {
         Ok(group) => match append_request(request) {
             Ok(request) => {
                 let appending = append_to(&group, request);
@@ -198,8 +188,16 @@ async fn append_to(
         group.note_leader_commit(request.leader_commit);
         group.led();
     }
+    let following = &group.replica.liveness.following;
+    let doubts = following.doubts_before().filter(|_| request.vote.committed);
     match group.raft().append_entries(request).await {
-        Ok(response) => wire::append_result_to_wire(&response),
+        Ok(response) => {
+            let is_accepted = !matches!(response, AppendEntriesResponse::HigherVote(_));
+            if let Some(doubts) = doubts.filter(|_| is_accepted) {
+                following.reassure(doubts);
+            }
+            wire::append_result_to_wire(&response)
+        }
         Err(error) => refused(error.to_string()),
     }
 }
@@ -233,7 +231,7 @@ pub(crate) fn answer_heartbeats(groups: &Arc<RaftGroups>, batch: pb::HeartbeatBa
 }
 
 async fn heartbeat(groups: &RaftGroups, beat: pb::Heartbeat) -> pb::AppendResult {
-    let group = match find(groups, beat.group.as_ref()) {
+    let group = match groups.find(beat.group.as_ref()) {
         Ok(group) => group,
         Err(reason) => return refused(reason),
     };
@@ -250,7 +248,7 @@ async fn heartbeat(groups: &RaftGroups, beat: pb::Heartbeat) -> pb::AppendResult
 }
 
 async fn call_group(groups: Arc<RaftGroups>, call: pb::RaftCall) -> Frame {
-    let reply = match find(&groups, call.group.as_ref()) {
+    let reply = match groups.find(call.group.as_ref()) {
         Ok(group) => {
             let time = match &call.call {
                 Some(pb::raft_call::Call::Snapshot(call)) => {
@@ -282,6 +280,10 @@ pub(crate) async fn answer(
             if group.is_settled() && !request.leadership_transfer {
                 return Err(SETTLED.to_owned());
             }
+            let is_released =
+                request.leadership_transfer || group.is_handed_over(group.status().term.get());
+            let _doubt = group.replica.liveness.following.doubt(is_released).ok_or(SETTLED)?;
+            group.replica.liveness.attention.mark(Mark::Stirred);
             let response = raft.vote(request).await.map_err(text)?;
             if response.vote_granted {
                 group.restart_election_timeout();
@@ -291,6 +293,9 @@ pub(crate) async fn answer(
         Call::PreVote(_) if group.is_settled() => Err(SETTLED.to_owned()),
         Call::PreVote(call) => {
             let request = wire::vote_call_from_wire(call).map_err(text)?;
+            if group.outranks(&request) {
+                return Err("the replica has just begun its own campaign".to_owned());
+            }
             let response = raft.pre_vote(request).await.map_err(text)?;
             Ok(Reply::Vote(wire::vote_reply_to_wire(&response)))
         }
@@ -364,12 +369,12 @@ async fn transfer(group: &RaftGroup, call: pb::TransferCall) -> Result<pb::Trans
     use pb::transfer_reply::Result as Wire;
     let from = wire::vote_from_wire(call.from_leader).map_err(text)?;
     let last = call.last_log_id.map(wire::log_id_from_wire).transpose().map_err(text)?;
-    if group.follows(&from) {
+    let _doubt = group.follows(&from).then(|| {
+        let doubt = group.replica.liveness.following.doubt(true);
         group.hand_over(from.leader_id.term);
-    }
+        doubt
+    });
     let request = TransferLeaderRequest::new(from, call.to, last);
-    // The replica may become the leader before the next beat arrives.
-    group.hibernation().set_vouched(false);
     let result = match group.raft().handle_transfer_leader(request).await.map_err(text)? {
         Ok(()) => Wire::Accepted(true),
         Err(TransferLeaderError::VoteChanged { actual, .. }) => {

@@ -370,6 +370,18 @@ impl Cluster {
         }
     }
 
+    /// Drops all that a node sends to others. It still receives their messages.
+    pub(super) fn mute(&mut self, node: u64, others: &[u64]) {
+        for other in others {
+            self.sim.partition_oneway(name(node), name(*other));
+        }
+    }
+
+    /// Drops all that others send to a node. They still receive its messages.
+    pub(super) fn deafen(&mut self, node: u64, others: &[u64]) {
+        others.iter().for_each(|other| self.mute(*other, &[node]));
+    }
+
     /// Drops the messages in flight from and to a node.
     pub(super) fn lose_messages(&mut self, node: u64) {
         for other in self.nodes.keys().filter(|other| **other != node) {

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_env::panics::lock;
 use duramen_proto::internal::{raft_call, raft_reply};
-use duramen_types::{ReplicaId, Term};
+use duramen_types::{FeatureLevel, ReplicaId, Term};
 use openraft::raft::VoteRequest;
 use openraft::vote::leader_id_std::LeaderId;
 
 use super::cluster::{Cluster, PARTITION};
 use super::node::{address, replica};
-use crate::hibernation::Stage;
 use crate::network::receiver::answer;
 use crate::types::{LogId, Vote};
-use crate::{Proposal, limits, wire};
+use crate::{limits, wire};
 
 const NODES: [u64; 3] = [1, 2, 3];
 
@@ -91,7 +91,7 @@ fn hibernating_group_replaces_a_crashed_leader() {
     cluster.write(10);
     cluster.pass(2 * limits::HIBERNATE_AFTER);
     let rest: Vec<u64> = NODES.into_iter().filter(|node| *node != leader).collect();
-    assert!(!hibernate(&cluster, &rest), "a member is missing");
+    assert!(hibernate(&cluster, &rest), "the missing member keeps nobody awake");
     cluster.start(leader);
     until_asleep(&mut cluster, &NODES);
     assert_eq!(cluster.leader(PARTITION), next);
@@ -115,8 +115,8 @@ fn restarted_follower_hibernates_again() {
     let before = term(&cluster, leader);
     let follower = cluster.followers(PARTITION)[0];
     cluster.crash(follower, None);
-    cluster.until("the leader is awake", |cluster| !cluster.group(leader, PARTITION).hibernates());
     cluster.start(follower);
+    cluster.settle(PARTITION, &NODES);
     until_asleep(&mut cluster, &NODES);
     assert_eq!((cluster.leader(PARTITION), term(&cluster, leader)), (leader, before));
     cluster.check(&NODES);
@@ -195,10 +195,7 @@ fn voter_elects_no_other_leader_while_its_own_may_serve_reads() {
         let is_granted = |cluster: &mut Cluster| {
             let call = raft_call::Call::Vote(request);
             let reply = cluster.call(voter, move |host| async move {
-                let group = host.group(PARTITION).unwrap();
-                // The connection to the leader is lost.
-                group.hibernation().set_vouched(false);
-                answer(&group, Some(call)).await
+                answer(&host.group(PARTITION).unwrap(), Some(call)).await
             });
             matches!(reply, Ok(raft_reply::Reply::Vote(reply)) if reply.granted)
         };
@@ -229,14 +226,15 @@ fn leader_serves_reads_without_a_gap_while_its_group_hibernates_and_wakes() {
 }
 
 #[test]
-fn blocked_link_wakes_the_groups_that_depend_on_it() {
+fn blocked_link_wakes_the_follower_behind_it() {
     let (mut cluster, leader) = asleep(67);
     let follower = cluster.followers(PARTITION)[0];
     let before = cluster.group(leader, PARTITION).status();
     // Block the urgent connection, which has sent all beats and is therefore the busiest.
     cluster.pass(Duration::from_secs(120));
     cluster.node(leader).gate.hang_busiest(&address(follower));
-    cluster.until("the leader is awake", |cluster| !cluster.group(leader, PARTITION).hibernates());
+    cluster.until("it is awake", |cluster| !cluster.group(follower, PARTITION).hibernates());
+    cluster.pass(2 * limits::ELECTION_TIMEOUT_MAX);
     cluster.node(leader).gate.release();
     cluster.write(5);
     until_asleep(&mut cluster, &NODES);
@@ -285,24 +283,79 @@ fn group_with_one_replica_hibernates() {
     cluster.check(&[1]);
 }
 
-/// The group was awake at the time of the proposal, and then the members were asked to hibernate.
+fn requests(cluster: &Cluster, leader: u64) -> u64 {
+    cluster.group(leader, PARTITION).requests_sent()
+}
+
 #[test]
-fn proposal_during_the_request_to_hibernate_is_applied_by_all_members() {
-    let mut cluster = Cluster::of_three(70);
-    cluster.write(10);
-    let leader = cluster.leader(PARTITION);
-    cluster.until("the members are asked", |cluster| {
-        cluster.group(leader, PARTITION).hibernation().stage() == Stage::Asking
-    });
-    cluster.call(leader, |host| async move {
-        let group = host.group(PARTITION).unwrap();
-        let index = group.replica.log.start().first_index;
-        let proposal = Proposal::LogStart(index);
-        group.raft().client_write(proposal).await.unwrap();
-    });
-    cluster.settle(PARTITION, &NODES);
-    until_asleep(&mut cluster, &NODES);
+fn rare_writes_cost_three_requests_for_each_follower_and_pauses_none() {
+    let (mut cluster, leader) = asleep(70);
+    let before = requests(&cluster, leader);
+    for _ in 0..10 {
+        cluster.write(1);
+        cluster.pass(Duration::from_secs(2));
+    }
+    // One renews the lease, one has the entry, and one its commit.
+    assert_eq!(requests(&cluster, leader) - before, 10 * 2 * 3);
     cluster.check(&NODES);
+}
+
+#[test]
+fn node_of_an_earlier_version_is_covered_only_while_the_group_is_idle() {
+    let mut cluster = Cluster::of_three(74);
+    let (leader, old) = (cluster.leader(PARTITION), cluster.followers(PARTITION)[0]);
+    cluster.crash(old, None);
+    *lock(&cluster.node(old).level) = FeatureLevel::SIX;
+    cluster.start(old);
+    let is_covered = |cluster: &mut Cluster| {
+        cluster.pass(2 * limits::HEARTBEAT_INTERVAL);
+        cluster.group(old, PARTITION).replica.liveness.following.is_covered()
+    };
+    until_asleep(&mut cluster, &NODES);
+    assert!(is_covered(&mut cluster));
+    let before = term(&cluster, leader);
+    cluster.write(1);
+    assert!(!is_covered(&mut cluster), "it would not limit the memory of its log");
+    until_asleep(&mut cluster, &NODES);
+    assert!(is_covered(&mut cluster));
+    assert_eq!(term(&cluster, leader), before);
+}
+
+#[test]
+fn follower_learns_a_commit_whose_notice_was_lost() {
+    let (mut cluster, leader) = asleep(75);
+    let followers = cluster.followers(PARTITION);
+    cluster.write(1);
+    cluster.lose_messages(leader);
+    let end = cluster.group(leader, PARTITION).progress().borrow().applied_end;
+    let lags = |node: &u64| cluster.group(*node, PARTITION).progress().borrow().applied_end < end;
+    assert!(followers.iter().all(lags));
+    cluster.check(&NODES);
+}
+
+/// A beat of the old leader arrives between the pre-vote and the vote.
+#[test]
+fn replica_that_campaigns_does_not_renew_the_lease_of_its_old_leader() {
+    let (mut cluster, leader) = asleep(76);
+    let [candidate, other] = cluster.followers(PARTITION)[..] else { panic!("two followers") };
+    cluster.cut(other, &[leader, candidate]);
+    cluster.cut(leader, &[candidate]);
+    cluster.until("it campaigns", |cluster| cluster.group(candidate, PARTITION).is_electing());
+    // While this is held, the campaign counts as under way.
+    let group = cluster.group(candidate, PARTITION);
+    let doubt = group.replica.liveness.following.doubt(true);
+    cluster.heal(leader, &[candidate]);
+    for _ in 0..40 {
+        cluster.pass(Duration::from_millis(25));
+        let confirmed = cluster.call(leader, move |host| async move {
+            let group = host.group(PARTITION).unwrap();
+            group.replica.liveness.covers.confirmed(replica(candidate, 1)).map(|it| it.elapsed())
+        });
+        assert!(confirmed.is_none_or(|ago| ago >= limits::READ_LEASE), "{confirmed:?}");
+    }
+    drop(doubt);
+    cluster.heal(other, &[leader, candidate]);
+    until_asleep(&mut cluster, &NODES);
 }
 
 #[test]

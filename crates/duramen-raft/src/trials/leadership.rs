@@ -12,10 +12,13 @@ use duramen_types::{
     LogIndex, NodeId, PartitionId, ReplicaId, Term, Timestamp, TopicId, TopicPartition,
 };
 use futures::StreamExt as _;
+use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2 as _};
+use openraft::raft::AppendEntriesRequest;
 
 use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::{address, replica};
 use crate::limits;
+use crate::network::GroupNetworkFactory;
 use crate::network::receiver::answer_heartbeats;
 use crate::registry::RaftGroups;
 use crate::wire;
@@ -319,6 +322,28 @@ fn follower_that_starts_elections_does_not_disturb_a_healthy_leader() {
 }
 
 #[test]
+fn stream_of_an_earlier_term_sends_nothing() {
+    let mut cluster = Cluster::of_three(22);
+    let (old, next) = (cluster.leader(PARTITION), cluster.followers(PARTITION)[0]);
+    let vote = cluster.group(old, PARTITION).vote();
+    let is_answered = |cluster: &mut Cluster| {
+        cluster.call(old, move |host| async move {
+            let group = host.group(PARTITION).unwrap();
+            let (links, members) = (Arc::clone(&group.links), Arc::clone(group.members()));
+            let mut network = GroupNetworkFactory::new(links, Arc::clone(&group.replica), members);
+            let mut network = network.new_client(replica(next, 1).get(), &()).await;
+            let (prev_log_id, leader_commit, entries) = (None, None, Vec::new());
+            let request = AppendEntriesRequest { vote, prev_log_id, leader_commit, entries };
+            network.append_entries(request, RPCOption::new(limits::CALL_TIMEOUT)).await.is_ok()
+        })
+    };
+    assert!(is_answered(&mut cluster));
+    hand_over(&mut cluster, PARTITION, next);
+    cluster.settle(PARTITION, &[1, 2, 3]);
+    assert!(!is_answered(&mut cluster));
+}
+
+#[test]
 fn idle_group_keeps_its_leader() {
     let mut cluster = Cluster::of_three(18);
     let leader = cluster.leader(PARTITION);
@@ -342,60 +367,6 @@ fn first_election_after_a_crash_succeeds() {
         cluster.leader_but(PARTITION, dead);
         let took = cluster.elapsed() - died;
         assert!(took < limits::ELECTION_TIMEOUT_MAX + limits::HEARTBEAT_INTERVAL, "{took:?}");
-    }
-}
-
-#[test]
-fn election_over_the_limit_per_tick_is_postponed_by_a_few_ticks() {
-    let mut cluster = Cluster::of_three(20);
-    let follower = cluster.followers(PARTITION)[0];
-    cluster.call(follower, |host| async move {
-        let group = host.group(PARTITION).unwrap();
-        let now = tokio::time::Instant::now();
-        let tick = |after: Duration, mut campaigns| {
-            assert!(!group.tick(now + after, &mut campaigns), "it is not the leader");
-            campaigns
-        };
-        let (heard, patience) = group.waits_ms();
-        let due = limits::ELECTION_TIMEOUT_MAX;
-        assert_eq!(tick(due, 0), 0);
-        let (still_heard, longer) = group.waits_ms();
-        assert_eq!(still_heard, heard, "it has not started an election");
-        let more = Duration::from_millis(longer - patience);
-        assert!(!more.is_zero() && more <= limits::TICK * 4, "{more:?}");
-        assert_eq!(tick(due + more, 2), 1, "now it starts an election");
-        // After that, it waits for a new random timeout.
-        let (_, timeout) = group.waits_ms();
-        assert!(Duration::from_millis(timeout) <= limits::ELECTION_TIMEOUT_MAX);
-    });
-    cluster.write(1);
-}
-
-#[test]
-fn follower_waits_for_a_new_random_time_after_each_election() {
-    let mut cluster = Cluster::of_three(21);
-    let follower = cluster.followers(PARTITION)[0];
-    let timeout = |cluster: &Cluster| cluster.group(follower, PARTITION).waits_ms().1;
-    // Many elections on its node are more urgent.
-    cluster.call(follower, |host| async move {
-        let group = host.group(PARTITION).unwrap();
-        let late = tokio::time::Instant::now() + Duration::from_secs(60);
-        for _ in 0..50 {
-            assert!(!group.tick(late, &mut 0), "it is not the leader");
-        }
-    });
-    let longest = u64::try_from(limits::ELECTION_TIMEOUT_MAX.as_millis()).unwrap();
-    assert!(timeout(&cluster) > longest);
-    let mut timeouts = BTreeSet::new();
-    for _ in 0..4 {
-        let leader = cluster.leader(PARTITION);
-        let next = (1..=3).find(|node| ![leader, follower].contains(node)).unwrap();
-        hand_over(&mut cluster, PARTITION, next);
-        cluster.until("the follower has voted", |cluster| {
-            let voted = timeout(cluster);
-            voted <= longest && !timeouts.contains(&voted)
-        });
-        timeouts.insert(timeout(&cluster));
     }
 }
 
@@ -428,7 +399,6 @@ fn group_with_slow_syncs_does_not_cost_other_groups_their_leases() {
     });
     let Some(Frame::HeartbeatReplies(reply)) = reply else { panic!("no reply") };
     assert_eq!(reply.places, [1], "only the group without unsynced entries responds");
-    // This is shorter than the idle time after which a group needs no heartbeats.
     for _ in 0..20 {
         cluster.pass(Duration::from_millis(100));
         let led_ago = cluster.group(leader, quiet).led_ago();

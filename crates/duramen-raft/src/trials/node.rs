@@ -43,6 +43,8 @@ pub(super) struct Node {
     seed: u64,
     pub(super) disk: SimDisk,
     pub(super) gate: Gate,
+    /// The newest feature level that it claims to support from its next start.
+    pub(super) level: Mutex<FeatureLevel>,
     pub(super) plans: Mutex<BTreeMap<GroupId, Plan>>,
     /// The commands that were applied on this node since its start.
     pub(super) book: Mutex<Arc<Mutex<Vec<Bytes>>>>,
@@ -89,6 +91,7 @@ impl Node {
             seed,
             disk: SimDisk::new(seed ^ id),
             gate: Gate::default(),
+            level: Mutex::new(FeatureLevel::NEWEST),
             plans: Mutex::default(),
             book: Mutex::default(),
             running: Mutex::default(),
@@ -161,7 +164,7 @@ impl Node {
             node: NodeId::new(self.id),
             incarnation: replica(self.id, 1),
             boot_id: starts,
-            level: FeatureLevel::NEWEST,
+            level: *lock(&self.level),
         };
         let fail_stop = lock(&self.running).fail_stop.clone();
         env.disk.create_dir_all(Path::new(DIR))?;

@@ -21,6 +21,7 @@ impl GroupNetwork {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<pb::raft_reply::Reply, RPCError<TypeConfig>> {
+        self.wait_for_link().await?;
         let (meta, mut file) = (snapshot.meta, snapshot.snapshot);
         let (mut class, mut timeout) = (pb::LinkClass::Urgent, limits::CALL_TIMEOUT);
         let mut sent = None;

@@ -1,0 +1,145 @@
+//! When a leader asks for covers, and when it still needs heartbeats of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use duramen_types::{LogIndex, ReplicaId};
+use futures::FutureExt as _;
+use openraft::async_runtime::watch::WatchReceiver as _;
+use tokio::time::Instant;
+
+use super::RaftGroup;
+use super::visit::{Round, Visits};
+use crate::limits;
+use crate::liveness::{Ask, Cover, Mark, Session};
+use crate::types::{GroupId, LogId, end_of};
+
+/// Tells the ticker that a caller waits for the leader, until it is dropped.
+pub(crate) type Demand = Arc<()>;
+
+/// Another member whose node answers beats.
+struct Member<'a> {
+    id: ReplicaId,
+    session: &'a Arc<Session>,
+    matched: Option<LogId>,
+}
+
+impl RaftGroup {
+    /// Asks for covers and sends heartbeats. Returns whether there is nothing left to do.
+    pub(super) fn lead(&self, visits: &mut Visits, round: &mut Round<'_>) -> bool {
+        let (covers, vote, now) = (&self.replica.liveness.covers, self.vote(), round.now);
+        let (last, matched) = {
+            let metrics = self.data().borrow_watched();
+            (metrics.last_log, metrics.replication.clone().unwrap_or_default())
+        };
+        let reachable = matched.iter().filter_map(|(id, matched)| {
+            let id = Some(ReplicaId::new(*id)).filter(|id| *id != self.replica())?;
+            Some(Member { id, session: round.beats.session(self.node_of(id)?)?, matched: *matched })
+        });
+        let reachable: Vec<_> = reachable.collect();
+        let (working_for, stalled_for) = self.note_work(visits, now, !reachable.is_empty());
+        // Everything depends on the metadata, so its heartbeats never stop.
+        let may_cover = self.id() != GroupId::Metadata
+            && !self.is_handed_over(vote.leader_id.term)
+            && stalled_for < limits::LEADER_STALL_MAX;
+        covers.retain(|id| {
+            may_cover && matched.contains_key(&id.get()) && self.acknowledged.is_trusted(id)
+        });
+
+        let is_in_use = visits.is_in_use(now);
+        let is_slow = working_for >= limits::HEARTBEAT_INTERVAL && !self.is_answered();
+        let is_changing = !self.is_membership_settled() || !self.is_voter();
+        let is_urgent = is_slow || is_changing || !may_cover;
+        let may_send = is_urgent || is_in_use || *round.heartbeats > 0;
+        let (mut is_needed, mut is_calm) = (is_urgent, visits.working_since.is_none());
+        for Member { id, session, matched } in reachable {
+            let is_fit = !session.is_idle_only || (!is_in_use && matched == last);
+            if !(may_cover && is_fit && self.acknowledged.is_trusted(id)) {
+                covers.retain(|other| other != id);
+                is_needed = true;
+                continue;
+            }
+            let cover = covers.of(id, session);
+            if matches!(cover, Cover::Void | Cover::Refused) {
+                // It may have restarted, and then knows no commit index or lacks entries.
+                self.acknowledged.forget_informed(id);
+            }
+            is_calm &= cover == Cover::Agreed;
+            is_needed |= match cover {
+                Cover::None | Cover::Asked => false,
+                Cover::Void | Cover::Refused => true,
+                Cover::Agreed => self.lacks_commit(id, matched, visits.has_just_changed(now)),
+            };
+            if matches!(cover, Cover::None | Cover::Void) || (cover == Cover::Refused && may_send) {
+                let last = last.filter(|_| session.is_idle_only);
+                covers.ask(session, &Ask { vote, member: id, last });
+            }
+        }
+        if is_needed && may_send {
+            *round.heartbeats = round.heartbeats.saturating_sub(usize::from(!is_in_use));
+            drop(self.raft.trigger().heartbeat().now_or_never());
+        }
+        is_calm && !is_needed
+    }
+
+    /// Returns for how long the leader has had work, and for how long it has sent nothing meanwhile.
+    /// A leader that is stuck on its disk sends nothing, although its node still beats.
+    fn note_work(&self, visits: &mut Visits, now: Instant, may_send: bool) -> (Duration, Duration) {
+        if !may_send || (Arc::strong_count(&self.demand) == 1 && self.has_applied_all()) {
+            (visits.working_since, visits.stalled) = (None, None);
+            return (Duration::ZERO, Duration::ZERO);
+        }
+        let sent = self.requests_sent();
+        let stalled = visits.stalled.filter(|(_, before)| *before == sent).unwrap_or((now, sent));
+        visits.stalled = Some(stalled);
+        (now - *visits.working_since.get_or_insert(now), now - stalled.0)
+    }
+
+    /// Whether a member needs a heartbeat to learn that its entries are committed. Just after a
+    /// change, the stream of appends tells it.
+    fn lacks_commit(&self, id: ReplicaId, matched: Option<LogId>, has_changed: bool) -> bool {
+        let has = matched.map_or(LogIndex::ZERO, end_of);
+        let committed = has.min(self.replica.progress.borrow().applied_end);
+        self.acknowledged.informed(id).is_none_or(|informed| informed < committed && !has_changed)
+    }
+
+    fn is_voter(&self) -> bool {
+        let metrics = self.server().borrow_watched();
+        metrics.membership_config.membership().voter_ids().any(|id| id == self.replica().get())
+    }
+
+    fn has_applied_all(&self) -> bool {
+        let end = self.replica.log.end_index();
+        self.replica.progress.borrow().applied_end >= end
+    }
+
+    /// Whether an entry is the last one of the log, and everything is applied.
+    pub(crate) fn ends_with(&self, last: &LogId) -> bool {
+        self.replica.log.end_index() == end_of(*last)
+            && self.has_applied_all()
+            && self.replica.has(last)
+    }
+
+    /// Whether openraft has had a response from a majority within the last heartbeat interval.
+    fn is_answered(&self) -> bool {
+        self.answered_ago().is_some_and(|ago| ago < limits::HEARTBEAT_INTERVAL)
+    }
+
+    /// Prepares a proposal. openraft does not see beats, and rejects proposals if a majority has
+    /// not responded recently. So after a pause, this waits for one round of heartbeats.
+    pub(crate) async fn awaken(&self) -> Demand {
+        let demand = Arc::clone(&self.demand);
+        self.replica.liveness.attention.mark(Mark::Stirred);
+        let is_stale = || self.answered_ago().is_some_and(|ago| ago >= limits::LEASE_RENEWAL);
+        if is_stale() && self.has_applied_all() && self.has_majority(|it| self.links.answers(it)) {
+            let renewed = async {
+                let mut metrics = self.raft.metrics();
+                let beat = self.raft.trigger().heartbeat().await;
+                while beat.is_ok() && is_stale() && metrics.changed().await.is_ok() {}
+            };
+            // Without a response, openraft rejects the proposal.
+            drop(tokio::time::timeout(limits::ELECTION_TIMEOUT_MAX, Box::pin(renewed)).await);
+        }
+        demand
+    }
+}

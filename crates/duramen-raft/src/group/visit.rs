@@ -1,0 +1,124 @@
+//! What the ticker does for a replica that is awake, and when the replica may hibernate.
+
+use std::sync::atomic::Ordering;
+
+use duramen_env::panics::lock;
+use tokio::time::Instant;
+
+use super::RaftGroup;
+use crate::limits;
+use crate::liveness::{Beats, Mark};
+
+/// What the visits of one tick share.
+pub(crate) struct Round<'a> {
+    pub(crate) now: Instant,
+    pub(crate) beats: &'a Beats,
+    /// Bytes of its latest frames that a log in use may keep in memory.
+    pub(crate) tail_share: u64,
+    /// Rounds of heartbeats that idle groups may still send.
+    pub(crate) heartbeats: &'a mut usize,
+}
+
+/// The result of a visit.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Visited {
+    pub(crate) is_leader: bool,
+    pub(crate) hibernates: bool,
+    /// When the replica campaigns unless it hears from a leader.
+    pub(crate) campaigns_at: Option<Instant>,
+}
+
+/// What the ticker remembers of a replica between visits.
+#[derive(Debug, Default)]
+pub(super) struct Visits {
+    was_leader: bool,
+    changed_at: Option<Instant>,
+    used_at: Option<Instant>,
+    /// Whether the log may hold memory and files that it does not need while it is idle.
+    is_to_shed: bool,
+    /// Since when the leader has had work without sending a request, and how many it had sent.
+    pub(super) stalled: Option<(Instant, u64)>,
+    /// Since when the leader has had work at each visit.
+    pub(super) working_since: Option<Instant>,
+}
+
+impl Visits {
+    fn note(&mut self, mark: Option<Mark>, now: Instant) {
+        if mark >= Some(Mark::Changed) {
+            (self.changed_at, self.is_to_shed) = (Some(now), true);
+        }
+        if mark == Some(Mark::Used) {
+            self.used_at = Some(now);
+        }
+    }
+
+    pub(super) fn is_in_use(&self, now: Instant) -> bool {
+        self.used_at.is_some_and(|at| now < at + limits::HIBERNATE_AFTER)
+    }
+
+    pub(super) fn has_just_changed(&self, now: Instant) -> bool {
+        self.changed_at.is_some_and(|at| now < at + limits::HEARTBEAT_INTERVAL)
+    }
+}
+
+impl RaftGroup {
+    /// Whether this replica has had no work for a while, and needs no timer.
+    #[must_use]
+    pub fn hibernates(&self) -> bool {
+        self.replica.liveness.attention.hibernates()
+    }
+
+    /// When this replica last had work for a client.
+    pub(crate) fn used_at(&self) -> Option<Instant> {
+        lock(&self.visits).used_at
+    }
+
+    /// Called by the ticker. Never waits.
+    pub(crate) fn visit(&self, round: &mut Round<'_>) -> Visited {
+        let (liveness, now) = (&self.replica.liveness, round.now);
+        let mut visits = lock(&self.visits);
+        visits.note(liveness.attention.take(), now);
+        let status = self.status();
+        if std::mem::replace(&mut visits.was_leader, status.is_leader) && !status.is_leader {
+            liveness.covers.retain(|_| false);
+            if self.leader_silent_for() > limits::HEARTBEAT_INTERVAL {
+                self.restart_election_timeout();
+            }
+        }
+        let mut campaigns_at = None;
+        let is_calm = if status.stopped {
+            liveness.end();
+            liveness.attention.take();
+            true
+        } else if status.is_leader {
+            self.lead(&mut visits, round)
+        } else {
+            if !liveness.following.is_covered() {
+                campaigns_at = self.candidacy().map(|candidacy| candidacy.due);
+            }
+            campaigns_at.is_none()
+        };
+        let is_idle = self.fit_memory(&mut visits, round);
+        let hibernates = is_calm && is_idle && liveness.attention.hibernate();
+        Visited { is_leader: status.is_leader, hibernates, campaigns_at }
+    }
+
+    /// Gives a log in use its share of the node's memory, and takes it from an idle one. Returns
+    /// whether the log is idle.
+    fn fit_memory(&self, visits: &mut Visits, round: &Round<'_>) -> bool {
+        let log = &self.replica.log;
+        if visits.is_in_use(round.now)
+            || visits.has_just_changed(round.now)
+            || (visits.is_to_shed && log.unsynced_bytes() > 0)
+        {
+            log.age_tail();
+            log.share_tail(round.tail_share);
+            return false;
+        }
+        if std::mem::take(&mut visits.is_to_shed) {
+            self.replica.is_to_shed.store(true, Ordering::Relaxed);
+            self.replica.wake.notify_one();
+        }
+        true
+    }
+}

@@ -1,0 +1,82 @@
+//! Liveness belongs to nodes: one *beat* between two nodes replaces the heartbeats of all groups.
+//!
+//! A leader asks the node of each follower to *cover* that replica. Each beat then tells the
+//! follower that its leader is alive, and each answer renews the leader's read lease. A beat only
+//! lists the covers that begin or end. A covered group without work *hibernates*, and is not
+//! visited by the ticker.
+//!
+//! - Only Raft changes terms, votes and logs. Covers decide who campaigns and who serves reads.
+//! - A leader ends its covers before it changes its vote, and when it stops or is stuck.
+//! - A follower ends its cover before it campaigns or considers a vote, under the lock that answers
+//!   beats. Unless the leader has handed over, it waits for [`LEADER_LEASE`] after the last beat.
+//!   So an answer that does not list a replica proves that it has not helped another leader.
+//! - A follower that has doubted its leader is covered again only after Raft has accepted a request
+//!   of this leader, which also ends its campaign.
+//! - Beats are numbered for each connection. After a gap, all its covers are void.
+//!
+//! [`LEADER_LEASE`]: crate::limits::LEADER_LEASE
+
+mod attention;
+mod beats;
+mod follower;
+mod leader;
+mod source;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+pub(crate) use self::attention::{Attention, Mark, Stirred};
+pub(crate) use self::beats::Beats;
+pub(crate) use self::follower::Following;
+pub(crate) use self::leader::{Ask, Cover, Covers, Session};
+#[cfg(feature = "fuzz")]
+pub(crate) use self::source::call_from_wire;
+pub(crate) use self::source::{BeatReceiver, Sources};
+use crate::types::{GroupId, Vote};
+
+/// The part that one replica has in the beats of its node.
+#[derive(Debug)]
+pub(crate) struct Liveness {
+    pub(crate) attention: Attention,
+    pub(crate) following: Following,
+    pub(crate) covers: Covers,
+    /// The term of the last vote, which may not be saved yet.
+    term: AtomicU64,
+}
+
+impl Liveness {
+    /// Creates the state of a replica with its saved vote.
+    pub(crate) fn new(group: GroupId, vote: Option<Vote>, stirred: Arc<Stirred>) -> Self {
+        Self {
+            attention: Attention::new(group, stirred),
+            following: Following::new(group, vote),
+            covers: Covers::new(group),
+            term: AtomicU64::new(vote.map_or(0, |vote| vote.leader_id.term)),
+        }
+    }
+
+    /// Ends all covers before another vote is saved.
+    pub(crate) fn vote_changes(&self, vote: &Vote) {
+        self.term.store(vote.leader_id.term, Ordering::SeqCst);
+        self.end();
+    }
+
+    /// Allows covers for the leader of a saved vote.
+    pub(crate) fn vote_saved(&self, vote: &Vote) {
+        self.following.set_vote(Some(*vote));
+        self.covers.set_vote(Some(*vote));
+        self.attention.mark(Mark::Changed);
+    }
+
+    /// Ends all covers, and allows none until the next vote is saved.
+    pub(crate) fn end(&self) {
+        self.following.set_vote(None);
+        self.covers.set_vote(None);
+        self.attention.mark(Mark::Stirred);
+    }
+
+    /// Whether the replica has moved on to a later term than that of a vote.
+    pub(crate) fn has_passed(&self, vote: &Vote) -> bool {
+        self.term.load(Ordering::SeqCst) > vote.leader_id.term
+    }
+}

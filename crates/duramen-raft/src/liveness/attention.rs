@@ -1,0 +1,94 @@
+//! How a replica asks the ticker for a visit.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex};
+
+use duramen_env::panics::lock;
+
+use crate::types::GroupId;
+
+/// What has happened since the last visit. Each mark includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub(crate) enum Mark {
+    /// The ticker must look again.
+    Stirred = 2,
+    /// The vote, the log or its applied part has changed.
+    Changed = 3,
+    /// There was work for a client.
+    Used = 4,
+}
+
+const HIBERNATING: u8 = 0;
+const UNMARKED: u8 = 1;
+
+/// The groups of a node that were opened, closed or woken since the last tick.
+#[derive(Debug, Default)]
+pub(crate) struct Stirred(Mutex<Vec<GroupId>>);
+
+impl Stirred {
+    pub(crate) fn add(&self, group: GroupId) {
+        lock(&self.0).push(group);
+    }
+
+    pub(crate) fn take(&self) -> Vec<GroupId> {
+        std::mem::take(&mut lock(&self.0))
+    }
+}
+
+/// Whether a replica hibernates, and what has happened to it.
+#[derive(Debug)]
+pub(crate) struct Attention {
+    group: GroupId,
+    state: AtomicU8,
+    stirred: Arc<Stirred>,
+}
+
+impl Attention {
+    pub(super) const fn new(group: GroupId, stirred: Arc<Stirred>) -> Self {
+        Self { group, state: AtomicU8::new(Mark::Changed as u8), stirred }
+    }
+
+    /// Wakes the replica.
+    pub(crate) fn mark(&self, mark: Mark) {
+        if self.state.fetch_max(mark as u8, Ordering::AcqRel) == HIBERNATING {
+            self.stirred.add(self.group);
+        }
+    }
+
+    /// Starts a visit. Returns the highest mark since the last one.
+    pub(crate) fn take(&self) -> Option<Mark> {
+        let state = self.state.swap(UNMARKED, Ordering::AcqRel);
+        [Mark::Stirred, Mark::Changed, Mark::Used].into_iter().find(|mark| *mark as u8 == state)
+    }
+
+    /// Ends the visits, unless there was a mark during this one. Returns whether they end.
+    pub(crate) fn hibernate(&self) -> bool {
+        let (success, failure) = (Ordering::AcqRel, Ordering::Acquire);
+        self.state.compare_exchange(UNMARKED, HIBERNATING, success, failure).is_ok()
+    }
+
+    pub(crate) fn hibernates(&self) -> bool {
+        self.state.load(Ordering::Acquire) == HIBERNATING
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mark_during_a_visit_is_not_lost_and_a_replica_is_listed_once() {
+        let stirred = Arc::new(Stirred::default());
+        let attention = Attention::new(GroupId::Metadata, Arc::clone(&stirred));
+        assert_eq!(attention.take(), Some(Mark::Changed));
+        attention.mark(Mark::Stirred);
+        assert!(!attention.hibernate());
+        assert_eq!(attention.take(), Some(Mark::Stirred));
+        assert!(attention.hibernate() && stirred.take().is_empty());
+        attention.mark(Mark::Used);
+        attention.mark(Mark::Stirred);
+        assert_eq!(stirred.take(), [GroupId::Metadata]);
+        assert_eq!((attention.take(), attention.take()), (Some(Mark::Used), None));
+    }
+}

@@ -1,0 +1,164 @@
+//! The loss of a node or a replica causes the elections that are needed, and no other work.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use duramen_types::{PartitionId, Term, TopicId, TopicPartition};
+
+use super::cluster::{Cluster, PARTITION, hold_syncs};
+use crate::{GroupId, limits};
+
+const NODES: [u64; 3] = [1, 2, 3];
+
+/// Creates groups whose first leader is `leader(number)`, and waits until they hibernate.
+fn many(seed: u64, count: u32, leader: impl Fn(u32) -> u64) -> (Cluster, Vec<GroupId>) {
+    let mut cluster = Cluster::new(seed, 3);
+    let topic = TopicId::from_bytes([8; 16]);
+    let id =
+        |number| GroupId::Partition(TopicPartition { topic, partition: PartitionId::new(number) });
+    for number in 0..count {
+        let mut nodes = NODES;
+        nodes.sort_by_key(|node| *node != leader(number));
+        cluster.form(id(number), &nodes);
+    }
+    let groups: Vec<_> = (0..count).map(id).collect();
+    until_asleep(&mut cluster, &groups, &NODES);
+    (cluster, groups)
+}
+
+fn until_asleep(cluster: &mut Cluster, groups: &[GroupId], nodes: &[u64]) {
+    cluster.until("all hibernate", |cluster| {
+        nodes.iter().all(|node| groups.iter().all(|id| cluster.group(*node, *id).hibernates()))
+    });
+}
+
+fn terms(cluster: &Cluster, groups: &[GroupId], node: u64) -> BTreeMap<GroupId, Term> {
+    groups.iter().map(|id| (*id, cluster.group(node, *id).status().term)).collect()
+}
+
+fn requests(cluster: &Cluster, groups: &[GroupId], nodes: &[u64]) -> u64 {
+    let of_node = |node: &u64| -> u64 {
+        groups.iter().map(|id| cluster.group(*node, *id).requests_sent()).sum()
+    };
+    nodes.iter().map(of_node).sum()
+}
+
+#[test]
+fn lost_node_costs_one_election_for_each_group_that_it_led_and_then_nothing() {
+    for is_frozen in [false, true] {
+        let (mut cluster, groups) = many(81, 30, |number| u64::from(number % 3) + 1);
+        let (lost, kept): (Vec<_>, Vec<_>) =
+            groups.iter().copied().partition(|id| cluster.try_leader(*id) == Some(3));
+        let (before, sent) = (terms(&cluster, &groups, 1), requests(&cluster, &kept, &[1, 2]));
+        if is_frozen {
+            cluster.cut(3, &[1, 2])
+        } else {
+            cluster.crash(3, None)
+        }
+        let leaders: Vec<_> = lost.iter().map(|id| cluster.leader_but(*id, 3)).collect();
+        assert!(leaders.contains(&1) && leaders.contains(&2), "{leaders:?}");
+        until_asleep(&mut cluster, &groups, &[1, 2]);
+        for (id, term) in terms(&cluster, &groups, 1) {
+            assert_eq!(term.get() - before[&id].get(), u64::from(lost.contains(&id)), "{id}");
+        }
+        // The links to a frozen node end meanwhile.
+        cluster.pass(Duration::from_secs(8));
+        assert_eq!(requests(&cluster, &kept, &[1, 2]), sent, "frozen: {is_frozen}");
+        let sent = requests(&cluster, &groups, &[1, 2]);
+        cluster.pass(Duration::from_secs(10));
+        assert_eq!(requests(&cluster, &groups, &[1, 2]), sent, "frozen: {is_frozen}");
+
+        let after = terms(&cluster, &groups, 1);
+        if is_frozen {
+            cluster.heal(3, &[1, 2])
+        } else {
+            cluster.start(3)
+        }
+        groups.iter().for_each(|id| cluster.settle(*id, &NODES));
+        until_asleep(&mut cluster, &groups, &NODES);
+        assert_eq!(terms(&cluster, &groups, 3), after, "its return disturbs no leader");
+    }
+}
+
+#[test]
+fn elections_are_limited_and_a_partition_in_use_comes_first() {
+    let count = u32::try_from(3 * limits::ELECTIONS_RUNNING_MAX).unwrap();
+    let (mut cluster, groups) = many(82, count, |_| 3);
+    // Its id is the last one.
+    cluster.form(PARTITION, &[3, 1, 2]);
+    cluster.write(1);
+    cluster.settle(PARTITION, &NODES);
+    let before = terms(&cluster, &groups, 1);
+    let held = [1, 2].map(|node| hold_syncs(&mut cluster, node));
+    cluster.crash(3, None);
+    let has_leader =
+        |cluster: &Cluster, id| [1, 2].iter().any(|it| cluster.group(*it, id).status().is_leader);
+    // No election ends, because no new leader can commit its first entry.
+    cluster.pass(limits::ELECTION_TIMEOUT_MAX);
+    assert!(has_leader(&cluster, PARTITION));
+    let elected = groups.iter().filter(|id| has_leader(&cluster, **id)).count();
+    assert!((1..2 * limits::ELECTIONS_RUNNING_MAX).contains(&elected), "{elected}");
+    drop(held);
+    for id in &groups {
+        cluster.leader(*id);
+    }
+    let after = terms(&cluster, &groups, 1);
+    let elections: u64 = groups.iter().map(|id| after[id].get() - before[id].get()).sum();
+    assert!(elections * 10 <= u64::from(count) * 12, "{elections} elections");
+}
+
+fn idle_group(seed: u64) -> (Cluster, u64, Vec<u64>) {
+    let mut cluster = Cluster::of_three(seed);
+    cluster.write(3);
+    until_asleep(&mut cluster, &[PARTITION], &NODES);
+    let (leader, followers) = (cluster.leader(PARTITION), cluster.followers(PARTITION));
+    (cluster, leader, followers)
+}
+
+#[test]
+fn leader_that_stops_on_a_healthy_node_is_replaced() {
+    let (mut cluster, leader, _) = idle_group(83);
+    cluster.call(leader, |host| async move {
+        host.group(PARTITION).unwrap().raft().shutdown().await.unwrap();
+    });
+    cluster.leader_but(PARTITION, leader);
+    cluster.write(3);
+}
+
+#[test]
+fn group_gets_a_leader_although_its_first_candidate_has_stopped() {
+    for stopped in 0..2 {
+        let mut cluster = Cluster::new(84, 5);
+        cluster.form(PARTITION, &[1, 2, 3, 4, 5]);
+        until_asleep(&mut cluster, &[PARTITION], &[1, 2, 3, 4, 5]);
+        // In the first term, one of these two comes first.
+        cluster.call(5 - stopped, |host| async move { host.close_group(PARTITION).await });
+        cluster.crash(1, None);
+        cluster.leader_but(PARTITION, 1);
+        cluster.write(3);
+    }
+}
+
+#[test]
+fn leader_whose_links_work_in_one_direction_is_replaced() {
+    for is_deaf in [false, true] {
+        let (mut cluster, leader, followers) = idle_group(85);
+        if is_deaf {
+            cluster.deafen(leader, &followers)
+        } else {
+            cluster.mute(leader, &followers)
+        }
+        cluster.leader_but(PARTITION, leader);
+        cluster.write(3);
+    }
+}
+
+#[test]
+fn leader_that_is_stuck_on_its_disk_is_replaced_although_its_node_beats() {
+    let (mut cluster, leader, _) = idle_group(86);
+    let log = std::sync::Arc::clone(&cluster.group(leader, PARTITION).replica.log);
+    log.set_options(duramen_log::LogOptions { inflight_bytes_max: 1_024, ..log.options() });
+    let _held = hold_syncs(&mut cluster, leader);
+    let _writing = cluster.start_writing(leader, PARTITION, 20);
+    cluster.leader_but(PARTITION, leader);
+}
