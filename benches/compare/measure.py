@@ -67,6 +67,8 @@ def applies(row, system):
         return False
     if not known.durability(ROWS[row].nodes):
         return False
+    if ROWS[row].is_keyed and known.kind not in ("duramen", "duramen-kafka", "kafka"):
+        return False
     return ROWS[row].bench != "consume" or system == known.kind
 
 

@@ -25,6 +25,16 @@ class Row:
     preload_mb: int = 0
     # Messages that the consumer of a queue acknowledges together.
     batch: int = 1
+    # Records per second of an end-to-end row.
+    rate: int = 1000
+    # Whether each record of an end-to-end row has its own key, and waits 5 ms for its batch.
+    is_keyed: bool = False
+
+
+def keyed(partitions, rate):
+    short = f"{partitions:,} partitions at {rate:,}/s"
+    return Row("e2e", f"Keyed records, {short}", short, size=1000, nodes=3,
+               partitions=partitions, rate=rate, is_keyed=True)
 
 
 ROWS = {
@@ -41,6 +51,8 @@ ROWS = {
     "e2e-r1": Row("e2e", "End to end at 1,000 records/s, one node", "end to end at 1,000/s"),
     "e2e-r3": Row(
         "e2e", "End to end at 1,000 records/s, three replicas", "end to end at 1,000/s", nodes=3),
+    **{f"keyed-{partitions}p-{rate}": keyed(partitions, rate) for partitions, rate in [
+        (1, 5000), (12, 5000), (100, 5000), (1000, 5000), (1, 500), (1000, 500)]},
     "replay-1k": Row("consume", "Replay 1 KiB, one node", "replay 1 KiB", preload_mb=1000),
     "replay-100": Row(
         "consume", "Replay 100 B, one node", "replay 100 B", size=100, preload_mb=400),

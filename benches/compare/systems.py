@@ -108,14 +108,16 @@ class Cluster:
         if row.bench == "consume":
             command += ["--preload-mb", row.preload_mb]
         else:
-            command += ["--linger-ms", 0 if row.bench == "e2e" else 5] if self.lingers else []
+            linger_ms = 0 if row.bench == "e2e" and not row.is_keyed else 5
+            command += ["--linger-ms", linger_ms] if self.lingers else []
         if row.bench == "e2e":
-            command += ["--rate", 1000]
+            command += ["--rate", row.rate, *(self.keys if row.is_keyed else [])]
         if row.bench == "queue":
             command += ["--batch", row.batch, "--backlog", 30_000, *self.consumers]
         return command
 
     lingers = True
+    keys = ["--keyed"]
     consumers = ["--prefetch", 4000]
 
     def warmup(self, args):
@@ -125,6 +127,8 @@ class Cluster:
 class Duramen(Cluster):
     # A worker has one call in flight. The other systems stream to their consumer.
     consumers = ["--workers", 4, "--prefetch", 1000]
+    # `duramen bench` sends each record to the next partition.
+    keys = []
     benches = (*Cluster.benches, "queue")
 
     def start(self):
@@ -156,6 +160,7 @@ class DuramenKafka(Duramen):
     """The same servers, with the client that measures Kafka."""
 
     benches = Cluster.benches
+    keys = Cluster.keys
 
     def start(self):
         super().start()
