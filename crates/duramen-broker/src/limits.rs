@@ -272,8 +272,8 @@ pub const LAG_METRICS_MAX: usize = 20_000;
 /// twice (with and without the page cache), and the previous segment until it is synced.
 pub const FILES_PER_REPLICA: usize = 4;
 
-/// The smallest pool of files that any number of logs can share. It is far more than the logs that
-/// are read and written at one moment, whose files cannot be closed.
+/// The smallest pool of files that any number of logs can share. It must also hold the files that
+/// are being read or written, which cannot be closed.
 pub const FILE_POOL_MIN: usize = 512;
 
 /// Replicas on a node whose logs share a pool of files. They take 12 GiB of memory.

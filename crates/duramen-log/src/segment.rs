@@ -250,6 +250,7 @@ impl SegmentFile {
 
     /// Returns the open file.
     pub(crate) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
+        // The lock waits for a concurrent `pin`.
         let _held = self.held();
         if let Some(file) = self.pinned.get() {
             return Ok(Arc::clone(file));

@@ -92,8 +92,9 @@ struct Open {
     segment: Arc<SegmentFile>,
     /// The file for direct writes; `None` if the file system does not support them.
     direct: Option<PooledFile>,
-    /// The append time of a recent write, and the number of writes since.
-    recent: (Timestamp, u32),
+    /// The append time from which `writes` are counted.
+    counted_since: Timestamp,
+    writes: u32,
     /// The end of the written data and the contents of its last block, if known.
     tail: Option<(u64, Vec<u8>)>,
     /// The end of the blocks that were written since the file was opened here.
@@ -115,7 +116,7 @@ impl SegmentWriter {
             let count = match kind {
                 WriteKind::Fit { bytes } => {
                     if self.open(file)?.allocated > *bytes {
-                        file.file_to_write()?.set_len(*bytes)?;
+                        file.file()?.set_len(*bytes)?;
                     }
                     self.open = None;
                     1
@@ -144,8 +145,9 @@ impl SegmentWriter {
             Some(_) => (self.create(file)?, 0),
             None => (self.open(file)?, first.position),
         };
+        // First, so that a log that waits for space keeps no file open.
+        open.reserve(end, options)?;
         let files = open.files()?;
-        open.reserve(&*files.buffered, end, options)?;
         open.count_write(first.header.append_time);
         STAGE.with_borrow_mut(|stage| {
             let mut run = Run::begin(open, files, stage, begin)?;
@@ -192,7 +194,8 @@ impl Open {
         Ok(Self {
             segment: Arc::clone(segment),
             direct: Some(PooledFile::default()),
-            recent: (Timestamp::MIN, 0),
+            counted_since: Timestamp::MIN,
+            writes: 0,
             tail: None,
             covered: 0,
             allocated,
@@ -209,14 +212,15 @@ impl Open {
     }
 
     fn count_write(&mut self, append_time: Timestamp) {
-        let (since, writes) = self.recent;
-        let is_recent = append_time.millis_since(since) < COVER_WINDOW_MS;
-        self.recent = if is_recent { (since, writes.saturating_add(1)) } else { (append_time, 1) };
+        if append_time.millis_since(self.counted_since) >= COVER_WINDOW_MS {
+            (self.counted_since, self.writes) = (append_time, 0);
+        }
+        self.writes = self.writes.saturating_add(1);
     }
 
     /// Allocates space up to a position. Each extent is larger than the one before, unless the disk
     /// has only room for what is needed now.
-    fn reserve(&mut self, file: &dyn DiskFile, end: u64, options: &LogOptions) -> io::Result<()> {
+    fn reserve(&mut self, end: u64, options: &LogOptions) -> io::Result<()> {
         let end = room_for(end);
         if end <= self.allocated {
             return Ok(());
@@ -224,6 +228,7 @@ impl Open {
         let extent = self.extent.max(options.extent_bytes_min).min(options.extent_bytes_max);
         let wanted = self.allocated.saturating_add(extent).min(options.segment_bytes);
         let wanted = room_for(wanted).max(end);
+        let file = self.segment.file()?;
         self.allocated = match file.allocate(self.allocated, wanted - self.allocated) {
             Err(error) if is_full(&error) && end < wanted => {
                 file.allocate(self.allocated, end - self.allocated)?;
@@ -365,7 +370,7 @@ impl<'a> Run<'a> {
     /// and for rare ones it is not worth the zeros.
     fn cover(&mut self, end: u64) -> io::Result<()> {
         let small = self.stage.len < COVER_BYTES / 4;
-        let is_busy = self.open.recent.1 >= COVER_AFTER_WRITES;
+        let is_busy = self.open.writes >= COVER_AFTER_WRITES;
         if !small || !is_busy || self.position + self.stage.len as u64 <= self.open.covered {
             return Ok(());
         }

@@ -21,7 +21,7 @@ use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{Raft, RaftMetrics, ServerState};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 pub(crate) use self::candidacy::Candidacy;
@@ -193,9 +193,12 @@ impl RaftGroup {
     }
 
     /// Starts the group's background work.
-    pub(crate) fn start(self: &Arc<Self>) {
+    pub(crate) fn start(self: &Arc<Self>, upkeep: Arc<Semaphore>) {
         let (replica, raft) = (Arc::clone(&self.replica), self.raft.clone());
-        let task = replica.env.tasks.critical("group-maintenance", maintain(replica.clone(), raft));
+        let task = replica
+            .env
+            .tasks
+            .critical("group-maintenance", maintain(replica.clone(), raft, upkeep));
         *lock(&self.maintenance) = Some(task);
     }
 
@@ -396,6 +399,14 @@ impl RaftGroup {
         self.end_when_opened
     }
 
+    /// When a beat last showed that a member is alive. A node with a hung disk still answers beats,
+    /// so for a member that lacks entries, they only count up to its first unanswered request.
+    pub(crate) fn confirmed(&self, member: ReplicaId, lacks_entries: bool) -> Option<Instant> {
+        let confirmed = self.replica.liveness.covers.confirmed(member)?;
+        let unanswered = self.acknowledged.unanswered_since(member).filter(|_| lacks_entries);
+        Some(unanswered.map_or(confirmed, |since| since.min(confirmed)))
+    }
+
     /// How many appends and heartbeats this replica has sent.
     pub(crate) fn requests_sent(&self) -> u64 {
         self.acknowledged.requests()
@@ -404,6 +415,8 @@ impl RaftGroup {
     /// Stops the replica and keeps its data. Acknowledged entries are already durable; a clean
     /// close only makes the next start faster.
     pub(crate) async fn close(&self) {
+        // Also first, because the shutdown waits for a disk that may hang.
+        self.replica.liveness.end();
         drop(lock(&self.maintenance).take());
         if self.raft.shutdown().await.is_err() {
             tracing::warn!(group = %self.id(), "the group's task had failed before its shutdown");

@@ -15,6 +15,7 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_env::{Boxed, Env, TaskHandle};
 use duramen_log::{Log, LogError, LogIdentity, LogOptions, OpenError};
 use duramen_types::{FeatureLevel, NodeId, ReplicaId, Term};
+use futures::StreamExt as _;
 use openraft::{Config, Raft};
 use tokio::sync::{Semaphore, watch};
 use tonic::service::Routes;
@@ -84,6 +85,7 @@ pub struct RaftHost {
     groups: Arc<RaftGroups>,
     hard_state: Arc<HardState>,
     syncs: Arc<Semaphore>,
+    upkeep: Arc<Semaphore>,
     sync_times: Arc<SyncTimes>,
     condition: watch::Sender<NodeCondition>,
     level: ClusterLevel,
@@ -132,6 +134,7 @@ impl RaftHost {
             groups,
             hard_state: Arc::new(hard_state),
             syncs: Arc::new(Semaphore::new(limits::SYNCS_IN_PARALLEL)),
+            upkeep: Arc::new(Semaphore::new(limits::UPKEEP_IN_PARALLEL)),
             condition: watch::Sender::default(),
             level: ClusterLevel::default(),
             time: ClusterTime::new(Arc::clone(&env.clock)),
@@ -324,7 +327,7 @@ impl RaftHost {
         let (condition, links) = (self.condition.subscribe(), Arc::clone(&self.links));
         let group =
             Arc::new(RaftGroup::new(replica, raft, members, acknowledged, condition, links));
-        group.start();
+        group.start(Arc::clone(&self.upkeep));
         self.groups.insert(Arc::clone(&group));
         if is_partition {
             self.finish_purge(&group).await;
@@ -484,7 +487,8 @@ impl RaftHost {
     /// Stops all replicas cleanly.
     pub async fn shutdown(&self) {
         drop(lock(&self.ticker).take());
-        let closing = self.groups.all().into_iter().map(|group| self.close_group(group.id()));
-        futures::future::join_all(closing).await;
+        let ids: Vec<_> = self.groups.all().iter().map(|group| group.id()).collect();
+        let close = |id| self.close_group(id);
+        futures::stream::iter(ids).for_each_concurrent(limits::UPKEEP_IN_PARALLEL, close).await;
     }
 }

@@ -148,6 +148,10 @@ pub const TRANSFER_LAG_ENTRIES_MAX: u64 = 256;
 /// Files that are synced at the same time.
 pub const SYNCS_IN_PARALLEL: usize = 16;
 
+/// Replicas that write checkpoints, trim or close at the same time. Each has a few files open that
+/// are not in the pool.
+pub const UPKEEP_IN_PARALLEL: usize = 24;
+
 /// How long a log waits before it retries a write that failed because the disk was full.
 pub const NO_ROOM_WAIT: Duration = Duration::from_millis(500);
 

@@ -190,12 +190,12 @@ impl RaftGroup {
         let metrics = self.data().borrow_watched();
         let end = metrics.last_log.map_or(0, |last| last.index + 1);
         let heard = metrics.heartbeat.as_ref();
-        let covers = &self.replica.liveness.covers;
         let lag = |(id, matched): (&u64, &Option<LogId>)| {
             let have = matched.map_or(0, |matched| matched.index + 1);
             let matched = matched.map(|matched| LogIndex::new(matched.index));
             let silent_for = heard.and_then(|heard| Some((*heard.get(id)?)?.elapsed()));
-            let confirmed = covers.confirmed(ReplicaId::new(*id)).map(|sent| sent.elapsed());
+            let confirmed =
+                self.confirmed(ReplicaId::new(*id), have < end).map(|sent| sent.elapsed());
             let silent_for = silent_for.into_iter().chain(confirmed).min();
             let entries = end.saturating_sub(have);
             (ReplicaId::new(*id), ReplicaLag { matched, entries, silent_for })

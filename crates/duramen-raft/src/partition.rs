@@ -12,6 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::entry;
 use crate::group::RaftGroup;
+use crate::liveness::Mark;
 use crate::producers::{BatchId, Check};
 
 /// Stored batches of a partition.
@@ -280,7 +281,10 @@ impl RaftGroup {
             let frames = replica.log.read(from, end.min(committed), bytes_max)?;
             Ok(frames.last().map(|frame| frame.header.end_index()))
         };
-        self.replica.env.tasks.blocking("scrub", reading).await
+        let next = self.replica.env.tasks.blocking("scrub", reading).await;
+        // An idle log releases the mapping again, because Linux limits their number.
+        self.replica.liveness.attention.mark(Mark::Changed);
+        next
     }
 
     /// Returns how many voters are certain to have a committed entry on disk, and how many voters

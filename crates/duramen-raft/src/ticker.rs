@@ -42,7 +42,8 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
         if is_beat {
             beaten = due;
         }
-        ticker.tick(Instant::now(), is_beat);
+        // Otherwise, tokio would refuse all messages to Raft after the first 128 of a tick.
+        tokio::task::unconstrained(async { ticker.tick(Instant::now(), is_beat) }).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use duramen_env::CrashMode;
+use duramen_env::Disk as _;
 use duramen_types::{Offset, Term, Timestamp};
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 use proptest::test_runner::Config;
@@ -57,6 +58,7 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let world = World::new(seed);
+        world.sim.file_pool().set_limit([0, 2, usize::MAX][usize::try_from(seed % 3).unwrap()]);
         let (log, model) = (world.create(), Model::new(LogStart::origin()));
         Self { world, log, model, start_offset: Offset::ZERO, term: 1 }
     }

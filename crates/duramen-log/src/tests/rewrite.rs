@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_env::Disk as _;
 use duramen_env::{Corruption, CrashMode, DiskCall, Fault};
 use duramen_types::{Offset, Timestamp};
 
@@ -126,6 +127,7 @@ fn rewrite_survives_a_power_cut_at_every_point() {
     for mode in CrashMode::ALL {
         for (seed, call) in (0..3).flat_map(|seed| (0..calls).map(move |call| (seed, call))) {
             let world = World::new(seed);
+            world.sim.file_pool().set_limit(if call % 2 == 0 { 0 } else { usize::MAX });
             let (log, originals) = sealed(&world);
             world.sim.crash_after(call, mode);
             drop(compact(&log));

@@ -1,11 +1,13 @@
 //! Writes of small and large frames, with and without direct writes.
 
-use duramen_env::{Disk as _, OpenMode, PooledFile};
+use std::io::ErrorKind;
+
+use duramen_env::{Disk as _, DiskCall, Fault, OpenMode, PooledFile};
 use duramen_types::Timestamp;
 
 use super::{World, all, append, at, data_of};
 use crate::limits::{COVER_BYTES, WRITE_BYTES};
-use crate::{LogOptions, NewFrame};
+use crate::{LogError, LogOptions, NewFrame};
 
 /// Sizes around the boundaries of blocks and writes.
 const SIZES: [usize; 10] = [
@@ -130,26 +132,42 @@ fn log_with_one_small_frame_takes_little_space() {
     assert!(bytes <= 32 << 10, "{bytes}");
 }
 
+/// Lets the pool close all that it can. Returns whether some work then has to open a segment.
+fn opens_segment(world: &World, work: impl FnOnce()) -> bool {
+    world.sim.file_pool().set_limit(0);
+    let other = || world.sim.open(&world.path("meta"), OpenMode::Read);
+    PooledFile::default().get(world.sim.file_pool(), other).unwrap();
+    world.sim.set_trace(true);
+    drop(world.sim.take_trace());
+    work();
+    world.sim.take_trace().iter().any(|line| line.starts_with("Open") && line.contains(".log"))
+}
+
 #[test]
 fn file_stays_open_from_a_write_until_its_sync_and_is_opened_again_later() {
     let world = world(true);
-    world.sim.file_pool().set_limit(0);
     let log = world.create();
-    let opens_segment = |work: &dyn Fn()| {
-        // Each file that is opened closes all others that it can.
-        let other = || world.sim.open(&world.path("meta"), OpenMode::Read);
-        PooledFile::default().get(world.sim.file_pool(), other).unwrap();
-        world.sim.set_trace(true);
-        work();
-        world.sim.take_trace().iter().any(|line| line.starts_with("Open") && line.contains(".log"))
-    };
     for round in 0..3 {
         append(&log, round..round + 1, 1).unwrap();
-        assert!(opens_segment(&|| log.write_out().unwrap()));
-        assert!(!opens_segment(&|| assert_eq!(log.sync().unwrap(), Some(at(round)))));
+        assert!(opens_segment(&world, || log.write_out().unwrap()));
+        assert!(!opens_segment(&world, || assert_eq!(log.sync().unwrap(), Some(at(round)))));
     }
     let before = all(&log);
     drop(log);
     world.sim.kill();
     assert_eq!(all(&world.open().0), before);
+}
+
+#[test]
+fn log_that_waits_for_space_keeps_no_file_open() {
+    let world = world(false);
+    let log = world.create();
+    append(&log, 0..1, 1).unwrap();
+    log.sync().unwrap();
+    let full = Fault::new(DiskCall::Allocate).error(ErrorKind::StorageFull).times(u64::MAX);
+    world.sim.inject(full);
+    log.append(&[data_of(1, 1, 2 << 20)]).unwrap();
+    for _ in 0..2 {
+        assert!(opens_segment(&world, || assert!(matches!(log.sync(), Err(LogError::Full)))));
+    }
 }

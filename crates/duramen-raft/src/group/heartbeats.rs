@@ -32,11 +32,14 @@ impl RaftGroup {
             let metrics = self.data().borrow_watched();
             (metrics.last_log, metrics.replication.clone().unwrap_or_default())
         };
-        let reachable = matched.iter().filter_map(|(id, matched)| {
-            let id = Some(ReplicaId::new(*id)).filter(|id| *id != self.replica())?;
-            Some(Member { id, session: round.beats.session(self.node_of(id)?)?, matched: *matched })
-        });
-        let reachable: Vec<_> = reachable.collect();
+        let mut reachable = Vec::new();
+        for (id, matched) in matched.iter().filter(|(id, _)| **id != self.replica().get()) {
+            let id = ReplicaId::new(*id);
+            match self.node_of(id).and_then(|node| round.beats.session(node)) {
+                Some(session) => reachable.push(Member { id, session, matched: *matched }),
+                None => self.acknowledged.forget_informed(id),
+            }
+        }
         let (working_for, stalled_for) = self.note_work(visits, now, !reachable.is_empty());
         // Everything depends on the metadata, so its heartbeats never stop.
         let may_cover = self.id() != GroupId::Metadata
@@ -53,16 +56,18 @@ impl RaftGroup {
         let may_send = is_urgent || is_in_use || *round.heartbeats > 0;
         let (mut is_needed, mut is_calm) = (is_urgent, visits.working_since.is_none());
         for Member { id, session, matched } in reachable {
-            let is_fit = !session.is_idle_only || (!is_in_use && matched == last);
-            if !(may_cover && is_fit && self.acknowledged.is_trusted(id)) {
-                covers.retain(|other| other != id);
-                is_needed = true;
-                continue;
-            }
             let cover = covers.of(id, session);
             if matches!(cover, Cover::Void | Cover::Refused) {
                 // It may have restarted, and then knows no commit index or lacks entries.
                 self.acknowledged.forget_informed(id);
+            }
+            // An earlier version would also agree during a campaign, which a heartbeat ends.
+            let is_idle = !is_in_use && matched == last && self.acknowledged.informed(id).is_some();
+            if !may_cover || (session.is_idle_only && !is_idle) || !self.acknowledged.is_trusted(id)
+            {
+                covers.retain(|other| other != id);
+                is_needed = true;
+                continue;
             }
             is_calm &= cover == Cover::Agreed;
             is_needed |= match cover {
@@ -108,7 +113,7 @@ impl RaftGroup {
         metrics.membership_config.membership().voter_ids().any(|id| id == self.replica().get())
     }
 
-    fn has_applied_all(&self) -> bool {
+    pub(super) fn has_applied_all(&self) -> bool {
         let end = self.replica.log.end_index();
         self.replica.progress.borrow().applied_end >= end
     }

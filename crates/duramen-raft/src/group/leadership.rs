@@ -17,9 +17,15 @@ use crate::types::LogId;
 impl RaftGroup {
     /// Time since this replica, as the leader, sent the last request that a majority answered.
     /// There was no other leader when it sent the request. `None` if this replica does not lead or
-    /// has had no answer yet.
+    /// has had no answer yet. Beats only count while no entry waits, because a node with a hung disk
+    /// still answers them.
     #[must_use]
     pub fn led_ago(&self) -> Option<Duration> {
+        if self.has_applied_all() { self.unrivalled_ago() } else { self.answered_ago() }
+    }
+
+    /// Like [`Self::led_ago`], but beats always count.
+    fn unrivalled_ago(&self) -> Option<Duration> {
         let answered = self.answered_ago()?;
         let confirmed = (answered > limits::TICK).then(|| self.confirmed_ago()).flatten();
         Some(confirmed.map_or(answered, |confirmed| confirmed.min(answered)))
@@ -69,7 +75,7 @@ impl RaftGroup {
     #[must_use]
     pub fn read_lease(&self) -> Option<(Term, Duration)> {
         let term = self.serving_term().filter(|term| !self.is_handed_over(term.get()))?;
-        let left = limits::READ_LEASE.checked_sub(self.led_ago()?)?;
+        let left = limits::READ_LEASE.checked_sub(self.unrivalled_ago()?)?;
         (!left.is_zero()).then_some((term, left))
     }
 

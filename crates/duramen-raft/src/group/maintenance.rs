@@ -3,16 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use tokio::sync::Semaphore;
+
 use super::RaftHandle;
 use crate::limits;
 use crate::replica::Replica;
 
 /// Does the pending work each time it is woken, until Raft has stopped.
-pub(super) async fn maintain(replica: Arc<Replica>, raft: RaftHandle) {
+pub(super) async fn maintain(replica: Arc<Replica>, raft: RaftHandle, upkeep: Arc<Semaphore>) {
     loop {
         replica.wake.notified().await;
         let working = Arc::clone(&replica);
+        let permit = Arc::clone(&upkeep).acquire_owned().await;
         let work = move || {
+            let _permit = permit;
             if working.is_to_shed.swap(false, Ordering::Relaxed) {
                 working.log.shed();
             }

@@ -48,7 +48,11 @@ impl RaftHost {
             if env.disk.exists(&path)? {
                 let there = Log::open(&env.disk, &env.random, &path, identity, options);
                 match there {
-                    Ok((log, _)) => return log.close().map_err(io::Error::other),
+                    Ok((log, _)) => {
+                        log.close().map_err(io::Error::other)?;
+                        // The attempt may have ended before this sync.
+                        return env.disk.sync_dir(&path);
+                    }
                     Err(error @ OpenError::Io { .. }) => return Err(io::Error::other(error)),
                     Err(newer) if newer.is_newer() => return Err(io::Error::other(newer)),
                     Err(lost) if took_part => return Err(io::Error::other(lost)),

@@ -18,6 +18,7 @@ use std::sync::{Mutex, MutexGuard};
 use duramen_env::panics::poisoned;
 use duramen_types::{LogIndex, ReplicaId, Term};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use tokio::time::Instant;
 
 use crate::metrics;
 use crate::types::{GroupId, LogId, TypeConfig, Vote, end_of};
@@ -68,6 +69,8 @@ struct Memory {
     losses: BTreeMap<ReplicaId, Loss>,
     /// The end of the entries that each replica knows to be committed.
     informed: BTreeMap<ReplicaId, LogIndex>,
+    /// When the first request was sent that each replica has not answered.
+    unanswered: BTreeMap<ReplicaId, Instant>,
     requests: u64,
 }
 
@@ -107,6 +110,11 @@ impl Acknowledged {
         self.lock().informed.get(&replica).copied()
     }
 
+    /// When the first request was sent that a replica has not answered.
+    pub(crate) fn unanswered_since(&self, replica: ReplicaId) -> Option<Instant> {
+        self.lock().unanswered.get(&replica).copied()
+    }
+
     pub(crate) fn forget_informed(&self, replica: ReplicaId) {
         self.lock().informed.remove(&replica);
     }
@@ -120,6 +128,7 @@ impl Acknowledged {
         memory.begin(term);
         let before = memory.last.get(&to).copied().filter(|_| memory.term == term);
         memory.requests += 1;
+        memory.unanswered.entry(to).or_insert_with(Instant::now);
         let end = |id: Option<LogId>| id.map_or(LogIndex::ZERO, end_of);
         let committed = end(request.leader_commit).min(end(last));
         Asked { to, term, prev, last, before, committed }
@@ -140,6 +149,7 @@ impl Acknowledged {
         if memory.term != asked.term {
             return Ok(());
         }
+        memory.unanswered.remove(&asked.to);
         match answer {
             AppendEntriesResponse::Success => {
                 memory.note(asked.to, asked.last);
@@ -191,6 +201,7 @@ impl Memory {
             self.term = term;
             self.last.clear();
             self.informed.clear();
+            self.unanswered.clear();
         }
     }
 

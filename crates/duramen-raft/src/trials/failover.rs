@@ -1,11 +1,14 @@
 //! The loss of a node or a replica causes the elections that are needed, and no other work.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_log::LogOptions;
 use duramen_types::{PartitionId, Term, TopicId, TopicPartition};
 
 use super::cluster::{Cluster, PARTITION, hold_syncs};
+use super::node::replica;
 use crate::{GroupId, limits};
 
 const NODES: [u64; 3] = [1, 2, 3];
@@ -155,10 +158,46 @@ fn leader_whose_links_work_in_one_direction_is_replaced() {
 
 #[test]
 fn leader_that_is_stuck_on_its_disk_is_replaced_although_its_node_beats() {
-    let (mut cluster, leader, _) = idle_group(86);
-    let log = std::sync::Arc::clone(&cluster.group(leader, PARTITION).replica.log);
-    log.set_options(duramen_log::LogOptions { inflight_bytes_max: 1_024, ..log.options() });
-    let _held = hold_syncs(&mut cluster, leader);
-    let _writing = cluster.start_writing(leader, PARTITION, 20);
-    cluster.leader_but(PARTITION, leader);
+    for is_closed in [false, true] {
+        let (mut cluster, leader, _) = idle_group(86);
+        let log = Arc::clone(&cluster.group(leader, PARTITION).replica.log);
+        log.set_options(LogOptions { inflight_bytes_max: 1_024, ..log.options() });
+        let _held = hold_syncs(&mut cluster, leader);
+        let _writing = cluster.start_writing(leader, PARTITION, 20);
+        cluster.pass(Duration::from_millis(50));
+        if is_closed {
+            cluster.spawn(leader, |host| async move { host.close_group(PARTITION).await });
+        }
+        cluster.leader_but(PARTITION, leader);
+    }
+}
+
+#[test]
+fn follower_that_is_stuck_on_its_disk_is_silent_although_its_node_answers_beats() {
+    let (mut cluster, leader, followers) = idle_group(87);
+    let _held = hold_syncs(&mut cluster, followers[0]);
+    cluster.write(1);
+    cluster.pass(Duration::from_secs(5));
+    let lags =
+        cluster.call(leader, |host| async move { host.group(PARTITION).unwrap().replication() });
+    let silent_for = |node| lags.as_ref().unwrap()[&replica(node, 1)].silent_for.unwrap();
+    assert!(silent_for(followers[0]) > Duration::from_secs(4));
+    assert!(silent_for(followers[1]) < limits::LEADER_LEASE);
+}
+
+#[test]
+fn all_heartbeats_of_a_beat_are_sent() {
+    let count = u32::try_from(limits::IDLE_HEARTBEATS_PER_BEAT).unwrap() - 56;
+    let (mut cluster, groups) = many(88, count, |_| 1);
+    // The groups now ask in vain for a cover on that node.
+    for id in groups.clone() {
+        cluster.spawn(3, move |host| async move { host.close_group(id).await });
+    }
+    cluster.pass(Duration::from_secs(1));
+    let sent = |cluster: &Cluster| -> Vec<_> {
+        groups.iter().map(|id| cluster.group(1, *id).requests_sent()).collect()
+    };
+    let before = sent(&cluster);
+    cluster.pass(2 * limits::HEARTBEAT_INTERVAL);
+    assert_eq!(sent(&cluster).iter().zip(before).filter(|(now, before)| *now == before).count(), 0);
 }
