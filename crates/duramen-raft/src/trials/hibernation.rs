@@ -337,8 +337,7 @@ fn follower_learns_a_commit_whose_notice_was_lost() {
 #[test]
 fn replica_that_campaigns_does_not_renew_the_lease_of_its_old_leader() {
     let (mut cluster, leader) = asleep(76);
-    let [candidate, other] = cluster.followers(PARTITION)[..] else { panic!("two followers") };
-    cluster.cut(other, &[leader, candidate]);
+    let candidate = cluster.followers(PARTITION)[0];
     cluster.cut(leader, &[candidate]);
     cluster.until("it campaigns", |cluster| cluster.group(candidate, PARTITION).is_electing());
     // While this is held, the campaign counts as under way.
@@ -354,7 +353,6 @@ fn replica_that_campaigns_does_not_renew_the_lease_of_its_old_leader() {
         assert!(confirmed.is_none_or(|ago| ago >= limits::READ_LEASE), "{confirmed:?}");
     }
     drop(doubt);
-    cluster.heal(other, &[leader, candidate]);
     until_asleep(&mut cluster, &NODES);
 }
 
