@@ -41,8 +41,8 @@ def size(variable):
 
 
 def free_ports(count):
-    """Returns the first of some free ports. Outgoing connections use higher ones."""
-    first = random.randrange(10_000, 30_000)
+    """Returns the first of some free ports. Outgoing connections use higher ones, and the Rust tests lower ones."""
+    first = random.randrange(20_000, 32_000)
     try:
         for port in range(first, first + count):
             socket.create_server((HOST, port)).close()

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::steps::{cargo_command, given_program, succeeds, target_dir};
+use crate::steps::{cargo_command, given_program, output, succeeds, target_dir};
 use crate::{dist, python, say};
 
 const USAGE: &str = "\
@@ -55,13 +55,19 @@ pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
     all_passed
 }
 
-/// Runs the suite `python` with the program that the Rust tests have built.
+/// Installs the clients of the suite `python`.
+pub(crate) fn install_for_check(root: &Path) -> bool {
+    suite(root, "python").is_some_and(|(mut install, _)| install.iter_mut().all(succeeds))
+}
+
+/// Runs the suite `python` with the program that the Rust tests have built. Its output is printed at
+/// the end, because those tests run at the same time.
 pub(crate) fn in_check(root: &Path) -> bool {
-    suite(root, "python").is_some_and(|(mut install, mut test)| {
+    suite(root, "python").is_some_and(|(_, mut test)| {
         test.env("DURAMEN", target_dir(root).join("debug/duramen-under-test"));
         // Without this, the tests of the console are skipped if a tool is missing.
         test.env("DURAMEN_REQUIRE_BROWSER", "1").args(["--timeout=600", "--durations=15"]);
-        install.iter_mut().all(succeeds) && succeeds(&mut test)
+        output(&mut test).inspect(|printed| say(printed)).is_some()
     })
 }
 

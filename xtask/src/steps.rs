@@ -14,12 +14,12 @@ pub(crate) struct Step(&'static str, Work);
 enum Work {
     /// Runs `cargo` with these arguments, which are separated by spaces.
     Cargo(&'static str),
-    /// The same with the lowest priority. The output is printed only after a failure.
+    /// The same with a low priority. The output is printed only after a failure.
     Background(&'static str),
     /// Calls a function that returns whether the step has passed.
     Call(fn(&Path) -> bool),
-    /// Runs two lists of steps at the same time.
-    Both(&'static [Step], &'static [Step]),
+    /// Runs some lists of steps at the same time.
+    Together(&'static [&'static [Step]]),
 }
 
 const FORMAT: Step = Step("format", Work::Cargo("fmt --all"));
@@ -27,27 +27,29 @@ const RULES: Step = Step("tidy", Work::Call(tidy::passes));
 
 /// The steps of `cargo xtask check`, starting with the fast ones. `--locked` leaves Cargo.lock
 /// unchanged.
-pub(crate) const CHECK: [Step; 6] = [
+pub(crate) const CHECK: [Step; 4] = [
     Step("format", Work::Cargo("fmt --all --check")),
     RULES,
+    Step("build and downloads", Work::Together(&[&[BUILD], &DOWNLOADS])),
+    // Tests often wait for timeouts and disks, and the others use that time.
+    Step("tests and lints", Work::Together(&[&[RUST_TESTS], &[CLIENT_TESTS], &LINTS])),
+];
+
+const BUILD: Step = Step("build", Work::Cargo("test --locked --workspace --tests --no-run"));
+const RUST_TESTS: Step = Step("tests", Work::Call(testing::without_examples));
+const CLIENT_TESTS: Step = Step("clients and console", Work::Call(compat::in_check));
+
+const DOWNLOADS: [Step; 3] = [
     Step("Python files", Work::Call(python::check)),
     Step("licenses and bans", Work::Call(check_dependencies)),
-    Step("build", Work::Cargo("test --locked --workspace --tests --no-run")),
-    // The tests often wait for timeouts and disks, so the lints can use that time.
-    Step("tests and lints", Work::Both(&TESTS, &LINTS)),
+    Step("Python clients", Work::Call(compat::install_for_check)),
 ];
 
-const TESTS: [Step; 2] = [
-    Step("tests", Work::Call(|root| testing::all(root, &[]))),
-    Step("clients and console", Work::Call(compat::in_check)),
-];
-
-/// The profile `tool` has its own directory, so these steps do not wait for the tests' lock.
-const LINTS: [Step; 5] = [
-    Step(
-        "clippy",
-        Work::Background("clippy --locked --profile=tool --workspace --all-targets -- -Dwarnings"),
-    ),
+/// The examples come first, so that the tests have started before a lint locks the build directory.
+const LINTS: [Step; 6] = [
+    Step("examples in the documentation", Work::Background(testing::EXAMPLES)),
+    Step("clippy", Work::Background("clippy --locked --workspace --all-targets -- -Dwarnings")),
+    Step("documentation", Work::Background("doc --locked --workspace --no-deps")),
     // Without the features that the rest of the workspace enables.
     Step(
         "SDK with default features",
@@ -61,7 +63,6 @@ const LINTS: [Step; 5] = [
         "generated code",
         Work::Background("run --locked --profile=tool -p xtask -F proto --bin=proto -- --check"),
     ),
-    Step("documentation", Work::Background("doc --locked --profile=tool --workspace --no-deps")),
 ];
 
 /// The steps of `cargo xtask quick`.
@@ -70,10 +71,7 @@ pub(crate) const QUICK: [Step; 3] =
 
 /// The steps of `cargo xtask fix`.
 pub(crate) const FIX: [Step; 2] = [
-    Step(
-        "clippy --fix",
-        Work::Cargo("clippy --profile=tool --fix --allow-dirty --workspace --all-targets"),
-    ),
+    Step("clippy --fix", Work::Cargo("clippy --fix --allow-dirty --workspace --all-targets")),
     FORMAT,
 ];
 
@@ -101,10 +99,11 @@ fn run_until(failed: &AtomicBool, root: &Path, steps: &[Step]) {
             Work::Cargo(arguments) => succeeds(cargo_command(root).args(arguments.split(' '))),
             Work::Background(arguments) => in_background(root, arguments),
             Work::Call(function) => function(root),
-            Work::Both(first, second) => {
+            Work::Together(lists) => {
                 std::thread::scope(|scope| {
-                    scope.spawn(|| run_until(failed, root, second));
-                    run_until(failed, root, first);
+                    for list in *lists {
+                        scope.spawn(|| run_until(failed, root, list));
+                    }
                 });
                 !failed.load(Ordering::Relaxed)
             }
@@ -122,7 +121,7 @@ fn check_dependencies(root: &Path) -> bool {
 
 fn in_background(root: &Path, arguments: &str) -> bool {
     let mut command = Command::new("nice");
-    command.args(["-n", "19"]).arg(cargo()).args(arguments.split(' ')).current_dir(root);
+    command.args(["-n", "8"]).arg(cargo()).args(arguments.split(' ')).current_dir(root);
     // Only `cargo doc` reads it.
     command.env("RUSTDOCFLAGS", "-D warnings");
     output(&mut command).is_some()
@@ -165,13 +164,13 @@ pub(crate) fn succeeds(command: &mut Command) -> bool {
     }
 }
 
-/// Runs a command and returns its stdout. Prints its stderr if it fails.
-fn output(command: &mut Command) -> Option<String> {
+/// Runs a command and returns its stdout. Prints all its output if it fails.
+pub(crate) fn output(command: &mut Command) -> Option<String> {
     match command.output() {
         Ok(done) if done.status.success() => {
             return Some(String::from_utf8_lossy(&done.stdout).into_owned());
         }
-        Ok(done) => say(&String::from_utf8_lossy(&done.stderr)),
+        Ok(done) => say(&String::from_utf8_lossy(&[done.stdout, done.stderr].concat())),
         Err(error) => say(&format!("could not run {}: {error}", command.get_program().display())),
     }
     None
@@ -204,8 +203,8 @@ mod tests {
         const FAILS: [Step; 1] = [Step("fails", Work::Call(|_| false))];
         const LATER: Step = Step("later", Work::Call(|_| unreachable!()));
         let root = Path::new(".");
-        assert!(run(root, &[Step("both", Work::Both(&PASSES, &PASSES))]));
-        assert!(!run(root, &[Step("both", Work::Both(&PASSES, &FAILS)), LATER]));
-        assert!(!run(root, &[Step("both", Work::Both(&FAILS, &PASSES)), LATER]));
+        assert!(run(root, &[Step("both", Work::Together(&[&PASSES, &PASSES]))]));
+        assert!(!run(root, &[Step("both", Work::Together(&[&PASSES, &FAILS])), LATER]));
+        assert!(!run(root, &[Step("both", Work::Together(&[&FAILS, &PASSES])), LATER]));
     }
 }

@@ -6,12 +6,19 @@ use std::path::Path;
 use crate::say;
 use crate::steps::{cargo_command, git_lines, is_installed, succeeds};
 
+/// The arguments of cargo that run the examples in the documentation.
+pub(crate) const EXAMPLES: &str = "test --locked --workspace --doc --quiet";
+
 /// Runs the tests whose names contain one of the filters. Without a filter, it runs all tests and
 /// the examples in the documentation.
 pub(crate) fn all(root: &Path, filters: &[String]) -> bool {
-    let examples = ["test", "--locked", "--workspace", "--doc", "--quiet"];
     run(root, &["--workspace".into()], filters)
-        && (!filters.is_empty() || succeeds(cargo_command(root).args(examples)))
+        && (!filters.is_empty() || succeeds(cargo_command(root).args(EXAMPLES.split(' '))))
+}
+
+/// Runs all tests but the examples in the documentation.
+pub(crate) fn without_examples(root: &Path) -> bool {
+    run(root, &["--workspace".into()], &[])
 }
 
 /// Runs the tests of each package that has uncommitted changes.
