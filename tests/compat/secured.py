@@ -41,7 +41,7 @@ def size(variable):
 
 
 def free_ports(count):
-    """Returns the first of some free ports. Outgoing connections use higher ones, and the Rust tests lower ones."""
+    """Returns the first of some free ports. Outgoing connections use higher ones, and most Rust tests lower ones."""
     first = random.randrange(20_000, 32_000)
     try:
         for port in range(first, first + count):

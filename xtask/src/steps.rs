@@ -45,7 +45,8 @@ const DOWNLOADS: [Step; 3] = [
     Step("Python clients", Work::Call(compat::install_for_check)),
 ];
 
-/// The examples come first, so that the tests have started before a lint locks the build directory.
+/// The examples come first, so that the tests usually start before clippy locks the build
+/// directory. Otherwise, they wait for it.
 const LINTS: [Step; 6] = [
     Step("examples in the documentation", Work::Background(testing::EXAMPLES)),
     Step("clippy", Work::Background("clippy --locked --workspace --all-targets -- -Dwarnings")),
@@ -122,7 +123,7 @@ fn check_dependencies(root: &Path) -> bool {
 fn in_background(root: &Path, arguments: &str) -> bool {
     let mut command = Command::new("nice");
     command.args(["-n", "8"]).arg(cargo()).args(arguments.split(' ')).current_dir(root);
-    // Only `cargo doc` reads it.
+    // Read by `cargo doc` and by the examples in the documentation.
     command.env("RUSTDOCFLAGS", "-D warnings");
     output(&mut command).is_some()
 }

@@ -49,11 +49,11 @@ pub(crate) const WRITE_BYTES: usize = 1 << 20;
 /// How many zeros to write ahead of small direct writes: enough for several dozen of them.
 pub(crate) const COVER_BYTES: usize = 256 << 10;
 
-/// Zeros are written ahead only in a log with this many writes within [`COVER_WINDOW_MS`].
-pub(crate) const COVER_AFTER_WRITES: u32 = 8;
+/// Zeros are written ahead only in a log with this many writes within [`BUSY_WINDOW_MS`].
+pub(crate) const BUSY_WRITES: u32 = 8;
 
 /// The time in which writes are counted, by the append times of their frames.
-pub(crate) const COVER_WINDOW_MS: u64 = 1_000;
+pub(crate) const BUSY_WINDOW_MS: u64 = 1_000;
 
 /// Payloads of at least this size are written without copying, unless writes are direct. For
 /// smaller ones, a copy is cheaper than another system call.

@@ -24,7 +24,7 @@ use crate::format::frame::{Envelope, encode_head, padding};
 use crate::format::segment::{SEGMENT_HEAD_BYTES, SegmentHead, encode};
 use crate::frame::FrameHeader;
 use crate::limits::{
-    COVER_AFTER_WRITES, COVER_BYTES, COVER_WINDOW_MS, DIRECT_PAYLOAD_BYTES, EXTENT_BYTES_REOPENED,
+    BUSY_WINDOW_MS, BUSY_WRITES, COVER_BYTES, DIRECT_PAYLOAD_BYTES, EXTENT_BYTES_REOPENED,
     WRITE_BYTES,
 };
 use crate::options::LogOptions;
@@ -212,7 +212,7 @@ impl Open {
     }
 
     fn count_write(&mut self, append_time: Timestamp) {
-        if append_time.millis_since(self.counted_since) >= COVER_WINDOW_MS {
+        if append_time.millis_since(self.counted_since) >= BUSY_WINDOW_MS {
             (self.counted_since, self.writes) = (append_time, 0);
         }
         self.writes = self.writes.saturating_add(1);
@@ -370,7 +370,7 @@ impl<'a> Run<'a> {
     /// and for rare ones it is not worth the zeros.
     fn cover(&mut self, end: u64) -> io::Result<()> {
         let small = self.stage.len < COVER_BYTES / 4;
-        let is_busy = self.open.writes >= COVER_AFTER_WRITES;
+        let is_busy = self.open.writes >= BUSY_WRITES;
         if !small || !is_busy || self.position + self.stage.len as u64 <= self.open.covered {
             return Ok(());
         }

@@ -13,8 +13,8 @@ use crate::types::GroupId;
 /// The order of waiting groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
-    /// The group shards.
-    Shared,
+    /// A group shard, on which many clients depend.
+    Shard,
     /// Clients have written to it recently, and probably wait now.
     Used,
     Idle,
@@ -55,7 +55,7 @@ impl Elections {
         let known = self.known.entry(group.id()).or_default();
         let urgency = match group.used_at() {
             _ if known.attempts >= limits::ELECTION_ATTEMPTS_URGENT => Urgency::Failing,
-            _ if group.is_shared() => Urgency::Shared,
+            _ if group.is_shard() => Urgency::Shard,
             Some(used) if now < used + limits::ELECTION_URGENT_FOR => Urgency::Used,
             _ if is_reserve => Urgency::Reserve,
             _ => Urgency::Idle,
@@ -77,7 +77,7 @@ impl Elections {
         }
     }
 
-    /// Starts as many elections as have ended.
+    /// Starts queued elections until the limit is reached.
     pub(crate) fn advance(&mut self, now: Instant) {
         self.running.retain(|(group, started)| {
             now < *started + limits::ELECTION_TIMEOUT_MIN

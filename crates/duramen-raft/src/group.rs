@@ -341,7 +341,7 @@ impl RaftGroup {
     pub async fn propose(&self, proposal: Proposal, term: Term) -> Result<Proposed, ProposeError> {
         check_entry_bytes(proposal.payload_bytes())?;
         let started = Instant::now();
-        let _demand = self.awaken().await;
+        let _demand = self.prepare_proposal().await;
         let (responder, answer) = OneshotResponder::new_pair();
         let write = self.raft.write(proposal).with_leader(term.get()).responder(responder);
         write.await.map_err(|_| ProposeError::Stopped)?;
@@ -381,7 +381,7 @@ impl RaftGroup {
 
     /// When a request or a beat last confirmed another replica as the leader.
     fn heard_leader(&self) -> Option<Instant> {
-        self.clock.led().max(self.replica.liveness.following.beaten())
+        self.clock.led().max(self.replica.liveness.following.last_beat())
     }
 
     /// Time since another replica last contacted this one as its leader, or since this replica was

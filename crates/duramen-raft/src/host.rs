@@ -436,7 +436,7 @@ impl RaftHost {
             time: self.time.clone(),
             snapshot_entries: limits::SNAPSHOT_AFTER_ENTRIES,
             fail_stop: self.fail_stop.clone(),
-            stirred: Arc::clone(&self.groups.stirred),
+            woken: Arc::clone(&self.groups.woken),
         }
     }
 
@@ -466,7 +466,7 @@ impl RaftHost {
             let mut known = group.members().write().unwrap_or_else(poisoned);
             if *known != members {
                 *known = members;
-                group.replica.liveness.attention.mark(Mark::Stirred);
+                group.replica.liveness.attention.mark(Mark::Check);
             }
         }
     }

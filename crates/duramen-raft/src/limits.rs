@@ -33,7 +33,8 @@ const _: () =
 /// Longest silence after which a follower starts an election.
 pub const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(850);
 
-/// Interval at which the shared ticker checks the groups.
+/// Interval at which the ticker handles answers to beats, visits woken replicas and starts
+/// elections.
 pub const TICK: Duration = Duration::from_millis(25);
 
 /// A follower wakes when the last beat of its leader's node is this old, in time for its campaign.

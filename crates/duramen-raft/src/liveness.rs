@@ -25,7 +25,7 @@ mod source;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(crate) use self::attention::{Attention, Mark, Stirred};
+pub(crate) use self::attention::{Attention, Mark, WakeList};
 pub(crate) use self::beats::Beats;
 pub(crate) use self::follower::Following;
 pub(crate) use self::leader::{Ask, Cover, Covers, Session};
@@ -34,7 +34,7 @@ pub(crate) use self::source::call_from_wire;
 pub(crate) use self::source::{BeatReceiver, Sources};
 use crate::types::{GroupId, Vote};
 
-/// The part that one replica has in the beats of its node.
+/// The covers of one replica, and whether it hibernates.
 #[derive(Debug)]
 pub(crate) struct Liveness {
     pub(crate) attention: Attention,
@@ -46,9 +46,9 @@ pub(crate) struct Liveness {
 
 impl Liveness {
     /// Creates the state of a replica with its saved vote.
-    pub(crate) fn new(group: GroupId, vote: Option<Vote>, stirred: Arc<Stirred>) -> Self {
+    pub(crate) fn new(group: GroupId, vote: Option<Vote>, woken: Arc<WakeList>) -> Self {
         Self {
-            attention: Attention::new(group, stirred),
+            attention: Attention::new(group, woken),
             following: Following::new(group, vote),
             covers: Covers::new(group),
             term: AtomicU64::new(vote.map_or(0, |vote| vote.leader_id.term)),
@@ -72,7 +72,7 @@ impl Liveness {
     pub(crate) fn end(&self) {
         self.following.set_vote(None);
         self.covers.set_vote(None);
-        self.attention.mark(Mark::Stirred);
+        self.attention.mark(Mark::Check);
     }
 
     /// Whether the replica has moved on to a later term than that of a vote.

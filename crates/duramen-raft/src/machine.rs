@@ -134,7 +134,7 @@ impl Machine {
 /// openraft drops it when the replica has stopped.
 impl Drop for Machine {
     fn drop(&mut self) {
-        self.replica.liveness.attention.mark(Mark::Stirred);
+        self.replica.liveness.attention.mark(Mark::Check);
     }
 }
 

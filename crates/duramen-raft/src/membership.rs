@@ -210,7 +210,7 @@ impl RaftGroup {
     /// # Errors
     /// [`ChangeError`].
     pub async fn add_learner(&self, replica: ReplicaId) -> Result<(), ChangeError> {
-        let _demand = self.awaken().await;
+        let _demand = self.prepare_proposal().await;
         changed(self.raft().add_learner(replica.get(), (), false).await)
     }
 
@@ -220,7 +220,7 @@ impl RaftGroup {
     /// [`ChangeError`]; `Invalid` if the replica is a voter.
     pub async fn remove_learner(&self, replica: ReplicaId) -> Result<(), ChangeError> {
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([replica.get()]));
-        let _demand = self.awaken().await;
+        let _demand = self.prepare_proposal().await;
         changed(self.raft().change_membership(change, false).await)
     }
 
@@ -248,7 +248,7 @@ impl RaftGroup {
         keep_former: bool,
     ) -> Result<(), ChangeError> {
         let voters: BTreeSet<u64> = voters.iter().map(|id| id.get()).collect();
-        let _demand = self.awaken().await;
+        let _demand = self.prepare_proposal().await;
         changed(self.raft().change_membership(voters, keep_former).await)
     }
 
@@ -263,7 +263,7 @@ impl RaftGroup {
         from: &BTreeSet<ReplicaId>,
         to: &BTreeSet<ReplicaId>,
     ) -> Result<(), ChangeError> {
-        let _demand = self.awaken().await;
+        let _demand = self.prepare_proposal().await;
         let voters: BTreeSet<u64> = to.iter().map(|id| id.get()).collect();
         let (seen, is_appended) = {
             let metrics = self.server().borrow_watched();
@@ -323,7 +323,7 @@ impl RaftGroup {
         if !self.membership().voters.contains(&to) {
             return Err(TransferError::NotVoter { to });
         }
-        let _demand = self.awaken().await;
+        let _demand = self.prepare_proposal().await;
         let lag = self.replication().and_then(|members| members.get(&to).copied());
         let Some(lag) = lag else { return Err(TransferError::Silent { to }) };
         if lag.silent_for.is_none_or(|silent_for| silent_for >= limits::ELECTION_TIMEOUT_MIN) {

@@ -18,7 +18,7 @@ pub const ACKNOWLEDGED_LOST: &str = "duramen_acknowledged_lost_total";
 pub const GROUPS_LED: &str = "duramen_groups_led";
 /// Number of groups with a replica on this node.
 pub const GROUPS: &str = "duramen_groups";
-/// Number of these groups that are hibernating, so that they need no heartbeats of their own.
+/// Number of these groups that hibernate: they are idle and have no timer.
 pub const GROUPS_HIBERNATING: &str = "duramen_groups_hibernating";
 
 pub(crate) fn appended(bytes: usize, took: Duration) {

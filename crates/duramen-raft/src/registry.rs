@@ -8,7 +8,7 @@ use duramen_env::panics::poisoned;
 use duramen_proto::internal as pb;
 
 use crate::group::RaftGroup;
-use crate::liveness::{Sources, Stirred};
+use crate::liveness::{Sources, WakeList};
 use crate::types::GroupId;
 use crate::wire;
 
@@ -16,7 +16,7 @@ use crate::wire;
 #[derive(Debug, Default)]
 pub(crate) struct RaftGroups {
     by_id: RwLock<BTreeMap<GroupId, Arc<RaftGroup>>>,
-    pub(crate) stirred: Arc<Stirred>,
+    pub(crate) woken: Arc<WakeList>,
     pub(crate) sources: Sources,
 }
 
@@ -62,12 +62,12 @@ impl RaftGroups {
     pub(crate) fn insert(&self, group: Arc<RaftGroup>) {
         let id = group.id();
         self.by_id.write().unwrap_or_else(poisoned).insert(id, group);
-        self.stirred.add(id);
+        self.woken.add(id);
     }
 
     pub(crate) fn remove(&self, id: GroupId) -> Option<Arc<RaftGroup>> {
         let removed = self.by_id.write().unwrap_or_else(poisoned).remove(&id);
-        self.stirred.add(id);
+        self.woken.add(id);
         removed
     }
 }

@@ -36,7 +36,7 @@ use crate::group_commit::GroupCommit;
 use crate::hard_state::HardState;
 use crate::level::ClusterLevel;
 use crate::limits;
-use crate::liveness::{Liveness, Stirred};
+use crate::liveness::{Liveness, WakeList};
 use crate::log_transfer::LogInbox;
 use crate::state_machine::StateMachine;
 use crate::state_transfer::StateInbox;
@@ -136,7 +136,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) time: ClusterTime,
     pub(crate) snapshot_entries: u64,
     pub(crate) fail_stop: FailStop,
-    pub(crate) stirred: Arc<Stirred>,
+    pub(crate) woken: Arc<WakeList>,
 }
 
 impl Replica {
@@ -145,7 +145,7 @@ impl Replica {
     pub(crate) fn open(parts: ReplicaParts) -> io::Result<(Self, SnapshotFile)> {
         let vote = parts.hard_state.get(parts.group, parts.id);
         let replica = Self {
-            liveness: Liveness::new(parts.group, vote, parts.stirred),
+            liveness: Liveness::new(parts.group, vote, parts.woken),
             env: parts.env,
             group: parts.group,
             id: parts.id,

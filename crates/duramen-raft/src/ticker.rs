@@ -35,12 +35,12 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
         first_visited: GroupId::Metadata,
         last_checked: None,
     };
-    let mut beaten = interval.tick().await;
+    let mut last_beat = interval.tick().await;
     loop {
         let due = interval.tick().await;
-        let is_beat = due >= beaten + limits::HEARTBEAT_INTERVAL;
+        let is_beat = due >= last_beat + limits::HEARTBEAT_INTERVAL;
         if is_beat {
-            beaten = due;
+            last_beat = due;
         }
         // Otherwise, tokio would refuse all messages to Raft after the first 128 of a tick.
         tokio::task::unconstrained(async { ticker.tick(Instant::now(), is_beat) }).await;
@@ -57,20 +57,20 @@ struct Ticker {
     campaigning: Vec<(Instant, Weak<RaftGroup>)>,
     /// Rounds of heartbeats that idle groups may send until the next beat.
     heartbeats: usize,
-    /// Where the last beat ran out of them. The next one continues there.
+    /// The group at which the last beat ran out of heartbeats. The next beat starts there.
     first_visited: GroupId,
     last_checked: Option<GroupId>,
 }
 
 impl Ticker {
     fn tick(&mut self, now: Instant, is_beat: bool) {
-        let stir = |group: &Arc<RaftGroup>| group.replica.liveness.attention.mark(Mark::Stirred);
+        let wake = |group: &Arc<RaftGroup>| group.replica.liveness.attention.mark(Mark::Check);
         if self.beats.receive(&self.groups) {
-            self.groups.each(stir);
+            self.groups.each(wake);
         }
         let late = self.groups.sources.newly_late(now);
-        late.into_iter().filter_map(|id| self.groups.get(id)).for_each(|group| stir(&group));
-        let woken = self.take_stirred();
+        late.into_iter().filter_map(|id| self.groups.get(id)).for_each(|group| wake(&group));
+        let woken = self.take_woken();
         if is_beat {
             self.beat(now);
         } else {
@@ -87,9 +87,9 @@ impl Ticker {
     }
 
     /// Returns the groups that were opened or woken, and forgets those that were closed.
-    fn take_stirred(&mut self) -> Vec<GroupId> {
-        let stirred = self.groups.stirred.take();
-        for id in &stirred {
+    fn take_woken(&mut self) -> Vec<GroupId> {
+        let woken = self.groups.woken.take();
+        for id in &woken {
             self.elections.forget(*id);
             if let Some(group) = self.groups.get(*id) {
                 self.awake.insert(*id, Arc::downgrade(&group));
@@ -98,7 +98,7 @@ impl Ticker {
                 self.led.remove(id);
             }
         }
-        stirred
+        woken
     }
 
     fn beat(&mut self, now: Instant) {

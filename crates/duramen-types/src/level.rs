@@ -39,7 +39,8 @@ impl FeatureLevel {
     pub const FIVE: Self = Self(5);
     /// The level that adds labels, the history of nodes, and commits with outputs.
     pub const SIX: Self = Self(6);
-    /// The level at which compaction removes whole entries.
+    /// The level at which compaction removes whole entries. Nodes that support it also let beats
+    /// replace the heartbeats of busy groups.
     pub const SEVEN: Self = Self(7);
     /// The newest level that this version supports.
     pub const NEWEST: Self = Self::SEVEN;

@@ -65,8 +65,8 @@ impl RaftGroup {
         Some(Candidacy { due, is_reserve: place > 0 })
     }
 
-    /// Returns how many voters campaign before this one. A leader that has fallen silent is none of
-    /// them. After a start, the last leader comes first, so that leaders stay balanced.
+    /// Returns how many voters campaign before this one. A silent leader is not counted. After a
+    /// start, the last leader comes first, so that leaders stay balanced.
     fn place(&self, mut voters: Vec<RaftNodeId>, vote: &Vote, was_heard: bool) -> u32 {
         let (own, leader) = (self.replica.id.get(), vote.leader_id.voted_for);
         voters.retain(|voter| {
@@ -116,9 +116,9 @@ impl RaftGroup {
         self.clock.note_election(&*self.replica.env.random);
     }
 
-    /// Whether many clients depend on this group.
-    pub(crate) fn is_shared(&self) -> bool {
-        self.id() == GroupId::Metadata || self.replica.machine.is_some()
+    /// Whether this group has a state machine instead of records.
+    pub(crate) fn is_shard(&self) -> bool {
+        self.replica.machine.is_some()
     }
 
     /// Whether this replica must not help to elect another leader yet, because its leader may still

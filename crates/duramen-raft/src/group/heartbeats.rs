@@ -132,15 +132,15 @@ impl RaftGroup {
 
     /// Prepares a proposal. openraft does not see beats, and rejects proposals if a majority has
     /// not responded recently. So after a pause, this waits for one round of heartbeats.
-    pub(crate) async fn awaken(&self) -> Demand {
+    pub(crate) async fn prepare_proposal(&self) -> Demand {
         let demand = Arc::clone(&self.demand);
-        self.replica.liveness.attention.mark(Mark::Stirred);
+        self.replica.liveness.attention.mark(Mark::Check);
         let is_stale = || self.answered_ago().is_some_and(|ago| ago >= limits::LEASE_RENEWAL);
         if is_stale() && self.has_applied_all() && self.has_majority(|it| self.links.answers(it)) {
             let renewed = async {
                 let mut metrics = self.raft.metrics();
-                let beat = self.raft.trigger().heartbeat().await;
-                while beat.is_ok() && is_stale() && metrics.changed().await.is_ok() {}
+                let triggered = self.raft.trigger().heartbeat().await;
+                while triggered.is_ok() && is_stale() && metrics.changed().await.is_ok() {}
             };
             // Without a response, openraft rejects the proposal.
             drop(tokio::time::timeout(limits::ELECTION_TIMEOUT_MAX, Box::pin(renewed)).await);

@@ -21,11 +21,11 @@ impl RaftGroup {
     /// still answers them.
     #[must_use]
     pub fn led_ago(&self) -> Option<Duration> {
-        if self.has_applied_all() { self.unrivalled_ago() } else { self.answered_ago() }
+        if self.has_applied_all() { self.lease_age() } else { self.answered_ago() }
     }
 
     /// Like [`Self::led_ago`], but beats always count.
-    fn unrivalled_ago(&self) -> Option<Duration> {
+    fn lease_age(&self) -> Option<Duration> {
         let answered = self.answered_ago()?;
         let confirmed = (answered > limits::TICK).then(|| self.confirmed_ago()).flatten();
         Some(confirmed.map_or(answered, |confirmed| confirmed.min(answered)))
@@ -75,17 +75,17 @@ impl RaftGroup {
     #[must_use]
     pub fn read_lease(&self) -> Option<(Term, Duration)> {
         let term = self.serving_term().filter(|term| !self.is_handed_over(term.get()))?;
-        let left = limits::READ_LEASE.checked_sub(self.unrivalled_ago()?)?;
+        let left = limits::READ_LEASE.checked_sub(self.lease_age()?)?;
         (!left.is_zero()).then_some((term, left))
     }
 
-    /// Wakes the group and waits until this leader has the lease that openraft requires for
+    /// Waits until this leader has the lease that openraft requires for
     /// proposals. Returns the time until which proposals need no further wait.
     ///
     /// Returns a time in the past if this replica does not lead, or if a majority has been silent
     /// for [`limits::MAJORITY_SILENCE_MAX`].
     pub async fn wait_for_write_lease(&self) -> Instant {
-        let _demand = self.awaken().await;
+        let _demand = self.prepare_proposal().await;
         let mut metrics = self.raft.metrics();
         let silent_for = self.led_ago().unwrap_or(Duration::MAX);
         let until = Instant::now() + limits::MAJORITY_SILENCE_MAX.saturating_sub(silent_for);
@@ -106,7 +106,7 @@ impl RaftGroup {
     /// may elect another leader at any time, even if the transfer fails.
     pub(crate) fn hand_over(&self, term: u64) {
         self.clock.handed_over_term.fetch_max(term, Ordering::Relaxed);
-        self.replica.liveness.attention.mark(Mark::Stirred);
+        self.replica.liveness.attention.mark(Mark::Check);
     }
 
     /// Whether the leader of a term has started a leadership transfer.

@@ -12,7 +12,7 @@ use crate::types::GroupId;
 #[repr(u8)]
 pub(crate) enum Mark {
     /// The ticker must look again.
-    Stirred = 2,
+    Check = 2,
     /// The vote, the log or its applied part has changed.
     Changed = 3,
     /// There was work for a client.
@@ -24,9 +24,9 @@ const UNMARKED: u8 = 1;
 
 /// The groups of a node that were opened, closed or woken since the last tick.
 #[derive(Debug, Default)]
-pub(crate) struct Stirred(Mutex<Vec<GroupId>>);
+pub(crate) struct WakeList(Mutex<Vec<GroupId>>);
 
-impl Stirred {
+impl WakeList {
     pub(crate) fn add(&self, group: GroupId) {
         lock(&self.0).push(group);
     }
@@ -41,25 +41,25 @@ impl Stirred {
 pub(crate) struct Attention {
     group: GroupId,
     state: AtomicU8,
-    stirred: Arc<Stirred>,
+    woken: Arc<WakeList>,
 }
 
 impl Attention {
-    pub(super) const fn new(group: GroupId, stirred: Arc<Stirred>) -> Self {
-        Self { group, state: AtomicU8::new(Mark::Changed as u8), stirred }
+    pub(super) const fn new(group: GroupId, woken: Arc<WakeList>) -> Self {
+        Self { group, state: AtomicU8::new(Mark::Changed as u8), woken }
     }
 
     /// Wakes the replica.
     pub(crate) fn mark(&self, mark: Mark) {
         if self.state.fetch_max(mark as u8, Ordering::AcqRel) == HIBERNATING {
-            self.stirred.add(self.group);
+            self.woken.add(self.group);
         }
     }
 
     /// Starts a visit. Returns the highest mark since the last one.
     pub(crate) fn take(&self) -> Option<Mark> {
         let state = self.state.swap(UNMARKED, Ordering::AcqRel);
-        [Mark::Stirred, Mark::Changed, Mark::Used].into_iter().find(|mark| *mark as u8 == state)
+        [Mark::Check, Mark::Changed, Mark::Used].into_iter().find(|mark| *mark as u8 == state)
     }
 
     /// Ends the visits, unless there was a mark during this one. Returns whether they end.
@@ -79,16 +79,16 @@ mod tests {
 
     #[test]
     fn mark_during_a_visit_is_not_lost_and_a_replica_is_listed_once() {
-        let stirred = Arc::new(Stirred::default());
-        let attention = Attention::new(GroupId::Metadata, Arc::clone(&stirred));
+        let woken = Arc::new(WakeList::default());
+        let attention = Attention::new(GroupId::Metadata, Arc::clone(&woken));
         assert_eq!(attention.take(), Some(Mark::Changed));
-        attention.mark(Mark::Stirred);
+        attention.mark(Mark::Check);
         assert!(!attention.hibernate());
-        assert_eq!(attention.take(), Some(Mark::Stirred));
-        assert!(attention.hibernate() && stirred.take().is_empty());
+        assert_eq!(attention.take(), Some(Mark::Check));
+        assert!(attention.hibernate() && woken.take().is_empty());
         attention.mark(Mark::Used);
-        attention.mark(Mark::Stirred);
-        assert_eq!(stirred.take(), [GroupId::Metadata]);
+        attention.mark(Mark::Check);
+        assert_eq!(woken.take(), [GroupId::Metadata]);
         assert_eq!((attention.take(), attention.take()), (Some(Mark::Used), None));
     }
 }

@@ -100,7 +100,7 @@ impl Peer {
                 if let Some(group) = groups.get(wire::group_from_wire(address).ok()?) {
                     let (liveness, member) = (&group.replica.liveness, address.to_replica);
                     liveness.covers.refused(ReplicaId::new(member), &self.session, oldest.seq);
-                    liveness.attention.mark(Mark::Stirred);
+                    liveness.attention.mark(Mark::Check);
                 }
             }
             self.session.answered(oldest.seq, oldest.sent);

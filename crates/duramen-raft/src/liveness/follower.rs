@@ -21,7 +21,7 @@ struct State {
     vote: Option<Vote>,
     cover: Option<(Arc<Source>, pb::GroupAddress)>,
     /// When the cover began, or the last beat of an earlier one.
-    beaten: Option<Instant>,
+    last_beat: Option<Instant>,
     /// Whether Raft may still campaign or vote because of a [`Doubt`].
     is_doubting: bool,
     doubts_begun: u64,
@@ -55,14 +55,14 @@ enum Leaving {
 impl State {
     /// Returns whether the replica is without a cover now.
     fn leave(&mut self, leaving: Leaving) -> bool {
-        let is_leased = |beaten: Option<Instant>| {
+        let is_leased = |last_beat: Option<Instant>| {
             leaving == Leaving::AfterLease
-                && beaten.is_some_and(|at| at.elapsed() < limits::LEADER_LEASE)
+                && last_beat.is_some_and(|at| at.elapsed() < limits::LEADER_LEASE)
         };
-        let Some((source, address)) = &self.cover else { return !is_leased(self.beaten) };
+        let Some((source, address)) = &self.cover else { return !is_leased(self.last_beat) };
         let mut covered = source.lock();
-        self.beaten = self.beaten.max(Some(covered.beaten));
-        if is_leased(self.beaten) {
+        self.last_beat = self.last_beat.max(Some(covered.last_beat));
+        if is_leased(self.last_beat) {
             return false;
         }
         covered.groups.remove(&self.group);
@@ -81,7 +81,7 @@ impl Following {
             group,
             vote,
             cover: None,
-            beaten: None,
+            last_beat: None,
             is_doubting: false,
             doubts_begun: 0,
             doubts_ended: 0,
@@ -110,7 +110,8 @@ impl Following {
         covered.groups.insert(state.group);
         covered.left.remove(&state.group);
         drop(covered);
-        (state.cover, state.beaten) = (Some((Arc::clone(source), address)), Some(Instant::now()));
+        (state.cover, state.last_beat) =
+            (Some((Arc::clone(source), address)), Some(Instant::now()));
         true
     }
 
@@ -143,15 +144,15 @@ impl Following {
     }
 
     /// Records that Raft has accepted the vote of that request.
-    pub(crate) fn reassure(&self, before: DoubtsBefore) {
+    pub(crate) fn end_doubt(&self, before: DoubtsBefore) {
         let mut state = lock(&self.0);
         state.is_doubting &= state.doubts_begun != before.0;
     }
 
     /// When a beat last confirmed a leader of this replica.
-    pub(crate) fn beaten(&self) -> Option<Instant> {
+    pub(crate) fn last_beat(&self) -> Option<Instant> {
         let state = lock(&self.0);
-        state.beaten.max(state.cover.as_ref().map(|(source, _)| source.lock().beaten))
+        state.last_beat.max(state.cover.as_ref().map(|(source, _)| source.lock().last_beat))
     }
 
     /// Whether the replica will be woken if its leader falls silent.
@@ -211,9 +212,9 @@ mod tests {
         drop(doubt);
         let early = following.doubts_before().unwrap();
         drop(following.doubt(true));
-        following.reassure(early);
+        following.end_doubt(early);
         assert!(!joins(&following, &source, 3), "a campaign may be under way");
-        following.reassure(following.doubts_before().unwrap());
+        following.end_doubt(following.doubts_before().unwrap());
         assert!(joins(&following, &source, 3));
         assert!(source.answer().is_empty(), "the new cover replaces the report");
     }

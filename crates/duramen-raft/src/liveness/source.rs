@@ -20,7 +20,7 @@ pub(super) struct Source(Mutex<Covered>);
 #[derive(Debug)]
 pub(super) struct Covered {
     /// When the last beat was answered.
-    pub(super) beaten: Instant,
+    pub(super) last_beat: Instant,
     pub(super) groups: BTreeSet<GroupId>,
     /// Replicas whose cover has ended without the leader's request. The next answer lists them.
     pub(super) left: BTreeMap<GroupId, pb::GroupAddress>,
@@ -33,7 +33,7 @@ pub(super) struct Covered {
 impl Source {
     pub(super) fn new() -> Self {
         Self(Mutex::new(Covered {
-            beaten: Instant::now(),
+            last_beat: Instant::now(),
             groups: BTreeSet::new(),
             left: BTreeMap::new(),
             is_late: false,
@@ -48,7 +48,7 @@ impl Source {
     /// Answers a beat for all covered replicas. Returns those that have left.
     pub(super) fn answer(&self) -> Vec<pb::GroupAddress> {
         let mut covered = self.lock();
-        (covered.beaten, covered.is_late) = (Instant::now(), false);
+        (covered.last_beat, covered.is_late) = (Instant::now(), false);
         std::mem::take(&mut covered.left).into_values().collect()
     }
 }
@@ -63,7 +63,7 @@ impl Sources {
         let mut groups = Vec::new();
         lock(&self.0).retain(|source| {
             let mut covered = source.lock();
-            if !covered.is_late && now >= covered.beaten + limits::BEAT_LATE {
+            if !covered.is_late && now >= covered.last_beat + limits::BEAT_LATE {
                 covered.is_late = true;
                 groups.extend(&covered.groups);
             }
@@ -116,7 +116,7 @@ impl BeatReceiver {
         for address in &beat.awake {
             if let Ok(group) = groups.find(Some(address)) {
                 group.replica.liveness.following.release(source);
-                group.replica.liveness.attention.mark(Mark::Stirred);
+                group.replica.liveness.attention.mark(Mark::Check);
             }
         }
         let mut awake = Vec::new();

@@ -194,7 +194,7 @@ async fn append_to(
         Ok(response) => {
             let is_accepted = !matches!(response, AppendEntriesResponse::HigherVote(_));
             if let Some(doubts) = doubts.filter(|_| is_accepted) {
-                following.reassure(doubts);
+                following.end_doubt(doubts);
             }
             wire::append_result_to_wire(&response)
         }
@@ -283,7 +283,7 @@ pub(crate) async fn answer(
             let is_released =
                 request.leadership_transfer || group.is_handed_over(group.status().term.get());
             let _doubt = group.replica.liveness.following.doubt(is_released).ok_or(SETTLED)?;
-            group.replica.liveness.attention.mark(Mark::Stirred);
+            group.replica.liveness.attention.mark(Mark::Check);
             let response = raft.vote(request).await.map_err(text)?;
             if response.vote_granted {
                 group.restart_election_timeout();

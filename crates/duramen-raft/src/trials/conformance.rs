@@ -47,7 +47,7 @@ impl Stores {
         let commit = GroupCommit::new("sync", env.tasks.clone(), Arc::new(Semaphore::new(1)), sync);
         let time = ClusterTime::new(Arc::clone(&env.clock));
         let parts = ReplicaParts {
-            stirred: Arc::default(),
+            woken: Arc::default(),
             env,
             group: PARTITION,
             id,
