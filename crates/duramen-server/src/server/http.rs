@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use duramen_broker::{Broker, BrokerError, Operation, Resource};
-use duramen_env::{Connection, Env, Listener, TaskHandle};
+use duramen_env::{Connection, Env, Listener, TaskHandle, Tasks};
 use duramen_http::{Api, Body, Client, Console};
 use duramen_net::{Acceptor, Account, Remote, counted_address};
 use duramen_report::escape;
@@ -20,6 +20,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::PrometheusHandle;
+use tokio::sync::Semaphore;
 
 use crate::limits;
 
@@ -80,7 +81,7 @@ pub(super) async fn serve(
     pages: Arc<Pages>,
     shutdown: impl Future<Output = ()> + Send,
 ) {
-    let mut places = Vec::new();
+    let (mut places, rendering) = (Vec::new(), Arc::new(Semaphore::new(1)));
     tokio::pin!(shutdown);
     loop {
         let accepted = tokio::select! {
@@ -97,6 +98,8 @@ pub(super) async fn serve(
                 let (broker, pages, is_trusted) =
                     (Arc::clone(&broker), Arc::clone(&pages), Arc::default());
                 let session = Session {
+                    tasks: env.tasks.clone(),
+                    rendering: Arc::clone(&rendering),
                     acceptor: acceptor.clone(),
                     account: broker.get().map(|broker| Account::open(broker.client_memory())),
                     broker,
@@ -144,6 +147,9 @@ fn make_room(
 
 /// Answers the requests of one connection.
 struct Session {
+    tasks: Tasks,
+    /// Allows one page of metrics at a time.
+    rendering: Arc<Semaphore>,
     acceptor: Acceptor,
     broker: OpenedBroker,
     pages: Arc<Pages>,
@@ -212,7 +218,18 @@ impl Session {
         {
             return refusal(&error);
         }
-        respond(&self.pages, request.method(), path, is_trusted)
+        if Page::at(path) != Some(Page::Metrics) {
+            return respond(&self.pages, request.method(), path, is_trusted);
+        }
+        // With thousands of partitions, this takes long enough to cost a node its leaderships.
+        let permit = Arc::clone(&self.rendering).acquire_owned().await;
+        let (pages, method, path) =
+            (Arc::clone(&self.pages), request.method().clone(), path.to_owned());
+        let rendering = move || {
+            let _permit = permit;
+            respond(&pages, &method, &path, is_trusted)
+        };
+        self.tasks.blocking("metrics-page", rendering).await
     }
 }
 
