@@ -16,6 +16,7 @@ mod repair;
 mod replace;
 mod replication;
 mod retention;
+mod scan;
 mod scrub;
 mod voters;
 

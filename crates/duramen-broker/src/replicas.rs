@@ -1,6 +1,7 @@
 //! The registry of this node's replicas: those that are open, and those that are out of service.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::{Arc, RwLock};
 
 use duramen_env::panics::poisoned;
@@ -47,6 +48,17 @@ impl LocalReplicas {
     pub(crate) fn all(&self) -> Vec<(TopicPartition, Arc<PartitionHandle>)> {
         let partitions = self.partitions.read().unwrap_or_else(poisoned);
         partitions.iter().map(|(id, handle)| (*id, Arc::clone(handle))).collect()
+    }
+
+    /// Returns the replicas that follow a partition, or the first ones.
+    pub(crate) fn after(
+        &self,
+        last: Option<TopicPartition>,
+        count: usize,
+    ) -> Vec<(TopicPartition, Arc<PartitionHandle>)> {
+        let range = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let partitions = self.partitions.read().unwrap_or_else(poisoned);
+        partitions.range(range).take(count).map(|(id, it)| (*id, Arc::clone(it))).collect()
     }
 
     pub(crate) fn is_out(&self, id: TopicPartition, replica: ReplicaId) -> bool {

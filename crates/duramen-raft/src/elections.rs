@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use crate::group::{Candidacy, RaftGroup};
 use crate::limits;
+use crate::registry::RaftGroups;
 use crate::types::GroupId;
 
 /// The order of waiting groups.
@@ -28,7 +29,7 @@ enum Urgency {
 /// The elections of a node. The ticker owns them.
 #[derive(Default)]
 pub(crate) struct Elections {
-    waiting: BTreeMap<(Urgency, u64), Weak<RaftGroup>>,
+    waiting: BTreeMap<(Urgency, u64), GroupId>,
     /// The groups that wait, or that have campaigned since they last had a leader.
     known: BTreeMap<GroupId, Known>,
     running: Vec<(Weak<RaftGroup>, Instant)>,
@@ -42,17 +43,16 @@ struct Known {
 }
 
 impl Elections {
-    /// Queues a group if its campaign is due.
-    pub(crate) fn offer(&mut self, group: &Arc<RaftGroup>, now: Instant) {
-        if self.is_waiting(group.id()) {
-            return;
-        }
-        let Some(Candidacy { is_reserve, .. }) = due(group, now) else { return };
+    /// Queues a group whose campaign is due, unless it waits already.
+    pub(crate) fn offer(&mut self, group: &RaftGroup, candidacy: Candidacy, now: Instant) {
         if group.id() == GroupId::Metadata {
             group.campaign();
             return;
         }
-        let known = self.known.entry(group.id()).or_default();
+        let (known, is_reserve) = (self.known.entry(group.id()).or_default(), candidacy.is_reserve);
+        if known.place.is_some() {
+            return;
+        }
         let urgency = match group.used_at() {
             _ if known.attempts >= limits::ELECTION_ATTEMPTS_URGENT => Urgency::Failing,
             _ if group.is_shard() => Urgency::Shard,
@@ -63,11 +63,11 @@ impl Elections {
         self.next_number += 1;
         let number = if is_reserve { u64::MAX - self.next_number } else { self.next_number };
         known.place = Some((urgency, number));
-        self.waiting.insert((urgency, number), Arc::downgrade(group));
+        self.waiting.insert((urgency, number), group.id());
     }
 
-    pub(crate) fn is_waiting(&self, group: GroupId) -> bool {
-        self.known.get(&group).is_some_and(|known| known.place.is_some())
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting.len()
     }
 
     /// Forgets a group that has a leader again, or was closed.
@@ -77,26 +77,26 @@ impl Elections {
         }
     }
 
-    /// Starts queued elections until the limit is reached.
-    pub(crate) fn advance(&mut self, now: Instant) {
+    /// Starts queued elections until the limit is reached. Returns the groups that no longer wait.
+    pub(crate) fn advance(&mut self, groups: &RaftGroups, now: Instant) -> Vec<GroupId> {
         self.running.retain(|(group, started)| {
             now < *started + limits::ELECTION_TIMEOUT_MIN
                 && group.upgrade().is_some_and(|group| group.is_electing())
         });
+        let mut taken = Vec::new();
         while self.running.len() < limits::ELECTIONS_RUNNING_MAX
-            && let Some((_, waiting)) = self.waiting.pop_first()
+            && taken.len() < limits::VISITS_PER_TICK
+            && let Some((_, id)) = self.waiting.pop_first()
         {
-            let Some(group) = waiting.upgrade() else { continue };
-            let known = self.known.entry(group.id()).or_default();
+            taken.push(id);
+            let known = self.known.entry(id).or_default();
             known.place = None;
-            if due(&group, now).is_some() && group.campaign() {
+            let Some(group) = groups.get(id).filter(|group| !group.is_stopped()) else { continue };
+            if group.candidacy().is_some_and(|it| it.due <= now) && group.campaign() {
                 known.attempts = known.attempts.saturating_add(1);
-                self.running.push((waiting, now));
+                self.running.push((Arc::downgrade(&group), now));
             }
         }
+        taken
     }
-}
-
-fn due(group: &RaftGroup, now: Instant) -> Option<Candidacy> {
-    group.candidacy().filter(|candidacy| candidacy.due <= now && !group.is_stopped())
 }

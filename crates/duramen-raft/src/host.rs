@@ -1,5 +1,6 @@
 //! All Raft groups of a node. Opens, closes and removes replicas, and connects them to other nodes.
 
+mod changes;
 mod error;
 mod files;
 mod offline;
@@ -20,6 +21,8 @@ use openraft::{Config, Raft};
 use tokio::sync::{Semaphore, watch};
 use tonic::service::Routes;
 
+pub(crate) use self::changes::Changes;
+pub use self::changes::SeenChanges;
 use self::error::is_corrupt;
 pub use self::error::{GroupOpenError, HostError};
 use self::files::{PARTITIONS, has_replicas};

@@ -61,7 +61,9 @@ pub use disk_room::{DiskRoom, keep_spare, release_spare};
 pub use fail_stop::FailStop;
 pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
-pub use host::{GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost};
+pub use host::{
+    GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost, SeenChanges,
+};
 pub use ledgers::{Hold, QueueTrim};
 pub use level::ClusterLevel;
 pub use membership::{ChangeError, GroupMembers, ReplicaLag, TransferError};

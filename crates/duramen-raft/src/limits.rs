@@ -66,15 +66,21 @@ pub const LEADER_STALL_MAX: Duration = Duration::from_millis(450);
 /// of [`LEADER_LEASE`] is time for the proposal to reach openraft on a busy node.
 pub const LEASE_RENEWAL: Duration = Duration::from_millis(300);
 
-/// Rounds of heartbeats that idle groups send per beat, for example to a node that has returned.
+/// Rounds of heartbeats that idle groups send per tick, for example to a node that has returned.
 /// They take a quarter of a core.
-pub const IDLE_HEARTBEATS_PER_BEAT: usize = 256;
+pub const IDLE_HEARTBEATS_PER_TICK: usize = 48;
+
+/// Replicas of each kind that the ticker visits per tick. A visit takes up to 5 µs.
+pub const VISITS_PER_TICK: usize = 384;
+
+/// A replica with work is visited in the first tick after this time, so once for each beat.
+pub const VISIT_INTERVAL: Duration = Duration::from_millis(140);
 
 /// Heartbeats that wait for a response on one link. The rest of its queue is for beats and votes.
 pub const HEARTBEATS_IN_FLIGHT_MAX: usize = LINK_QUEUE_FRAMES / 2;
 
-/// Hibernating replicas that the ticker checks per beat: 20,000 in twelve seconds.
-pub const HIBERNATING_CHECKS_PER_BEAT: usize = 256;
+/// Hibernating replicas that the ticker checks per beat: 20,000 in 24 seconds.
+pub const CHECKS_PER_BEAT: usize = 128;
 
 /// How long a replica must be unused before it releases its memory and files.
 pub const HIBERNATE_AFTER: Duration = Duration::from_secs(3);

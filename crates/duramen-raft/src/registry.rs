@@ -8,6 +8,7 @@ use duramen_env::panics::poisoned;
 use duramen_proto::internal as pb;
 
 use crate::group::RaftGroup;
+use crate::host::Changes;
 use crate::liveness::{Sources, WakeList};
 use crate::types::GroupId;
 use crate::wire;
@@ -18,6 +19,7 @@ pub(crate) struct RaftGroups {
     by_id: RwLock<BTreeMap<GroupId, Arc<RaftGroup>>>,
     pub(crate) woken: Arc<WakeList>,
     pub(crate) sources: Sources,
+    pub(crate) changes: Changes,
 }
 
 impl RaftGroups {
@@ -44,19 +46,15 @@ impl RaftGroups {
         self.by_id.read().unwrap_or_else(poisoned).len()
     }
 
-    /// Returns the groups that follow one in the order of ids, or the first ones.
-    pub(crate) fn after(&self, last: Option<GroupId>, count: usize) -> Vec<Arc<RaftGroup>> {
+    /// Returns the ids that follow one, or the first ones.
+    pub(crate) fn ids(&self, last: Option<GroupId>, count: usize) -> Vec<GroupId> {
         let range = (last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let by_id = self.by_id.read().unwrap_or_else(poisoned);
-        by_id.range(range).take(count).map(|(_, group)| Arc::clone(group)).collect()
+        by_id.range(range).take(count).map(|(id, _)| *id).collect()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<RaftGroup>> {
         self.by_id.read().unwrap_or_else(poisoned).values().cloned().collect()
-    }
-
-    pub(crate) fn each(&self, visit: impl FnMut(&Arc<RaftGroup>)) {
-        self.by_id.read().unwrap_or_else(poisoned).values().for_each(visit);
     }
 
     pub(crate) fn insert(&self, group: Arc<RaftGroup>) {

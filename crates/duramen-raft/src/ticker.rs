@@ -1,14 +1,17 @@
-//! The one timer of all groups of a node. It sends the beats, visits the replicas that are awake,
-//! and starts elections. Its work does not grow with the number of hibernating replicas.
+//! The one timer of all groups of a node. It sends the beats, visits the replicas that need it, and
+//! starts elections. The work of a tick is limited, because a late beat would cause more work.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Weak};
+mod schedule;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
+use self::schedule::Schedule;
 use crate::elections::Elections;
-use crate::group::{RaftGroup, Round};
-use crate::liveness::{Beats, Mark};
+use crate::group::{Next, Round};
+use crate::liveness::Beats;
 use crate::network::Links;
 use crate::registry::RaftGroups;
 use crate::types::GroupId;
@@ -28,11 +31,11 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
         groups,
         beats: Beats::new(links),
         elections: Elections::default(),
-        awake: BTreeMap::new(),
+        awake: Schedule::default(),
+        checks: Schedule::default(),
+        retries: Schedule::default(),
         led: BTreeSet::new(),
-        campaigning: Vec::new(),
-        heartbeats: limits::IDLE_HEARTBEATS_PER_BEAT,
-        first_visited: GroupId::Metadata,
+        heartbeats: 0,
         last_checked: None,
     };
     let mut last_beat = interval.tick().await;
@@ -51,96 +54,93 @@ struct Ticker {
     groups: Arc<RaftGroups>,
     beats: Beats,
     elections: Elections,
-    awake: BTreeMap<GroupId, Weak<RaftGroup>>,
+    /// Replicas with work. They are visited once for each beat.
+    awake: Schedule,
+    /// Idle replicas that may have lost their leader, or have a member back.
+    checks: Schedule,
+    /// Idle leaders that wait for a member to answer.
+    retries: Schedule,
     led: BTreeSet<GroupId>,
-    /// The replicas whose campaign may become due before the next beat.
-    campaigning: Vec<(Instant, Weak<RaftGroup>)>,
-    /// Rounds of heartbeats that idle groups may send until the next beat.
+    /// Rounds of heartbeats that idle groups may still send in this tick.
     heartbeats: usize,
-    /// The group at which the last beat ran out of heartbeats. The next beat starts there.
-    first_visited: GroupId,
     last_checked: Option<GroupId>,
 }
 
 impl Ticker {
     fn tick(&mut self, now: Instant, is_beat: bool) {
-        let wake = |group: &Arc<RaftGroup>| group.replica.liveness.attention.mark(Mark::Check);
         if self.beats.receive(&self.groups) {
-            self.groups.each(wake);
+            self.groups.ids(None, usize::MAX).into_iter().for_each(|id| self.checks.add(id, now));
         }
-        let late = self.groups.sources.newly_late(now);
-        late.into_iter().filter_map(|id| self.groups.get(id)).for_each(|group| wake(&group));
-        let woken = self.take_woken();
+        self.groups.sources.newly_late(now).into_iter().for_each(|id| self.checks.add(id, now));
+        self.groups.woken.take().into_iter().for_each(|id| self.awake.add(id, now));
+        self.visit_due(now);
+        for id in self.elections.advance(&self.groups, now) {
+            self.checks.add(id, now + limits::VISIT_INTERVAL);
+        }
         if is_beat {
-            self.beat(now);
-        } else {
-            for id in woken {
-                self.visit(id, now);
-            }
+            self.beats.send();
+            self.check_some(now);
+            let all = self.groups.count();
+            let busy = self.awake.len() + self.retries.len() + self.elections.waiting();
+            let (led, hibernating) = (self.led.len(), all.saturating_sub(busy));
+            metrics::RaftGroups { all, led, hibernating }.report();
         }
-        for (_, group) in self.campaigning.extract_if(.., |(due, _)| *due <= now) {
-            if let Some(group) = group.upgrade() {
-                self.elections.offer(&group, now);
-            }
-        }
-        self.elections.advance(now);
     }
 
-    /// Returns the groups that were opened or woken, and forgets those that were closed.
-    fn take_woken(&mut self) -> Vec<GroupId> {
-        let woken = self.groups.woken.take();
-        for id in &woken {
-            self.elections.forget(*id);
-            if let Some(group) = self.groups.get(*id) {
-                self.awake.insert(*id, Arc::downgrade(&group));
-            } else {
-                self.awake.remove(id);
-                self.led.remove(id);
-            }
+    fn visit_due(&mut self, now: Instant) {
+        self.heartbeats = limits::IDLE_HEARTBEATS_PER_TICK;
+        if self.awake.is_due(GroupId::Metadata, now) {
+            self.visit(GroupId::Metadata, now);
         }
-        woken
+        for _ in 0..limits::VISITS_PER_TICK {
+            let retry = if self.heartbeats > 0 { self.retries.take_due(now) } else { None };
+            let due = [self.awake.take_due(now), self.checks.take_due(now), retry];
+            if due == [None; 3] {
+                break;
+            }
+            due.into_iter().flatten().for_each(|id| self.visit(id, now));
+        }
     }
 
-    fn beat(&mut self, now: Instant) {
-        self.campaigning.clear();
-        self.heartbeats = limits::IDLE_HEARTBEATS_PER_BEAT;
-        // A change that marks no replica, such as new members in a snapshot, is noticed here.
-        let checked = self.groups.after(self.last_checked, limits::HIBERNATING_CHECKS_PER_BEAT);
-        let is_full = checked.len() == limits::HIBERNATING_CHECKS_PER_BEAT;
-        self.last_checked = checked.last().filter(|_| is_full).map(|group| group.id());
-        self.awake.extend(checked.iter().map(|group| (group.id(), Arc::downgrade(group))));
-
-        let first = self.first_visited;
-        let awake = self.awake.range(first..).chain(self.awake.range(..first));
-        for id in awake.map(|(id, _)| *id).collect::<Vec<_>>() {
-            if self.heartbeats > 0 {
-                self.first_visited = id;
-            }
-            self.visit(id, now);
-        }
-        self.beats.send();
-        let all = self.groups.count();
-        let hibernating = all.saturating_sub(self.awake.len());
-        metrics::RaftGroups { all, led: self.led.len(), hibernating }.report();
+    /// Takes all groups in turn. This notices a change that has marked no replica.
+    fn check_some(&mut self, now: Instant) {
+        let ids = self.groups.ids(self.last_checked, limits::CHECKS_PER_BEAT);
+        self.last_checked = ids.last().copied().filter(|_| ids.len() == limits::CHECKS_PER_BEAT);
+        let hibernates = |id: &GroupId| self.groups.get(*id).is_some_and(|it| it.hibernates());
+        ids.into_iter().filter(hibernates).for_each(|id| self.checks.add(id, now));
     }
 
     fn visit(&mut self, id: GroupId, now: Instant) {
-        let Some(group) = self.awake.get(&id).and_then(Weak::upgrade) else { return };
-        let (beats, tail_share) = (&self.beats, tail_share(self.awake.len()));
-        let visited =
-            group.visit(&mut Round { now, beats, tail_share, heartbeats: &mut self.heartbeats });
+        self.awake.remove(id);
+        self.checks.remove(id);
+        self.retries.remove(id);
+        let Some(group) = self.groups.get(id) else {
+            self.led.remove(&id);
+            self.elections.forget(id);
+            return self.groups.changes.forget(id);
+        };
+        let (beats, tail_share) = (&self.beats, tail_share(self.awake.len() + 1));
+        let heartbeats = &mut self.heartbeats;
+        let visited = group.visit(&mut Round { now, beats, tail_share, heartbeats });
         if visited.is_leader {
             self.led.insert(id);
         } else {
             self.led.remove(&id);
         }
-        if visited.hibernates {
-            self.awake.remove(&id);
+        if visited.was_marked || visited.next != Next::Nothing {
+            self.groups.changes.note(id);
         }
-        match visited.campaigns_at {
+        match visited.next {
+            Next::Visit => self.awake.add(id, now + limits::VISIT_INTERVAL),
+            Next::Retry => self.retries.add(id, now + limits::VISIT_INTERVAL),
+            Next::Nothing => {}
+        }
+        match visited.candidacy {
             None => self.elections.forget(id),
-            Some(_) if self.elections.is_waiting(id) => {}
-            Some(due) => self.campaigning.push((due, Arc::downgrade(&group))),
+            Some(candidacy) if candidacy.due <= now => self.elections.offer(&group, candidacy, now),
+            // A replica in use must not wait behind idle ones.
+            Some(candidacy) if visited.next == Next::Visit => self.awake.add(id, candidacy.due),
+            Some(candidacy) => self.checks.add(id, candidacy.due),
         }
     }
 }

@@ -18,6 +18,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::scan::{Scan, Scanned};
 use crate::deletion::{Compaction, CompactionSettings, confirm};
 use crate::error::with_causes;
 use crate::forward::format::{Answer, PeerCall};
@@ -40,9 +41,11 @@ struct Led {
 }
 
 async fn advance_plans(local: &LocalNode) {
+    let mut scan = Scan::default();
     loop {
         sleep(limits::COMPACTION_INTERVAL).await;
-        let advancing = futures::stream::iter(led_partitions(local)).for_each_concurrent(
+        let led = led_partitions(local, scan.next(local));
+        let advancing = futures::stream::iter(led).for_each_concurrent(
             limits::COMPACTION_PLANS_IN_PARALLEL,
             |led| async move {
                 if timeout(limits::COMPACTION_PLAN_TIMEOUT, advance(local, &led)).await.is_err() {
@@ -54,8 +57,8 @@ async fn advance_plans(local: &LocalNode) {
     }
 }
 
-fn led_partitions(local: &LocalNode) -> Vec<Led> {
-    let led = local.replicas.all().into_iter().filter_map(|(id, handle)| {
+fn led_partitions(local: &LocalNode, replicas: Scanned) -> Vec<Led> {
+    let led = replicas.into_iter().filter_map(|(id, handle)| {
         let topic = local.metadata().state().topic_by_id(id.topic).cloned()?;
         let settings = CompactionSettings::of(&local.metadata().state(), id.topic)?;
         let (group, segment_ms) = (Arc::clone(&handle.group), topic.config().segment_ms);
@@ -140,11 +143,11 @@ async fn clean_offset(local: &LocalNode, led: &Led, replica: ReplicaId) -> Optio
 
 /// Gives one round to each replica that has work, in turn.
 async fn execute_plans(local: &LocalNode) {
-    let mut failed_at = BTreeMap::<TopicPartition, Instant>::new();
+    let (mut scan, mut failed_at) = (Scan::default(), BTreeMap::<TopicPartition, Instant>::new());
     loop {
         sleep(limits::COMPACTION_INTERVAL).await;
         failed_at.retain(|_, at| at.elapsed() < limits::COMPACTION_RETRY);
-        let all = local.replicas.all().into_iter();
+        let all = scan.next(local).into_iter();
         let due =
             all.filter(|(id, it)| !failed_at.contains_key(id) && it.group.has_compaction_work());
         // A replica that is closed in the meantime must not stay in memory.

@@ -57,6 +57,9 @@ async fn hand_over(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::DISK_HAND_OVER_INTERVAL);
     loop {
         interval.tick().await;
+        if local.host.disk_room() == DiskRoom::Enough {
+            continue;
+        }
         for (id, handle) in local.replicas.all() {
             let is_internal = {
                 let state = local.metadata().state();

@@ -1,6 +1,9 @@
 //! Reports the state of this node's replicas as metrics. This is separate from repairs, which may
 //! block, because gauges that are not updated regularly are removed.
 
+use std::collections::BTreeSet;
+
+use super::scan::Scan;
 use crate::limits;
 use crate::local_node::LocalNode;
 use crate::metrics;
@@ -9,22 +12,26 @@ use crate::metrics;
 pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::GAUGES_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut scan, mut leaderless) = (Scan::default(), BTreeSet::new());
     loop {
         interval.tick().await;
         metrics::replicas_out(local.replicas.problem_count());
         let state = local.metadata().state().clone();
-        let (mut replacements, mut leaderless) = (0, 0);
-        for (id, handle) in local.replicas.all() {
+        let mut replicas = scan.next(local);
+        let without_leader = std::mem::take(&mut leaderless).into_iter();
+        replicas.extend(without_leader.filter_map(|id| Some((id, local.replicas.get(id)?))));
+        for (id, handle) in replicas {
             if let Some(topic) = state.topic_by_id(id.topic) {
                 metrics::partition(&topic.name, id.partition, &handle.group, handle.queued_bytes());
             }
-            let is_changing = state.partition(id).is_some_and(|found| found.replacement.is_some());
-            let is_led = || handle.group.serving_term().is_some();
-            replacements += usize::from(is_changing && is_led());
-            leaderless += usize::from(!handle.group.is_led_within(limits::LEADER_SILENCE));
+            if !handle.group.is_led_within(limits::LEADER_SILENCE) {
+                leaderless.insert(id);
+            }
         }
-        metrics::replacements(replacements);
-        metrics::replicas_without_leader(leaderless);
+        let changing = state.partitions().filter(|(_, it)| it.replacement.is_some());
+        let changing = changing.filter_map(|(id, _)| local.replicas.get(id)?.group.serving_term());
+        metrics::replacements(changing.count());
+        metrics::replicas_without_leader(leaderless.len());
         crate::transactions::sweep::report(local);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The current leader decides, because it knows whether that replica has caught up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_metadata::{Partition, Replica};
 use duramen_raft::RaftGroup;
@@ -10,6 +10,7 @@ use duramen_types::{NodeId, ReplicaId, TopicPartition};
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::scan::Scan;
 use crate::leader_transfer::lead;
 use crate::limits;
 use crate::local_node::LocalNode;
@@ -50,6 +51,9 @@ impl Timer {
 
 #[derive(Default)]
 struct Returns {
+    scan: Scan,
+    /// The partitions that their preferred replica could lead now. Each round looks at them.
+    displaced: BTreeSet<TopicPartition>,
     fit_since: BTreeMap<NodeId, Instant>,
     timers: BTreeMap<TopicPartition, Timer>,
 }
@@ -80,8 +84,10 @@ impl Returns {
         let now = Instant::now();
         let since = |node| (node, self.fit_since.get(&node).copied().unwrap_or(now));
         self.fit_since = fit_nodes(local).into_iter().map(since).collect();
-        let replicas = local.replicas.all();
-        if self.timers.len() > replicas.len() {
+        let mut replicas = self.scan.next(local);
+        let displaced = std::mem::take(&mut self.displaced).into_iter();
+        replicas.extend(displaced.filter_map(|id| Some((id, local.replicas.get(id)?))));
+        if self.timers.len() > local.replicas.count() {
             self.timers.retain(|id, _| local.replicas.get(*id).is_some());
         }
         let state = local.metadata().state();
@@ -98,6 +104,7 @@ impl Returns {
             let fit_since = self.fit_since.get(&preferred.node).copied();
             let fit_since =
                 fit_since.filter(|_| can_take_over(&handle.group, partition, preferred));
+            self.displaced.extend(fit_since.filter(|_| !is_paused).map(|_| id));
             let is_due = timer.observe(preferred.id, fit_since, now);
             if is_due && !is_paused && due.len() < limits::RETURNS_PER_INTERVAL {
                 timer.start_attempt();

@@ -7,6 +7,7 @@ use duramen_queue::{Call, Reply};
 use duramen_types::{FeatureLevel, LedgerId, TopicPartition};
 use tokio::time::sleep;
 
+use super::scan::{Scan, Scanned};
 use crate::local_node::LocalNode;
 use crate::parallel::in_parallel;
 use crate::queues::actor;
@@ -15,9 +16,11 @@ use crate::{limits, metrics};
 /// Never returns.
 pub(super) async fn run(local: &Arc<LocalNode>) {
     let starting = async {
+        let mut scan = Scan::default();
         loop {
             sleep(limits::QUEUES_INTERVAL).await;
-            led_with_queues(local).into_iter().for_each(|id| actor::start(local, id));
+            let led = led_with_queues(local, scan.next(local));
+            led.into_iter().for_each(|id| actor::start(local, id));
         }
     };
     let reporting = async {
@@ -29,11 +32,11 @@ pub(super) async fn run(local: &Arc<LocalNode>) {
     tokio::join!(starting, reporting);
 }
 
-fn led_with_queues(local: &LocalNode) -> Vec<TopicPartition> {
+fn led_with_queues(local: &LocalNode, replicas: Scanned) -> Vec<TopicPartition> {
     if local.metadata().level() < FeatureLevel::TWO {
         return Vec::new();
     }
-    let led = local.replicas.all().into_iter().filter(|(id, handle)| {
+    let led = replicas.into_iter().filter(|(id, handle)| {
         let is_read = local.metadata().state().queues().of_topic(id.topic).next().is_some();
         (is_read || !handle.group.with_ledgers(duramen_queue::Ledgers::is_empty))
             && handle.group.serving_term().is_some()
@@ -45,7 +48,10 @@ fn led_with_queues(local: &LocalNode) -> Vec<TopicPartition> {
 type Labeled = (TopicPartition, LedgerId, [(&'static str, String); 3]);
 
 fn reported(local: &LocalNode) -> Vec<Labeled> {
-    let led = led_with_queues(local);
+    let mut replicas = local.replicas.all();
+    replicas
+        .retain(|(id, _)| local.metadata().state().queues().of_topic(id.topic).next().is_some());
+    let led = led_with_queues(local, replicas.into_iter().collect());
     let state = local.metadata().state();
     let topics = led.into_iter().filter_map(|id| Some((id, state.topic_by_id(id.topic)?)));
     let ledgers = topics.flat_map(|(id, topic)| {

@@ -16,6 +16,7 @@ use duramen_raft::{GroupId, GroupOpenError, GroupSpec, StateMachine};
 use duramen_types::{ReplicaId, TopicPartition};
 use futures::StreamExt as _;
 
+use super::scan::{Scan, Scanned};
 use super::{initialize, repair};
 use crate::error::with_causes;
 use crate::files;
@@ -41,7 +42,7 @@ pub(super) struct Placed {
 /// Never returns.
 pub(super) async fn run(local: &LocalNode) {
     let mut changes = local.metadata().changes();
-    let mut initializer = initialize::Initializer::default();
+    let (mut initializer, mut scan) = (initialize::Initializer::default(), Scan::default());
     loop {
         changes.borrow_and_update();
         local.follow_nodes();
@@ -53,7 +54,11 @@ pub(super) async fn run(local: &LocalNode) {
                 () = local.replicas.damaged() => break,
                 () = tokio::time::sleep(if settled { RETRY * 2 } else { RETRY }) => {}
             }
-            if !settled || !repair::run(local).await || has_stopped(local) {
+            let (losses, has_stopped) = {
+                let replicas = scan.next(local);
+                (repair::losses(&replicas), has_stopped(&replicas))
+            };
+            if !settled || has_stopped || !repair::run(local, losses).await {
                 break;
             }
         }
@@ -61,10 +66,10 @@ pub(super) async fn run(local: &LocalNode) {
 }
 
 /// Whether a replica has stopped by itself.
-fn has_stopped(local: &LocalNode) -> bool {
+fn has_stopped(replicas: &Scanned) -> bool {
     let is_stopped =
         |handle: &PartitionHandle| handle.group.damage().is_some() || handle.group.status().stopped;
-    local.replicas.all().iter().any(|(_, handle)| is_stopped(handle))
+    replicas.values().any(|handle| is_stopped(handle))
 }
 
 /// Does one pass. Returns whether everything matches the metadata.
@@ -75,7 +80,8 @@ async fn reconcile(local: &LocalNode, initializer: &mut initialize::Initializer)
     let formed = form(local, &placed).await;
     let opened = open_all(local, &placed).await;
     let created = initializer.run(local, &placed).await;
-    let repaired = repair::run(local).await;
+    let losses = repair::losses(&local.replicas.all().into_iter().collect());
+    let repaired = repair::run(local, losses).await;
     apply_configuration(local, &placed);
     removed && formed && opened && created && repaired
 }

@@ -13,15 +13,16 @@ use duramen_metadata::{Outcome, plan_repair};
 use duramen_raft::GroupId;
 use duramen_types::{ReplicaId, TopicPartition};
 
+use super::scan::Scanned;
 use crate::error::with_causes;
 use crate::local_node::{LocalNode, partition_log};
 
-/// Does one pass. Returns whether nothing is left to do.
-pub(super) async fn run(local: &LocalNode) -> bool {
+/// Does one pass, with the losses that [`losses`] has found. Returns whether nothing is left to do.
+pub(super) async fn run(local: &LocalNode, losses: Losses) -> bool {
     examine_replaced(local).await;
     let state = local.metadata().state().clone();
     local.replicas.forget_replaced(&state);
-    let asked = replace(local).await;
+    let asked = replace(local, losses).await;
     sweep(local).await && asked
 }
 
@@ -30,7 +31,7 @@ pub(super) async fn run(local: &LocalNode) -> bool {
 async fn examine_replaced(local: &LocalNode) {
     let node = local.host.identity().node;
     let state = local.metadata().state().clone();
-    for (id, partition) in state.partitions() {
+    for (id, partition) in state.partitions().filter(|(_, it)| it.replacement.is_some()) {
         let Some(topic) = state.topic_by_id(id.topic) else { continue };
         let (Some(held), Some(now)) = (partition.replica_on(node), &partition.replacement) else {
             continue;
@@ -53,23 +54,25 @@ async fn examine_replaced(local: &LocalNode) {
     }
 }
 
-/// Returns the replicas that must be replaced: those of this node that are out of service, and
-/// those of other nodes that lost entries which they had acknowledged to this node.
-fn due(local: &LocalNode) -> BTreeSet<(TopicPartition, ReplicaId)> {
-    let mut due = local.replicas.out_of_service();
-    for (id, handle) in local.replicas.all() {
-        due.extend(handle.group.losses().iter().map(|loss| (id, loss.replica)));
+/// Replicas of other nodes that lost entries which they had acknowledged to this node.
+pub(super) type Losses = BTreeSet<(TopicPartition, ReplicaId)>;
+
+pub(super) fn losses(replicas: &Scanned) -> Losses {
+    let mut losses = Losses::new();
+    for (id, handle) in replicas {
+        losses.extend(handle.group.losses().iter().map(|loss| (*id, loss.replica)));
     }
-    due
+    losses
 }
 
-/// Requests the replacement of these replicas.
-async fn replace(local: &LocalNode) -> bool {
+/// Requests the replacement of these replicas, and of those of this node that are out of service.
+async fn replace(local: &LocalNode, mut due: Losses) -> bool {
     if !local.is_registered() {
         return false;
     }
     let mut settled = true;
-    for (id, replica) in due(local) {
+    due.append(&mut local.replicas.out_of_service());
+    for (id, replica) in due {
         let mut random = || local.env.random.next_u64();
         let command = plan_repair(&local.metadata().state(), id, replica, &mut random);
         let Some(command) = command else { continue };

@@ -19,6 +19,7 @@ use duramen_types::{ReplicaId, TopicPartition};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
+use super::scan::Scan;
 use crate::limits;
 use crate::local_node::LocalNode;
 
@@ -84,9 +85,10 @@ pub(super) async fn run(local: &LocalNode) {
     let mut changes = local.metadata().changes();
     // When each promoted replica started to lag.
     let mut waiting: BTreeMap<(TopicPartition, ReplicaId), Instant> = BTreeMap::new();
+    let mut scan = Scan::default();
     loop {
         changes.borrow_and_update();
-        let (due, is_under_way) = due(local, &mut waiting);
+        let (due, is_under_way) = due(local, &mut scan, &mut waiting);
         let is_idle = due.is_empty();
         let steps = due.into_iter().map(|due| take(local, due));
         futures::stream::iter(steps)
@@ -114,13 +116,17 @@ struct Due {
 /// has a replacement or a learner.
 fn due(
     local: &LocalNode,
+    scan: &mut Scan,
     waiting: &mut BTreeMap<(TopicPartition, ReplicaId), Instant>,
 ) -> (Vec<Due>, bool) {
     let state = local.metadata().state().clone();
     let mut due = Vec::new();
     let mut is_under_way = false;
     let mut awaited = BTreeSet::new();
-    for (id, handle) in local.replicas.all() {
+    let mut replicas = scan.next(local);
+    let changing = state.partitions().filter(|(_, partition)| partition.replacement.is_some());
+    replicas.extend(changing.filter_map(|(id, _)| Some((id, local.replicas.get(id)?))));
+    for (id, handle) in replicas {
         let group = &handle.group;
         let Some(partition) = state.partition(id) else { continue };
         if (partition.replacement.is_none() && !group.has_learners())

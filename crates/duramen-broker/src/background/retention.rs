@@ -21,6 +21,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
+use super::scan::Scan;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::{BrokerError, with_causes};
 use crate::local_node::LocalNode;
@@ -69,6 +70,7 @@ pub(super) async fn run(local: &Arc<LocalNode>) {
     let mut interval = tokio::time::interval(limits::RETENTION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut under_way, mut failures) = (BTreeSet::new(), Failures::default());
+    let mut scan = Scan::default();
     let (mut confirming, mut trims) = (FuturesUnordered::new(), FuturesUnordered::new());
     loop {
         tokio::select! {
@@ -90,7 +92,7 @@ pub(super) async fn run(local: &Arc<LocalNode>) {
                 }
             }
             _ = interval.tick(), if confirming.is_empty() => {
-                let idle = local.replicas.all().into_iter().filter(|it| !under_way.contains(&it.0));
+                let idle = scan.next(local).into_iter().filter(|it| !under_way.contains(&it.0));
                 let due = idle.filter_map(|(id, handle)| plan(local, id, handle));
                 confirming.push(confirm(local, due.collect()));
             }

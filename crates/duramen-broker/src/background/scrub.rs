@@ -12,6 +12,7 @@ use duramen_raft::RaftGroup;
 use duramen_types::{ErrorKind, LogIndex, TopicPartition};
 use tokio::time::Instant;
 
+use super::scan::Scan;
 use crate::limits;
 use crate::local_node::LocalNode;
 
@@ -40,10 +41,12 @@ impl Pass {
 /// Runs forever.
 pub(super) async fn run(local: &LocalNode) {
     let mut scrubbed: BTreeMap<TopicPartition, Scrubbed> = BTreeMap::new();
+    let mut scan = Scan::default();
     loop {
-        let open = local.replicas.all();
-        // Forget closed replicas, even if they were reopened.
-        scrubbed.retain(|_, scrubbed| scrubbed.group.strong_count() > 0);
+        let open = scan.next(local);
+        if scrubbed.len() > local.replicas.count() {
+            scrubbed.retain(|_, scrubbed| scrubbed.group.strong_count() > 0);
+        }
         for (id, handle) in open {
             let group = &handle.group;
             let pass = pass_of(&mut scrubbed, id, group);

@@ -11,6 +11,7 @@ use crate::history;
 use crate::limits;
 use crate::local_node::LocalNode;
 use crate::metrics;
+use crate::transactions::sweep::shards;
 
 /// Runs forever. If a group was deleted or has another coordinator, its gauges expire.
 pub(crate) async fn run(local: &Arc<LocalNode>) {
@@ -49,7 +50,7 @@ async fn report(local: &Arc<LocalNode>) -> Vec<(String, Lag)> {
 /// Returns the groups to report, with the partitions whose bounds are needed.
 fn select_groups(local: &LocalNode) -> Vec<(Arc<Shard>, GroupName, Questions)> {
     let mut sizes = Vec::new();
-    for (_, handle) in local.replicas.all() {
+    for handle in shards(local).into_iter().filter_map(|id| local.replicas.get(id)) {
         let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else { continue };
         let state = shard.state();
         metrics::groups(shard.id, state.groups().count());

@@ -5,6 +5,13 @@ use std::time::Duration;
 /// How often the metrics of replicas are updated.
 pub const GAUGES_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Periodic work reaches each idle replica within this many rounds. For the metrics, that is half
+/// of the time after which a gauge expires.
+pub const SCAN_ROUNDS: usize = 16;
+
+/// Idle replicas that one round takes at least: a few milliseconds of work.
+pub const SCAN_REPLICAS_MIN: usize = 1_024;
+
 /// How often retention checks the partitions that this node leads.
 pub const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -98,7 +98,7 @@ pub(crate) fn report(local: &LocalNode) {
 }
 
 /// Returns all shards.
-pub(super) fn shards(local: &LocalNode) -> Vec<TopicPartition> {
+pub(crate) fn shards(local: &LocalNode) -> Vec<TopicPartition> {
     let state = local.metadata().state();
     let Some(topic) = state.topic(GROUPS_TOPIC) else { return Vec::new() };
     let ids = (0..).map(PartitionId::new).take(topic.partitions.len());

@@ -9,7 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
 use super::RaftGroup;
-use super::visit::{Round, Visits};
+use super::visit::{Next, Round, Visits};
 use crate::limits;
 use crate::liveness::{Ask, Cover, Mark, Session};
 use crate::types::{GroupId, LogId, end_of};
@@ -25,8 +25,8 @@ struct Member<'a> {
 }
 
 impl RaftGroup {
-    /// Asks for covers and sends heartbeats. Returns whether there is nothing left to do.
-    pub(super) fn lead(&self, visits: &mut Visits, round: &mut Round<'_>) -> bool {
+    /// Asks for covers and sends heartbeats. Returns what is left to do.
+    pub(super) fn lead(&self, visits: &mut Visits, round: &mut Round<'_>) -> Next {
         let (covers, vote, now) = (&self.replica.liveness.covers, self.vote(), round.now);
         let (last, matched) = {
             let metrics = self.data().borrow_watched();
@@ -54,7 +54,7 @@ impl RaftGroup {
         let is_changing = !self.is_membership_settled() || !self.is_voter();
         let is_urgent = is_slow || is_changing || !may_cover;
         let may_send = is_urgent || is_in_use || *round.heartbeats > 0;
-        let (mut is_needed, mut is_calm) = (is_urgent, visits.working_since.is_none());
+        let (mut is_needed, mut is_calm) = (is_urgent, true);
         for Member { id, session, matched } in reachable {
             let cover = covers.of(id, session);
             if matches!(cover, Cover::Void | Cover::Refused) {
@@ -84,7 +84,13 @@ impl RaftGroup {
             *round.heartbeats = round.heartbeats.saturating_sub(usize::from(!is_in_use));
             drop(self.raft.trigger().heartbeat().now_or_never());
         }
-        is_calm && !is_needed
+        if is_urgent || visits.working_since.is_some() {
+            Next::Visit
+        } else if is_needed || !is_calm {
+            Next::Retry
+        } else {
+            Next::Nothing
+        }
     }
 
     /// Returns for how long the leader has had work, and for how long it has sent nothing meanwhile.

@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering;
 use duramen_env::panics::lock;
 use tokio::time::Instant;
 
-use super::RaftGroup;
+use super::{Candidacy, RaftGroup};
 use crate::limits;
 use crate::liveness::{Beats, Mark};
+use crate::types::GroupId;
 
 /// What the visits of one tick share.
 pub(crate) struct Round<'a> {
@@ -20,12 +21,23 @@ pub(crate) struct Round<'a> {
 }
 
 /// The result of a visit.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Visited {
     pub(crate) is_leader: bool,
-    pub(crate) hibernates: bool,
-    /// When the replica campaigns unless it hears from a leader.
-    pub(crate) campaigns_at: Option<Instant>,
+    pub(crate) was_marked: bool,
+    pub(crate) next: Next,
+    /// Set if no beats cover the replica, and it may campaign.
+    pub(crate) candidacy: Option<Candidacy>,
+}
+
+/// What a replica needs besides its campaign, unless it is marked before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Next {
+    /// A visit for each beat.
+    Visit,
+    /// Another visit when there is time for it.
+    Retry,
+    Nothing,
 }
 
 /// What the ticker remembers of a replica between visits.
@@ -77,7 +89,8 @@ impl RaftGroup {
     pub(crate) fn visit(&self, round: &mut Round<'_>) -> Visited {
         let (liveness, now) = (&self.replica.liveness, round.now);
         let mut visits = lock(&self.visits);
-        visits.note(liveness.attention.take(), now);
+        let mark = liveness.attention.take();
+        visits.note(mark, now);
         let status = self.status();
         if std::mem::replace(&mut visits.was_leader, status.is_leader) && !status.is_leader {
             liveness.covers.retain(|_| false);
@@ -85,22 +98,24 @@ impl RaftGroup {
                 self.restart_election_timeout();
             }
         }
-        let mut campaigns_at = None;
-        let is_calm = if status.stopped {
+        let mut candidacy = None;
+        let mut next = Next::Nothing;
+        if status.stopped {
             liveness.end();
             liveness.attention.take();
-            true
         } else if status.is_leader {
-            self.lead(&mut visits, round)
-        } else {
-            if !liveness.following.is_covered() {
-                campaigns_at = self.candidacy().map(|candidacy| candidacy.due);
-            }
-            campaigns_at.is_none()
-        };
-        let is_idle = self.fit_memory(&mut visits, round);
-        let hibernates = is_calm && is_idle && liveness.attention.hibernate();
-        Visited { is_leader: status.is_leader, hibernates, campaigns_at }
+            next = self.lead(&mut visits, round);
+        } else if !liveness.following.is_covered() {
+            candidacy = self.candidacy();
+        }
+        let is_metadata = self.id() == GroupId::Metadata && !status.stopped;
+        let is_urgent = is_metadata || (self.is_shard() && candidacy.is_some());
+        let is_idle = self.fit_memory(&mut visits, round) && !is_urgent && next != Next::Visit;
+        let is_calm = next == Next::Nothing && candidacy.is_none();
+        if !(is_idle && liveness.attention.rest(is_calm)) {
+            next = Next::Visit;
+        }
+        Visited { is_leader: status.is_leader, was_marked: mark.is_some(), next, candidacy }
     }
 
     /// Gives a log in use its share of the node's memory, and takes it from an idle one. Returns

@@ -12,15 +12,17 @@ use crate::types::GroupId;
 #[repr(u8)]
 pub(crate) enum Mark {
     /// The ticker must look again.
-    Check = 2,
+    Check = 3,
     /// The vote, the log or its applied part has changed.
-    Changed = 3,
+    Changed = 4,
     /// There was work for a client.
-    Used = 4,
+    Used = 5,
 }
 
 const HIBERNATING: u8 = 0;
-const UNMARKED: u8 = 1;
+/// The replica is idle, but waits for its campaign or for a member.
+const WAITING: u8 = 1;
+const UNMARKED: u8 = 2;
 
 /// The groups of a node that were opened, closed or woken since the last tick.
 #[derive(Debug, Default)]
@@ -51,7 +53,7 @@ impl Attention {
 
     /// Wakes the replica.
     pub(crate) fn mark(&self, mark: Mark) {
-        if self.state.fetch_max(mark as u8, Ordering::AcqRel) == HIBERNATING {
+        if self.state.fetch_max(mark as u8, Ordering::AcqRel) < UNMARKED {
             self.woken.add(self.group);
         }
     }
@@ -62,10 +64,11 @@ impl Attention {
         [Mark::Check, Mark::Changed, Mark::Used].into_iter().find(|mark| *mark as u8 == state)
     }
 
-    /// Ends the visits, unless there was a mark during this one. Returns whether they end.
-    pub(crate) fn hibernate(&self) -> bool {
+    /// Ends the regular visits, unless there was a mark during this one. Returns whether they end.
+    pub(crate) fn rest(&self, hibernates: bool) -> bool {
+        let state = if hibernates { HIBERNATING } else { WAITING };
         let (success, failure) = (Ordering::AcqRel, Ordering::Acquire);
-        self.state.compare_exchange(UNMARKED, HIBERNATING, success, failure).is_ok()
+        self.state.compare_exchange(UNMARKED, state, success, failure).is_ok()
     }
 
     pub(crate) fn hibernates(&self) -> bool {
@@ -83,9 +86,9 @@ mod tests {
         let attention = Attention::new(GroupId::Metadata, Arc::clone(&woken));
         assert_eq!(attention.take(), Some(Mark::Changed));
         attention.mark(Mark::Check);
-        assert!(!attention.hibernate());
+        assert!(!attention.rest(true));
         assert_eq!(attention.take(), Some(Mark::Check));
-        assert!(attention.hibernate() && woken.take().is_empty());
+        assert!(attention.rest(true) && woken.take().is_empty());
         attention.mark(Mark::Used);
         attention.mark(Mark::Check);
         assert_eq!(woken.take(), [GroupId::Metadata]);

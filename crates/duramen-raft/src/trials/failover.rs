@@ -9,6 +9,7 @@ use duramen_types::{PartitionId, Term, TopicId, TopicPartition};
 
 use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::replica;
+use crate::liveness::Mark;
 use crate::{GroupId, limits};
 
 const NODES: [u64; 3] = [1, 2, 3];
@@ -186,9 +187,8 @@ fn follower_that_is_stuck_on_its_disk_is_silent_although_its_node_answers_beats(
 }
 
 #[test]
-fn all_heartbeats_of_a_beat_are_sent() {
-    let count = u32::try_from(limits::IDLE_HEARTBEATS_PER_BEAT).unwrap() - 56;
-    let (mut cluster, groups) = many(88, count, |_| 1);
+fn every_group_gets_the_heartbeats_that_it_needs() {
+    let (mut cluster, groups) = many(88, 200, |_| 1);
     // The groups now ask in vain for a cover on that node.
     for id in groups.clone() {
         cluster.spawn(3, move |host| async move { host.close_group(id).await });
@@ -197,7 +197,11 @@ fn all_heartbeats_of_a_beat_are_sent() {
     let sent = |cluster: &Cluster| -> Vec<_> {
         groups.iter().map(|id| cluster.group(1, *id).requests_sent()).collect()
     };
-    let before = sent(&cluster);
-    cluster.pass(2 * limits::HEARTBEAT_INTERVAL);
-    assert_eq!(sent(&cluster).iter().zip(before).filter(|(now, before)| *now == before).count(), 0);
+    // Idle groups take turns. Those in use all send in the same tick.
+    for (mark, ticks) in [(Mark::Check, 20), (Mark::Used, 8)] {
+        let before = sent(&cluster);
+        groups.iter().for_each(|id| cluster.group(1, *id).replica.liveness.attention.mark(mark));
+        cluster.pass(ticks * limits::TICK);
+        assert!(sent(&cluster).iter().zip(before).all(|(now, before)| *now > before), "{mark:?}");
+    }
 }

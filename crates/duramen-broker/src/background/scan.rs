@@ -1,0 +1,54 @@
+//! Selects the replicas for one round of periodic work, so that idle ones cost little.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use duramen_raft::{GroupId, SeenChanges};
+use duramen_types::TopicPartition;
+
+use crate::limits;
+use crate::local_node::LocalNode;
+use crate::partition::PartitionHandle;
+
+/// Some replicas of this node, by partition.
+pub(super) type Scanned = BTreeMap<TopicPartition, Arc<PartitionHandle>>;
+
+/// The position of one background task among the replicas.
+#[derive(Default)]
+pub(super) struct Scan {
+    seen: SeenChanges,
+    last: Option<TopicPartition>,
+}
+
+/// Returns how many replicas a round takes in turn.
+fn share(replicas: usize) -> usize {
+    (replicas / limits::SCAN_ROUNDS + 1).max(limits::SCAN_REPLICAS_MIN)
+}
+
+impl Scan {
+    /// Returns the replicas that have changed since the last round, and the next share of all. Each
+    /// replica has its turn within [`limits::SCAN_ROUNDS`], and on a node with few in every round.
+    pub(super) fn next(&mut self, local: &LocalNode) -> Scanned {
+        let share = share(local.replicas.count());
+        let in_turn = local.replicas.after(self.last, share);
+        self.last = in_turn.last().filter(|_| in_turn.len() == share).map(|(id, _)| *id);
+        let changed = local.host.changed_groups(&mut self.seen).into_iter().filter_map(|group| {
+            let GroupId::Partition(id) = group else { return None };
+            Some((id, local.replicas.get(id)?))
+        });
+        in_turn.into_iter().chain(changed).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_replicas_have_their_turn_within_the_rounds() {
+        for replicas in [0, 1, 1_023, 1_024, 16_383, 16_384, 20_000, 100_000] {
+            assert!(share(replicas) * limits::SCAN_ROUNDS > replicas, "{replicas}");
+        }
+        assert!(share(1_000) > 1_000);
+    }
+}
