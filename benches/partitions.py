@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -63,10 +63,15 @@ class Cluster:
     def is_ready(self) -> bool:
         return all(self.page(node, "/health/ready") for node in NODES)
 
-    def metric(self, name: str, nodes: Iterable[int]) -> int:
-        """Returns the sum of a metric over some nodes."""
-        lines = (line for node in nodes for line in self.page(node, "/metrics").splitlines())
-        return sum(int(float(it.split()[1])) for it in lines if it.startswith(f"duramen_{name} "))
+    def campaigns(self) -> int:
+        lines = (line for node in SURVIVORS for line in self.page(node, "/metrics").splitlines())
+        return sum(int(it.split()[1]) for it in lines if it.startswith("duramen_elections_total "))
+
+    def leaders(self, nodes: tuple[int, ...]) -> int:
+        """Returns how many partitions these nodes lead. The metrics would take too much time."""
+        listed = subprocess.run(self.command("node list"), capture_output=True, check=False).stdout
+        found = json.loads(listed)["nodes"] if listed else []
+        return sum(int(node["leaders"] or 0) for node in found if node["node"] in nodes)
 
     def proc(self, node: int, name: str) -> str:
         return Path(f"/proc/{self.processes[node].pid}/{name}").read_text()
@@ -78,13 +83,13 @@ class Cluster:
         return sum(path.stat().st_blocks for path in (self.data / "1/partitions").rglob("*")) // 2
 
     def idle_cores(self, nodes: tuple[int, ...]) -> float:
-        """Returns the cores that one of these nodes uses, ten seconds from now."""
+        """Returns the cores that one of these nodes uses, for ten seconds after five."""
 
         def ticks() -> int:
             fields = (self.proc(node, "stat").rsplit(")", 1)[1].split() for node in nodes)
             return sum(int(it[11]) + int(it[12]) for it in fields)
 
-        time.sleep(10)
+        time.sleep(5)
         before = ticks()
         time.sleep(10)
         return round((ticks() - before) / os.sysconf("SC_CLK_TCK") / 10 / len(nodes), 3)
@@ -103,14 +108,12 @@ def report(name: str, value: float) -> None:
 
 
 def create(cluster: Cluster, count: int) -> None:
-    groups, memory, started = cluster.metric("groups", [1]), cluster.memory_kib(), time.monotonic()
+    memory, started = cluster.memory_kib(), time.monotonic()
     for first in range(0, count, TOPIC_PARTITIONS):
         partitions = min(TOPIC_PARTITIONS, count - first)
         line = f"topic create t{first} --partitions {partitions} --replicas 3"
         subprocess.run(cluster.command(line), check=True, stdout=subprocess.DEVNULL)
-    took = seconds_until(
-        lambda: cluster.metric("groups_led", NODES) >= groups + count, "leaders", started
-    )
+    took = seconds_until(lambda: cluster.leaders(NODES) >= count, "leaders", started)
     report("partitions created per second", round(count / took))
     report("cores of an idle node", cluster.idle_cores(NODES))
     report("KiB of memory per replica", (cluster.memory_kib() - memory) // count)
@@ -118,22 +121,19 @@ def create(cluster: Cluster, count: int) -> None:
 
 
 def fail_over(cluster: Cluster, failure: signal.Signals) -> None:
-    groups = cluster.metric("groups", [1]) + LOADED
-    line = f"bench e2e --partitions {LOADED} --rate 500 --size 1000 --linger-ms 5 --seconds 20"
+    count = cluster.leaders(NODES) + LOADED
+    line = f"bench e2e --partitions {LOADED} --rate 500 --size 1000 --linger-ms 5 --seconds 30"
     with subprocess.Popen(cluster.command(f"{line} --keep"), stdout=subprocess.PIPE) as load:
-        seconds_until(lambda: cluster.metric("groups_led", NODES) >= groups, "load", time.monotonic())
+        seconds_until(lambda: cluster.leaders(NODES) >= count, "load", time.monotonic())
+        lost, campaigns = cluster.leaders((3,)), cluster.campaigns()
         time.sleep(5)
-        lost, elections = cluster.metric("groups_led", [3]), cluster.metric("elections_total", NODES[:2])
         cluster.processes[3].send_signal(failure)
-        took = seconds_until(
-            lambda: cluster.metric("groups_led", SURVIVORS) >= groups, "failover", time.monotonic()
-        )
+        took = seconds_until(lambda: cluster.leaders(SURVIVORS) >= count, "failover", time.monotonic())
         result = json.loads(load.communicate(timeout=PATIENCE_SECONDS)[0])
     report("seconds until all partitions have leaders", took)
     report("longest delay of a record in seconds", round(result["max_us"] / 1e6, 2))
     report("errors of the load", result["errors"])
-    elections = cluster.metric("elections_total", SURVIVORS) - elections
-    report("campaigns per lost leader", round(elections / lost, 2))
+    report("campaigns per lost leader", round((cluster.campaigns() - campaigns) / lost, 2))
     report("cores of a survivor afterwards", cluster.idle_cores(SURVIVORS))
 
 
