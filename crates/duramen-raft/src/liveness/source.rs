@@ -148,7 +148,12 @@ fn join(groups: &RaftGroups, source: &Arc<Source>, call: Call) -> bool {
     let Ok(group) = groups.find(Some(&call.address)) else { return false };
     let following = &group.replica.liveness.following;
     following.release(source);
-    !group.is_handed_over(call.vote.leader_id.term)
+    let is_covered = !group.is_handed_over(call.vote.leader_id.term)
         && call.last.is_none_or(|last| group.ends_with(&last))
-        && following.join(source, &call.vote, call.address)
+        && following.join(source, &call.vote, call.address);
+    if is_covered && call.last.is_some() {
+        // It has caught up, and a leader of an earlier version may send it no heartbeat.
+        group.led();
+    }
+    is_covered
 }

@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::panics::lock;
-use duramen_proto::internal::{raft_call, raft_reply};
+use duramen_proto::internal::{self as pb, raft_call, raft_reply};
 use duramen_types::{FeatureLevel, ReplicaId, Term};
 use openraft::raft::VoteRequest;
 use openraft::vote::leader_id_std::LeaderId;
 
 use super::cluster::{Cluster, PARTITION};
 use super::node::{address, replica};
+use crate::liveness::BeatReceiver;
 use crate::network::receiver::answer;
+use crate::registry::RaftGroups;
 use crate::types::{LogId, Vote};
 use crate::{limits, wire};
 
@@ -319,6 +321,35 @@ fn node_of_an_earlier_version_is_covered_only_while_the_group_is_idle() {
     until_asleep(&mut cluster, &NODES);
     assert!(is_covered(&mut cluster));
     assert_eq!(term(&cluster, leader), before);
+}
+
+#[test]
+fn leader_of_an_earlier_version_needs_no_heartbeat_after_a_restart_of_its_follower() {
+    let (mut cluster, leader) = asleep(77);
+    let (follower, vote) =
+        (cluster.followers(PARTITION)[0], cluster.group(leader, PARTITION).vote());
+    let last = LogId::new_term_index(
+        vote.leader_id.term,
+        cluster.group(leader, PARTITION).log_tip().0.get(),
+    );
+    cluster.stop(follower);
+    cluster.cut(leader, &[follower]);
+    cluster.start(follower);
+    cluster.call(follower, move |host| async move {
+        let (groups, group) = (RaftGroups::default(), host.group(PARTITION).unwrap());
+        groups.insert(Arc::clone(&group));
+        // Only a request that names the end of the log shows that the follower has caught up.
+        for last in [None, Some(last)] {
+            let call = pb::HibernateCall {
+                group: Some(wire::group_to_wire(PARTITION, 0, group.replica().get())),
+                vote: Some(wire::vote_to_wire(&vote)),
+                last_log_id: last.map(wire::log_id_to_wire),
+            };
+            let beat = pb::Beat { hibernate: vec![call], ..pb::Beat::default() };
+            assert_eq!(BeatReceiver::default().beat(&groups, beat).awake, []);
+            assert_eq!(group.has_serving_leader(), last.is_some());
+        }
+    });
 }
 
 #[test]
