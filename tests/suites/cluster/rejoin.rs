@@ -161,6 +161,7 @@ async fn majority_without_votes_waits_instead_of_founding_a_cluster() {
         assert!(aside[0].join("partitions").is_dir() && aside[0].join("hardstate").is_file());
     }
     for node in &cluster.nodes {
+        eventually("the node listens", async || node.wire().identify().await).await.unwrap();
         let answer = node.wire().produce(TOPIC, PartitionId::new(0).get(), "beside").await.unwrap();
         assert!(answer.is_err(), "node {} acknowledged: {answer:?}", node.id);
     }
