@@ -122,7 +122,7 @@ fn check_dependencies(root: &Path) -> bool {
 
 fn in_background(root: &Path, arguments: &str) -> bool {
     let mut command = Command::new("nice");
-    command.args(["-n", "8"]).arg(cargo()).args(arguments.split(' ')).current_dir(root);
+    command.args(["-n", "15"]).arg(cargo()).args(arguments.split(' ')).current_dir(root);
     // Read by `cargo doc` and by the examples in the documentation.
     command.env("RUSTDOCFLAGS", "-D warnings");
     output(&mut command).is_some()

@@ -53,6 +53,9 @@ impl Elections {
         if known.place.is_some() {
             return;
         }
+        if !candidacy.is_retry {
+            known.attempts = 0;
+        }
         let urgency = match group.used_at() {
             _ if known.attempts >= limits::ELECTION_ATTEMPTS_URGENT => Urgency::Failing,
             _ if group.is_shard() => Urgency::Shard,
@@ -64,10 +67,6 @@ impl Elections {
         let number = if is_reserve { u64::MAX - self.next_number } else { self.next_number };
         known.place = Some((urgency, number));
         self.waiting.insert((urgency, number), group.id());
-    }
-
-    pub(crate) fn waiting(&self) -> usize {
-        self.waiting.len()
     }
 
     /// Forgets a group that has a leader again, or was closed.

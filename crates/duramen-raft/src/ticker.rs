@@ -35,6 +35,7 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
         checks: Schedule::default(),
         retries: Schedule::default(),
         led: BTreeSet::new(),
+        hibernating: BTreeSet::new(),
         heartbeats: 0,
         last_checked: None,
     };
@@ -61,6 +62,7 @@ struct Ticker {
     /// Idle leaders that wait for a member to answer.
     retries: Schedule,
     led: BTreeSet<GroupId>,
+    hibernating: BTreeSet<GroupId>,
     /// Rounds of heartbeats that idle groups may still send in this tick.
     heartbeats: usize,
     last_checked: Option<GroupId>,
@@ -80,9 +82,8 @@ impl Ticker {
         if is_beat {
             self.beats.send();
             self.check_some(now);
-            let all = self.groups.count();
-            let busy = self.awake.len() + self.retries.len() + self.elections.waiting();
-            let (led, hibernating) = (self.led.len(), all.saturating_sub(busy));
+            let (all, led, hibernating) =
+                (self.groups.count(), self.led.len(), self.hibernating.len());
             metrics::RaftGroups { all, led, hibernating }.report();
         }
     }
@@ -106,8 +107,8 @@ impl Ticker {
     fn check_some(&mut self, now: Instant) {
         let ids = self.groups.ids(self.last_checked, limits::CHECKS_PER_BEAT);
         self.last_checked = ids.last().copied().filter(|_| ids.len() == limits::CHECKS_PER_BEAT);
-        let hibernates = |id: &GroupId| self.groups.get(*id).is_some_and(|it| it.hibernates());
-        ids.into_iter().filter(hibernates).for_each(|id| self.checks.add(id, now));
+        let hibernating = ids.into_iter().filter(|id| self.hibernating.contains(id));
+        hibernating.for_each(|id| self.checks.add(id, now));
     }
 
     fn visit(&mut self, id: GroupId, now: Instant) {
@@ -116,17 +117,15 @@ impl Ticker {
         self.retries.remove(id);
         let Some(group) = self.groups.get(id) else {
             self.led.remove(&id);
+            self.hibernating.remove(&id);
             self.elections.forget(id);
             return self.groups.changes.forget(id);
         };
         let (beats, tail_share) = (&self.beats, tail_share(self.awake.len() + 1));
         let heartbeats = &mut self.heartbeats;
         let visited = group.visit(&mut Round { now, beats, tail_share, heartbeats });
-        if visited.is_leader {
-            self.led.insert(id);
-        } else {
-            self.led.remove(&id);
-        }
+        set_member(&mut self.led, id, visited.is_leader);
+        set_member(&mut self.hibernating, id, group.hibernates());
         if visited.was_marked || visited.next != Next::Nothing {
             self.groups.changes.note(id);
         }
@@ -142,6 +141,14 @@ impl Ticker {
             Some(candidacy) if visited.next == Next::Visit => self.awake.add(id, candidacy.due),
             Some(candidacy) => self.checks.add(id, candidacy.due),
         }
+    }
+}
+
+fn set_member(set: &mut BTreeSet<GroupId>, id: GroupId, is_member: bool) {
+    if is_member {
+        set.insert(id);
+    } else {
+        set.remove(&id);
     }
 }
 

@@ -144,14 +144,17 @@ async fn clean_offset(local: &LocalNode, led: &Led, replica: ReplicaId) -> Optio
 /// Gives one round to each replica that has work, in turn.
 async fn execute_plans(local: &LocalNode) {
     let (mut scan, mut failed_at) = (Scan::default(), BTreeMap::<TopicPartition, Instant>::new());
+    let mut due = Vec::<TopicPartition>::new();
     loop {
         sleep(limits::COMPACTION_INTERVAL).await;
         failed_at.retain(|_, at| at.elapsed() < limits::COMPACTION_RETRY);
-        let all = scan.next(local).into_iter();
-        let due =
-            all.filter(|(id, it)| !failed_at.contains_key(id) && it.group.has_compaction_work());
+        // A round does not count as a change, so those of the last pass may need another one.
+        let mut replicas = scan.next(local);
+        replicas.extend(due.iter().filter_map(|id| Some((*id, local.replicas.get(*id)?))));
+        replicas.retain(|id, it| !failed_at.contains_key(id) && it.group.has_compaction_work());
         // A replica that is closed in the meantime must not stay in memory.
-        for id in due.map(|(id, _)| id).collect::<Vec<_>>() {
+        due = replicas.into_keys().collect();
+        for id in due.iter().copied() {
             let Some(group) = local.replicas.get(id).map(|it| Arc::clone(&it.group)) else {
                 continue;
             };

@@ -18,6 +18,8 @@ pub(crate) struct Candidacy {
     pub(crate) due: Instant,
     /// Whether another voter should try first.
     pub(crate) is_reserve: bool,
+    /// Whether it has campaigned or voted since it last heard from a leader.
+    pub(crate) is_retry: bool,
 }
 
 /// Returns the place of a voter among the candidates. All of them compute the same order, and
@@ -46,7 +48,7 @@ impl RaftGroup {
             (voters, metrics.vote)
         };
         if voters == [own] {
-            return Some(Candidacy { due: self.clock.opened(), is_reserve: false });
+            return Some(Candidacy { due: self.clock.opened(), is_reserve: false, is_retry: true });
         }
         if !self.has_majority(|node| self.links.is_up(node)) {
             return None;
@@ -62,7 +64,7 @@ impl RaftGroup {
             // It must campaign in the end, because it may have the only complete log.
             due += limits::ELECTION_TIMEOUT_MAX;
         }
-        Some(Candidacy { due, is_reserve: place > 0 })
+        Some(Candidacy { due, is_reserve: place > 0, is_retry: retry.is_some() })
     }
 
     /// Returns how many voters campaign before this one. A silent leader is not counted. After a

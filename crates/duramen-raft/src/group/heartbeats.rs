@@ -54,7 +54,7 @@ impl RaftGroup {
         let is_changing = !self.is_membership_settled() || !self.is_voter();
         let is_urgent = is_slow || is_changing || !may_cover;
         let may_send = is_urgent || is_in_use || *round.heartbeats > 0;
-        let (mut is_needed, mut is_calm) = (is_urgent, true);
+        let (mut is_needed, mut is_calm, mut asks_next) = (is_urgent, true, false);
         for Member { id, session, matched } in reachable {
             let cover = covers.of(id, session);
             if matches!(cover, Cover::Void | Cover::Refused) {
@@ -67,6 +67,8 @@ impl RaftGroup {
             {
                 covers.retain(|other| other != id);
                 is_needed = true;
+                // Its timeout runs from this heartbeat, so the request must not wait for its turn.
+                asks_next |= session.is_idle_only && may_send;
                 continue;
             }
             is_calm &= cover == Cover::Agreed;
@@ -84,7 +86,7 @@ impl RaftGroup {
             *round.heartbeats = round.heartbeats.saturating_sub(usize::from(!is_in_use));
             drop(self.raft.trigger().heartbeat().now_or_never());
         }
-        if is_urgent || visits.working_since.is_some() {
+        if is_urgent || asks_next || visits.working_since.is_some() {
             Next::Visit
         } else if is_needed || !is_calm {
             Next::Retry

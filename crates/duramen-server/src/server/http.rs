@@ -229,7 +229,7 @@ impl Session {
             let _permit = permit;
             respond(&pages, &method, &path, is_trusted)
         };
-        self.tasks.blocking("metrics-page", rendering).await
+        self.tasks.compute("metrics-page", rendering).await
     }
 }
 
