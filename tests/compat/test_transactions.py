@@ -5,7 +5,9 @@ KILLS is the number of killed leaders in the last test; each takes about five se
 
 import os
 import subprocess
+import threading
 import time
+from concurrent.futures import Future, wait
 import uuid
 
 import confluent_kafka as ck
@@ -129,6 +131,22 @@ def test_transaction_is_aborted_after_its_timeout(cluster, name):
         retry(slow.commit_transaction)
 
 
+def send_offsets(producer, offsets, group):
+    """librdkafka can hang here beyond its timeout while nodes are killed. That ends the process like an error."""
+    done = Future()
+
+    def send():
+        try:
+            done.set_result(retry(producer.send_offsets_to_transaction, offsets, group))
+        except Exception as error:
+            done.set_exception(error)
+
+    threading.Thread(target=send, daemon=True).start()
+    if not wait([done], timeout=40).done:
+        raise ck.KafkaException(ck.KafkaError(ck.KafkaError._TIMED_OUT))
+    done.result()
+
+
 def copy(cluster, protocol, source):
     """Copies `in` to `out` like a process that ends at its first error, and aborts every fifth transaction."""
     producer = transactional(cluster, "copier")
@@ -148,7 +166,7 @@ def copy(cluster, protocol, source):
                 for message in messages:
                     producer.produce("out", message.value(), partition=message.partition())
                 producer.flush(60)
-                retry(producer.send_offsets_to_transaction, list(offsets.values()), consumer.consumer_group_metadata())
+                send_offsets(producer, list(offsets.values()), consumer.consumer_group_metadata())
                 retry(producer.commit_transaction if commits else producer.abort_transaction)
             source.copied.update((it.partition, it.offset) for it in offsets.values())
     except ck.KafkaException as error:
