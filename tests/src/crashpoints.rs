@@ -7,6 +7,7 @@
 //! power fails in every mode, several times in the random ones.
 
 mod identity;
+mod journal;
 mod log;
 mod node;
 mod subject;
@@ -45,6 +46,7 @@ pub const SUBJECTS: &[Subject] = &[
         quiet: true,
         begin: |seed| log::begin(seed, low_inflight_limit()),
     },
+    Subject { name: "journal", operations: 200, stride: 1, quiet: true, begin: journal::begin },
     Subject { name: "votes", operations: 200, stride: 1, quiet: true, begin: votes::begin },
     // Each recovery starts a whole node.
     Subject { name: "node", operations: 200, stride: 16, quiet: false, begin: node::begin },

@@ -41,7 +41,10 @@ impl Detector {
             Planted::SkipFsync
             | Planted::RetryFailedSync
             | Planted::SkipChainCheck
-            | Planted::TrimAboveCommit => Self::CrashPoints,
+            | Planted::TrimAboveCommit
+            | Planted::SkipJournalSync
+            | Planted::ReuseJournalEarly
+            | Planted::TruncateJournaledFrames => Self::CrashPoints,
             Planted::TruncateOnBadChecksum => Self::Corruption,
             Planted::AcknowledgeBeforeSync
             | Planted::ServeAboveHighWatermark

@@ -34,6 +34,11 @@ fn log_with_a_low_limit_of_unsynced_data_survives_every_crash_point() {
 }
 
 #[test]
+fn journal_survives_every_crash_point() {
+    sweep("journal", 2);
+}
+
+#[test]
 fn votes_survive_every_crash_point() {
     sweep("votes", 2);
 }
@@ -52,4 +57,5 @@ fn damage_is_always_detected_and_never_served() {
     assert!(outcome.findings.is_empty(), "{figures}: {:#?}", outcome.findings);
     assert!(outcome.table.len() > 300, "too few regions were damaged: {}", outcome.table.len());
     assert!(outcome.table.keys().any(|(region, _)| region.contains("compacted")));
+    assert!(outcome.table.keys().any(|(region, _)| region.contains("journal/needed")));
 }

@@ -73,11 +73,17 @@ pub enum Planted {
     CampaignOnlyAsEffectiveVoter,
     /// A backup omits records that its groups and queues need, and its check does not notice.
     BackupIgnoresNeededRecords,
+    /// The journal acknowledges a batch without syncing it.
+    SkipJournalSync,
+    /// The journal keeps only the latest frames of each log, although the others are not synced.
+    ReuseJournalEarly,
+    /// A truncation does not sync the frames that remain and are only in the journal.
+    TruncateJournaledFrames,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 36] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -111,6 +117,9 @@ impl Planted {
         Self::TrustStaleMetadata,
         Self::CampaignOnlyAsEffectiveVoter,
         Self::BackupIgnoresNeededRecords,
+        Self::SkipJournalSync,
+        Self::ReuseJournalEarly,
+        Self::TruncateJournaledFrames,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -150,6 +159,9 @@ impl Planted {
             Self::TrustStaleMetadata => "trust-stale-metadata",
             Self::CampaignOnlyAsEffectiveVoter => "campaign-only-as-effective-voter",
             Self::BackupIgnoresNeededRecords => "backup-ignores-needed-records",
+            Self::SkipJournalSync => "skip-journal-sync",
+            Self::ReuseJournalEarly => "reuse-journal-early",
+            Self::TruncateJournaledFrames => "truncate-journaled-frames",
         }
     }
 

@@ -6,6 +6,7 @@
 
 pub(crate) mod frame;
 pub(crate) mod index;
+pub(crate) mod journal;
 pub(crate) mod meta;
 pub(crate) mod segment;
 pub(crate) mod start;

@@ -1,6 +1,7 @@
 //! The fuzz targets for the log's files.
 
 mod directory;
+mod journal;
 mod seal;
 
 use std::path::Path;
@@ -88,6 +89,13 @@ pub const DECODERS: &[Decoder] = &[
         run: directory::recover,
         seeds: directory::seeds,
         seal: Some(seal::directory),
+        memory: DIRECTORY,
+    },
+    Decoder {
+        name: "log-journal",
+        run: journal::recover,
+        seeds: journal::seeds,
+        seal: Some(journal::seal),
         memory: DIRECTORY,
     },
 ];

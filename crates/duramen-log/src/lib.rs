@@ -12,6 +12,8 @@
 //!
 //! - A frame is readable as soon as it is appended, and durable after [`Log::sync`] returns. Until
 //!   then, it may exist only in memory, where readers find it.
+//! - A [`Journal`] makes small appends of many logs durable with one sync. Their frames reach the
+//!   segments with the next sync of each log.
 //! - Committed frames are never truncated. A [`Rewrite`] may replace their payloads, but never their
 //!   canonical headers.
 //! - The caller's state at the *replay start* summarizes all earlier entries. So a rewrite may
@@ -34,6 +36,7 @@ mod format;
 mod frame;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod journal;
 mod limits;
 mod log;
 mod meta;
@@ -56,7 +59,8 @@ mod window;
 
 pub use error::{FrameFault, LogError, OpenError};
 pub use frame::{Frame, FrameHeader, FrameKind, NewFrame, PayloadSum};
-pub use limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES, STATE_BYTES_MAX};
+pub use journal::{Added, Batch, Journal, JournalContent, JournalError, JournalOwner};
+pub use limits::{CANONICAL_HEADER_BYTES, FRAME_OVERHEAD_BYTES, JOURNAL_BYTES, STATE_BYTES_MAX};
 pub use log::{Fate, Import, Log, Rewrite};
 pub use options::{LogIdentity, LogOptions};
 pub use report::{DamagedRange, Recovery, TornTail};

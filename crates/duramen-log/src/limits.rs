@@ -94,3 +94,25 @@ pub(crate) const GAP_RECORDS_MAX: u32 = i32::MAX.unsigned_abs();
 /// A rewritten segment is synced after this many bytes. A single sync of the whole segment would
 /// delay the syncs of appends.
 pub(crate) const REWRITE_SYNC_BYTES: u64 = 4 << 20;
+
+/// The size of the journal's ring. Logs sync when half of it is used, so at 5 MB/s over 1,000
+/// partitions, each log syncs every 6 s.
+pub const JOURNAL_BYTES: u64 = 64 << 20;
+
+/// The largest ring. Recovery reads all of it into memory.
+pub(crate) const JOURNAL_BYTES_MAX: u64 = 1 << 30;
+
+/// The journal's file grows by at most this much at a time, which delays a batch by milliseconds.
+pub(crate) const JOURNAL_EXTENT_BYTES: u64 = 1 << 20;
+
+/// Bytes of records in one batch of the journal.
+pub(crate) const JOURNAL_BATCH_BYTES: usize = 1 << 20;
+
+/// A log with more new bytes syncs its segment, because writing them twice costs more than a sync.
+pub(crate) const JOURNAL_APPEND_BYTES: usize = 64 << 10;
+
+/// A log that has this many bytes only in the journal is synced in the background.
+pub(crate) const JOURNAL_RIPE_BYTES: u64 = 256 << 10;
+
+/// A log with more unsynced bytes adds none to the journal. All of them fit into one batch.
+pub(crate) const JOURNAL_LOG_BYTES: u64 = 512 << 10;

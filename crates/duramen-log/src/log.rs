@@ -3,6 +3,7 @@
 mod append;
 mod cached;
 mod import;
+mod journaled;
 mod new_segment;
 mod open;
 mod plan;
@@ -23,6 +24,8 @@ use duramen_env::{Disk, Random};
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 pub use self::import::Import;
+use self::journaled::Journaled;
+pub(crate) use self::journaled::{Mark, Refusal};
 pub use self::rewrite::{Fate, Rewrite};
 use crate::boundary::Boundary;
 use crate::error::LogError;
@@ -39,8 +42,7 @@ use crate::tail::TailCache;
 /// Dropping it without [`Log::close`] is like a crash: synced frames are not lost.
 ///
 /// Locks are acquired in this order: `syncing`, `writer`, `meta`, `segment_writer`, `state`.
-/// Readers only use `state`, and `segment_writer` if they first have to write the frames that they
-/// want to read. There is no I/O while `state` is locked.
+/// Readers only use `state`. There is no I/O while `state` is locked.
 #[derive(Debug)]
 pub struct Log {
     disk: Arc<dyn Disk>,
@@ -72,7 +74,11 @@ struct State {
     segments: VecDeque<Segment>,
     end: Boundary,
     cache: TailCache,
+    /// The end of the frames that are synced in their segments.
     durable_end: LogIndex,
+    journaled: Journaled,
+    /// Whether nothing was appended since [`Log::shed`].
+    is_shed: bool,
     committed_end: LogIndex,
     /// Pending file operations, in order.
     unwritten: Vec<PendingWrite>,
@@ -200,10 +206,12 @@ impl Log {
         self.state().replay_start().clone()
     }
 
-    /// The last durable index. Trimmed frames count as durable.
+    /// The last index that is durable in a segment or in the journal. Trimmed frames count as
+    /// durable.
     #[must_use]
     pub fn durable_index(&self) -> Option<LogIndex> {
-        self.state().durable_end.prev()
+        let state = self.state();
+        state.durable_end.max(state.journaled.durable_end).prev()
     }
 
     /// The last index known to be committed, from [`Log::set_committed`] or from the metadata.
@@ -221,7 +229,7 @@ impl Log {
         state.committed_end = state.committed_end.max(end);
     }
 
-    /// The number of appended but unsynced bytes.
+    /// The number of appended bytes that are not synced in their segments.
     #[must_use]
     pub fn unsynced_bytes(&self) -> u64 {
         let state = self.state();
@@ -298,13 +306,18 @@ impl Log {
     /// buffers. Call this when a log becomes idle.
     pub fn shed(&self) {
         let _writer = lock(&self.writer);
-        let mut segment_writer = lock(&self.segment_writer);
+        self.state().is_shed = true;
+        // Appends must not wait for a write. `sync_journaled` sheds the log afterwards.
+        let Ok(mut segment_writer) = self.segment_writer.try_lock() else { return };
         segment_writer.shed();
         let mut state = self.state();
-        if !state.unwritten.is_empty() {
-            return;
+        if state.unwritten.is_empty() {
+            state.unwritten = Vec::new();
+            state.cache.clear();
+        } else {
+            let written_end = state.written_end;
+            state.cache.trim(written_end);
         }
-        state.cache.clear();
         for segment in state.segments.iter().filter(|segment| segment.dirty.is_none()) {
             segment.file.shed();
         }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::{DIRECT_BYTES, DiskFile, PooledFile};
-use duramen_types::Timestamp;
+use duramen_types::{LogIndex, Timestamp};
 
 use crate::error::is_full;
 use crate::format::frame::{Envelope, encode_head, padding};
@@ -60,6 +60,11 @@ pub(crate) struct PlacedFrame {
 }
 
 impl PendingWrite {
+    /// Whether it writes a frame at or after an index.
+    pub(crate) fn reaches(&self, index: LogIndex) -> bool {
+        matches!(&self.kind, WriteKind::Frame(frame) if frame.header.index >= index)
+    }
+
     /// The end of the file's written part after the operation.
     pub(crate) fn end(&self) -> u64 {
         match &self.kind {

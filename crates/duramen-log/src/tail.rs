@@ -76,6 +76,11 @@ impl TailCache {
         (at < self.frames.len()).then(|| self.frames.iter().skip(at))
     }
 
+    /// Returns the frames in reverse order. Their lengths must not be changed.
+    pub(crate) fn newest_first(&mut self) -> impl Iterator<Item = &mut Frame> {
+        self.frames.iter_mut().rev()
+    }
+
     /// Returns the data frame that contains an offset, if it is in the cache.
     pub(crate) fn holding_offset(&self, offset: Offset) -> Option<&FrameHeader> {
         if self.frames.front()?.header.base_offset > offset {

@@ -7,6 +7,7 @@ mod damage;
 mod faults;
 mod gaps;
 mod golden;
+mod journal;
 mod model;
 mod rewrite;
 mod versions;

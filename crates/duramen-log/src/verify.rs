@@ -10,6 +10,7 @@ use duramen_types::{ErrorKind, LogIndex, Offset};
 use crate::boundary::Boundary;
 use crate::error::{FrameFault, OpenError};
 use crate::frame::FrameHeader;
+use crate::journal::Journal;
 use crate::limits::{INDEX_INTERVAL_BYTES, INFLIGHT_BYTES_MAX};
 use crate::meta;
 use crate::options::LogIdentity;
@@ -57,7 +58,7 @@ pub enum ProblemClass {
 /// An invalid position in a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem {
-    /// The segment file's name.
+    /// The name of the segment file, or of the journal.
     pub file: String,
     /// The position in the file, in bytes.
     pub position: u64,
@@ -101,7 +102,7 @@ pub struct VerifyReport {
 /// A valid frame that verification or a dump passes to its callback.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameSight<'a> {
-    /// The first index of its segment.
+    /// The first index of its segment; its own index if it is in the journal.
     pub segment: LogIndex,
     /// The position in the segment file, in bytes.
     pub position: u64,
@@ -112,7 +113,8 @@ pub struct FrameSight<'a> {
 }
 
 /// Reads every segment of a log and passes every valid frame to `on_frame`. Writes nothing. The log
-/// must not be open.
+/// must not be open. [`JournalContent::verify`](crate::JournalContent::verify) also passes the frames
+/// that are only in the journal.
 ///
 /// # Errors
 /// [`VerifyError`] if there is no readable log. Invalid frames are in the report.
@@ -120,6 +122,19 @@ pub fn verify_dir(
     disk: &Arc<dyn Disk>,
     dir: &Path,
     on_frame: &mut dyn FnMut(FrameSight<'_>),
+) -> Result<VerifyReport, VerifyError> {
+    verify_with(disk, dir, on_frame, &|_| None)
+}
+
+/// The generation and the frames that a journal has for a log.
+type InJournal<'a> = Option<(u64, Vec<FrameSight<'a>>)>;
+
+/// Like [`verify_dir`], and continues with the frames of a journal.
+pub(crate) fn verify_with<'a>(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    on_frame: &mut dyn FnMut(FrameSight<'_>),
+    journal: &dyn Fn(LogIdentity) -> InJournal<'a>,
 ) -> Result<VerifyReport, VerifyError> {
     if !disk.exists(&meta::path(dir)).map_err(io_error("look for the log"))? {
         return Err(OpenError::Missing.into());
@@ -146,6 +161,12 @@ pub fn verify_dir(
         walk.segment(*first, firsts.get(at + 1).copied(), on_frame)?;
     }
     let start_boundary = start.boundary();
+    let mut problems = walk.problems(start_boundary.index);
+    // An interrupted reset begins the next generation.
+    let generation = record.generation + u64::from(file.reset);
+    if let Some((found, frames)) = journal(record.identity).filter(|it| it.0 >= generation) {
+        problems.extend(walk.journal(found, &frames, on_frame));
+    }
     Ok(VerifyReport {
         identity: record.identity,
         start_index: start_boundary.index,
@@ -157,7 +178,7 @@ pub fn verify_dir(
         segments: firsts.len(),
         frames: walk.frames,
         bytes: walk.bytes,
-        problems: walk.problems(start_boundary.index),
+        problems,
     })
 }
 
@@ -204,6 +225,40 @@ impl Walk<'_> {
         self.durable_end = self.durable_end.max(outcome.durable_end);
         self.note(first, &outcome);
         Ok(())
+    }
+
+    /// Continues with the frames of a journal. Returns the first that does not continue the log.
+    fn journal(
+        &mut self,
+        generation: u64,
+        frames: &[FrameSight<'_>],
+        on_frame: &mut dyn FnMut(FrameSight<'_>),
+    ) -> Option<Problem> {
+        let end = self.before.index;
+        // The scan has continued behind the frames that a power cut has torn.
+        let holes: Vec<_> =
+            self.seen.iter().filter_map(|(_, it, _)| Some(it.index..it.next?)).collect();
+        let is_missing = |at: LogIndex| at >= end || holes.iter().any(|hole| hole.contains(&at));
+        for frame in frames.iter().filter(|frame| is_missing(frame.header.index)) {
+            let followed = match generation == self.generation {
+                true if frame.header.index < end => Ok(self.before),
+                true => self.before.follow(frame.header),
+                false => Err(FrameFault::Generation { found: generation }),
+            };
+            match followed {
+                Ok(after) => self.before = after,
+                Err(fault) => {
+                    let (file, position) = (Journal::FILE.to_owned(), frame.position);
+                    let (index, class) = (self.before.index, ProblemClass::Corrupt);
+                    return Some(Problem { file, position, index, next: None, fault, class });
+                }
+            }
+            self.frames += 1;
+            self.bytes += frame.header.frame_bytes();
+            self.durable_end = self.durable_end.max(self.before.index);
+            on_frame(*frame);
+        }
+        None
     }
 
     fn note(&mut self, first: LogIndex, outcome: &ScanOutcome) {

@@ -123,6 +123,7 @@ pub(super) fn of_file(path: &Path, bytes: &[u8], frames: &[Place], is_last: bool
     let kind = match name {
         "meta" | "log-start" | "hardstate" | "compacted" | "snapshot" => name_kind(name),
         "identity.json" => "identity",
+        "journal-hint" => "journal-hint",
         _ if name.starts_with("checkpoint-") => "checkpoint",
         _ if name.ends_with(".index") => "index",
         _ if name.ends_with(".log") && is_last => "segment-active",
@@ -136,6 +137,7 @@ pub(super) fn of_file(path: &Path, bytes: &[u8], frames: &[Place], is_last: bool
         "log-start" => log_start(&mut regions),
         "hardstate" => votes(&mut regions, bytes),
         "index" => index(&mut regions, bytes),
+        "journal-hint" => regions.add("hint", 0..len, Some(Why::Derived)),
         "identity" => regions.add("text", 0..len, Some(Why::Unused)),
         "snapshot" | "checkpoint" | "compacted" => {
             let harmless = (kind != "snapshot").then_some(Why::Derived);
@@ -143,6 +145,26 @@ pub(super) fn of_file(path: &Path, bytes: &[u8], frames: &[Place], is_last: bool
             regions.add("payload", 36..len, harmless);
         }
         _ => segment(&mut regions, frames),
+    }
+    regions.all
+}
+
+/// Returns the regions of a journal, whose hint tells which sectors are needed.
+pub(super) fn of_journal(path: &Path, bytes: &[u8], hint: &[u8]) -> Vec<Region> {
+    let field = |bytes: &[u8], at| bytes.get(at..)?.first_chunk().copied().map(u64::from_le_bytes);
+    let mut regions = Regions { path, kind: "journal", len: bytes.len() as u64, all: Vec::new() };
+    regions.add("head", 0..4096, Some(Why::SecondCopy));
+    let sectors = field(bytes, 36).unwrap_or(0);
+    let (start, end) = (field(hint, 36).unwrap_or(0), field(hint, 44).unwrap_or(0));
+    for number in start..start + sectors {
+        let position = 4096 + number % sectors * 512;
+        if number < end {
+            regions.add("needed-fields", position..position + 17, None);
+            regions.add("needed-body", position + 17..position + 508, None);
+            regions.add("needed-crc", position + 508..position + 512, None);
+        } else {
+            regions.add("free", position..position + 512, Some(Why::Unused));
+        }
     }
     regions.all
 }

@@ -1,11 +1,11 @@
-//! Specimens of votes, identities and whole nodes with their groups.
+//! Specimens of journals, votes, identities and whole nodes with their groups.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use duramen_env::{CrashMode, Disk, SimDisk};
-use duramen_log::verify_dir;
+use duramen_log::{Journal, verify_dir};
 
 use super::{Damage, Region, Specimen, Verdict, region};
 use crate::crashpoints::{Expected, SUBJECTS, ViolationKind};
@@ -20,7 +20,7 @@ struct TraceSpecimen {
 }
 
 /// The subjects other than logs, with the number of operations in their traces.
-const THINGS: [(&str, u64); 3] = [("votes", 60), ("identity", 6), ("node", 90)];
+const THINGS: [(&str, u64); 4] = [("journal", 60), ("votes", 60), ("identity", 6), ("node", 90)];
 
 /// Creates the specimens of one seed.
 pub(super) fn specimens(seed: u64) -> Vec<Box<dyn Specimen>> {
@@ -69,6 +69,10 @@ fn regions(disk: &SimDisk) -> Vec<Region> {
         });
         let frames = if is_segment { super::log::frames(disk, path) } else { Vec::new() };
         regions.extend(region::of_file(path, bytes, &frames, !later));
+        if path.ends_with(Journal::FILE) {
+            let hint = files.get(&path.with_file_name(Journal::HINT_FILE));
+            regions.extend(region::of_journal(path, bytes, hint.map_or(&[], Vec::as_slice)));
+        }
     }
     regions
 }

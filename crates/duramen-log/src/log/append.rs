@@ -297,6 +297,7 @@ impl State {
         }
         self.cache.push(Frame { header: *header, payload: payload.clone() }, self.written_end);
         self.appended_bytes += header.frame_bytes();
+        self.is_shed = false;
         self.end = Boundary::after(header);
     }
 }

@@ -10,7 +10,7 @@ use duramen_types::LogIndex;
 
 use super::append::Writer;
 use super::import::adopt;
-use super::{Log, State, lock};
+use super::{Journaled, Log, State, lock};
 use crate::boundary::Boundary;
 use crate::error::{OpenError, is_full};
 use crate::format::meta::MetaRecord;
@@ -140,6 +140,8 @@ impl Place<'_> {
         let state = State {
             options: self.options,
             durable_end: end.index,
+            journaled: Journaled::default(),
+            is_shed: false,
             committed_end: committed_end.max(start.first_index),
             unwritten: Vec::new(),
             written_end: end.index,

@@ -287,18 +287,20 @@ impl Log {
         below: LogIndex,
     ) -> Result<Option<FrameHeader>, LogError> {
         loop {
-            let is_behind = {
-                let state = self.state();
-                state.written_end < below.min(state.end.index)
-            };
-            if is_behind {
-                self.write_out()?;
-            }
             let plan = {
                 let state = self.state();
                 from = from.max(state.start.first_index);
                 let mut later = state.segments.iter().filter(|one| one.summary.end.index > from);
                 match later.find(|one| one.summary.max_timestamp >= time) {
+                    Some(segment) if segment.summary.base.index.max(from) >= state.written_end => {
+                        let unwritten = state.cache.starting_at(from.max(state.written_end));
+                        let found = unwritten
+                            .into_iter()
+                            .flatten()
+                            .map(|frame| frame.header)
+                            .find(|header| header.is_data() && header.max_timestamp >= time);
+                        return state.unless_hidden(found.filter(|one| one.index < below), below);
+                    }
                     Some(segment) if segment.summary.base.index.max(from) < below => {
                         let is_within =
                             from > segment.summary.base.index.max(state.start.first_index);

@@ -9,14 +9,13 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_types::LogIndex;
 
 use super::{Log, State, lock};
-use crate::boundary::Boundary;
 use crate::error::{LogError, is_full};
 use crate::segment::{Segment, SegmentFile};
 use crate::segment_writer::PendingWrite;
 
 /// The data to sync.
 struct Capture {
-    end: Boundary,
+    end: LogIndex,
     appended_bytes: u64,
     writes: u64,
     segments: Vec<Arc<SegmentFile>>,
@@ -71,24 +70,44 @@ impl Log {
     pub(super) fn sync_locked(&self) -> Result<Option<LogIndex>, LogError> {
         let capture = self.state().capture();
         self.write_out().inspect_err(|_| self.state().names_dirty |= capture.sync_names)?;
+        self.sync_captured(&capture)
+    }
+
+    /// Makes only the frames before an index durable, so that later ones need no room on the disk.
+    /// The caller must hold `syncing` and `writer`.
+    pub(super) fn sync_before(&self, end: LogIndex) -> Result<(), LogError> {
+        self.write_before(Some(end))?;
+        let capture = self.state().capture_before(end);
+        self.sync_captured(&capture).map(drop)
+    }
+
+    fn sync_captured(&self, capture: &Capture) -> Result<Option<LogIndex>, LogError> {
         for segment in &capture.segments {
             segment.file().and_then(|file| sync(&*file)).map_err(self.poison("sync a segment"))?;
         }
         if capture.sync_names {
             self.disk.sync_dir(&self.dir).map_err(self.poison("sync the log's directory"))?;
         }
-        Ok(self.complete(&capture).prev())
+        Ok(self.complete(capture).prev())
     }
 
     /// Writes all appended frames to their files. If the disk is full, none of them counts as
     /// written, and the next call writes all of them again.
     pub(crate) fn write_out(&self) -> Result<(), LogError> {
+        self.write_before(None)
+    }
+
+    /// Like [`Log::write_out`], and only up to an index if one is given.
+    fn write_before(&self, end: Option<LogIndex>) -> Result<(), LogError> {
         let mut segment_writer = lock(&self.segment_writer);
         // If a concurrent write has failed, its frames must not count as written.
         self.check_usable()?;
         let (end, options, mut pending) = {
             let mut state = self.state();
-            (state.end.index, state.options, std::mem::take(&mut state.unwritten))
+            let later = end.and_then(|end| state.unwritten.iter().position(|it| it.reaches(end)));
+            let later = later.map(|at| state.unwritten.split_off(at)).unwrap_or_default();
+            let pending = std::mem::replace(&mut state.unwritten, later);
+            (end.unwrap_or(state.end.index), state.options, pending)
         };
         if pending.is_empty() {
             return Ok(());
@@ -112,7 +131,7 @@ impl Log {
     /// truncations hold `syncing`, too.
     fn complete(&self, capture: &Capture) -> LogIndex {
         let mut state = self.state();
-        assert!(capture.end.index <= state.written_end, "durable frames must have been written");
+        assert!(capture.end <= state.written_end, "durable frames must have been written");
         let unsettled = state.unsettled();
         for segment in state.segments.range_mut(unsettled..) {
             if segment.dirty.is_some_and(|write| write <= capture.writes) {
@@ -120,7 +139,7 @@ impl Log {
                 segment.file.synced();
             }
         }
-        state.durable_end = state.durable_end.max(capture.end.index);
+        state.durable_end = state.durable_end.max(capture.end);
         state.synced_bytes = state.synced_bytes.max(capture.appended_bytes);
         state.durable_end
     }
@@ -249,12 +268,20 @@ impl State {
         }
     }
 
+    /// Captures the frames before an index. Their segments stay dirty for the next sync.
+    fn capture_before(&self, end: LogIndex) -> Capture {
+        let unsettled = self.segments.range(self.unsettled()..);
+        let dirty = unsettled.filter(|it| it.dirty.is_some() && it.summary.base.index < end);
+        let segments = dirty.map(|segment| Arc::clone(&segment.file)).collect();
+        Capture { segments, end, appended_bytes: 0, writes: 0, sync_names: self.names_dirty }
+    }
+
     fn capture(&mut self) -> Capture {
         let unsettled = self.segments.range(self.unsettled()..);
         let dirty = unsettled.filter(|segment| segment.dirty.is_some());
         Capture {
             segments: dirty.map(|segment| Arc::clone(&segment.file)).collect(),
-            end: self.end,
+            end: self.end.index,
             appended_bytes: self.appended_bytes,
             writes: self.writes,
             sync_names: std::mem::take(&mut self.names_dirty),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use duramen_types::LogIndex;
 
 use super::append::Writer;
-use super::{Log, lock};
+use super::{Journaled, Log, lock};
 use crate::boundary::Boundary;
 use crate::error::{LogError, is_full};
 use crate::format::meta::MetaRecord;
@@ -194,6 +194,7 @@ impl Log {
         obsolete.extend(segments.into_iter().map(|segment| segment.file));
         state.end = start.boundary();
         state.durable_end = start.first_index;
+        state.journaled = Journaled::default();
         state.committed_end = start.first_index;
         state.unwritten.clear();
         state.written_end = start.first_index;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use duramen_types::LogIndex;
 
 use super::append::Active;
-use super::{Log, State, lock};
+use super::{Journaled, Log, State, lock};
 use crate::boundary::Boundary;
 use crate::error::{FrameFault, LogError};
 use crate::format::meta::MetaRecord;
@@ -36,13 +36,15 @@ impl Log {
     /// become active again. Does nothing if the log already ends there.
     ///
     /// # Errors
-    /// [`LogError::Committed`] if this would remove committed frames, and [`LogError::EndLost`].
-    /// These errors have no side effects. Any other error poisons the log.
+    /// [`LogError::Committed`] if this would remove committed frames, [`LogError::EndLost`], and
+    /// [`LogError::Full`] if frames that remain are only in the journal. These errors have no side
+    /// effects. Any other error poisons the log.
     pub fn truncate_after(&self, last: Option<LogIndex>) -> Result<(), LogError> {
         let end = last.map_or(LogIndex::ZERO, |last| last.saturating_add(1));
         let _one = lock(&self.syncing);
         let mut writer = lock(&self.writer);
         self.check_usable()?;
+        let _paused = self.pause_journal(end)?;
         let Some(cut) = self.prepare_cut(end)? else { return Ok(()) };
         let mut meta = lock(&self.meta);
         let record = {
@@ -174,6 +176,7 @@ impl State {
         self.end = cut.end;
         self.generation = record.generation;
         self.durable_end = record.durable_end;
+        self.journaled = Journaled::default();
         self.written_end = self.written_end.min(end);
         self.cache.cut(end);
         self.damaged.retain(|range| range.first < end);

@@ -11,10 +11,10 @@ use crate::format::index::{IndexHead, decode_entry, encode_entries};
 use crate::format::meta::MetaRecord;
 use crate::format::segment::SegmentHead;
 use crate::format::start::StartFile;
-use crate::format::{index, meta, segment, start};
+use crate::format::{index, journal, meta, segment, start};
 use crate::segment_id::SegmentId;
 use crate::sparse::SparseEntry;
-use crate::{FrameFault, FrameHeader, FrameKind, LogStart};
+use crate::{Frame, FrameFault, FrameHeader, FrameKind, JournalOwner, LogStart};
 
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -351,4 +351,43 @@ proptest! {
         };
         assert_eq!(FrameHeader::decode(&header.encode()), Ok(header));
     }
+}
+
+/// Checks that a sector of the journal has these bytes, then zeros, and then their CRC.
+fn check_sector(sector: &[u8; 512], expected: &str) {
+    assert_eq!(hex(&sector[..508]), format!("{:0<1016}", expected.replace(' ', "")));
+    assert_eq!(sector[508..], crc32fast::hash(&sector[..508]).to_le_bytes());
+}
+
+#[test]
+fn journal_layout() {
+    let owner = JournalOwner { cluster: identity(7).cluster, node: NodeId::new(3) };
+    let ids = format!("01000000 {} 0300000000000000", "09".repeat(16));
+    let head = journal::Head { owner, sectors: 0x20 };
+    let sector = journal::encode_head(&head);
+    check_sector(&sector, &format!("{} {ids} 20", hex(b"DURJHEAD")));
+    assert_eq!((journal::decode_head(&sector), head.position(0x21)), (Ok(head), 4096 + 512));
+
+    let hint = journal::Hint { owner, start: 0x10, end: 0x28 };
+    let sector = journal::encode_hint(&hint);
+    check_sector(&sector, &format!("{} {ids} 1000000000000000 28", hex(b"DURJHINT")));
+    assert_eq!(journal::decode_hint(&sector), Some(hint));
+
+    let batch = journal::BatchHead { start: 0x10, first: 0x28, sectors: 0x18, is_void: true };
+    let sector = journal::encode_sector(&batch, 2, &[0xab]);
+    check_sector(&sector, "2a00000000000000 1a000000 0200 1800 01 ab");
+    let found = journal::Found::Valid { number: 0x2a, batch, body: &sector[17..508] };
+    assert_eq!(journal::decode_sector(&sector), found);
+
+    let payload = Bytes::from_static(b"abc");
+    let header = FrameHeader { payload_len: 3, payload_crc: crc32fast::hash(b"abc"), ..header() };
+    let (replica, synced_end) = (identity(7).replica, LogIndex::new(5));
+    let record =
+        journal::Record { replica, generation: 2, synced_end, frame: Frame { header, payload } };
+    let mut bytes = Vec::new();
+    journal::put_record(&mut bytes, &record);
+    let segment = SegmentId([7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    let envelope = Envelope { segment, generation: 2, durable_end: synced_end };
+    assert_eq!(bytes, [&encode_head(&envelope, &header)[..], b"abc"].concat());
+    assert_eq!(journal::decode_records(&bytes), Ok(vec![record]));
 }

@@ -89,6 +89,7 @@ impl Run {
                 assert!(self.reopen().clean);
             }
             Step::Kill => {
+                self.log.write_out().unwrap();
                 self.world.sim.kill();
                 self.model.durable_end = end;
                 assert!(self.reopen().torn.is_none());

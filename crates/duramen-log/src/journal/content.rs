@@ -1,0 +1,303 @@
+//! Reads a journal: decides which batches are durable, torn or damaged, and collects their frames.
+//!
+//! ```text
+//! D = the end in the hint, or the first sector of the latest batch, whichever is higher
+//!
+//! a needed sector before D is invalid or has another number        damage
+//! the batch at D has all its sectors                               complete
+//! it has a void sector, zeros, or a sector of the previous lap     torn: it was never acknowledged
+//! otherwise, if it has an invalid sector                           damage
+//! all sectors of the block after the last batch are invalid        damage
+//! ```
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use duramen_env::{Disk, DiskFile, OpenMode};
+use duramen_types::{LogIndex, ReplicaId};
+
+use super::{Journal, JournalError};
+use crate::format::journal::{
+    BLOCK_SECTORS, BatchHead, Found, Head, Hint, Record, SECTOR_BYTES, decode_head, decode_hint,
+    decode_records, decode_sector, put_record, record_bytes,
+};
+use crate::format::meta::SlotFault;
+use crate::frame::Frame;
+use crate::limits::{ATOMIC_BYTES, SCAN_CHUNK_BYTES};
+use crate::log::Mark;
+use crate::verify::{FrameSight, VerifyError, VerifyReport, verify_with};
+
+/// How often a journal is read if it seems damaged and has changed meanwhile.
+const READS_MAX: u32 = 10;
+
+/// Stands for a sector that the disk cannot read.
+const UNREADABLE: [u8; ATOMIC_BYTES] = [0xff; ATOMIC_BYTES];
+
+/// The frames of one log that may be missing in its segments.
+#[derive(Debug, Default)]
+pub(super) struct Recovered {
+    pub(super) generation: u64,
+    /// The log had synced the frames before this index.
+    synced_end: LogIndex,
+    /// Each frame, with the first sector of its batch.
+    frames: BTreeMap<LogIndex, (u64, Frame)>,
+}
+
+impl Recovered {
+    /// Takes the frames after a mark, which are in the batches from a sector on.
+    pub(super) fn new(sector: u64, synced: Mark, frames: Vec<Frame>) -> Self {
+        let frames = frames.into_iter().map(|frame| (frame.header.index, (sector, frame)));
+        Self { generation: synced.generation, synced_end: synced.end, frames: frames.collect() }
+    }
+
+    fn add(&mut self, sector: u64, record: Record) {
+        let Record { generation, synced_end, frame, .. } = record;
+        if generation > self.generation {
+            *self = Self { generation, ..Self::default() };
+        }
+        if generation == self.generation {
+            self.frames.insert(frame.header.index, (sector, frame));
+            self.synced_end = self.synced_end.max(synced_end);
+            while self.frames.first_key_value().is_some_and(|(at, _)| *at < self.synced_end) {
+                self.frames.pop_first();
+            }
+        }
+    }
+
+    pub(super) fn frames(&self) -> impl Iterator<Item = &Frame> {
+        self.frames.values().map(|(_, frame)| frame)
+    }
+
+    pub(super) fn first_sector(&self) -> Option<u64> {
+        self.frames.values().map(|(sector, _)| *sector).min()
+    }
+
+    /// The mark after the last frame.
+    pub(super) fn mark(&self) -> Option<Mark> {
+        let (_, last) = self.frames.values().next_back()?;
+        Some(Mark { generation: self.generation, end: last.header.end_index() })
+    }
+
+    /// The length of the frames' records.
+    pub(super) fn bytes(&self) -> usize {
+        self.frames().map(record_bytes).sum()
+    }
+
+    pub(super) fn put_records(&self, replica: ReplicaId, out: &mut Vec<u8>) {
+        let Self { generation, synced_end, .. } = *self;
+        for frame in self.frames().cloned() {
+            put_record(out, &Record { replica, generation, synced_end, frame });
+        }
+    }
+}
+
+/// All that a journal contains.
+#[derive(Debug)]
+pub(super) struct Content {
+    pub(super) head: Head,
+    /// The sector after the last complete batch.
+    pub(super) end: u64,
+    /// The length of a torn batch at `end`.
+    pub(super) torn: Option<u16>,
+    /// The last complete batch with its records, unless it is known to be durable.
+    pub(super) unproven: Option<(BatchHead, Vec<u8>)>,
+    pub(super) logs: BTreeMap<ReplicaId, Recovered>,
+}
+
+/// The frames in a journal, for tools that write nothing.
+#[derive(Debug, Default)]
+pub struct JournalContent(Option<Content>);
+
+impl JournalContent {
+    /// Reads the journal in a directory. If there is none, the result has no frames.
+    ///
+    /// # Errors
+    /// [`JournalError`].
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Self, JournalError> {
+        // The sectors of a running node change while they are read.
+        for _ in 1..READS_MAX {
+            let hint = read_hint(disk, dir);
+            match read(disk, dir) {
+                Err(JournalError::Damaged { .. }) if read_hint(disk, dir) != hint => {}
+                read => return read.map(Self),
+            }
+        }
+        read(disk, dir).map(Self)
+    }
+
+    /// Returns the frames that may be missing in segments, by replica. Their position is that of
+    /// their batch in the file.
+    pub fn frames(&self) -> impl Iterator<Item = (ReplicaId, FrameSight<'_>)> {
+        self.0.iter().flat_map(|content| {
+            content.logs.iter().flat_map(move |(replica, recovered)| {
+                recovered.frames.values().map(move |(sector, frame)| {
+                    (*replica, sight(content.head.position(*sector), frame))
+                })
+            })
+        })
+    }
+
+    /// Like [`verify_dir`](crate::verify_dir), for a log that the journal may continue.
+    ///
+    /// # Errors
+    /// The same as [`verify_dir`](crate::verify_dir).
+    pub fn verify(
+        &self,
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        on_frame: &mut dyn FnMut(FrameSight<'_>),
+    ) -> Result<VerifyReport, VerifyError> {
+        verify_with(disk, dir, on_frame, &|identity| {
+            let content = self.0.as_ref().filter(|it| it.head.owner.cluster == identity.cluster)?;
+            let recovered = content.logs.get(&identity.replica)?;
+            let frames = recovered.frames.values();
+            let frames = frames.map(|(sector, frame)| sight(content.head.position(*sector), frame));
+            Some((recovered.generation, frames.collect()))
+        })
+    }
+}
+
+fn sight(position: u64, frame: &Frame) -> FrameSight<'_> {
+    let Frame { header, payload } = frame;
+    FrameSight { segment: header.index, position, header, payload }
+}
+
+/// Reads the journal in a directory, if there is one.
+pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Content>, JournalError> {
+    let path = super::path(dir);
+    let file = match disk.open(&path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(JournalError::io("open", &path))?,
+    };
+    // First, because the ring may grow beyond it meanwhile.
+    let hint = read_hint(disk, dir);
+    let len = file.len().map_err(JournalError::io("read", &path))?.div_ceil(SECTOR_BYTES);
+    let heads = read_sectors(&*file, 0, BLOCK_SECTORS.min(len));
+    let head = heads.iter().map(|it| decode_head(it)).find(|it| *it != Err(SlotFault::Bad));
+    let head = match head {
+        Some(Ok(head)) => head,
+        Some(Err(_)) => return Err(JournalError::Newer { path }),
+        None => return Err(JournalError::Damaged { path, position: 0 }),
+    };
+    let bytes = read_sectors(&*file, BLOCK_SECTORS, len.min(BLOCK_SECTORS + head.sectors));
+    let sectors = (0..).zip(&bytes).map(|(at, sector)| match decode_sector(sector) {
+        Found::Valid { number, .. } if number % head.sectors != at => Found::Damaged,
+        found => found,
+    });
+    Sectors { path, head, sectors: sectors.collect() }
+        .judge(hint.filter(|hint| hint.owner == head.owner))
+        .map(Some)
+}
+
+fn read_hint(disk: &dyn Disk, dir: &Path) -> Option<Hint> {
+    let file = disk.open(&dir.join(Journal::HINT_FILE), OpenMode::Read).ok()?;
+    decode_hint(&file.read_bytes(0, ATOMIC_BYTES).ok()?)
+}
+
+/// Reads a range of the file's sectors.
+fn read_sectors(file: &dyn DiskFile, first: u64, end: u64) -> Vec<[u8; ATOMIC_BYTES]> {
+    const AT_A_TIME: usize = SCAN_CHUNK_BYTES / ATOMIC_BYTES;
+    let mut sectors: Vec<_> = (first..end).map(|_| [0; ATOMIC_BYTES]).collect();
+    for (first, chunk) in (first..).step_by(AT_A_TIME).zip(sectors.chunks_mut(AT_A_TIME)) {
+        if file.read_at(chunk.as_flattened_mut(), first * SECTOR_BYTES).is_ok() {
+            continue;
+        }
+        for (at, sector) in (first..).zip(chunk) {
+            if file.read_at(sector, at * SECTOR_BYTES).is_err() {
+                *sector = UNREADABLE;
+            }
+        }
+    }
+    sectors
+}
+
+/// The sectors of a ring by their position. Those beyond the end of the file are zeros.
+struct Sectors<'a> {
+    path: PathBuf,
+    head: Head,
+    sectors: Vec<Found<'a>>,
+}
+
+impl Sectors<'_> {
+    /// Returns what is at the position of a number.
+    fn at(&self, number: u64) -> Found<'_> {
+        let at = usize::try_from(number % self.head.sectors).unwrap_or(usize::MAX);
+        self.sectors.get(at).copied().unwrap_or(Found::Zeros)
+    }
+
+    /// Returns the sector with a number, if it is valid.
+    fn get(&self, wanted: u64) -> Option<(BatchHead, &[u8])> {
+        match self.at(wanted) {
+            Found::Valid { number, batch, body } if number == wanted => Some((batch, body)),
+            _ => None,
+        }
+    }
+
+    fn damaged(&self, number: u64) -> JournalError {
+        JournalError::Damaged { path: self.path.clone(), position: self.head.position(number) }
+    }
+
+    fn judge(&self, hint: Option<Hint>) -> Result<Content, JournalError> {
+        let batches = self.sectors.iter().filter_map(|found| match found {
+            Found::Valid { batch, .. } => Some(batch),
+            Found::Zeros | Found::Damaged => None,
+        });
+        let start = batches.clone().map(|it| it.start).chain(hint.map(|it| it.start)).max();
+        let proven = batches.clone().map(|it| it.first).chain(hint.map(|it| it.end)).max();
+        let (start, proven) = (start.unwrap_or(0), proven.unwrap_or(0));
+        let last = batches.clone().find(|batch| batch.first == proven);
+        let (head, logs) = (self.head, BTreeMap::new());
+        let mut content = Content { head, end: proven, torn: None, unproven: None, logs };
+        match last {
+            Some(last) if last.numbers().end - start > head.sectors => {
+                return Err(self.damaged(proven));
+            }
+            Some(last) if self.is_torn(last) => content.torn = Some(last.sectors),
+            Some(last) => {
+                content.end = last.numbers().end;
+                content.unproven = Some(self.batch(proven)?);
+            }
+            None => {}
+        }
+        // A batch of one block may be destroyed completely.
+        let mut next_block = content.end..content.end + BLOCK_SECTORS;
+        if next_block.all(|number| self.at(number) == Found::Damaged) {
+            return Err(self.damaged(content.end));
+        }
+        let mut first = start;
+        while first < content.end {
+            let (batch, bytes) = self.batch(first)?;
+            let records = decode_records(&bytes).map_err(|fault| match fault.is_newer() {
+                true => JournalError::Newer { path: self.path.clone() },
+                false => self.damaged(first),
+            })?;
+            for record in records {
+                content.logs.entry(record.replica).or_default().add(first, record);
+            }
+            first = batch.numbers().end;
+        }
+        Ok(content)
+    }
+
+    /// Whether a sector proves that a batch was not completely written.
+    fn is_torn(&self, batch: &BatchHead) -> bool {
+        batch.numbers().any(|number| match self.get(number) {
+            Some((found, _)) => found.is_void,
+            None => self.at(number) != Found::Damaged,
+        })
+    }
+
+    /// Returns the batch that starts at a sector, and its joined bodies.
+    fn batch(&self, first: u64) -> Result<(BatchHead, Vec<u8>), JournalError> {
+        let found = self.get(first).filter(|(batch, _)| batch.first == first);
+        let (batch, _) = found.ok_or_else(|| self.damaged(first))?;
+        let mut bytes = Vec::new();
+        for number in batch.numbers() {
+            let sector = self.get(number).filter(|(found, _)| *found == batch);
+            bytes.extend_from_slice(sector.ok_or_else(|| self.damaged(number))?.1);
+        }
+        Ok((batch, bytes))
+    }
+}
