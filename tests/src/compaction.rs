@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_client::{Client, ConsumerOptions, ProducerOptions, ProducerRecord, Start};
 use duramen_env::{CrashMode, Disk, DiskCall, Fault, Random as _, SeededRandom, SimDisk};
-use duramen_log::verify_dir;
+use duramen_log::JournalContent;
 use turmoil::Sim;
 
 use crate::simulation::SimError;
@@ -137,9 +137,12 @@ impl Driver {
         let mut replicas = Vec::new();
         for machine in self.machines.values() {
             let disk: Arc<dyn Disk> = Arc::new(machine.disk.clone());
+            let Ok(journal) = JournalContent::read(&machine.disk, Path::new(DATA)) else {
+                return false;
+            };
             for dir in replica_dirs(&machine.disk) {
                 let mut frames = Vec::new();
-                let report = verify_dir(&disk, &dir, &mut |it| {
+                let report = journal.verify(&disk, &dir, &mut |it| {
                     // Gaps end where the segments do, which differ between replicas.
                     frames.extend((!it.header.is_gap()).then(|| (*it.header, it.payload.to_vec())));
                 });

@@ -211,6 +211,7 @@ fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
         files_max: usize::MAX,
         security: duramen_broker::SecurityOptions::default(),
         snapshot_entries: None,
+        journal_bytes: Some(256 << 10),
         group_shards: None,
         group_assignor: &UniformSticky,
     }

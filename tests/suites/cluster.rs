@@ -20,6 +20,7 @@ mod failover;
 mod faults;
 mod forged;
 mod grow;
+mod journal;
 mod largest;
 mod late;
 mod life;

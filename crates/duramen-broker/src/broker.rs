@@ -361,6 +361,7 @@ impl Broker {
             level: self.options.level,
         };
         let host = RaftHost::open(&self.env, &self.options.dir, own, self.fail_stop.clone())?;
+        self.options.journal_bytes.inspect(|bytes| host.set_journal_bytes(*bytes));
         for founder in identity.founders().iter().filter(|founder| founder.node != 0) {
             host.set_node_address(NodeId::new(founder.node), &founder.peer_address);
         }

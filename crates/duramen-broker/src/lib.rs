@@ -76,7 +76,7 @@ pub use deletion::{Confirmed, Deletion};
 pub use diagnosis::{NodeDiagnosis, PartitionReport};
 pub use duramen_metadata::{ExternalAddresses, SCHEMAS_TOPIC};
 pub use duramen_proto::v1::ErrorCode;
-pub use duramen_raft::ProducerState;
+pub use duramen_raft::{ProducerState, read_journal};
 pub use duramen_record::PlainRecord;
 pub use error::BrokerError;
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};

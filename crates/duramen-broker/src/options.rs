@@ -50,6 +50,8 @@ pub struct StartOptions {
     /// Entries after which the state of the metadata, or of a group shard, is written as a
     /// snapshot; `None` for the default.
     pub snapshot_entries: Option<u64>,
+    /// The size of the journal in bytes; `None` for the default.
+    pub journal_bytes: Option<u64>,
     /// Number of consumer group shards if this node creates them; `None` for the default.
     pub group_shards: Option<u32>,
     /// Computes the assignments of the groups that this node coordinates.

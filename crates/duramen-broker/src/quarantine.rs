@@ -4,7 +4,8 @@
 //! - If the replica of the metadata is damaged or lost, only this replica is moved aside. Partition
 //!   replicas have their own votes and ids and continue.
 //! - If a vote is damaged or lost, all votes in the directory are unreliable. Therefore all
-//!   replicas are moved aside and replaced.
+//!   replicas are moved aside and replaced. The same applies to the journal, because any replica
+//!   may have had frames in it.
 //!
 //! The files are moved first, and the identity is written last, so that after a crash the node
 //! detects the damage again. Such a node never founds a cluster. It waits for a majority of its
@@ -14,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use duramen_env::{Disk, Env};
+use duramen_log::Journal;
 use duramen_raft::{GroupOpenError, HardStateError, HostError};
 
 use crate::identity::{Identity, IdentityError, Phase};
@@ -21,7 +23,15 @@ use crate::node_error::NodeError;
 use crate::shared_identity::SharedIdentity;
 
 /// Files and directories that contain votes and replicas.
-const ALL: [&str; 5] = ["partitions", "metadata", "metadata.lost", "hardstate.lost", "hardstate"];
+const ALL: [&str; 7] = [
+    "partitions",
+    Journal::FILE,
+    Journal::HINT_FILE,
+    "metadata",
+    "metadata.lost",
+    "hardstate.lost",
+    "hardstate",
+];
 
 /// The node's replica of the metadata.
 const METADATA: [&str; 2] = ["metadata", "metadata.lost"];
@@ -39,6 +49,9 @@ fn damage(error: &NodeError) -> Option<Damage> {
         ))
         | NodeError::Metadata(GroupOpenError::VoteLost { .. }) => {
             Some(Damage { what: "votes", names: &ALL })
+        }
+        NodeError::Host(HostError::Journal(error)) if error.is_loss() => {
+            Some(Damage { what: "journal", names: &ALL })
         }
         NodeError::Metadata(error) if error.is_loss() => {
             Some(Damage { what: "replica of the metadata", names: &METADATA })

@@ -1,4 +1,4 @@
-//! `duramen dump`: shows the frames of a segment file.
+//! `duramen dump`: shows the frames of a segment file or of a journal.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +9,10 @@ use duramen_command::error::{CliError, full_text};
 use duramen_command::limits::OUTPUT_BYTES;
 use duramen_command::output;
 use duramen_command::render::{Shown, text_or_base64};
-use duramen_log::{FrameHeader, FrameKind, FrameSight, dump_file};
+use duramen_log::{FrameHeader, FrameKind, FrameSight, Journal, JournalContent, dump_file};
 use duramen_record::{Batch, BatchError, split_batches};
 use duramen_report::time;
-use duramen_types::Timestamp;
+use duramen_types::{ReplicaId, Timestamp};
 use serde::Serialize;
 
 use crate::limits;
@@ -20,6 +20,7 @@ use crate::limits;
 const EXAMPLES: &str = "\
 Examples:
   duramen dump data/1/partitions/TOPIC-0-REPLICA/00000000000000000000.log
+  duramen dump data/1/journal               small writes that may not be in their segments yet
   duramen dump FILE --records
   duramen dump FILE --json | jq 'select(.kind == \"data\") | .base_offset'
 
@@ -30,7 +31,7 @@ frames are listed at the end. The exit code is 1 if there are any before the las
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct DumpArgs {
-    /// Segment file
+    /// Segment file or journal
     file: PathBuf,
     /// Show the records of each frame
     #[arg(long)]
@@ -40,6 +41,9 @@ pub struct DumpArgs {
 /// A frame as JSON.
 #[derive(Debug, Serialize)]
 struct FrameJson {
+    /// In a journal, the id with which the name of the replica's directory ends.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replica: Option<String>,
     position: u64,
     index: u64,
     term: u64,
@@ -118,8 +122,14 @@ pub(crate) fn run(args: &DumpArgs, context: &Context) -> Result<(), CliError> {
             path.display()
         )));
     }
-    let problems =
-        dump_file(&context.env.disk, path, &mut |frame| dump.see(&frame)).map_err(|error| {
+    if let Some(dir) = path.parent().filter(|_| path.ends_with(Journal::FILE) && path.exists()) {
+        let journal = JournalContent::read(context.env.disk.as_ref(), dir);
+        let journal = journal.map_err(|error| CliError::Failed(full_text(&error)))?;
+        journal.frames().for_each(|(replica, frame)| dump.see(Some(replica), &frame));
+        return dump.finish(path);
+    }
+    let problems = dump_file(&context.env.disk, path, &mut |frame| dump.see(None, &frame))
+        .map_err(|error| {
             CliError::Failed(format!("could not read {}: {}", path.display(), full_text(&error)))
         })?;
     let mut is_damaged = false;
@@ -145,18 +155,20 @@ struct Dump {
 }
 
 impl Dump {
-    fn see(&mut self, frame: &FrameSight<'_>) {
+    fn see(&mut self, replica: Option<ReplicaId>, frame: &FrameSight<'_>) {
         self.frames += 1;
         self.end = self.end.max(frame.position + frame.header.frame_bytes());
         if self.outcome.is_err() {
             return;
         }
         let batches = if frame.header.is_data() { self.batches(frame.payload) } else { vec![] };
+        let replica = replica.map(|replica| format!("{:016x}", replica.get()));
         if self.json {
-            let line = frame_json(frame.position, frame.header, batches);
+            let line = FrameJson { replica, ..frame_json(frame.position, frame.header, batches) };
             self.json_line(&line);
         } else {
-            self.line(&frame_text(frame.position, frame.header));
+            let replica = replica.map_or_else(String::new, |replica| format!("replica={replica} "));
+            self.line(&(replica + &frame_text(frame.position, frame.header)));
             for batch in batches {
                 self.batch_text(batch);
             }
@@ -246,6 +258,7 @@ fn frame_json(position: u64, header: &FrameHeader, batches: Vec<BatchJson>) -> F
     let (kind, internal_kind) = kind_name(header.kind);
     let newest = Some(header.max_timestamp).filter(|newest| *newest != Timestamp::MIN);
     FrameJson {
+        replica: None,
         position,
         index: header.index.get(),
         term: header.term.get(),

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
+use duramen_broker::read_journal;
 use duramen_command::context::Context;
-use duramen_command::error::CliError;
+use duramen_command::error::{CliError, full_text};
 use duramen_command::{output, table};
 use duramen_env::Disk;
 use duramen_log::{
-    FrameSight, OpenError, Problem, ProblemClass, VerifyError, VerifyReport, verify_dir,
+    FrameSight, JournalContent, JournalError, OpenError, Problem, ProblemClass, VerifyError,
+    VerifyReport,
 };
 use duramen_record::{BatchError, split_batches};
 use duramen_types::{LogIndex, Offset, Term};
@@ -29,8 +31,9 @@ Examples:
   duramen verify s3://backups/duramen       list and check backups, also in a directory
 
 Verifies all checksums, the hash chain of the frames, the offsets and the contents of all record
-batches. Stop the node first, because the end of an active log looks torn. The exit code is 1 if
-there is any damage. A torn end is reported but is not damage: the next start truncates it.";
+batches, also in the node's journal. Stop the node first, because the end of an active log looks
+torn. The exit code is 1 if there is any damage. A torn end is reported but is not damage: the next
+start truncates it.";
 
 /// How many directory levels to search for logs: DIR/node/partitions/replica.
 const DEPTH_MAX: u32 = 4;
@@ -106,8 +109,14 @@ pub(crate) async fn run(args: VerifyArgs, context: &Context) -> Result<(), CliEr
         }
     }
     let mut checked = Vec::with_capacity(replicas.len());
+    let mut journal = (None, Ok(JournalContent::default()));
     for dir in &replicas {
-        let next = check(disk, dir);
+        let data = data_dir(dir);
+        if journal.0 != data {
+            let read = data.as_ref().map(|data| read_journal(disk.as_ref(), data));
+            journal = (data, read.unwrap_or_else(|| Ok(JournalContent::default())));
+        }
+        let next = check(disk, dir, journal.1.as_ref());
         if context.verbose > 0 {
             output::note(&format!("{}: {} entries", dir.display(), next.finding.entries));
         }
@@ -152,10 +161,23 @@ fn find_replicas(
     Ok(())
 }
 
+/// Returns the data directory whose journal may continue a log. The metadata uses no journal.
+fn data_dir(log: &Path) -> Option<PathBuf> {
+    let is_partitions = |dir: &&Path| dir.ends_with("partitions");
+    let above = |log: &Path| Some(log.parent().filter(is_partitions)?.parent()?.to_owned());
+    // By name first, because `partitions` may be a link to another disk.
+    above(log).or_else(|| above(&log.canonicalize().ok()?))
+}
+
 /// Verifies the log of one replica.
-fn check(disk: &Arc<dyn Disk>, dir: &Path) -> Checked {
-    let mut walk = Walk::default();
-    let outcome = verify_dir(disk, dir, &mut |frame| walk.see(&frame));
+fn check(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    journal: Result<&JournalContent, &JournalError>,
+) -> Checked {
+    let (mut walk, empty) = (Walk::default(), JournalContent::default());
+    walk.problems.extend(journal.err().map(|error| full_text(error)));
+    let outcome = journal.unwrap_or(&empty).verify(disk, dir, &mut |frame| walk.see(&frame));
     let Walk { batches, records, mut problems, chains, compacted } = walk;
     let partition = partition_name(dir);
     let finding = match outcome {

@@ -104,6 +104,7 @@ impl Context {
             files_max: usize::MAX,
             security: duramen_broker::SecurityOptions { mode, ..Default::default() },
             snapshot_entries: None,
+            journal_bytes: None,
             group_shards: None,
             group_assignor: &duramen_group::UniformSticky,
         };

@@ -192,7 +192,7 @@ fn snapshot_file() -> SnapshotFile {
 /// A vote file with some records.
 fn votes() -> Vec<u8> {
     let owner = Owner { cluster: OWNER.cluster, node: NodeId::new(9) };
-    let slot = |durable| Head { owner, durable }.encode().to_vec();
+    let slot = |durable| Head { owner, durable, has_journal: durable == 2 }.encode().to_vec();
     [slot(2), slot(1), records()].concat()
 }
 

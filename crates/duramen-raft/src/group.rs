@@ -9,6 +9,7 @@ mod visit;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use duramen_env::TaskHandle;
@@ -417,6 +418,7 @@ impl RaftGroup {
     pub(crate) async fn close(&self) {
         // Also first, because the shutdown waits for a disk that may hang.
         self.replica.liveness.end();
+        self.replica.is_closing.store(true, Ordering::Relaxed);
         drop(lock(&self.maintenance).take());
         if self.raft.shutdown().await.is_err() {
             tracing::warn!(group = %self.id(), "the group's task had failed before its shutdown");
@@ -424,8 +426,9 @@ impl RaftGroup {
         self.replica.liveness.end();
         let replica = Arc::clone(&self.replica);
         let closing = move || {
-            replica.save_final_checkpoint()?;
-            replica.log.close().map_err(std::io::Error::other)
+            let saved = replica.save_final_checkpoint();
+            // In any case, so that no sync in the background writes to a removed directory.
+            replica.log.close().map_err(std::io::Error::other).and(saved)
         };
         if let Err(error) = self.replica.env.tasks.blocking("group-close", closing).await {
             tracing::warn!(group = %self.id(), %error, "could not close the log cleanly");

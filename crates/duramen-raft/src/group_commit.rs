@@ -28,6 +28,47 @@ pub(crate) trait Syncable: Send + Sync + 'static {
 
     /// Work after a sync that no request has to wait for.
     fn after_sync(&self) {}
+
+    /// Offers to make the data durable together with that of other files. Returns the turn if the
+    /// file has to be synced itself.
+    fn share(&self, turn: Turn) -> Option<Turn> {
+        Some(turn)
+    }
+}
+
+/// The right to do the next sync of a [`GroupCommit`]. So its requests are answered in order, in
+/// whichever way their data becomes durable.
+pub(crate) struct Turn {
+    shared: Arc<Shared>,
+    covered: Vec<OnSynced>,
+}
+
+impl Turn {
+    /// Takes the requests so far. Returns `false` if one of them needs a sync of the file itself.
+    pub(crate) fn gather(&mut self) -> bool {
+        let mut state = self.shared.lock();
+        self.covered.append(&mut state.waiting);
+        !state.needs_file
+    }
+
+    /// Answers the requests that were gathered, and starts the next sync if there are more.
+    pub(crate) fn finish(mut self, outcome: &Result<(), Arc<io::Error>>) {
+        if outcome.is_err() {
+            self.gather();
+        }
+        for done in self.covered {
+            done(outcome.clone());
+        }
+        if self.shared.is_wanted() {
+            self.shared.start(Synced::Done);
+        }
+    }
+
+    /// Syncs the file itself after all.
+    pub(crate) fn sync_alone(self) {
+        self.shared.put_back(self.covered);
+        self.shared.start_alone(Synced::Done);
+    }
 }
 
 impl<S> Syncable for S
@@ -59,6 +100,8 @@ struct State {
     running: bool,
     /// Limited by Raft's in-flight entries: each element is an append that Raft waits for.
     waiting: Vec<OnSynced>,
+    /// Whether a request cannot be met by a shared sync.
+    needs_file: bool,
 }
 
 impl fmt::Debug for GroupCommit {
@@ -81,11 +124,16 @@ impl GroupCommit {
         Self { shared: Arc::new(shared) }
     }
 
-    /// Requests a sync that starts after this call. `done` receives its outcome.
+    /// Makes all data so far durable, maybe by a shared sync. `done` receives the outcome.
     pub(crate) fn request(&self, done: OnSynced) {
+        self.add(done, false);
+    }
+
+    fn add(&self, done: OnSynced, needs_file: bool) {
         let start = {
             let mut state = self.shared.lock();
             state.waiting.push(done);
+            state.needs_file |= needs_file;
             !std::mem::replace(&mut state.running, true)
         };
         if start {
@@ -93,13 +141,23 @@ impl GroupCommit {
         }
     }
 
-    /// Waits for a sync that starts after this call.
+    /// Waits until all data so far is durable, maybe by a shared sync.
+    pub(crate) async fn durable(&self) -> io::Result<()> {
+        self.wait(false).await
+    }
+
+    /// Waits for a sync of the file itself that starts after this call.
     pub(crate) async fn synced(&self) -> io::Result<()> {
+        self.wait(true).await
+    }
+
+    async fn wait(&self, needs_file: bool) -> io::Result<()> {
         let (done, outcome) = oneshot::channel();
-        self.request(Box::new(move |result| {
+        let done = Box::new(move |result| {
             // The caller may have stopped waiting.
             drop(done.send(result));
-        }));
+        });
+        self.add(done, needs_file);
         match outcome.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error)) => Err(io::Error::new(error.kind(), error)),
@@ -115,6 +173,27 @@ impl Shared {
 
     /// Starts the next syncs, at once if possible. `last` is the result of the last attempt.
     fn start(self: &Arc<Self>, last: Synced) {
+        if last == Synced::NoRoom || !self.share() {
+            self.start_alone(last);
+        }
+    }
+
+    /// Offers the next sync to be shared. Returns whether it is.
+    fn share(self: &Arc<Self>) -> bool {
+        let needs_file = self.lock().needs_file;
+        let turn = Turn { shared: Arc::clone(self), covered: Vec::new() };
+        !needs_file && self.file.share(turn).is_none()
+    }
+
+    /// Lets requests wait again, ahead of those that have arrived since.
+    fn put_back(&self, mut requests: Vec<OnSynced>) {
+        let mut state = self.lock();
+        requests.append(&mut state.waiting);
+        state.waiting = requests;
+    }
+
+    /// Like [`Self::start`], for syncs of the file itself.
+    fn start_alone(self: &Arc<Self>, last: Synced) {
         let shared = Arc::clone(self);
         match Arc::clone(&self.permits).try_acquire_owned() {
             Ok(permit) if last == Synced::Done => {
@@ -140,7 +219,9 @@ impl Shared {
     fn run(self: Arc<Self>, permit: OwnedSemaphorePermit) {
         let last = self.sync_rounds();
         drop(permit);
-        if self.is_wanted() {
+        if let Some(last) = last
+            && self.is_wanted()
+        {
             self.start(last);
         }
     }
@@ -154,20 +235,25 @@ impl Shared {
 
     /// Syncs as long as requests are waiting, but only for a few rounds, so that other logs get
     /// their turn. Requests are notified from this thread, which saves a thread switch in the
-    /// latency of acknowledgements.
-    fn sync_rounds(&self) -> Synced {
-        for _ in 0..limits::SYNC_ROUNDS {
-            let mut waiting = std::mem::take(&mut self.lock().waiting);
-            if waiting.is_empty() {
+    /// latency of acknowledgements. Returns `None` if a shared sync has taken over.
+    fn sync_rounds(self: &Arc<Self>) -> Option<Synced> {
+        for round in 0..limits::SYNC_ROUNDS {
+            if self.lock().waiting.is_empty() {
                 break;
             }
+            if round > 0 && self.share() {
+                return None;
+            }
+            let waiting = {
+                let mut state = self.lock();
+                state.needs_file = false;
+                std::mem::take(&mut state.waiting)
+            };
             let outcome = match self.file.sync() {
                 Ok(Synced::Done) => Ok(()),
                 Ok(Synced::NoRoom) => {
-                    let mut state = self.lock();
-                    waiting.append(&mut state.waiting);
-                    state.waiting = waiting;
-                    return Synced::NoRoom;
+                    self.put_back(waiting);
+                    return Some(Synced::NoRoom);
                 }
                 Err(error) => Err(Arc::new(error)),
             };
@@ -176,7 +262,7 @@ impl Shared {
             }
             self.file.after_sync();
         }
-        Synced::Done
+        Some(Synced::Done)
     }
 }
 

@@ -15,22 +15,24 @@
 //! heads are invalid, the whole file is lost, because it is created by a rename after its head is
 //! durable.
 
+mod file;
 pub(crate) mod format;
 mod vote_store;
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_env::{Disk, DiskFile, OpenMode, Tasks};
-use duramen_types::{ClusterId, NodeId, ReplicaId};
+use duramen_env::{Disk, OpenMode, Tasks};
+use duramen_types::{ClusterId, NodeId, ReplicaId, TopicPartition};
 use tokio::sync::Semaphore;
 
+use self::file::{VoteFile, prepare, publish, rewrite, unless_full};
+pub(crate) use self::file::{recover, scan};
 pub(crate) use self::format::Owner;
-use self::format::{HEAD_BYTES, Head, RECORD_BYTES, Record, SLOT_BYTES, Slot, Votes};
+use self::format::{HEAD_BYTES, RECORD_BYTES, Record, Slot, Votes};
 pub use self::vote_store::{SavedVote, VoteStore};
 use crate::disk_room::is_full;
 use crate::group_commit::{GroupCommit, Synced};
@@ -127,20 +129,6 @@ struct CastVotes {
     unwritten: Vec<Record>,
 }
 
-#[derive(Debug)]
-struct VoteFile {
-    file: Arc<dyn DiskFile>,
-    /// The slot that the next head is written to.
-    next_slot: u64,
-    /// records durable ≤ records written ≤ allocated / record size
-    durable: u64,
-    written: u64,
-    allocated: u64,
-    /// The file is not compacted before it has this many records.
-    compact_at: u64,
-    poisoned: bool,
-}
-
 /// How a vote file is opened.
 #[derive(Clone, Copy, Debug)]
 struct Settings {
@@ -179,7 +167,7 @@ impl HardState {
             if has_replicas {
                 return Err(HardStateError::Missing { path });
             }
-            let prepared = prepare(disk.as_ref(), dir, owner, &Votes::new());
+            let prepared = prepare(disk.as_ref(), dir, (owner, false), &Votes::new());
             prepared.and_then(|_| publish(disk.as_ref(), dir)).map_err(fail("create"))?;
         }
         let file = disk.open(&path, OpenMode::Write).map_err(fail("open"))?;
@@ -223,6 +211,7 @@ impl HardState {
             written,
             allocated: slots.len() as u64 * RECORD_BYTES,
             compact_at: compact_records_min,
+            has_journal: sound().any(|head| head.has_journal),
             poisoned: false,
         };
         file.reserve().or_else(unless_full).map_err(fail("extend"))?;
@@ -266,6 +255,31 @@ impl HardState {
         self.commit.synced().await
     }
 
+    /// The replicas of partitions that have voted.
+    pub(crate) fn partitions(&self) -> Vec<(TopicPartition, ReplicaId)> {
+        let of_partition = |(group, replica): &(GroupId, ReplicaId)| match group {
+            GroupId::Partition(id) => Some((*id, *replica)),
+            GroupId::Metadata => None,
+        };
+        lock(&self.shared.votes).live.keys().filter_map(of_partition).collect()
+    }
+
+    /// Whether a directory has a vote file that says that the node has a journal. Writes nothing.
+    pub(crate) fn marks_journal(disk: &dyn Disk, dir: &Path) -> bool {
+        let scanned = disk.open(&dir.join(FILE), OpenMode::Read).and_then(|file| scan(&*file));
+        scanned.is_ok_and(|(heads, _)| heads.iter().flatten().any(|head| head.has_journal))
+    }
+
+    /// Whether the node has a journal. Blocks.
+    pub(crate) fn has_journal(&self) -> bool {
+        lock(&self.shared.file).has_journal
+    }
+
+    /// Records durably whether the node has a journal. Blocks.
+    pub(crate) fn mark_journal(&self, has_journal: bool) -> io::Result<()> {
+        lock(&self.shared.file).mark_journal(self.shared.owner, has_journal)
+    }
+
     /// Renames the file durably, because its votes cannot be trusted and the next start must not
     /// use them.
     pub(crate) fn give_up(&self) -> io::Result<()> {
@@ -287,9 +301,7 @@ impl Shared {
     /// Writes the votes that are not in the file yet, and makes them durable.
     fn sync(&self) -> io::Result<Synced> {
         let mut file = lock(&self.file);
-        if file.poisoned {
-            return Err(io::Error::other("an earlier write of the vote file failed"));
-        }
+        file.check_usable()?;
         let synced = self.write_all(&mut file);
         // After an error, votes may be missing in the file that no later call would write.
         file.poisoned |= synced.is_err();
@@ -328,7 +340,7 @@ impl Shared {
     /// no room for both, and tries again later.
     fn compact(&self, file: &mut VoteFile, live: &Votes) -> io::Result<bool> {
         let (disk, dir) = (self.disk.as_ref(), &*self.dir);
-        let prepared = match prepare(disk, dir, self.owner, live) {
+        let prepared = match prepare(disk, dir, (self.owner, file.has_journal), live) {
             Err(error) if is_full(&error) => {
                 file.compact_at = file.written + self.compact_records_min;
                 return match disk.remove_file(&dir.join(TEMPORARY)) {
@@ -346,144 +358,11 @@ impl Shared {
             written: count,
             allocated: count * RECORD_BYTES + EXTENT_BYTES,
             compact_at: self.compact_records_min,
+            has_journal: file.has_journal,
             poisoned: false,
         };
         Ok(true)
     }
-}
-
-impl VoteFile {
-    /// Allocates another extent before the current one is full.
-    fn reserve(&mut self) -> io::Result<()> {
-        let position = self.written * RECORD_BYTES;
-        if position + EXTENT_BYTES / 2 <= self.allocated {
-            return Ok(());
-        }
-        let end = position + EXTENT_BYTES;
-        match self.file.allocate(HEAD_BYTES + self.allocated, end - self.allocated) {
-            Ok(()) => self.allocated = end,
-            Err(error) if is_full(&error) && position + RECORD_BYTES <= self.allocated => {}
-            Err(error) => return Err(error),
-        }
-        Ok(())
-    }
-
-    fn append(&mut self, record: Record) -> io::Result<()> {
-        self.reserve()?;
-        let record = Record { durable: self.durable, ..record };
-        let position = HEAD_BYTES + self.written * RECORD_BYTES;
-        if let Err(error) = self.file.write_at(&record.encode(), position) {
-            self.poisoned = !is_full(&error);
-            // The next start would take half a record for a lost vote. This may fail as well.
-            let cleared = self.file.write_at(&[0; 64], position);
-            drop(cleared.and_then(|()| self.file.sync_data()));
-            return Err(error);
-        }
-        self.written += 1;
-        Ok(())
-    }
-
-    fn sync(&mut self, owner: Owner) -> io::Result<()> {
-        self.file.sync_data().inspect_err(|_| self.poisoned = true)?;
-        self.mark_durable(owner)
-    }
-
-    /// Records that all written records are durable, for a later recovery. This is not synced.
-    fn mark_durable(&mut self, owner: Owner) -> io::Result<()> {
-        if self.written <= self.durable {
-            return Ok(());
-        }
-        let head = Head { owner, durable: self.written };
-        let written = self.file.write_at(&head.encode(), self.next_slot * SLOT_BYTES);
-        written.inspect_err(|_| self.poisoned = true)?;
-        self.durable = self.written;
-        self.next_slot = 1 - self.next_slot;
-        Ok(())
-    }
-}
-
-/// Ignores a full disk where space is only reserved in advance.
-fn unless_full(error: io::Error) -> io::Result<()> {
-    if is_full(&error) { Ok(()) } else { Err(error) }
-}
-
-/// Writes live votes to a new file beside the old one, durably and with room for many more.
-fn prepare(
-    disk: &dyn Disk,
-    dir: &Path,
-    owner: Owner,
-    live: &Votes,
-) -> io::Result<Arc<dyn DiskFile>> {
-    let temporary = dir.join(TEMPORARY);
-    if disk.exists(&temporary)? {
-        disk.remove_file(&temporary)?;
-    }
-    let file = disk.open(&temporary, OpenMode::CreateNew)?;
-    let durable = live.len() as u64;
-    file.allocate(0, HEAD_BYTES + durable * RECORD_BYTES + EXTENT_BYTES)?;
-    let head = Head { owner, durable }.encode();
-    let mut bytes = [head, head].concat();
-    for ((group, replica), vote) in live {
-        let (group, replica, vote) = (*group, *replica, Some(*vote));
-        bytes.extend(Record { group, replica, vote, durable }.encode());
-    }
-    file.write_at(&bytes, 0)?;
-    file.sync_data()?;
-    Ok(file)
-}
-
-/// Replaces the current file with the new one, durably.
-fn publish(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    disk.rename(&dir.join(TEMPORARY), &dir.join(FILE))?;
-    disk.sync_dir(dir)
-}
-
-/// Returns the live votes and the number of records. If a vote is lost, returns the first lost
-/// record and the number of records that are known to have been durable.
-pub(crate) fn recover(slots: &[Slot], durable: u64) -> Result<(Votes, u64), (u64, u64)> {
-    let records = || slots.iter().filter_map(Slot::record);
-    let durable = records().map(|record| record.durable).fold(durable, u64::max);
-    let mut live = Votes::new();
-    let mut written = 0;
-    for slot in slots {
-        match slot {
-            Slot::Valid(record) => record.apply(&mut live),
-            Slot::Empty => break,
-            Slot::Damaged => return Err((written, durable.max(written + 1))),
-        }
-        written += 1;
-    }
-    if written < durable || slots.iter().any(|slot| matches!(slot, Slot::Damaged)) {
-        return Err((written, durable));
-    }
-    Ok((live, written))
-}
-
-/// Writes existing bytes again.
-fn rewrite(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
-    let len = range.end.saturating_sub(range.start);
-    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
-    let read = file.read_at(&mut bytes, range.start)?;
-    bytes.truncate(read);
-    file.write_at(&bytes, range.start)
-}
-
-/// Reads the whole file: both heads and all record slots.
-pub(crate) fn scan(file: &dyn DiskFile) -> io::Result<([Option<Head>; 2], Vec<Slot>)> {
-    let len = file.len()?;
-    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
-    let read = file.read_at(&mut bytes, 0)?;
-    bytes.truncate(read);
-    let size = |bytes: u64| usize::try_from(bytes).map_err(io::Error::other);
-    let (slot_bytes, record_bytes) = (size(SLOT_BYTES)?, size(RECORD_BYTES)?);
-    for slot in bytes.chunks(slot_bytes).take(2) {
-        Head::check_version(slot).map_err(io::Error::other)?;
-    }
-    let first = Head::decode(&bytes);
-    let second = bytes.get(slot_bytes..).and_then(Head::decode);
-    let mut records = bytes.split_off(bytes.len().min(2 * slot_bytes));
-    records.resize(records.len().div_ceil(record_bytes) * record_bytes, 0);
-    Ok(([first, second], records.chunks_exact(record_bytes).map(Slot::read).collect()))
 }
 
 #[cfg(test)]

@@ -3,48 +3,45 @@
 mod changes;
 mod error;
 mod files;
+mod journal;
 mod offline;
+mod opening;
 mod stopping;
 mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex};
 
 use duramen_env::panics::{lock, poisoned};
-use duramen_env::planted::{Planted, is_planted};
-use duramen_env::{Boxed, Env, TaskHandle};
-use duramen_log::{Log, LogError, LogIdentity, LogOptions, OpenError};
-use duramen_types::{FeatureLevel, NodeId, ReplicaId, Term};
+use duramen_env::{Env, TaskHandle};
+use duramen_log::{JournalOwner, LogOptions};
+use duramen_types::{FeatureLevel, NodeId, ReplicaId};
 use futures::StreamExt as _;
-use openraft::{Config, Raft};
+use openraft::Config;
 use tokio::sync::{Semaphore, watch};
 use tonic::service::Routes;
 
 pub(crate) use self::changes::Changes;
 pub use self::changes::SeenChanges;
-use self::error::is_corrupt;
 pub use self::error::{GroupOpenError, HostError};
 use self::files::{PARTITIONS, has_replicas};
+pub use self::journal::read_journal;
+use self::journal::{JournalParts, JournalUse, NodeJournal};
 pub use self::offline::{LogEnd, OfflineReplica};
-use self::sync::{LogSync, SyncTimes};
+use self::sync::SyncTimes;
 use crate::condition::NodeCondition;
 use crate::fail_stop::FailStop;
 use crate::group::RaftGroup;
-use crate::group_commit::GroupCommit;
 use crate::hard_state::{HardState, Owner};
 use crate::level::ClusterLevel;
 use crate::liveness::Mark;
-use crate::machine::Machine;
+use crate::network::Links;
 use crate::network::service::{PeerHandler, PeerServer};
-use crate::network::{GroupNetworkFactory, Links};
 use crate::registry::RaftGroups;
-use crate::replica::{Replica, ReplicaParts};
 use crate::state_machine::StateMachine;
-use crate::store::LogStore;
 use crate::time::{Clocks, ClusterTime};
 use crate::types::GroupId;
-use crate::version::is_newer;
 use crate::{DiskRoom, NodeIdentity, config, limits, ticker};
 
 /// A replica to open.
@@ -69,16 +66,6 @@ impl std::fmt::Debug for GroupSpec {
     }
 }
 
-/// Returns the term of a log's last entry. If the log is empty, this is the last entry before its
-/// start.
-fn last_term(log: &Log) -> Result<Term, LogError> {
-    let start = log.start();
-    match log.end_index().prev() {
-        Some(last) if last >= start.first_index => log.header_at(last).map(|header| header.term),
-        _ => Ok(start.prev_term.unwrap_or(Term::ZERO)),
-    }
-}
-
 /// All Raft groups of a node.
 pub struct RaftHost {
     env: Env,
@@ -96,7 +83,9 @@ pub struct RaftHost {
     fail_stop: FailStop,
     partition_config: Arc<Config>,
     state_machine_config: Arc<Config>,
-    ticker: Mutex<Option<TaskHandle<()>>>,
+    journal: Arc<NodeJournal>,
+    /// The ticker, and the task that makes room in the journal.
+    tasks: Mutex<Vec<TaskHandle<()>>>,
 }
 
 impl std::fmt::Debug for RaftHost {
@@ -106,7 +95,7 @@ impl std::fmt::Debug for RaftHost {
 }
 
 impl RaftHost {
-    /// Opens the votes of a data directory and starts the ticker. Reads the disk.
+    /// Opens the votes and the journal of a data directory, and starts the ticker. Reads the disk.
     ///
     /// # Errors
     /// [`HostError`]; the node must not start.
@@ -116,6 +105,16 @@ impl RaftHost {
         local: NodeIdentity,
         fail_stop: FailStop,
     ) -> Result<Arc<Self>, HostError> {
+        Self::open_with(env, dir, local, fail_stop, JournalUse::Open)
+    }
+
+    fn open_with(
+        env: &Env,
+        dir: &Path,
+        local: NodeIdentity,
+        fail_stop: FailStop,
+        journal: JournalUse,
+    ) -> Result<Arc<Self>, HostError> {
         let partitions = dir.join(PARTITIONS);
         let prepared = env.disk.create_dir_all(&partitions).and_then(|()| env.disk.sync_dir(dir));
         prepared.map_err(|source| HostError::Prepare { path: partitions, source })?;
@@ -123,28 +122,42 @@ impl RaftHost {
             .map_err(|source| HostError::Prepare { path: dir.to_owned(), source })?;
         let owner = Owner { cluster: local.origin, node: local.node };
         let tasks = env.tasks.clone();
-        let hard_state = HardState::open(&env.disk, dir, owner, has_replicas, tasks)?;
+        let hard_state = Arc::new(HardState::open(&env.disk, dir, owner, has_replicas, tasks)?);
+        let (level, sync_times) = (ClusterLevel::default(), Arc::<SyncTimes>::default());
+        let parts = JournalParts {
+            env: env.clone(),
+            dir: dir.into(),
+            owner: JournalOwner { cluster: owner.cluster, node: owner.node },
+            hard_state: Arc::clone(&hard_state),
+            level: level.clone(),
+            times: Arc::clone(&sync_times),
+        };
+        let journal = NodeJournal::open(parts, journal)?;
+        let condition = watch::Sender::<NodeCondition>::default();
+        let releasing = Arc::clone(&journal).release(condition.subscribe(), fail_stop.clone());
         let groups = Arc::new(RaftGroups::default());
         let links = Arc::new(Links::new(env, local));
         let ticking = ticker::run(Arc::clone(&groups), Arc::clone(&links));
         let ticker = env.tasks.critical("group-ticker", ticking);
+        let tasks = vec![ticker, env.tasks.critical("journal-release", releasing)];
         Ok(Arc::new(Self {
             env: env.clone(),
             dir: dir.into(),
             local,
-            sync_times: Arc::default(),
+            sync_times,
             links,
             groups,
-            hard_state: Arc::new(hard_state),
+            hard_state,
             syncs: Arc::new(Semaphore::new(limits::SYNCS_IN_PARALLEL)),
             upkeep: Arc::new(Semaphore::new(limits::UPKEEP_IN_PARALLEL)),
-            condition: watch::Sender::default(),
-            level: ClusterLevel::default(),
+            condition,
+            level,
             time: ClusterTime::new(Arc::clone(&env.clock)),
             fail_stop,
             partition_config: config::partition()?,
             state_machine_config: config::state_machine(limits::SNAPSHOT_AFTER_ENTRIES)?,
-            ticker: Mutex::new(Some(ticker)),
+            journal,
+            tasks: Mutex::new(tasks),
         }))
     }
 
@@ -153,6 +166,11 @@ impl RaftHost {
     pub fn peer_routes(&self, handler: Arc<dyn PeerHandler>) -> Routes {
         let (groups, condition) = (Arc::clone(&self.groups), self.condition.subscribe());
         PeerServer::routes(&self.env, self.local, groups, condition, handler)
+    }
+
+    /// Sets the size of the journal, unless it exists already.
+    pub fn set_journal_bytes(&self, bytes: u64) {
+        self.journal.set_bytes(bytes);
     }
 
     /// The identity of this node.
@@ -262,187 +280,6 @@ impl RaftHost {
         self.groups.all()
     }
 
-    /// Opens an existing replica and starts it.
-    ///
-    /// # Errors
-    /// [`GroupOpenError`]; the replica is not started.
-    pub fn open_group(&self, spec: GroupSpec) -> Boxed<'_, Result<Arc<RaftGroup>, GroupOpenError>> {
-        Box::pin(self.start_group(spec))
-    }
-
-    async fn start_group(&self, spec: GroupSpec) -> Result<Arc<RaftGroup>, GroupOpenError> {
-        let id = spec.id;
-        let io = |action| {
-            move |source: Box<dyn std::error::Error + Send + Sync>| GroupOpenError::Io {
-                group: id,
-                action,
-                source,
-            }
-        };
-        let log = self.open_log(id, spec.replica, spec.log).await?;
-        self.check_vote(id, spec.replica, &log)?;
-        let is_partition = spec.machine.is_none();
-        let mut parts = self.parts(id, spec.replica, log, spec.machine);
-        if let Some(entries) = spec.snapshot_entries {
-            parts.snapshot_entries = entries;
-        }
-        let opening = move || Replica::open(parts);
-        let opened = self.env.tasks.blocking("replica-open", opening).await;
-        let (replica, applied) = opened.map_err(|error| {
-            let path = self.replica_dir(id, spec.replica);
-            if is_newer(&error) {
-                return GroupOpenError::Newer { group: id, path, source: Box::new(error) };
-            }
-            if is_corrupt(&error) {
-                return GroupOpenError::Unreadable { group: id, path, source: Box::new(error) };
-            }
-            io("open")(Box::new(error))
-        })?;
-        let replica = Arc::new(replica);
-        let members = Arc::new(RwLock::new(spec.members));
-        let network = GroupNetworkFactory::new(
-            Arc::clone(&self.links),
-            Arc::clone(&replica),
-            Arc::clone(&members),
-        );
-        let acknowledged = network.acknowledged();
-        let config = match spec.snapshot_entries {
-            _ if is_partition => Arc::clone(&self.partition_config),
-            None => Arc::clone(&self.state_machine_config),
-            Some(entries) => {
-                config::state_machine(entries).map_err(|error| io("configure")(Box::new(error)))?
-            }
-        };
-        let raft = Raft::new(
-            spec.replica.get(),
-            config,
-            network,
-            LogStore::new(Arc::clone(&replica)),
-            Machine::new(Arc::clone(&replica), applied),
-        );
-        let raft = raft.await.map_err(|error| match replica.damage() {
-            Some(damage) => {
-                let path = self.replica_dir(id, spec.replica);
-                GroupOpenError::Unreadable { group: id, path, source: damage.into() }
-            }
-            None => io("start")(Box::new(error)),
-        })?;
-        let (condition, links) = (self.condition.subscribe(), Arc::clone(&self.links));
-        let group =
-            Arc::new(RaftGroup::new(replica, raft, members, acknowledged, condition, links));
-        group.start(Arc::clone(&self.upkeep));
-        self.groups.insert(Arc::clone(&group));
-        if is_partition {
-            self.finish_purge(&group).await;
-        }
-        Ok(group)
-    }
-
-    /// Checks that the replica's vote was not lost. A vote is durable before any entry of its term
-    /// is appended.
-    fn check_vote(
-        &self,
-        group: GroupId,
-        replica: ReplicaId,
-        log: &Log,
-    ) -> Result<(), GroupOpenError> {
-        let io = |action, source| GroupOpenError::Io { group, action, source };
-        let term = last_term(log).map_err(|error| io("read the log of", Box::new(error)))?;
-        let vote = self.hard_state.get(group, replica);
-        if vote.is_none_or(|vote| vote.leader_id.term < term.get())
-            && term > Term::ZERO
-            && !is_planted(Planted::ForgetVote)
-        {
-            let given_up = self.hard_state.give_up();
-            given_up.map_err(|error| io("move aside the votes for", Box::new(error)))?;
-            // The metadata group is opened first, and its caller can give the node a new identity
-            // at once.
-            if group != GroupId::Metadata {
-                let reason = format!("a vote of {group} is lost: no vote here can be trusted");
-                self.fail_stop.fail(reason);
-            }
-            return Err(GroupOpenError::VoteLost { group, term });
-        }
-        Ok(())
-    }
-
-    /// Finishes a partition's purge, if a crash interrupted it after its snapshot was written.
-    async fn finish_purge(&self, group: &RaftGroup) {
-        let replica = Arc::clone(&group.replica);
-        let reading = move || replica.snapshot();
-        let Ok(Some(snapshot)) = self.env.tasks.blocking("snapshot-read", reading).await else {
-            return;
-        };
-        if snapshot.end_index() > group.replica.log.start().first_index
-            && let Some(last) = snapshot.end_index().prev()
-            && group.raft().trigger().purge_log(last.get()).await.is_err()
-        {
-            tracing::warn!(group = %group.id(), "the group stopped while it was opened");
-        }
-    }
-
-    async fn open_log(
-        &self,
-        group: GroupId,
-        replica: ReplicaId,
-        options: LogOptions,
-    ) -> Result<Arc<Log>, GroupOpenError> {
-        let (env, path) = (self.env.clone(), self.replica_dir(group, replica));
-        let identity = self.log_identity(replica);
-        let dir = path.clone();
-        let opening = move || Log::open(&env.disk, &env.random, &dir, identity, options);
-        let opened = self.env.tasks.blocking("log-open", opening).await;
-        let (log, recovery) = opened.map_err(|source| match source {
-            newer if newer.is_newer() => {
-                GroupOpenError::Newer { group, path: path.clone(), source: Box::new(newer) }
-            }
-            // An I/O error does not prove that the log is damaged.
-            OpenError::Io { .. } => {
-                GroupOpenError::Io { group, action: "read the log of", source: Box::new(source) }
-            }
-            _ => GroupOpenError::Lost { group, path: path.clone(), source: Box::new(source) },
-        })?;
-        if log.is_damaged() && !is_planted(Planted::VoteWhenDamaged) {
-            return Err(GroupOpenError::Damaged { group, path, ranges: recovery.damaged });
-        }
-        if let Some(torn) = &recovery.torn {
-            tracing::info!(%group, ?torn, "truncated a torn write at the end of the log");
-        }
-        Ok(log)
-    }
-
-    fn log_identity(&self, replica: ReplicaId) -> LogIdentity {
-        LogIdentity { cluster: self.local.origin, replica }
-    }
-
-    fn parts(
-        &self,
-        group: GroupId,
-        id: ReplicaId,
-        log: Arc<Log>,
-        machine: Option<Box<dyn StateMachine>>,
-    ) -> ReplicaParts {
-        let (clock, times) = (Arc::clone(&self.env.clock), Arc::clone(&self.sync_times));
-        let sync = LogSync { log: Arc::clone(&log), clock, times };
-        let tasks = self.env.tasks.clone();
-        ReplicaParts {
-            env: self.env.clone(),
-            group,
-            id,
-            node: self.local.node,
-            dir: self.replica_dir(group, id),
-            log,
-            hard_state: Arc::clone(&self.hard_state),
-            commit: GroupCommit::new("log-sync", tasks, Arc::clone(&self.syncs), sync),
-            machine,
-            level: self.level.clone(),
-            time: self.time.clone(),
-            snapshot_entries: limits::SNAPSHOT_AFTER_ENTRIES,
-            fail_stop: self.fail_stop.clone(),
-            woken: Arc::clone(&self.groups.woken),
-        }
-    }
-
     /// Creates a group with its first voters. Called once, on one replica with an empty log.
     ///
     /// # Errors
@@ -489,9 +326,14 @@ impl RaftHost {
 
     /// Stops all replicas cleanly.
     pub async fn shutdown(&self) {
-        drop(lock(&self.ticker).take());
+        lock(&self.tasks).clear();
         let ids: Vec<_> = self.groups.all().iter().map(|group| group.id()).collect();
         let close = |id| self.close_group(id);
         futures::stream::iter(ids).for_each_concurrent(limits::UPKEEP_IN_PARALLEL, close).await;
+        let journal = Arc::clone(&self.journal);
+        if let Err(error) = self.env.tasks.blocking("journal-close", move || journal.close()).await
+        {
+            tracing::warn!(%error, "could not remove the journal");
+        }
     }
 }

@@ -63,6 +63,7 @@ pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_byte
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
 pub use host::{
     GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost, SeenChanges,
+    read_journal,
 };
 pub use ledgers::{Hold, QueueTrim};
 pub use level::ClusterLevel;

@@ -162,6 +162,19 @@ pub const UPKEEP_IN_PARALLEL: usize = 24;
 /// How long a log waits before it retries a write that failed because the disk was full.
 pub const NO_ROOM_WAIT: Duration = Duration::from_millis(500);
 
+/// A log that asks for this many syncs in a row, while no other one does, syncs its own segment. The
+/// journal would only write its frames twice.
+pub const JOURNAL_STREAK: u32 = 8;
+
+/// Logs that are synced at the same time to make room in the journal. More would delay its own syncs.
+pub const JOURNAL_SYNCS_IN_PARALLEL: usize = 4;
+
+/// Frames are old once they have been in the journal for one to two times this long.
+pub const JOURNAL_AGE: Duration = Duration::from_secs(5);
+
+/// The time between two syncs of logs with old frames. It limits their cost to 1 % of a core.
+pub const JOURNAL_AGE_PAUSE: Duration = Duration::from_millis(100);
+
 /// Syncs of one log in a row before other waiting logs get their turn.
 pub const SYNC_ROUNDS: usize = 8;
 

@@ -67,6 +67,8 @@ pub(crate) struct Replica {
     pub(crate) wake: Notify,
     /// Whether the log must release memory that it only uses for speed.
     pub(crate) is_to_shed: AtomicBool,
+    /// Whether the replica is being closed, so that nothing may wait for room on the disk.
+    pub(crate) is_closing: AtomicBool,
     pub(crate) level: ClusterLevel,
     pub(crate) time: ClusterTime,
     /// Whether the log has grown enough for a new snapshot.
@@ -158,6 +160,7 @@ impl Replica {
             machine: parts.machine.map(Mutex::new),
             wake: Notify::new(),
             is_to_shed: AtomicBool::new(false),
+            is_closing: AtomicBool::new(false),
             level: parts.level,
             time: parts.time,
             is_snapshot_due: AtomicBool::new(false),
@@ -443,6 +446,7 @@ impl Replica {
         loop {
             let working = Arc::clone(&work);
             match self.env.tasks.blocking(name, move || working()).await {
+                Err(error) if self.is_closing.load(Ordering::Relaxed) => return Err(error),
                 Err(error) if is_full(&error) && self.log.is_usable() => {
                     tracing::warn!(group = %self.group, name, "waiting for room on the disk");
                     tokio::time::sleep(limits::NO_ROOM_WAIT).await;

@@ -368,7 +368,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             && replica.log.end_index() > LogIndex::ZERO
             && replica.log.durable_index().is_none();
         if is_founding {
-            replica.commit.synced().await?;
+            replica.commit.durable().await?;
         }
         replica.liveness.vote_changes(vote);
         let saved = replica.hard_state.save(replica.group, replica.id, *vote).await;
@@ -449,7 +449,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             replica.truncated(tracker);
             Ok(())
         };
-        self.replica.env.tasks.blocking("log-truncate", truncating).await
+        self.replica.write_when_room("log-truncate", truncating).await
     }
 
     async fn purge(&mut self, mut id: LogId) -> io::Result<()> {

@@ -13,6 +13,7 @@ mod failover;
 mod faults;
 mod gate;
 mod hibernation;
+mod journal;
 mod leadership;
 mod liars;
 mod moves;

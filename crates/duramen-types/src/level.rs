@@ -17,7 +17,7 @@ use std::fmt;
 /// | 4 | Balancing, preferred leaders, external addresses, restored partitions, recovery. |
 /// | 5 | Compacted topics and transactions. |
 /// | 6 | Labels, the history of nodes, and commits with outputs. |
-/// | 7 | Removed entries, owners of dead-letter settings, names with colons, any Avro default. |
+/// | 7 | Removed entries, the journal, owners of dead letters, names with colons, any Avro default. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.

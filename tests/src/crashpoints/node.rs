@@ -1,6 +1,6 @@
 //! A trace for a whole node: the metadata group and partitions with one replica each, using the
-//! real Raft implementation. It writes votes, logs, snapshots and checkpoints, and trims, compacts,
-//! creates and removes replicas.
+//! real Raft implementation. It writes votes, a journal, logs, snapshots and checkpoints, and trims,
+//! compacts, creates and removes replicas.
 
 mod known;
 mod running;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use duramen_checker::{Entry, ReplicaDump};
 use duramen_env::Disk;
-use duramen_log::{FrameHeader, VerifyReport, verify_dir};
+use duramen_log::{FrameHeader, JournalContent, VerifyReport};
 
 use super::node::{DATA, Node};
 use super::world::World;
@@ -28,7 +28,8 @@ pub(super) fn take(world: &World, nodes: &[Rc<Node>]) {
 pub(super) fn different_payloads(world: &World, nodes: &[Rc<Node>]) -> Option<u32> {
     let payloads = |(node, dir): &(&Rc<Node>, PathBuf)| {
         let (disk, mut all): (Arc<dyn Disk>, _) = (Arc::new(node.disk.clone()), Vec::new());
-        let report = verify_dir(&disk, dir, &mut |sight| {
+        let journal = JournalContent::read(&node.disk, Path::new(DATA)).ok()?;
+        let report = journal.verify(&disk, dir, &mut |sight| {
             let has_batches = sight.header.is_data() && !sight.header.is_gap();
             all.extend(has_batches.then(|| sight.payload.to_vec()));
         });
@@ -92,7 +93,8 @@ fn dump(
     replica: u64,
 ) -> Result<ReplicaDump, Box<dyn std::error::Error>> {
     let mut entries = Vec::new();
-    let report = verify_dir(disk, dir, &mut |sight| entries.push(entry(sight.header)))?;
+    let journal = JournalContent::read(disk.as_ref(), Path::new(DATA))?;
+    let report = journal.verify(disk, dir, &mut |sight| entries.push(entry(sight.header)))?;
     if let Some(problem) = report.problems.first() {
         return Err(format!("{problem:?}").into());
     }

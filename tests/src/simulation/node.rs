@@ -141,6 +141,7 @@ impl Node {
             files_max: usize::MAX,
             security: duramen_broker::SecurityOptions::default(),
             snapshot_entries: Some(plan.snapshot_entries),
+            journal_bytes: Some(plan.journal_bytes),
             // Two shards suffice to test several. Each is an additional Raft group on every node.
             group_shards: Some(2),
             group_assignor: &UniformSticky,

@@ -103,6 +103,8 @@ pub(super) struct Plan {
     pub(super) latency_ms: u64,
     /// Number of metadata entries between two snapshots.
     pub(super) snapshot_entries: u64,
+    /// The size of each node's journal. A small one is often full.
+    pub(super) journal_bytes: u64,
     /// Simulated time per step of each host, in milliseconds. It determines the resolution of the
     /// network.
     pub(super) tick_ms: u64,
@@ -207,6 +209,7 @@ impl Plan {
             has_wrong_clocks: true,
             latency_ms,
             snapshot_entries,
+            journal_bytes: Rng::new(seed, 77).pick(&[32 << 10, 256 << 10, 1 << 20]),
             tick_ms,
             faults_for,
             episodes,

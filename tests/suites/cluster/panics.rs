@@ -67,6 +67,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
         compaction_bytes_per_second: 0,
         security: duramen_broker::SecurityOptions::default(),
         snapshot_entries: None,
+        journal_bytes: None,
         group_shards: Some(1),
         group_assignor: &duramen_group::UniformSticky,
     };

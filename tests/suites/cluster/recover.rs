@@ -197,3 +197,30 @@ async fn partition_without_a_survivor_restarts_empty_and_others_lose_nothing() {
     assert_eq!(offsets, [(TOPIC, 7), ("single", 0)]);
     cluster.passed();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_node_continues_with_its_segments_after_the_loss_of_its_journal() {
+    let mut cluster = Cluster::start(&program(), 1).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    client.admin().create_topic(NewTopic::new(TOPIC).replication_factor(1)).await.unwrap();
+    produce(&cluster, TOPIC, 0..10).await;
+    cluster.node(1).terminate().await.unwrap();
+    start(&mut cluster, []).await;
+    produce(&cluster, TOPIC, 10..20).await;
+    let mut one = take(&mut cluster, 1).await;
+    check_refused(&recover(&cluster, &[&one], &[]).await, "nothing to recover");
+    // That survey has synced all records in their segments.
+    std::fs::write(one.dir.join("journal"), "damaged").unwrap();
+    one.start().unwrap();
+    check_exits(&mut one, "duramen cluster recover").await;
+
+    let shown = report(&recover(&cluster, &[&one], &[]).await);
+    assert_eq!(risks(&shown, TOPIC), json!([[1, 20]]));
+    assert!(one.dir.join("journal").exists());
+    report(&recover(&cluster, &[&one], &[ACCEPT]).await);
+    assert!(!one.dir.join("journal").exists());
+    start(&mut cluster, [one]).await;
+    produce(&cluster, TOPIC, 20..30).await;
+    check(&cluster, TOPIC, 0..30).await;
+    cluster.passed();
+}

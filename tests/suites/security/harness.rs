@@ -139,6 +139,7 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
         compaction_bytes_per_second: 0,
         security,
         snapshot_entries: None,
+        journal_bytes: None,
         group_shards: Some(1),
         group_assignor: &duramen_group::UniformSticky,
     };

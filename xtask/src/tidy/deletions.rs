@@ -10,8 +10,11 @@ const OWNER: &str = "crates/duramen-raft/";
 
 const CONFIRMED: &str = "duramen-broker/src/deletion/records.rs";
 
+/// The operator has accepted the loss.
+const SURVIVOR: &str = "duramen-broker/src/recovery/survivor.rs";
+
 /// Each call, and the files below `crates/` that may contain it.
-const CALLS: [(&str, &[&str]); 8] = [
+const CALLS: [(&str, &[&str]); 10] = [
     // A restore trims only the offsets that it has skipped.
     ("propose_log_start", &[CONFIRMED, "duramen-broker/src/restore.rs"]),
     ("trim_locally", &[CONFIRMED]),
@@ -24,6 +27,8 @@ const CALLS: [(&str, &[&str]); 8] = [
         "remove_replica",
         &["duramen-broker/src/background/reconcile.rs", "duramen-broker/src/background/repair.rs"],
     ),
+    ("forget_replica", &[SURVIVOR]),
+    ("give_up_journal", &[SURVIVOR]),
     // With its own identity, a listener can delete topics and queues.
     ("own_caller", &["duramen-broker/src/housekeeping.rs", "duramen-amqp/src/node.rs"]),
 ];

@@ -104,7 +104,7 @@ async fn sweep(local: &LocalNode) -> bool {
         return true;
     }
     let host = std::sync::Arc::clone(&local.host);
-    let listed = local.env.tasks.blocking("replicas-list", move || host.replicas_on_disk()).await;
+    let listed = local.env.tasks.blocking("replicas-list", move || host.known_replicas()).await;
     let found = match listed {
         Ok(found) => found,
         Err(error) => {

@@ -35,6 +35,7 @@ pub struct Survey {
     /// The replica of the metadata and its encoded state; `None` if it is damaged.
     pub(super) metadata: Option<(SurveyedReplica, Vec<u8>)>,
     pub(super) replicas: Vec<(TopicPartition, SurveyedReplica)>,
+    /// A partition that also has an entry in `replicas` may only have lost its end.
     pub(super) damaged: BTreeSet<TopicPartition>,
 }
 

@@ -46,7 +46,8 @@ pub struct PartitionPlan {
     pub best: Option<SurveyedReplica>,
     /// Whether acknowledged entries may be lost, because no majority has survived.
     pub is_at_risk: bool,
-    /// The survivors whose replica is damaged, and is not used.
+    /// The survivors whose replica is damaged. It is used only if it is the best one, and its node has
+    /// lost nothing but its journal.
     pub damaged: Vec<NodeId>,
     /// Whether the Raft group continues as it is. Otherwise the best replica continues alone.
     pub(super) is_intact: bool,
@@ -72,6 +73,16 @@ impl PartitionPlan {
         };
         let is_intact = !is_at_risk && placed.replacement.is_none() && found.iter().all(agrees);
         Self { best: best.cloned(), is_at_risk, damaged: Vec::new(), is_intact }
+    }
+
+    /// Records the nodes with damaged replicas. Those that were found may lack acknowledged entries,
+    /// so they count for no majority, and must not vote beside others.
+    pub(super) fn distrust(&mut self, damaged: Vec<NodeId>, found: &[&SurveyedReplica]) {
+        let sound: Vec<_> =
+            found.iter().copied().filter(|it| !damaged.contains(&it.node)).collect();
+        self.is_at_risk |= self.best.as_ref().is_some_and(|best| !has_majority(best, &sound));
+        self.is_intact &= sound.len() == found.len();
+        self.damaged = damaged;
     }
 
     /// Returns the partition after the recovery. `empty` is used if no replica has survived.
@@ -192,11 +203,11 @@ fn plan_partitions(
     state.partitions().zip(empty).map(move |((id, placed), empty)| {
         let mut found = found.remove(&id).unwrap_or_default();
         found.retain(|replica| !state.is_removed(replica.id));
+        let damaged = surveys.nodes.values().filter(|survey| survey.damaged.contains(&id));
         let mut plan = PartitionPlan::new(placed, &found);
+        plan.distrust(damaged.map(|survey| survey.node).collect(), &found);
         // Committed offsets may have to be lowered, and only a sole voter can append offline.
         plan.is_intact &= !state.topic_by_id(id.topic).is_some_and(|topic| topic.is_internal());
-        let damaged = surveys.nodes.values().filter(|survey| survey.damaged.contains(&id));
-        plan.damaged = damaged.map(|survey| survey.node).collect();
         let placed = plan.place(placed, &found, empty);
         (id, plan, placed)
     })

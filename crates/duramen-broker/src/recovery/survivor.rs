@@ -43,6 +43,8 @@ pub struct Survivor {
     dir: PathBuf,
     identity: Identity,
     host: Arc<RaftHost>,
+    /// If so, any partition may lack its last entries.
+    has_lost_journal: bool,
     fail_stop: FailStop,
     _lock: Box<dyn DirLock>,
 }
@@ -60,8 +62,17 @@ impl Survivor {
             (identity.node(), identity.incarnation(), FeatureLevel::NEWEST);
         let own = NodeIdentity { cluster, origin, node, incarnation, boot_id: 0, level };
         let fail_stop = FailStop::new();
-        let host = RaftHost::open(env, dir, own, fail_stop.clone())?;
-        Ok(Self { env: env.clone(), dir: dir.into(), identity, host, fail_stop, _lock: lock })
+        let (host, has_lost_journal) =
+            RaftHost::open_for_recovery(env, dir, own, fail_stop.clone())?;
+        Ok(Self {
+            env: env.clone(),
+            dir: dir.into(),
+            identity,
+            host,
+            has_lost_journal,
+            fail_stop,
+            _lock: lock,
+        })
     }
 
     /// The directory's node.
@@ -100,10 +111,9 @@ impl Survivor {
         for (done, &(id, replica)) in on_disk.iter().enumerate() {
             progress(done, on_disk.len());
             let opened = self.open_partition(&state, (id, replica), &ShardCopy::new()).await;
-            match self.describe(replica, opened)? {
-                Some(found) => replicas.push((id, found)),
-                None => damaged.extend([id]),
-            }
+            let found = self.describe(replica, opened)?;
+            damaged.extend((found.is_none() || self.has_lost_journal).then_some(id));
+            replicas.extend(found.map(|found| (id, found)));
         }
         Ok(Survey { node, incarnation, cluster, metadata, replicas, damaged })
     }
@@ -170,11 +180,15 @@ impl Survivor {
             let aside = self.dir.join(format!("quarantine-recovery-{}", plan.cluster));
             disk.create_dir_all(&aside)?;
             disk.sync_dir(&self.dir)?;
+            if self.has_lost_journal {
+                self.host.give_up_journal(&aside)?;
+            }
             let on_disk = self.host.replicas_on_disk()?;
             for (done, replica) in on_disk.iter().enumerate() {
                 progress(done, on_disk.len());
                 self.rewrite_partition(plan, *replica, &aside).await?;
             }
+            self.forget_missing().await?;
             self.rewrite_metadata(plan, &aside).await?;
             let founders = plan.state.nodes().map(|node| Founder {
                 node: node.id.get(),
@@ -206,6 +220,15 @@ impl Survivor {
         commands.extend(offsets::end_transactions(&shard.state(), end));
         let commands = commands.iter().map(|command| command.encode().into()).collect();
         Ok(opened.continue_alone(best.next_term(), commands).await?)
+    }
+
+    /// Forgets the replicas that were moved aside, so that the journal does not keep their frames.
+    async fn forget_missing(&self) -> io::Result<()> {
+        let on_disk = BTreeSet::from_iter(self.host.replicas_on_disk()?);
+        for (id, replica) in self.host.known_replicas()?.difference(&on_disk) {
+            self.host.forget_replica(GroupId::Partition(*id), *replica).await?;
+        }
+        Ok(())
     }
 
     async fn rewrite_metadata(&self, plan: &Plan, aside: &Path) -> Result<(), RecoveryError> {

@@ -58,6 +58,20 @@ fn change_of_voters_needs_both_majorities() {
 }
 
 #[test]
+fn replica_of_a_node_without_its_journal_is_no_part_of_a_majority() {
+    let all = [1, 2, 3].map(|id| found(id, (1, 10 - id), &[[1, 2, 3]]));
+    let placed = Partition { replicas: [1, 2, 3].map(replica).into(), ..Partition::default() };
+    for (count, is_at_risk) in [(2, true), (3, false)] {
+        let found: Vec<_> = all.iter().take(count).collect();
+        let mut plan = PartitionPlan::new(&placed, &found);
+        assert!(plan.is_intact);
+        plan.distrust(vec![all[0].node], &found);
+        assert_eq!((plan.is_at_risk, plan.is_intact), (is_at_risk, false));
+        assert_eq!(plan.best.map(|best| best.id), Some(all[0].id));
+    }
+}
+
+#[test]
 fn partition_without_a_survivor_restarts_empty() {
     assert_eq!(plan(&[]), (true, vec![9], 0));
 }

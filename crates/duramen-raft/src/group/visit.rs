@@ -124,7 +124,7 @@ impl RaftGroup {
         let log = &self.replica.log;
         if visits.is_in_use(round.now)
             || visits.has_just_changed(round.now)
-            || (visits.is_to_shed && log.unsynced_bytes() > 0)
+            || (visits.is_to_shed && log.durable_index() < log.end_index().prev())
         {
             log.age_tail();
             log.share_tail(round.tail_share);

@@ -11,8 +11,8 @@
 //! ```
 //! `durable` is the number of records that are known to be durable. The higher value of the valid
 //! slots is used. The slots are written alternately after each sync, and are not synced themselves.
-//! `crc` is the CRC-32 of the previous 508 bytes. A later version, also one that only changes the
-//! records, has another digit in the slots.
+//! `crc` is the CRC-32 of the previous 508 bytes. The digit is 2 while the node has a journal. A later
+//! version, also one that only changes the records, has a higher digit in the slots.
 //!
 //! ```text
 //! record:
@@ -41,6 +41,7 @@ pub(crate) const SLOT_BYTES: u64 = 512;
 pub(crate) const HEAD_BYTES: u64 = 2 * SLOT_BYTES;
 
 const HEAD_MAGIC: [u8; 8] = *b"DHSHEAD1";
+const HEAD_MAGIC_JOURNAL: [u8; 8] = *b"DHSHEAD2";
 const MAGIC: [u8; 4] = *b"DHS1";
 const COMMITTED: u8 = 1;
 const GONE: u8 = 2;
@@ -61,12 +62,17 @@ pub(crate) struct Owner {
 pub(crate) struct Head {
     pub(crate) owner: Owner,
     pub(crate) durable: u64,
+    pub(crate) has_journal: bool,
 }
 
 impl Head {
     pub(crate) fn encode(&self) -> [u8; 512] {
         let mut bytes = [0; 512];
-        bytes[0..8].copy_from_slice(&HEAD_MAGIC);
+        bytes[0..8].copy_from_slice(if self.has_journal {
+            &HEAD_MAGIC_JOURNAL
+        } else {
+            &HEAD_MAGIC
+        });
         bytes[8..24].copy_from_slice(self.owner.cluster.as_bytes());
         bytes[24..32].copy_from_slice(&self.owner.node.get().to_le_bytes());
         bytes[32..40].copy_from_slice(&self.durable.to_le_bytes());
@@ -89,7 +95,9 @@ impl Head {
         };
         let [name @ .., digit] = magic;
         match NewerVersion::of_file(*digit) {
-            Some(newer) if HEAD_MAGIC.starts_with(name) => Err(newer),
+            Some(newer) if HEAD_MAGIC.starts_with(name) && *magic != HEAD_MAGIC_JOURNAL => {
+                Err(newer)
+            }
             _ => Ok(()),
         }
     }
@@ -101,12 +109,15 @@ impl Head {
         let (cluster, rest) = rest.split_first_chunk::<16>()?;
         let (node, rest) = rest.split_first_chunk::<8>()?;
         let (durable, _) = rest.split_first_chunk::<8>()?;
-        if *magic != HEAD_MAGIC || crc32fast::hash(hashed) != u32::from_le_bytes(*crc) {
+        let has_journal = *magic == HEAD_MAGIC_JOURNAL;
+        if (*magic != HEAD_MAGIC && !has_journal)
+            || crc32fast::hash(hashed) != u32::from_le_bytes(*crc)
+        {
             return None;
         }
         let cluster = ClusterId::from_bytes(*cluster);
         let owner = Owner { cluster, node: NodeId::new(u64::from_le_bytes(*node)) };
-        Some(Self { owner, durable: u64::from_le_bytes(*durable) })
+        Some(Self { owner, durable: u64::from_le_bytes(*durable), has_journal })
     }
 }
 
@@ -252,7 +263,14 @@ mod tests {
     #[test]
     fn slot_has_the_documented_layout() {
         let cluster = ClusterId::from_bytes([0xcd; 16]);
-        let head = Head { owner: Owner { cluster, node: NodeId::new(0x0102) }, durable: 7 };
+        let head = Head {
+            owner: Owner { cluster, node: NodeId::new(0x0102) },
+            durable: 7,
+            has_journal: false,
+        };
+        let marked = Head { has_journal: true, ..head };
+        assert!(marked.encode().starts_with(b"DHSHEAD2"));
+        assert_eq!(Head::decode(&marked.encode()), Some(marked));
         let bytes = head.encode();
         let mut expected = b"DHSHEAD1".to_vec();
         expected.extend([0xcd; 16]);

@@ -309,7 +309,7 @@ async fn votes_of_a_newer_version_are_not_taken_for_lost_ones() {
     let path = dir.path().join(FILE);
     let mut bytes = std::fs::read(&path).unwrap();
     for slot in bytes.chunks_mut(512).take(2) {
-        slot[7] = b'2';
+        slot[7] = b'3';
         let crc = crc32fast::hash(&slot[..508]);
         slot[508..].copy_from_slice(&crc.to_le_bytes());
     }
@@ -317,4 +317,26 @@ async fn votes_of_a_newer_version_are_not_taken_for_lost_ones() {
     let error = open(dir.path()).unwrap_err();
     assert!(matches!(error, HardStateError::Io { .. }) && is_newer(&error), "{error}");
     assert_eq!(std::fs::read(&path).unwrap(), bytes);
+}
+
+#[tokio::test]
+async fn mark_of_the_journal_survives_votes_rewrites_and_a_damaged_slot() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let settings = Settings { owner: OWNER, has_replicas: false, compact_records_min: 4 };
+    let open = || HardState::open_with(&disk, dir.path(), settings, Tasks::inline()).unwrap();
+    for (has_journal, damaged) in [(true, 0), (false, 0), (true, 1), (false, 1)] {
+        let state = open();
+        state.mark_journal(has_journal).unwrap();
+        for term in 1..10 {
+            state.save(GroupId::Metadata, ReplicaId::new(1), vote(term)).await.unwrap();
+            assert_eq!(
+                scan(&*lock(&state.shared.file).file).unwrap().0.map(|it| it.unwrap().has_journal),
+                [has_journal; 2]
+            );
+        }
+        lock(&state.shared.file).file.write_at(b"damage", damaged * 512 + 100).unwrap();
+        drop(state);
+        assert_eq!(open().has_journal(), has_journal);
+    }
 }

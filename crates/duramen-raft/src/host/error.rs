@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use duramen_log::{DamagedRange, LogError, OpenError};
+use duramen_log::{DamagedRange, JournalError, LogError, OpenError};
 use duramen_types::{ErrorKind, Term};
 use openraft::ConfigError;
 
@@ -16,6 +16,9 @@ pub enum HostError {
     /// The votes are not readable.
     #[error(transparent)]
     HardState(#[from] HardStateError),
+    /// The journal is not readable.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
     /// The directories could not be created.
     #[error("could not prepare {path}")]
     Prepare {

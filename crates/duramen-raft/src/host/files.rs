@@ -1,5 +1,6 @@
 //! Manages the directories of replicas.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -108,6 +109,15 @@ impl RaftHost {
             path.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))
         };
         self.env.tasks.blocking("replica-remove", removing).await?;
+        self.forget_replica(id, replica).await
+    }
+
+    /// Removes what the node knows of a replica whose directory is gone for good.
+    ///
+    /// # Errors
+    /// The disk's error.
+    pub async fn forget_replica(&self, id: GroupId, replica: ReplicaId) -> io::Result<()> {
+        self.journal.forget(replica);
         // Remove the vote last, because a log must never be used without it.
         self.hard_state.forget(id, replica).await.inspect_err(|error| {
             self.fail_stop.fail(format!("a vote could not be removed: {error}"));
@@ -119,8 +129,15 @@ impl RaftHost {
     /// # Errors
     /// The disk's error.
     pub fn replicas_on_disk(&self) -> io::Result<Vec<(TopicPartition, ReplicaId)>> {
-        let entries = self.env.disk.list(&self.dir.join(PARTITIONS))?;
-        Ok(entries.iter().filter_map(|entry| parse_replica_dir(&entry.name)).collect())
+        replicas_in(&self.env, &self.dir)
+    }
+
+    /// Lists the partition replicas that have a directory or a vote on this node. Accesses the disk.
+    ///
+    /// # Errors
+    /// The disk's error.
+    pub fn known_replicas(&self) -> io::Result<BTreeSet<(TopicPartition, ReplicaId)>> {
+        Ok(self.replicas_on_disk()?.into_iter().chain(self.hard_state.partitions()).collect())
     }
 
     /// Closes the node's replica of the metadata and moves its damaged files aside durably, so that
@@ -147,6 +164,12 @@ impl RaftHost {
 /// Whether a directory contains any replicas.
 pub(super) fn has_replicas(env: &Env, dir: &Path) -> io::Result<bool> {
     Ok(env.disk.exists(&dir.join(METADATA))? || !env.disk.list(&dir.join(PARTITIONS))?.is_empty())
+}
+
+/// Lists the partition replicas in a data directory.
+pub(super) fn replicas_in(env: &Env, dir: &Path) -> io::Result<Vec<(TopicPartition, ReplicaId)>> {
+    let entries = env.disk.list(&dir.join(PARTITIONS))?;
+    Ok(entries.iter().filter_map(|entry| parse_replica_dir(&entry.name)).collect())
 }
 
 /// Parses a directory name into partition and replica.

@@ -5,20 +5,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_env::Env;
 use duramen_env::panics::lock;
-use duramen_log::{FrameKind, LogOptions, LogStart, NewFrame};
+use duramen_log::{FrameKind, Journal, LogOptions, LogStart, NewFrame};
 use duramen_types::{LogIndex, MetadataIndex, Offset, ReplicaId, Term, Timestamp};
 use openraft::vote::leader_id_std::LeaderId;
 
-use super::{GroupOpenError, RaftHost, is_corrupt};
+use super::error::is_corrupt;
+use super::journal::JournalUse;
+use super::{GroupOpenError, HostError, RaftHost};
 use crate::membership::GroupMembers;
 use crate::replica::Replica;
 use crate::state_machine::StateMachine;
 use crate::types::{GroupId, Membership, SnapshotFile, StoredMembership, Vote, log_id};
 use crate::version::is_newer;
-use crate::{entry, limits, store, wire};
+use crate::{FailStop, NodeIdentity, entry, limits, store, wire};
 
 /// The state of a replica after its last entry, committed or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,19 +66,53 @@ impl RaftHost {
         machine: Option<Box<dyn StateMachine>>,
     ) -> Result<OfflineReplica, GroupOpenError> {
         let log = self.open_log(group, id, options).await?;
-        let opened = Replica::open(self.parts(group, id, log, machine));
+        let opened = Replica::open(self.parts(group, id, Arc::clone(&log), machine));
         let opened = opened.and_then(|(replica, applied)| {
             apply_from(&replica, applied.end_index())?;
             let ahead = replica.snapshot()?.filter(|it| it.end_index() > replica.log.end_index());
             Ok(OfflineReplica { replica, ahead })
         });
-        opened.map_err(|error| {
+        let opened = opened.map_err(|error| {
             if is_corrupt(&error) && !is_newer(&error) {
                 let path = self.replica_dir(group, id);
                 return GroupOpenError::Unreadable { group, path, source: Box::new(error) };
             }
             GroupOpenError::Io { group, action: "open", source: Box::new(error) }
-        })
+        });
+        self.close_on_error(log, opened).await
+    }
+
+    /// Like [`RaftHost::open`], but accepts a damaged or missing journal. Also returns whether that
+    /// was the case, so that any partition may lack its last entries.
+    ///
+    /// # Errors
+    /// [`HostError`].
+    pub fn open_for_recovery(
+        env: &Env,
+        dir: &Path,
+        local: NodeIdentity,
+        fail_stop: FailStop,
+    ) -> Result<(Arc<Self>, bool), HostError> {
+        match Self::open(env, dir, local, fail_stop.clone()) {
+            Err(HostError::Journal(error)) if error.is_loss() => {
+                Ok((Self::open_with(env, dir, local, fail_stop, JournalUse::Ignore)?, true))
+            }
+            opened => Ok((opened?, false)),
+        }
+    }
+
+    /// Moves a journal that [`RaftHost::open_for_recovery`] could not read to a directory, durably.
+    ///
+    /// # Errors
+    /// The disk's error.
+    pub fn give_up_journal(&self, aside: &Path) -> io::Result<()> {
+        let disk = &self.env.disk;
+        if disk.exists(&self.dir.join(Journal::FILE))? {
+            disk.rename(&self.dir.join(Journal::FILE), &aside.join(Journal::FILE))?;
+            disk.sync_dir(aside)?;
+        }
+        Journal::remove(&**disk, &self.dir)?;
+        self.hard_state.mark_journal(false)
     }
 }
 

@@ -10,7 +10,8 @@ use duramen_env::panics::lock;
 use duramen_log::{Log, LogError};
 
 use super::RaftHost;
-use crate::group_commit::{Syncable, Synced};
+use super::journal::NodeJournal;
+use crate::group_commit::{Syncable, Synced, Turn};
 use crate::metrics;
 
 /// The log of one replica.
@@ -18,6 +19,8 @@ pub(super) struct LogSync {
     pub(super) log: Arc<Log>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) times: Arc<SyncTimes>,
+    /// `None` for the metadata, which must be readable without any other file.
+    pub(super) journal: Option<Arc<NodeJournal>>,
 }
 
 impl Syncable for LogSync {
@@ -29,10 +32,15 @@ impl Syncable for LogSync {
             Err(LogError::Full) => Ok(Synced::NoRoom),
             Err(error) => Err(io::Error::other(error)),
         };
-        let took = self.clock.monotonic().saturating_sub(started);
-        metrics::synced(took);
-        self.times.record(took);
+        self.times.record(self.clock.monotonic().saturating_sub(started));
         synced
+    }
+
+    fn share(&self, turn: Turn) -> Option<Turn> {
+        match &self.journal {
+            Some(journal) => journal.offer(&self.log, turn),
+            None => Some(turn),
+        }
     }
 
     fn after_sync(&self) {
@@ -52,7 +60,8 @@ impl SyncTimes {
     /// Enough that ten slow syncs do not change the 99th percentile.
     const KEPT: usize = 1_000;
 
-    fn record(&self, took: Duration) {
+    pub(super) fn record(&self, took: Duration) {
+        metrics::synced(took);
         let mut times = lock(&self.0);
         times.push_front(took);
         times.truncate(Self::KEPT);

@@ -13,7 +13,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use turmoil::Sim;
 
 use super::content::{command, proposal, records, value};
-use super::node::{Node, Plan, name, replica};
+use super::node::{Node, Plan, name, replica_of};
 use crate::limits;
 use crate::types::Applied;
 use crate::{GroupId, ProposeError, RaftGroup, RaftHost};
@@ -175,7 +175,7 @@ impl Cluster {
 
     /// Creates and opens the first replica of a group on a node.
     pub(super) fn place(&mut self, id: GroupId, node: u64, life: u64) {
-        let plan = Plan { replica: replica(node, life), options: options() };
+        let plan = Plan { replica: replica_of(id, node, life), options: options() };
         lock(&self.nodes[&node].plans).insert(id, plan.clone());
         let spec = self.nodes[&node].spec(id, &plan);
         self.call(node, move |host| async move {
@@ -189,7 +189,8 @@ impl Cluster {
         for node in nodes {
             self.place(id, *node, 1);
         }
-        let voters: BTreeSet<ReplicaId> = nodes.iter().map(|node| replica(*node, 1)).collect();
+        let voters: BTreeSet<ReplicaId> =
+            nodes.iter().map(|node| replica_of(id, *node, 1)).collect();
         self.call(nodes[0], move |host| async move {
             let group = host.group(id).unwrap();
             host.initialize(&group, &voters).await.unwrap();

@@ -11,7 +11,9 @@ use duramen_env::panics::lock;
 use duramen_env::{Env, SimDisk, TokioClock};
 use duramen_log::LogOptions;
 use duramen_proto::internal as pb;
-use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, ReplicaId, Timestamp};
+use duramen_types::{
+    ClusterId, FeatureLevel, MetadataIndex, NodeId, ReplicaId, Timestamp, TopicId,
+};
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
@@ -24,6 +26,9 @@ use crate::{
 pub(super) const DIR: &str = "/data";
 const PORT: u16 = 9_000;
 const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
+/// A topic whose replicas can share a journal.
+pub(super) const DISTINCT: TopicId = TopicId::from_bytes([6; 16]);
+
 /// Largest number of replicas that a node can have had, one after another.
 const LIVES: u64 = 3;
 
@@ -79,9 +84,18 @@ pub(super) fn replica(node: u64, life: u64) -> ReplicaId {
     ReplicaId::new(node * 10 + life)
 }
 
-fn members() -> BTreeMap<ReplicaId, NodeId> {
+/// Like [`replica`]. The partitions of [`DISTINCT`] have their own ids, as those of real nodes do.
+pub(super) fn replica_of(group: GroupId, node: u64, life: u64) -> ReplicaId {
+    let hundreds = match group {
+        GroupId::Partition(id) if id.topic == DISTINCT => u64::from(id.partition.get()) + 1,
+        _ => 0,
+    };
+    ReplicaId::new(hundreds * 100 + replica(node, life).get())
+}
+
+fn members(group: GroupId) -> BTreeMap<ReplicaId, NodeId> {
     let all = (1..=9).flat_map(|node| (1..=LIVES).map(move |life| (node, life)));
-    all.map(|(node, life)| (replica(node, life), NodeId::new(node))).collect()
+    all.map(|(node, life)| (replica_of(group, node, life), NodeId::new(node))).collect()
 }
 
 impl Node {
@@ -127,7 +141,7 @@ impl Node {
         GroupSpec {
             id: group,
             replica: plan.replica,
-            members: members(),
+            members: members(group),
             log: plan.options,
             machine: (group == GroupId::Metadata)
                 .then(|| Box::new(Book { lines: book }) as Box<dyn StateMachine>),

@@ -276,6 +276,7 @@ async fn open(
         compaction_bytes_per_second: config.compaction_bytes_per_second,
         files_max,
         snapshot_entries: None,
+        journal_bytes: None,
         group_shards: None,
         group_assignor: config.group_assignor,
         security,

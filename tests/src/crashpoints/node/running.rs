@@ -72,6 +72,8 @@ impl Running {
         let fail_stop = FailStop::new();
         let opening = async { RaftHost::open(&env, Path::new(DIR), local, fail_stop.clone()) };
         let host = runtime.block_on(opening).map_err(|error| Violation::refused(chain(&error)))?;
+        host.cluster_level().raise(FeatureLevel::NEWEST);
+        host.set_journal_bytes(64 << 10);
         Ok(Self { host, fail_stop, command_list: CommandList::default(), runtime })
     }
 

@@ -160,9 +160,9 @@ impl Injector {
         if is_watched || !is_open || now < node.started.get() + OPEN_AFTER {
             return;
         }
-        // Only syncs of a log or of the votes matter, because a node survives all other failed
-        // syncs.
-        let path = self.rng.pick(&[".log", ".log", "hardstate"]);
+        // Only syncs of a log, the journal or the votes matter, because a node survives all other
+        // failed syncs.
+        let path = self.rng.pick(&[".log", "journal", "hardstate"]);
         // Compaction discards its copy of a segment if the copy cannot be synced.
         let fault = Fault::new(DiskCall::Sync).path_contains(path).path_lacks(".log.tmp");
         let fault = fault.after(self.rng.of(0..=20));

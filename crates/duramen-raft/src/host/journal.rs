@@ -1,0 +1,243 @@
+//! The node's journal: when it exists, and how the partitions share its syncs.
+//!
+//! The journal is created for the first small write at [`FeatureLevel::SEVEN`], and removed by a
+//! clean stop. The vote file records that it exists, so that its loss is noticed, and so that no
+//! version without a journal starts on logs that lack frames.
+
+mod release;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use duramen_env::panics::lock;
+use duramen_env::{Disk, Env};
+use duramen_log::{
+    Added, JOURNAL_BYTES, Journal, JournalContent, JournalError, JournalOwner, Log, LogError,
+};
+use duramen_types::{FeatureLevel, ReplicaId};
+use tokio::sync::Notify;
+
+use super::HostError;
+use super::files::replicas_in;
+use super::sync::SyncTimes;
+use crate::disk_room::is_full;
+use crate::group_commit::Turn;
+use crate::hard_state::HardState;
+use crate::level::ClusterLevel;
+use crate::limits;
+
+/// Reads the journal in the data directory of a stopped node. Writes nothing.
+///
+/// # Errors
+/// [`JournalError`], also if the node has a journal and it is missing.
+pub fn read_journal(disk: &dyn Disk, dir: &Path) -> Result<JournalContent, JournalError> {
+    let path = dir.join(Journal::FILE);
+    if matches!(disk.exists(&path), Ok(false)) && HardState::marks_journal(disk, dir) {
+        return Err(JournalError::Missing { path });
+    }
+    JournalContent::read(disk, dir)
+}
+
+/// What a host does with a journal that it finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum JournalUse {
+    Open,
+    Ignore,
+}
+
+/// What the journal needs from its host.
+pub(super) struct JournalParts {
+    pub(super) env: Env,
+    pub(super) dir: PathBuf,
+    pub(super) owner: JournalOwner,
+    pub(super) hard_state: Arc<HardState>,
+    pub(super) level: ClusterLevel,
+    pub(super) times: Arc<SyncTimes>,
+}
+
+/// The journal of a node, and the logs that wait for it.
+pub(super) struct NodeJournal {
+    parts: JournalParts,
+    journal: OnceLock<Journal>,
+    /// The size of a journal that is created.
+    bytes: AtomicU64,
+    /// The monotonic time from which a journal may be created. Locked while one is created or removed.
+    create_at: Mutex<Duration>,
+    queue: Mutex<Queue>,
+    /// Notified after each batch.
+    used: Notify,
+    /// Notified when logs should be synced at once.
+    crowded: Notify,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// At most one for each log.
+    waiting: VecDeque<(Arc<Log>, Turn)>,
+    is_writing: bool,
+    /// The replica that has asked for the latest syncs, and their number.
+    streak: Option<(ReplicaId, u32)>,
+}
+
+impl NodeJournal {
+    /// Opens the journal that the previous process has left behind, if it has. Reads the disk.
+    pub(super) fn open(parts: JournalParts, wanted: JournalUse) -> Result<Arc<Self>, HostError> {
+        let JournalParts { env, dir, owner, hard_state, .. } = &parts;
+        let path = dir.join(Journal::FILE);
+        let unprepared = |source| HostError::Prepare { path: path.clone(), source };
+        let journal = OnceLock::new();
+        let exists = hard_state.has_journal() || env.disk.exists(&path).map_err(unprepared)?;
+        if exists && wanted == JournalUse::Open {
+            // A directory that is missing although its replica has voted may come back.
+            let on_disk = replicas_in(env, dir).map_err(unprepared)?;
+            let known = on_disk.into_iter().chain(hard_state.partitions());
+            let known: BTreeSet<_> = known.map(|(_, replica)| replica).collect();
+            let opened = Journal::open(&env.disk, dir, *owner, |it| known.contains(&it))?;
+            journal.get_or_init(|| opened);
+            // The previous process may have ended before its mark was durable.
+            hard_state.mark_journal(true).map_err(unprepared)?;
+        }
+        let (used, crowded) = (Notify::new(), Notify::new());
+        used.notify_one();
+        let (bytes, create_at, queue) = (JOURNAL_BYTES.into(), Mutex::default(), Mutex::default());
+        Ok(Arc::new(Self { parts, journal, bytes, create_at, queue, used, crowded }))
+    }
+
+    pub(super) fn set_bytes(&self, bytes: u64) {
+        self.bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.journal.get().is_some()
+    }
+
+    /// See [`Journal::replay`].
+    pub(super) fn replay(&self, log: &Arc<Log>) -> Result<(), LogError> {
+        self.journal.get().map_or(Ok(()), |journal| journal.replay(log))
+    }
+
+    /// See [`Journal::forget`].
+    pub(super) fn forget(&self, replica: ReplicaId) {
+        self.journal.get().inspect(|journal| journal.forget(replica));
+    }
+
+    /// Takes the next sync of a log. Returns the turn if the log should sync its segment instead.
+    pub(super) fn offer(self: &Arc<Self>, log: &Arc<Log>, turn: Turn) -> Option<Turn> {
+        let is_allowed = self.is_open() || self.parts.level.get() >= FeatureLevel::SEVEN;
+        if !is_allowed || !log.suits_journal() {
+            return Some(turn);
+        }
+        let replica = log.identity().replica;
+        let mut queue = lock(&self.queue);
+        let streak = queue.streak.filter(|(last, _)| *last == replica).map_or(0, |(_, it)| it);
+        if streak >= limits::JOURNAL_STREAK {
+            return Some(turn);
+        }
+        queue.streak = Some((replica, streak + 1));
+        queue.waiting.push_back((Arc::clone(log), turn));
+        if !std::mem::replace(&mut queue.is_writing, true) {
+            drop(queue);
+            let writer = Arc::clone(self);
+            self.parts.env.tasks.blocking_detached("journal-sync", move || writer.write());
+        }
+        None
+    }
+
+    /// Writes batches as long as logs wait. What arrives during a sync forms the next batch.
+    fn write(&self) {
+        loop {
+            let mut waiting = {
+                let mut queue = lock(&self.queue);
+                queue.is_writing = !queue.waiting.is_empty();
+                std::mem::take(&mut queue.waiting)
+            };
+            if waiting.is_empty() {
+                return;
+            }
+            while !waiting.is_empty() {
+                let mut taken = Vec::with_capacity(waiting.len());
+                let error = match self.write_batch(&mut waiting, &mut taken) {
+                    Ok(journal) => {
+                        taken.into_iter().for_each(|turn| turn.finish(&Ok(())));
+                        journal.write_hint();
+                        continue;
+                    }
+                    Err(error) => error,
+                };
+                let all = taken.into_iter().chain(waiting.drain(..).map(|(_, turn)| turn));
+                if matches!(error, LogError::Full | LogError::Closed) {
+                    all.for_each(Turn::sync_alone);
+                } else {
+                    let failed = Err(Arc::new(io::Error::other(error)));
+                    all.for_each(|turn| turn.finish(&failed));
+                }
+            }
+        }
+    }
+
+    /// Makes the frames of the first waiting logs durable, and moves their turns to `taken`.
+    fn write_batch(
+        &self,
+        waiting: &mut VecDeque<(Arc<Log>, Turn)>,
+        taken: &mut Vec<Turn>,
+    ) -> Result<&Journal, LogError> {
+        let journal = self.journal.get().map_or_else(|| self.create(), Ok)?;
+        let started = self.parts.env.clock.monotonic();
+        let mut batch = journal.begin()?;
+        while let Some((log, mut turn)) = waiting.pop_front() {
+            // The requests first, so that the batch has the frames of all of them.
+            match if turn.gather() { batch.add(&log) } else { Added::No } {
+                Added::Yes => taken.push(turn),
+                Added::No => turn.sync_alone(),
+                Added::Later => {
+                    waiting.push_front((log, turn));
+                    break;
+                }
+            }
+        }
+        let is_crowded = batch.commit();
+        // Also after a failure, which leaves claims.
+        self.used.notify_one();
+        if is_crowded? {
+            self.crowded.notify_one();
+        }
+        if !taken.is_empty() {
+            self.parts.times.record(self.parts.env.clock.monotonic().saturating_sub(started));
+        }
+        Ok(journal)
+    }
+
+    fn create(&self) -> Result<&Journal, LogError> {
+        let JournalParts { env, dir, owner, hard_state, .. } = &self.parts;
+        let (mut create_at, now) = (lock(&self.create_at), env.clock.monotonic());
+        if now < *create_at {
+            return Err(LogError::Full);
+        }
+        let created = Journal::create(&env.disk, dir, *owner, self.bytes.load(Ordering::Relaxed));
+        if created.as_ref().is_err_and(is_full) {
+            *create_at = now + limits::NO_ROOM_WAIT;
+            return Err(LogError::Full);
+        }
+        // No other journal may replace one that the vote file could know of.
+        *create_at = Duration::MAX;
+        let marked = created.and_then(|journal| hard_state.mark_journal(true).map(|()| journal));
+        let journal =
+            marked.map_err(|source| LogError::Io { action: "create the journal", source })?;
+        Ok(self.journal.get_or_init(|| journal))
+    }
+
+    /// Ends the use of the journal, and removes it if all logs have synced their frames. Blocks.
+    pub(super) fn close(&self) -> io::Result<()> {
+        let mut create_at = lock(&self.create_at);
+        *create_at = Duration::MAX;
+        if self.journal.get().is_some_and(Journal::close) {
+            self.parts.hard_state.mark_journal(false)?;
+            Journal::remove(&*self.parts.env.disk, &self.parts.dir)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! Syncs logs in the background, so that the journal can reuse the space of their frames.
+
+use std::sync::Arc;
+
+use duramen_log::{Journal, Log, LogError};
+use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::NodeJournal;
+use crate::condition::NodeCondition;
+use crate::{DiskRoom, FailStop, limits};
+
+/// Chooses one log at a time whose frames have been in the journal for a while.
+struct Aging {
+    /// Frames before this position of the journal are old.
+    old_end: u64,
+    /// The position that becomes `old_end` at a time.
+    next_end: (u64, Instant),
+    /// When the next log may be chosen.
+    due: Instant,
+}
+
+impl Aging {
+    fn new(journal: &Journal, now: Instant) -> Self {
+        Self { old_end: 0, next_end: (journal.end(), now + limits::JOURNAL_AGE), due: now }
+    }
+
+    fn choose(&mut self, journal: &Journal, now: Instant) -> Vec<Arc<Log>> {
+        if now < self.due {
+            return Vec::new();
+        }
+        if now >= self.next_end.1 {
+            *self = Self { old_end: self.next_end.0, ..Self::new(journal, now) };
+        }
+        self.due = now + limits::JOURNAL_AGE_PAUSE;
+        journal.older_than(self.old_end, 1)
+    }
+}
+
+impl NodeJournal {
+    /// Runs until it is dropped. Has no timer while the journal is empty.
+    pub(in crate::host) async fn release(
+        self: Arc<Self>,
+        condition: watch::Receiver<NodeCondition>,
+        fail_stop: FailStop,
+    ) {
+        loop {
+            self.used.notified().await;
+            let Some(journal) = self.journal.get() else { continue };
+            let mut aging = Aging::new(journal, Instant::now());
+            while !journal.is_empty() {
+                // The space of the spare file is for retention.
+                if condition.borrow().room == DiskRoom::Exhausted {
+                    sleep(limits::NO_ROOM_WAIT).await;
+                    continue;
+                }
+                let mut logs = journal.due(limits::JOURNAL_SYNCS_IN_PARALLEL);
+                if logs.is_empty() {
+                    logs = aging.choose(journal, Instant::now());
+                }
+                if logs.is_empty() {
+                    drop(timeout_at(aging.due, self.crowded.notified()).await);
+                } else if !self.sync(logs, &fail_stop).await {
+                    sleep(limits::NO_ROOM_WAIT).await;
+                }
+            }
+            let this = Arc::clone(&self);
+            let hinting = move || this.journal.get().map(Journal::write_hint);
+            self.parts.env.tasks.blocking("journal-hint", hinting).await;
+        }
+    }
+
+    /// Returns whether all logs were synced.
+    async fn sync(&self, logs: Vec<Arc<Log>>, fail_stop: &FailStop) -> bool {
+        let tasks = &self.parts.env.tasks;
+        let syncs = logs.into_iter().map(|log| async move {
+            let syncing = Arc::clone(&log);
+            let synced = tasks.blocking("log-sync", move || syncing.sync_journaled()).await;
+            if let Err(error @ LogError::Io { .. }) = &synced {
+                fail_stop
+                    .fail(format!("could not sync the log in {}: {error}", log.dir().display()));
+            }
+            matches!(synced, Ok(()) | Err(LogError::Closed))
+        });
+        let is_done = join_all(syncs).await.into_iter().all(|is_synced| is_synced);
+        // Blocking work does not yield in simulations.
+        tokio::task::yield_now().await;
+        is_done
+    }
+}
