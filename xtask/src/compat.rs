@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::steps::{cargo_command, given_program, output, succeeds, target_dir};
+use crate::steps::{cargo_command, given_program, output, succeeds, target_dir, tool_command};
 use crate::{dist, python, say};
 
 const USAGE: &str = "\
@@ -81,7 +81,7 @@ fn build(root: &Path) -> Option<PathBuf> {
 /// Returns the commands that install a suite, and the command that runs it.
 fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
     let command = |dir: &str, program: &Path, arguments: &str| {
-        let mut command = Command::new(program);
+        let mut command = tool_command(root, program);
         command.args(arguments.split(' ')).current_dir(root.join("tests/compat").join(dir));
         command
     };
@@ -93,7 +93,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
     };
     Some(match name {
         "python" => python(
-            "-m pytest -q --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
+            "-m pytest -q -rsfE --ignore=tools --ignore=deploy --ignore=frameworks --ignore=changelog",
         ),
         "changelog" => python("-m pytest -q -s changelog"),
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),

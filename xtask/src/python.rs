@@ -14,7 +14,8 @@ pub(crate) fn environment(root: &Path, name: &str, requirements: &str) -> (PathB
     let dir = root.join("target/compat").join(name);
     let python = dir.join("bin/python");
     let mut install = Vec::new();
-    if !python.exists() {
+    // A failed creation leaves the interpreter behind.
+    if !dir.join("bin/pip").exists() {
         let mut create = Command::new("python3");
         create.args(["-m", "venv"]).arg(&dir);
         install.push(create);

@@ -1,9 +1,9 @@
 //! The steps of each command. They run in order until one fails.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use crate::{compat, python, say, testing, tidy};
@@ -32,7 +32,7 @@ pub(crate) const CHECK: [Step; 4] = [
     RULES,
     Step("build and downloads", Work::Together(&[&[BUILD], &DOWNLOADS])),
     // Tests often wait for timeouts and disks, and the others use that time.
-    Step("tests and lints", Work::Together(&[&[RUST_TESTS], &[CLIENT_TESTS], &LINTS])),
+    Step("tests and lints", Work::Together(&[&[RUST_TESTS], &[CLIENT_TESTS], &LINTS, &SIDE_LINTS])),
 ];
 
 const BUILD: Step = Step("build", Work::Cargo("test --locked --workspace --tests --no-run"));
@@ -47,11 +47,14 @@ const DOWNLOADS: [Step; 3] = [
 
 /// The examples come first, so that the tests usually start before clippy locks the build
 /// directory. Otherwise, they wait for it.
-const LINTS: [Step; 6] = [
+const LINTS: [Step; 3] = [
     Step("examples in the documentation", Work::Background(testing::EXAMPLES)),
     Step("clippy", Work::Background("clippy --locked --workspace --all-targets -- -Dwarnings")),
-    Step("documentation", Work::Background("doc --locked --workspace --no-deps")),
-    // Without the features that the rest of the workspace enables.
+    Step("documentation", Work::Call(document)),
+];
+
+/// These lack the features that the rest of the workspace enables, and have their own build directory.
+const SIDE_LINTS: [Step; 3] = [
     Step(
         "SDK with default features",
         Work::Background("clippy --locked --profile=tool -p duramen-client -- -Dwarnings"),
@@ -85,20 +88,25 @@ pub(crate) const TIDY: [Step; 1] = [RULES];
 
 /// Runs the steps until one fails. Returns whether all of them passed.
 pub(crate) fn run(root: &Path, steps: &[Step]) -> bool {
-    let failed = AtomicBool::new(false);
+    let failed = Mutex::new(Vec::new());
     run_until(&failed, root, steps);
-    !failed.into_inner()
+    let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
+    if !failed.is_empty() {
+        say(&format!("FAILED: {}", failed.join(", ")));
+    }
+    failed.is_empty()
 }
 
 /// Runs steps until one of them, or one of another thread, has failed.
-fn run_until(failed: &AtomicBool, root: &Path, steps: &[Step]) {
-    for Step(name, work) in steps.iter().take_while(|_| !failed.load(Ordering::Relaxed)) {
+fn run_until(failed: &Mutex<Vec<&'static str>>, root: &Path, steps: &[Step]) {
+    let failures = || failed.lock().unwrap_or_else(PoisonError::into_inner);
+    for Step(name, work) in steps.iter().take_while(|_| failures().is_empty()) {
         say(&format!("==> {name}"));
         #[expect(clippy::disallowed_methods, reason = "prints the duration")]
         let start = Instant::now();
         let passed = match work {
             Work::Cargo(arguments) => succeeds(cargo_command(root).args(arguments.split(' '))),
-            Work::Background(arguments) => in_background(root, arguments),
+            Work::Background(arguments) => output(&mut in_background(root, arguments)).is_some(),
             Work::Call(function) => function(root),
             Work::Together(lists) => {
                 std::thread::scope(|scope| {
@@ -106,10 +114,12 @@ fn run_until(failed: &AtomicBool, root: &Path, steps: &[Step]) {
                         scope.spawn(|| run_until(failed, root, list));
                     }
                 });
-                !failed.load(Ordering::Relaxed)
+                failures().is_empty()
             }
         };
-        failed.fetch_or(!passed, Ordering::Relaxed);
+        if !passed && !matches!(work, Work::Together(_)) {
+            failures().push(name);
+        }
         let result = if passed { "passed" } else { "FAILED" };
         say(&format!("    {name} {result}, {:.1} s", start.elapsed().as_secs_f64()));
     }
@@ -120,26 +130,47 @@ fn check_dependencies(root: &Path) -> bool {
     is_installed(root, "deny") && succeeds(cargo_command(root).args(arguments))
 }
 
-fn in_background(root: &Path, arguments: &str) -> bool {
-    let mut command = Command::new("nice");
-    command.args(["-n", "15"]).arg(cargo()).args(arguments.split(' ')).current_dir(root);
+/// Checks the documentation. With the variables that `cargo clippy` sets, cargo finds the crates
+/// already checked.
+fn document(root: &Path) -> bool {
+    let mut command = in_background(root, "doc --locked --workspace --no-deps");
+    command.env("RUSTC_WORKSPACE_WRAPPER", Path::new(&cargo()).with_file_name("clippy-driver"));
+    output(command.env("CLIPPY_ARGS", "-Dwarnings__CLIPPY_HACKERY__")).is_some()
+}
+
+fn in_background(root: &Path, arguments: &str) -> Command {
+    let mut command = tool_command(root, "nice");
+    command.args(["-n", "15"]).arg(cargo()).args(arguments.split(' '));
     // Read by `cargo doc` and by the examples in the documentation.
     command.env("RUSTDOCFLAGS", "-D warnings");
-    output(&mut command).is_some()
+    command
 }
 
 fn cargo() -> OsString {
     std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
 }
 
-/// Returns a command for the cargo that runs this program. It also finds the subcommands that
-/// `.ci/run` has installed.
+/// Returns a command for the cargo that runs this program.
 pub(crate) fn cargo_command(root: &Path) -> Command {
+    tool_command(root, cargo())
+}
+
+/// Returns a command that finds the tools which `.ci/run` has installed.
+pub(crate) fn tool_command(root: &Path, program: impl AsRef<OsStr>) -> Command {
     let mut path = std::env::var_os("PATH").unwrap_or_default();
-    path.push(":");
-    path.push(root.join("target/compat/cargo/bin"));
-    let mut command = Command::new(cargo());
+    for tools in ["cargo", "grpcurl"] {
+        path.push(":");
+        path.push(root.join("target/compat").join(tools).join("bin"));
+    }
+    let mut command = Command::new(program);
     command.current_dir(root).env("PATH", path);
+    // These describe xtask. Build scripts watch them, and would run again after each plain `cargo`.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            command.env_remove(name);
+        }
+    }
     command
 }
 
@@ -197,6 +228,15 @@ pub(crate) fn given_program() -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cargo_does_not_inherit_the_variables_that_describe_xtask() {
+        assert!(std::env::var_os("CARGO_PKG_NAME").is_some());
+        let mut command = tool_command(Path::new("."), "env");
+        let variables = output(&mut command).unwrap();
+        assert!(!variables.contains("CARGO_PKG_") && !variables.contains("CARGO_MANIFEST_"));
+        assert!(variables.contains("target/compat/grpcurl/bin"));
+    }
 
     #[test]
     fn failure_in_either_list_ends_the_command() {

@@ -28,7 +28,7 @@ pub(crate) fn changed(root: &Path) -> bool {
     let Some(files) = files.map(|lists| lists.concat()) else { return false };
     let dirs: BTreeSet<_> = files.iter().filter_map(|file| package_dir(file)).collect();
     for file in files.iter().filter(|file| package_dir(file).is_none()) {
-        say(&format!("    {file} belongs to no package; `cargo xtask check` tests it"));
+        say(&format!("    {file} has no quick test; `cargo xtask check` tests it"));
     }
     // One build for each package: together, they would build the dependencies with other features.
     let manifests = dirs.into_iter().map(|dir| root.join(dir).join("Cargo.toml"));
@@ -41,7 +41,7 @@ pub(crate) fn changed(root: &Path) -> bool {
 fn package_dir(file: &str) -> Option<String> {
     match file.split('/').collect::<Vec<_>>()[..] {
         ["crates", name, _, ..] => Some(format!("crates/{name}")),
-        ["tests", "src" | "suites", ..] => Some("tests".into()),
+        ["tests", "src" | "suites" | "Cargo.toml", ..] => Some("tests".into()),
         ["xtask", ..] => Some("xtask".into()),
         _ => None,
     }
@@ -50,7 +50,9 @@ fn package_dir(file: &str) -> Option<String> {
 fn run(root: &Path, packages: &[String], filters: &[String]) -> bool {
     let mut command = cargo_command(root);
     if is_installed(root, "nextest") {
-        command.args(["nextest", "run", "--no-tests=warn"]);
+        // A package may have no tests, but a name that matches none is a mistake.
+        let without_tests = if filters.is_empty() { "--no-tests=warn" } else { "--no-tests=fail" };
+        command.args(["nextest", "run", without_tests]);
     } else {
         say("    without it, the tests have no time limit");
         command.args(["test", "--no-fail-fast"]);
@@ -69,6 +71,7 @@ mod tests {
             ("crates/duramen/Cargo.toml", Some("crates/duramen")),
             ("tests/suites/main.rs", Some("tests")),
             ("xtask/src/main.rs", Some("xtask")),
+            ("tests/Cargo.toml", Some("tests")),
             ("tests/compat/conftest.py", None),
             ("README.md", None),
         ] {

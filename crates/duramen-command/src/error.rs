@@ -149,7 +149,7 @@ impl CliError {
             ClientError::GroupChanged { group } => {
                 format!(
                     "the group is changing: retry or use --force; {}",
- duramen("group members").operand(group)
+                    duramen("group members").operand(group)
                 )
             }
             _ => return code_hint(error.code()?).map(str::to_owned),
