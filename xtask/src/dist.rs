@@ -34,7 +34,7 @@ pub(crate) fn build(root: &Path) -> Option<PathBuf> {
     let mut build = cargo_command(root);
     build
         .args(["build", "--locked", "--release", "--target", TARGET])
-        .args(["--config", "profile.release.lto='thin'"])
+        .args(["--config", ".config/dist.toml"])
         .args(["--package", "duramen", "--bin", "duramen"])
         .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
         .env("CFLAGS", format!("-ffile-prefix-map={dependencies}"))
