@@ -175,7 +175,8 @@ fn check(
     dir: &Path,
     journal: Result<&JournalContent, &JournalError>,
 ) -> Checked {
-    let (mut walk, empty) = (Walk::default(), JournalContent::default());
+    let mut walk = Walk::default();
+    let empty = JournalContent::default();
     walk.problems.extend(journal.err().map(|error| full_text(error)));
     let outcome = journal.unwrap_or(&empty).verify(disk, dir, &mut |frame| walk.see(&frame));
     let Walk { batches, records, mut problems, chains, compacted } = walk;

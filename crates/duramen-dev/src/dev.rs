@@ -43,8 +43,8 @@ Examples:
   duramen dev --faults plan.toml --seed 7  test your client with faults
 
 Node i serves clients on port + 10 (i - 1), metrics and the schema registry on the next port, and
-Kafka clients on port 9091 + i, or with --port on the third port after its first one. Nodes that exit
-are restarted: try kill -9. Ctrl-C stops the cluster. With --json, one line per event:
+Kafka clients on port 9091 + i, or with --port on the third port after its first one. Nodes that
+exit are restarted: try kill -9. Ctrl-C stops the cluster. With --json, one line per event:
 node, exit, restart, ready, and with --faults also fault and faults.";
 
 /// Options of `duramen dev`.

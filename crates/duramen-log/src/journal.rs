@@ -122,8 +122,8 @@ impl Journal {
     }
 
     fn new(head: Head, ring: Ring, hint: Arc<dyn DiskFile>, claims: Claims) -> Self {
-        let (ring, hint, claims) = (Mutex::new(ring), Mutex::new((hint, None)), Mutex::new(claims));
-        Self { head, ring, hint, claims }
+        let hint = Mutex::new((hint, None));
+        Self { head, ring: Mutex::new(ring), hint, claims: Mutex::new(claims) }
     }
 
     /// Deletes the files of a journal durably, if there are any.
@@ -138,8 +138,7 @@ impl Journal {
     }
 
     /// Appends to a log that was just opened the frames that it had only in the journal. Nothing
-    /// else may be appended before. [`Journal::due`] may return the log until it is closed, so close
-    /// it before it is opened again or deleted.
+    /// else may be appended before. [`Journal::due`] may return the log from then on.
     ///
     /// # Errors
     /// [`LogError::EndLost`] or [`LogError::Diverged`] if the frames do not continue the log.
@@ -150,6 +149,15 @@ impl Journal {
             log.replay(generation, &frames)?;
         }
         lock(&self.claims).hand_to(log)
+    }
+
+    /// Closes the log that the journal has for a replica, in case its owner has dropped it. Call this
+    /// before its directory is opened or deleted, because a sync could still write to it. Blocks.
+    pub fn close_log(&self, replica: ReplicaId) {
+        let log = lock(&self.claims).log_of(replica);
+        if let Some(Err(error)) = log.map(|log| log.close()) {
+            tracing::debug!(%error, %replica, "the journal keeps the frames of a log");
+        }
     }
 
     /// Releases the frames of a replica whose log was deleted durably.

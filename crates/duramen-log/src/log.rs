@@ -307,7 +307,7 @@ impl Log {
     pub fn shed(&self) {
         let _writer = lock(&self.writer);
         self.state().is_shed = true;
-        // Appends must not wait for a write. `sync_journaled` sheds the log afterwards.
+        // Waiting for a write would block appends. If `sync_journaled` writes, it sheds afterwards.
         let Ok(mut segment_writer) = self.segment_writer.try_lock() else { return };
         segment_writer.shed();
         let mut state = self.state();

@@ -427,7 +427,7 @@ impl RaftGroup {
         let replica = Arc::clone(&self.replica);
         let closing = move || {
             let saved = replica.save_final_checkpoint();
-            // In any case, so that no sync in the background writes to a removed directory.
+            // The log is closed even if the checkpoint has failed.
             replica.log.close().map_err(std::io::Error::other).and(saved)
         };
         if let Err(error) = self.replica.env.tasks.blocking("group-close", closing).await {

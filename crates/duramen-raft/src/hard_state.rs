@@ -264,10 +264,12 @@ impl HardState {
         lock(&self.shared.votes).live.keys().filter_map(of_partition).collect()
     }
 
-    /// Whether a directory has a vote file that says that the node has a journal. Writes nothing.
-    pub(crate) fn marks_journal(disk: &dyn Disk, dir: &Path) -> bool {
-        let scanned = disk.open(&dir.join(FILE), OpenMode::Read).and_then(|file| scan(&*file));
-        scanned.is_ok_and(|(heads, _)| heads.iter().flatten().any(|head| head.has_journal))
+    /// Reads the owner of a directory's vote file, and whether it has a journal. Writes nothing.
+    pub(crate) fn peek(disk: &dyn Disk, dir: &Path) -> Option<(Owner, bool)> {
+        let file = disk.open(&dir.join(FILE), OpenMode::Read).ok()?;
+        let (heads, _) = scan(&*file).ok()?;
+        let owner = heads.iter().flatten().next()?.owner;
+        Some((owner, heads.iter().flatten().any(|head| head.has_journal)))
     }
 
     /// Whether the node has a journal. Blocks.

@@ -124,7 +124,9 @@ impl RaftHost {
         let tasks = env.tasks.clone();
         let hard_state = Arc::new(HardState::open(&env.disk, dir, owner, has_replicas, tasks)?);
         let (level, sync_times) = (ClusterLevel::default(), Arc::<SyncTimes>::default());
+        let condition = watch::Sender::default();
         let parts = JournalParts {
+            condition: condition.subscribe(),
             env: env.clone(),
             dir: dir.into(),
             owner: JournalOwner { cluster: owner.cluster, node: owner.node },
@@ -133,8 +135,7 @@ impl RaftHost {
             times: Arc::clone(&sync_times),
         };
         let journal = NodeJournal::open(parts, journal)?;
-        let condition = watch::Sender::<NodeCondition>::default();
-        let releasing = Arc::clone(&journal).release(condition.subscribe(), fail_stop.clone());
+        let releasing = Arc::clone(&journal).release(fail_stop.clone());
         let groups = Arc::new(RaftGroups::default());
         let links = Arc::new(Links::new(env, local));
         let ticking = ticker::run(Arc::clone(&groups), Arc::clone(&links));

@@ -67,7 +67,7 @@ pub(crate) struct Replica {
     pub(crate) wake: Notify,
     /// Whether the log must release memory that it only uses for speed.
     pub(crate) is_to_shed: AtomicBool,
-    /// Whether the replica is being closed, so that nothing may wait for room on the disk.
+    /// Set when the replica closes. `write_when_room` then stops retrying.
     pub(crate) is_closing: AtomicBool,
     pub(crate) level: ClusterLevel,
     pub(crate) time: ClusterTime,

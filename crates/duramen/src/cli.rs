@@ -124,7 +124,7 @@ pub(crate) enum Command {
     Restore(duramen_copy::RestoreArgs),
     /// Check the files of a data directory or a backup for damage
     Verify(duramen_copy::VerifyArgs),
-    /// Show the contents of a segment file
+    /// Show the contents of a segment file or journal
     Dump(duramen_copy::DumpArgs),
     /// Measure throughput and latency
     #[command(subcommand)]

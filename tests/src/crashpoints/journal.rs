@@ -216,7 +216,7 @@ impl JournalTrace {
         batch.commit()?;
         open.journal.write_hint();
         for ((log, model), added) in open.logs.iter().zip(&mut self.known.models).zip(added) {
-            if added != Added::Yes {
+            if added != Added::Taken {
                 log.sync()?;
             }
             model.durable_end = model.end();

@@ -106,6 +106,7 @@ async fn frames_of_a_replaced_replica_do_not_stay_in_the_journal() {
     load.wait_acknowledged(PARTITIONS, 30).await.unwrap();
     cluster.node(2).kill().await.unwrap();
     load.finish().await.unwrap();
+    assert!(!frames(&cluster, &cluster.nodes[1].dir).await.unwrap().is_empty());
     let lost = cluster.node(2).replica_dirs().unwrap();
     lost.iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
     let node = cluster.node(2);

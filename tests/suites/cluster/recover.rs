@@ -218,7 +218,10 @@ async fn only_node_continues_with_its_segments_after_the_loss_of_its_journal() {
     assert_eq!(risks(&shown, TOPIC), json!([[1, 20]]));
     assert!(one.dir.join("journal").exists());
     report(&recover(&cluster, &[&one], &[ACCEPT]).await);
-    assert!(!one.dir.join("journal").exists());
+    let mut entries = std::fs::read_dir(&one.dir).unwrap().map(|entry| entry.unwrap().path());
+    assert!(
+        entries.any(|aside| aside.join("journal").exists()) && !one.dir.join("journal").exists()
+    );
     start(&mut cluster, [one]).await;
     produce(&cluster, TOPIC, 20..30).await;
     check(&cluster, TOPIC, 0..30).await;

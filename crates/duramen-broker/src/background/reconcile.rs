@@ -230,7 +230,8 @@ async fn open_all(local: &LocalNode, placed: &[Placed]) -> bool {
     local.places.set_limit(files::connections_max(local.options.files_max, replicas)).await;
     let opening = due.into_iter().map(|placed| open(local, placed));
     let opened = futures::stream::iter(opening).buffer_unordered(limits::OPENED_IN_PARALLEL);
-    opened.all(|opened| async move { opened }).await && has_files
+    // A failure does not cancel the others, whose work on the disk would continue.
+    opened.fold(has_files, |all, opened| async move { all && opened }).await
 }
 
 /// Removes replicas from `due` for which the process may not open enough files. Returns `false` if

@@ -35,8 +35,15 @@ pub struct Survey {
     /// The replica of the metadata and its encoded state; `None` if it is damaged.
     pub(super) metadata: Option<(SurveyedReplica, Vec<u8>)>,
     pub(super) replicas: Vec<(TopicPartition, SurveyedReplica)>,
-    /// A partition that also has an entry in `replicas` may only have lost its end.
+    /// Includes all partitions of `replicas` if the node has lost its journal.
     pub(super) damaged: BTreeSet<TopicPartition>,
+}
+
+impl Survey {
+    /// Whether any replica may lack its last entries.
+    pub(super) fn has_lost_journal(&self) -> bool {
+        self.replicas.iter().all(|(id, _)| self.damaged.contains(id))
+    }
 }
 
 /// An undamaged replica after its last entry, committed or not.

@@ -75,14 +75,12 @@ impl PartitionPlan {
         Self { best: best.cloned(), is_at_risk, damaged: Vec::new(), is_intact }
     }
 
-    /// Records the nodes with damaged replicas. Those that were found may lack acknowledged entries,
-    /// so they count for no majority, and must not vote beside others.
-    pub(super) fn distrust(&mut self, damaged: Vec<NodeId>, found: &[&SurveyedReplica]) {
-        let sound: Vec<_> =
-            found.iter().copied().filter(|it| !damaged.contains(&it.node)).collect();
+    /// The replicas of nodes that have lost their journal may lack acknowledged entries. So they count
+    /// for no majority, and must not vote beside others.
+    pub(super) fn distrust(&mut self, nodes: &[NodeId], found: &[&SurveyedReplica]) {
+        let sound: Vec<_> = found.iter().copied().filter(|it| !nodes.contains(&it.node)).collect();
         self.is_at_risk |= self.best.as_ref().is_some_and(|best| !has_majority(best, &sound));
         self.is_intact &= sound.len() == found.len();
-        self.damaged = damaged;
     }
 
     /// Returns the partition after the recovery. `empty` is used if no replica has survived.
@@ -195,6 +193,8 @@ fn plan_partitions(
     for (id, replica) in surveys.nodes.values().flat_map(|survey| &survey.replicas) {
         found.entry(*id).or_default().push(replica);
     }
+    let without_journal = surveys.nodes.values().filter(|survey| survey.has_lost_journal());
+    let without_journal: Vec<_> = without_journal.map(|survey| survey.node).collect();
     // The cluster's id is random, so ids that derive from it were never used.
     let random = surveys.cluster.as_bytes().last_chunk().copied().map_or(0, u64::from_le_bytes);
     let empty = surveys.nodes.keys().cycle().zip((random >> 1) + 1..);
@@ -205,7 +205,8 @@ fn plan_partitions(
         found.retain(|replica| !state.is_removed(replica.id));
         let damaged = surveys.nodes.values().filter(|survey| survey.damaged.contains(&id));
         let mut plan = PartitionPlan::new(placed, &found);
-        plan.distrust(damaged.map(|survey| survey.node).collect(), &found);
+        plan.damaged = damaged.map(|survey| survey.node).collect();
+        plan.distrust(&without_journal, &found);
         // Committed offsets may have to be lowered, and only a sole voter can append offline.
         plan.is_intact &= !state.topic_by_id(id.topic).is_some_and(|topic| topic.is_internal());
         let placed = plan.place(placed, &found, empty);

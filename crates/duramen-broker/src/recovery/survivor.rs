@@ -43,7 +43,7 @@ pub struct Survivor {
     dir: PathBuf,
     identity: Identity,
     host: Arc<RaftHost>,
-    /// If so, any partition may lack its last entries.
+    /// Whether the journal is damaged or missing. Any partition may then lack its last entries.
     has_lost_journal: bool,
     fail_stop: FailStop,
     _lock: Box<dyn DirLock>,
@@ -188,7 +188,7 @@ impl Survivor {
                 progress(done, on_disk.len());
                 self.rewrite_partition(plan, *replica, &aside).await?;
             }
-            self.forget_missing().await?;
+            self.forget_moved_replicas().await?;
             self.rewrite_metadata(plan, &aside).await?;
             let founders = plan.state.nodes().map(|node| Founder {
                 node: node.id.get(),
@@ -223,7 +223,7 @@ impl Survivor {
     }
 
     /// Forgets the replicas that were moved aside, so that the journal does not keep their frames.
-    async fn forget_missing(&self) -> io::Result<()> {
+    async fn forget_moved_replicas(&self) -> io::Result<()> {
         let on_disk = BTreeSet::from_iter(self.host.replicas_on_disk()?);
         for (id, replica) in self.host.known_replicas()?.difference(&on_disk) {
             self.host.forget_replica(GroupId::Partition(*id), *replica).await?;

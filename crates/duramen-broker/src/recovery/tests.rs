@@ -65,7 +65,7 @@ fn replica_of_a_node_without_its_journal_is_no_part_of_a_majority() {
         let found: Vec<_> = all.iter().take(count).collect();
         let mut plan = PartitionPlan::new(&placed, &found);
         assert!(plan.is_intact);
-        plan.distrust(vec![all[0].node], &found);
+        plan.distrust(&[all[0].node], &found);
         assert_eq!((plan.is_at_risk, plan.is_intact), (is_at_risk, false));
         assert_eq!(plan.best.map(|best| best.id), Some(all[0].id));
     }

@@ -20,11 +20,11 @@ const SPARE_PART: u64 = 8;
 #[must_use]
 pub enum Added {
     /// All frames that were appended so far are durable when the batch is committed.
-    Yes,
+    Taken,
     /// They may fit into the next batch.
-    Later,
+    BatchFull,
     /// The log must be synced instead.
-    No,
+    Refused,
 }
 
 /// The next write of a journal. If it is dropped, its frames can be added to another one.
@@ -98,10 +98,10 @@ impl<'a> Batch<'a> {
                     claims.add(log, self.ring.next(), mark);
                     self.taken.push((Arc::clone(log), mark.generation, from..mark.end));
                 }
-                Added::Yes
+                Added::Taken
             }
-            Err(Refusal::NoRoom) if !self.records.is_empty() => Added::Later,
-            Err(Refusal::NoRoom | Refusal::Unsuited) => Added::No,
+            Err(Refusal::NoRoom) if !self.records.is_empty() => Added::BatchFull,
+            Err(Refusal::NoRoom | Refusal::Unsuited) => Added::Refused,
         }
     }
 
@@ -115,7 +115,7 @@ impl<'a> Batch<'a> {
             self.write()?;
         }
         for (log, generation, indexes) in self.taken.drain(..) {
-            log.journaled(generation, indexes.end);
+            log.batch_committed(generation, indexes.end);
         }
         Ok(lock(&self.journal.claims).has_due(self.half()))
     }
@@ -124,7 +124,7 @@ impl<'a> Batch<'a> {
 impl Drop for Batch<'_> {
     fn drop(&mut self) {
         for (log, _, indexes) in &self.taken {
-            log.not_journaled(indexes.start);
+            log.batch_aborted(indexes.start);
         }
     }
 }

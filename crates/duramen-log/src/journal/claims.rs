@@ -7,7 +7,7 @@ use std::sync::Arc;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::ReplicaId;
 
-use super::content::Recovered;
+use super::content::LogFrames;
 use crate::error::LogError;
 use crate::frame::Frame;
 use crate::limits::JOURNAL_RIPE_BYTES;
@@ -28,7 +28,7 @@ struct Holder {
     /// Oldest first. Limited by the size of the ring.
     claims: VecDeque<Claim>,
     /// The frames of the first claim, if an earlier process or a failed log has written them.
-    recovered: Option<Recovered>,
+    recovered: Option<LogFrames>,
     /// The length of their records.
     bytes: usize,
 }
@@ -39,7 +39,7 @@ impl Holder {
     }
 
     /// The frames that no log will sync for now.
-    fn stranded(&self) -> Option<&Recovered> {
+    fn stranded(&self) -> Option<&LogFrames> {
         self.recovered.as_ref().filter(|_| self.log.is_none())
     }
 }
@@ -58,14 +58,14 @@ pub(super) struct Claims {
 
 impl Claims {
     /// Creates the claims of frames that an earlier process has written.
-    pub(super) fn recovered(end: u64, logs: BTreeMap<ReplicaId, Recovered>) -> Self {
+    pub(super) fn recovered(end: u64, logs: BTreeMap<ReplicaId, LogFrames>) -> Self {
         let mut all = Self { end, ..Self::default() };
         logs.into_iter().for_each(|(replica, recovered)| all.strand(replica, recovered));
         all
     }
 
     /// Replaces the claims of a replica by one for frames that no open log has.
-    fn strand(&mut self, replica: ReplicaId, recovered: Recovered) {
+    fn strand(&mut self, replica: ReplicaId, recovered: LogFrames) {
         self.forget(replica);
         if let Some((sector, mark)) = recovered.first_sector().zip(recovered.mark()) {
             let claims = VecDeque::from([Claim { sector, mark }]);
@@ -78,7 +78,7 @@ impl Claims {
     /// Adds a claim for the next batch, which starts at `sector`.
     pub(super) fn add(&mut self, log: &Arc<Log>, sector: u64, mark: Mark) {
         let replica = log.identity().replica;
-        self.release(replica);
+        self.refresh(replica);
         let holder = self.holders.entry(replica).or_default();
         if holder.claims.is_empty() {
             holder.log = Some(Arc::clone(log));
@@ -92,14 +92,14 @@ impl Claims {
 
     /// Ends the claims of a replica that its log has met, or takes the frames of a log that will
     /// never sync them. Returns whether anything has changed.
-    fn release(&mut self, replica: ReplicaId) -> bool {
+    fn refresh(&mut self, replica: ReplicaId) -> bool {
         let Some(holder) = self.holders.get_mut(&replica) else { return false };
         let (Some(log), Some(first)) = (&holder.log, holder.claims.front()) else { return false };
         let (before, synced) = (first.sector, log.synced_mark());
         if !log.is_usable()
             && let Some((synced, frames)) = log.journaled_frames()
         {
-            self.strand(replica, Recovered::new(before, synced, frames));
+            self.strand(replica, LogFrames::new(before, synced, frames));
             return true;
         }
         let met = match is_planted(Planted::ReuseJournalEarly) {
@@ -134,7 +134,7 @@ impl Claims {
     /// The durable sectors that are needed.
     pub(super) fn needed(&mut self) -> Range<u64> {
         while let Some(&(sector, replica)) = self.order.first() {
-            if !self.release(replica) {
+            if !self.refresh(replica) {
                 return sector.min(self.end)..self.end;
             }
         }
@@ -153,7 +153,7 @@ impl Claims {
             && let Some(&(sector, replica)) = self.order.range((after, Bound::Unbounded)).next()
             && sector < end
         {
-            if !self.release(replica) {
+            if !self.refresh(replica) {
                 after = Bound::Excluded((sector, replica));
                 logs.extend(self.holders.get(&replica).and_then(Holder::usable_log).cloned());
             }
@@ -173,9 +173,13 @@ impl Claims {
         !self.ripe.is_empty() || self.needed().start < before
     }
 
+    pub(super) fn log_of(&self, replica: ReplicaId) -> Option<Arc<Log>> {
+        self.holders.get(&replica)?.usable_log().cloned()
+    }
+
     /// The generation and the frames of a replica whose log is being opened.
     pub(super) fn frames_of(&mut self, replica: ReplicaId) -> Option<(u64, Vec<Frame>)> {
-        self.release(replica);
+        self.refresh(replica);
         let recovered = self.holders.get(&replica)?.recovered.as_ref()?;
         Some((recovered.generation, recovered.frames().cloned().collect()))
     }
@@ -193,7 +197,7 @@ impl Claims {
     /// The replicas with a claim before a sector whose logs are not open, oldest first, with their
     /// frames. Returns none while an open log has the oldest claim, or if the frames of all such
     /// replicas exceed `bytes_max`.
-    pub(super) fn stranded(&self, before: u64, bytes_max: usize) -> Vec<(ReplicaId, &Recovered)> {
+    pub(super) fn stranded(&self, before: u64, bytes_max: usize) -> Vec<(ReplicaId, &LogFrames)> {
         let frames = |replica| self.holders.get(replica).and_then(Holder::stranded);
         let oldest = self.order.iter().take_while(|(sector, _)| *sector < before);
         let oldest: Vec<_> = oldest.map_while(|(_, it)| Some((*it, frames(it)?))).collect();

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use duramen_env::{Disk, DiskFile, OpenMode};
 use duramen_types::{LogIndex, ReplicaId};
 
-use super::{Journal, JournalError};
+use super::{Journal, JournalError, JournalOwner};
 use crate::format::journal::{
     BLOCK_SECTORS, BatchHead, Found, Head, Hint, Record, SECTOR_BYTES, decode_head, decode_hint,
     decode_records, decode_sector, put_record, record_bytes,
@@ -37,7 +37,7 @@ const UNREADABLE: [u8; ATOMIC_BYTES] = [0xff; ATOMIC_BYTES];
 
 /// The frames of one log that may be missing in its segments.
 #[derive(Debug, Default)]
-pub(super) struct Recovered {
+pub(super) struct LogFrames {
     pub(super) generation: u64,
     /// The log had synced the frames before this index.
     synced_end: LogIndex,
@@ -45,7 +45,7 @@ pub(super) struct Recovered {
     frames: BTreeMap<LogIndex, (u64, Frame)>,
 }
 
-impl Recovered {
+impl LogFrames {
     /// Takes the frames after a mark, which are in the batches from a sector on.
     pub(super) fn new(sector: u64, synced: Mark, frames: Vec<Frame>) -> Self {
         let frames = frames.into_iter().map(|frame| (frame.header.index, (sector, frame)));
@@ -103,7 +103,7 @@ pub(super) struct Content {
     pub(super) torn: Option<u16>,
     /// The last complete batch with its records, unless it is known to be durable.
     pub(super) unproven: Option<(BatchHead, Vec<u8>)>,
-    pub(super) logs: BTreeMap<ReplicaId, Recovered>,
+    pub(super) logs: BTreeMap<ReplicaId, LogFrames>,
 }
 
 /// The frames in a journal, for tools that write nothing.
@@ -125,6 +125,12 @@ impl JournalContent {
             }
         }
         read(disk, dir).map(Self)
+    }
+
+    /// The node that the journal belongs to; `None` if there is no journal.
+    #[must_use]
+    pub fn owner(&self) -> Option<JournalOwner> {
+        self.0.as_ref().map(|content| content.head.owner)
     }
 
     /// Returns the frames that may be missing in segments, by replica. Their position is that of
@@ -248,8 +254,9 @@ impl Sectors<'_> {
         let proven = batches.clone().map(|it| it.first).chain(hint.map(|it| it.end)).max();
         let (start, proven) = (start.unwrap_or(0), proven.unwrap_or(0));
         let last = batches.clone().find(|batch| batch.first == proven);
-        let (head, logs) = (self.head, BTreeMap::new());
-        let mut content = Content { head, end: proven, torn: None, unproven: None, logs };
+        let head = self.head;
+        let mut content =
+            Content { head, end: proven, torn: None, unproven: None, logs: BTreeMap::new() };
         match last {
             Some(last) if last.numbers().end - start > head.sectors => {
                 return Err(self.damaged(proven));

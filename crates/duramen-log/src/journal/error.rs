@@ -5,13 +5,16 @@ use std::path::{Path, PathBuf};
 
 use super::JournalOwner;
 
+const ADVICE: &str = "if other nodes have them, move the data directory away and let the node join \
+    again; if not, see `duramen cluster recover --help`";
+
 /// Why a journal could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// The journal was in use, but does not exist.
     #[error(
         "could not find the journal {path}, so any replica of this node may lack acknowledged \
-         records: put the file back, or see `duramen cluster recover --help`"
+         records: put the file back; otherwise, {ADVICE}"
     )]
     Missing {
         /// The file.
@@ -20,7 +23,7 @@ pub enum JournalError {
     /// A durable sector is no longer readable.
     #[error(
         "the journal {path} is damaged at byte {position}, so any replica of this node may lack \
-         acknowledged records: if no other node has them, see `duramen cluster recover --help`"
+         acknowledged records: {ADVICE}"
     )]
     Damaged {
         /// The file.

@@ -114,7 +114,7 @@ impl Log {
     }
 
     /// Records that the batch with the frames before an index is durable.
-    pub(crate) fn journaled(&self, generation: u64, end: LogIndex) {
+    pub(crate) fn batch_committed(&self, generation: u64, end: LogIndex) {
         let mut state = self.state();
         if state.generation == generation {
             state.journaled.durable_end = end;
@@ -122,7 +122,7 @@ impl Log {
     }
 
     /// Records that the batch with the frames from an index on was not written.
-    pub(crate) fn not_journaled(&self, from: LogIndex) {
+    pub(crate) fn batch_aborted(&self, from: LogIndex) {
         let journaled = &mut self.state().journaled;
         journaled.taken_end = journaled.taken_end.min(from);
     }
@@ -176,12 +176,13 @@ impl Log {
     /// before `end`. The caller holds `syncing` and `writer`.
     pub(super) fn pause_journal(&self, end: LogIndex) -> Result<Paused<'_>, LogError> {
         let paused = Paused(self);
-        let must_sync = {
+        let unsynced_end = {
             let mut state = self.state();
             state.journaled.is_paused = true;
-            end < state.end.index && state.durable_end < state.journaled.taken_end.min(end)
+            let kept = state.journaled.taken_end.min(end);
+            (end < state.end.index && state.durable_end < kept).then_some(kept)
         };
-        if must_sync && !is_planted(Planted::TruncateJournaledFrames) {
+        if let Some(end) = unsynced_end.filter(|_| !is_planted(Planted::TruncateJournaledFrames)) {
             self.sync_before(end)?;
         }
         Ok(paused)

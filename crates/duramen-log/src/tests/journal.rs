@@ -93,7 +93,7 @@ fn one_sync_makes_a_hundred_logs_durable() {
     node.logs.iter().for_each(|log| append(log, 0..2, 1).unwrap());
     let before: Vec<_> = node.logs.iter().map(|log| all(log)).collect();
     node.world.sim.set_trace(true);
-    assert_eq!(node.commit(0..100), [Added::Yes; 100]);
+    assert_eq!(node.commit(0..100), [Added::Taken; 100]);
     let trace = node.world.sim.take_trace();
     assert!(trace.iter().all(|call| call.contains("journal")), "{trace:#?}");
     let syncs = trace.iter().filter(|call| call.starts_with("Sync"));
@@ -116,34 +116,34 @@ fn large_appends_and_full_segments_are_left_to_their_logs() {
     node.logs[0].append(&[data_of(0, 1, JOURNAL_APPEND_BYTES)]).unwrap();
     append(&node.logs[1], 0..1, 1).unwrap();
     node.logs[1].roll().unwrap();
-    assert_eq!(node.commit(0..2), [Added::No; 2]);
+    assert_eq!(node.commit(0..2), [Added::Refused; 2]);
     assert!(node.logs[..2].iter().all(|log| !log.suits_journal() && log.durable_index().is_none()));
 
     let log = &node.logs[2];
     while log.unsynced_bytes() + 51_000 < JOURNAL_LOG_BYTES {
         log.append(&[data_of(log.end_index().get(), 1, 50_000)]).unwrap();
-        assert_eq!(node.commit([2]), [Added::Yes]);
+        assert_eq!(node.commit([2]), [Added::Taken]);
         let is_ripe = log.end_index() > at(5);
         assert_eq!(node.journal.due(4).len(), usize::from(is_ripe), "{}", log.end_index());
     }
     log.append(&[data_of(log.end_index().get(), 1, 50_000)]).unwrap();
-    assert_eq!(node.commit([2]), [Added::No]);
+    assert_eq!(node.commit([2]), [Added::Refused]);
 }
 
 #[test]
 fn frames_beyond_a_full_batch_go_into_the_next_one() {
     let node = Node::new(20, 4 << 20);
     node.logs.iter().for_each(|log| drop(log.append(&[data_of(0, 1, 60_000)]).unwrap()));
-    assert_eq!(node.commit(0..18), [&[Added::Yes; 17][..], &[Added::Later]].concat());
-    assert_eq!(node.commit(17..20), [Added::Yes; 3]);
+    assert_eq!(node.commit(0..18), [&[Added::Taken; 17][..], &[Added::BatchFull]].concat());
+    assert_eq!(node.commit(17..20), [Added::Taken; 3]);
 }
 
 #[test]
 fn ring_reuses_only_the_sectors_of_synced_frames() {
     let mut node = Node::new(2, 16 * 4096);
-    assert_eq!(node.write(0), Added::Yes);
+    assert_eq!(node.write(0), Added::Taken);
     let mut written = 0;
-    while node.write(1) == Added::Yes {
+    while node.write(1) == Added::Taken {
         written += 1;
         node.logs[1].sync().unwrap();
         assert_eq!(node.journal.due(4).len(), usize::from(written >= 8), "{written}");
@@ -151,7 +151,7 @@ fn ring_reuses_only_the_sectors_of_synced_frames() {
     assert_eq!(written, 13, "an eighth of the ring stays free");
     node.journal.due(4)[0].sync_journaled().unwrap();
     for _ in 0..40 {
-        assert_eq!(node.write(1), Added::Yes);
+        assert_eq!(node.write(1), Added::Taken);
         node.journal.due(4).iter().for_each(|log| log.sync_journaled().unwrap());
     }
     assert_eq!(node.world.sim.durable(Path::new(FILE)).unwrap().len(), 17 * 4096);
@@ -162,12 +162,12 @@ fn ring_reuses_only_the_sectors_of_synced_frames() {
 #[test]
 fn log_that_is_not_opened_keeps_its_frames_and_does_not_block_the_ring() {
     let mut node = Node::new(2, 16 * 4096);
-    assert_eq!([node.write(1), node.write(1)], [Added::Yes; 2]);
+    assert_eq!([node.write(1), node.write(1)], [Added::Taken; 2]);
     let before = all(&node.logs[1]);
     for _ in 0..2 {
         node.restart(1);
         for _ in 0..50 {
-            assert_eq!(node.write(0), Added::Yes);
+            assert_eq!(node.write(0), Added::Taken);
             node.logs[0].sync().unwrap();
         }
     }
@@ -182,7 +182,7 @@ fn log_that_is_not_opened_keeps_its_frames_and_does_not_block_the_ring() {
 fn truncation_keeps_the_earlier_frames_and_does_not_bring_back_the_later_ones() {
     let mut node = Node::new(1, 1 << 20);
     append(&node.logs[0], 0..5, 1).unwrap();
-    assert_eq!(node.commit([0]), [Added::Yes]);
+    assert_eq!(node.commit([0]), [Added::Taken]);
     node.world.sim.inject(Fault::new(DiskCall::Write).error(ErrorKind::StorageFull));
     assert!(matches!(node.logs[0].truncate_after(Some(at(1))), Err(LogError::Full)));
     assert!(node.logs[0].suits_journal() && node.logs[0].end_index() == at(5));
@@ -197,7 +197,7 @@ fn truncation_during_a_batch_syncs_what_the_batch_acknowledges() {
     let mut node = Node::new(1, 1 << 20);
     append(&node.logs[0], 0..5, 1).unwrap();
     let mut batch = node.journal.begin().unwrap();
-    assert_eq!(batch.add(&node.logs[0]), Added::Yes);
+    assert_eq!(batch.add(&node.logs[0]), Added::Taken);
     node.logs[0].truncate_after(Some(at(1))).unwrap();
     append(&node.logs[0], 2..4, 2).unwrap();
     batch.commit().unwrap();
@@ -214,10 +214,10 @@ fn frames_of_a_batch_that_found_no_room_go_into_a_later_one() {
         let full = Fault::new(DiskCall::Write).error(ErrorKind::StorageFull);
         node.world.sim.inject(if is_partial { full.partial() } else { full });
         let mut batch = node.journal.begin().unwrap();
-        assert_eq!(batch.add(&node.logs[0]), Added::Yes);
+        assert_eq!(batch.add(&node.logs[0]), Added::Taken);
         assert!(matches!(batch.commit(), Err(LogError::Full)));
         assert_eq!(node.logs[0].durable_index(), at(round).prev());
-        assert_eq!(node.commit([0]), [Added::Yes]);
+        assert_eq!(node.commit([0]), [Added::Taken]);
     }
     node.restart(1);
     assert_eq!(node.logs[0].end_index(), at(4));
@@ -229,7 +229,7 @@ fn failed_sync_is_never_repeated() {
     append(&node.logs[0], 0..1, 1).unwrap();
     node.world.sim.inject(Fault::new(DiskCall::Sync).error(ErrorKind::StorageFull).lying());
     let mut batch = node.journal.begin().unwrap();
-    assert_eq!(batch.add(&node.logs[0]), Added::Yes);
+    assert_eq!(batch.add(&node.logs[0]), Added::Taken);
     assert!(matches!(batch.commit(), Err(LogError::Io { .. })));
     assert!(matches!(node.journal.begin(), Err(LogError::Poisoned)));
     assert_eq!(node.logs[0].durable_index(), None);
@@ -248,7 +248,7 @@ fn damage_to_the_last_batch_is_not_taken_for_a_torn_write() {
     ];
     for (damage, has_hint) in cases {
         let node = Node::new(1, 1 << 20);
-        assert_eq!([node.write(0), node.write(0)], [Added::Yes; 2]);
+        assert_eq!([node.write(0), node.write(0)], [Added::Taken; 2]);
         node.cut_power(if has_hint { CrashMode::KeepAll } else { CrashMode::KeepNone });
         for (sector, corruption) in &damage {
             node.corrupt(FILE, RING + 4096 + sector * 512, corruption.clone());
@@ -260,9 +260,9 @@ fn damage_to_the_last_batch_is_not_taken_for_a_torn_write() {
 #[test]
 fn damage_to_sectors_that_are_not_needed_is_ignored() {
     let node = Node::new(1, 1 << 20);
-    assert_eq!(node.write(0), Added::Yes);
+    assert_eq!(node.write(0), Added::Taken);
     node.logs[0].sync().unwrap();
-    assert_eq!(node.write(0), Added::Yes);
+    assert_eq!(node.write(0), Added::Taken);
     node.cut_power(CrashMode::KeepAll);
     for (path, position) in [(FILE, 20), (FILE, RING), (FILE, RING + 2 * 4096), (HINT, 40)] {
         node.corrupt(path, position, Corruption::FlipBit(1));
@@ -304,7 +304,7 @@ fn journal_reveals_that_a_log_has_lost_its_synced_end() {
     let node = Node::new(1, 1 << 20);
     append(&node.logs[0], 0..2, 1).unwrap();
     node.logs[0].sync().unwrap();
-    assert_eq!(node.write(0), Added::Yes);
+    assert_eq!(node.write(0), Added::Taken);
     node.cut_power(CrashMode::KeepNone);
     let world = of_replica(&node.world, 0);
     world.disk.remove_file(&world.path(&world.segment_names()[0])).unwrap();
@@ -322,7 +322,7 @@ fn journal_reveals_that_a_log_has_lost_its_synced_end() {
 #[test]
 fn log_is_not_opened_again_without_the_frames_that_this_process_has_journaled() {
     let node = Node::new(1, 1 << 20);
-    assert_eq!(node.write(0), Added::Yes);
+    assert_eq!(node.write(0), Added::Taken);
     let (again, _) = of_replica(&node.world, 0).open();
     assert!(matches!(node.journal.replay(&again), Err(LogError::Poisoned)));
 }
@@ -330,13 +330,13 @@ fn log_is_not_opened_again_without_the_frames_that_this_process_has_journaled() 
 #[test]
 fn log_that_could_not_be_closed_is_opened_again_and_does_not_block_the_ring() {
     let mut node = Node::new(2, 16 * 4096);
-    assert_eq!([node.write(1), node.write(1)], [Added::Yes; 2]);
+    assert_eq!([node.write(1), node.write(1)], [Added::Taken; 2]);
     let before = all(&node.logs[1]);
     append(&node.logs[1], 2..3, 1).unwrap();
     node.world.sim.inject(Fault::new(DiskCall::Write).error(ErrorKind::StorageFull));
     assert!(matches!(node.logs[1].close(), Err(LogError::Full)));
     for _ in 0..50 {
-        assert_eq!(node.write(0), Added::Yes);
+        assert_eq!(node.write(0), Added::Taken);
         node.logs[0].sync().unwrap();
     }
     let (again, _) = of_replica(&node.world, 1).open();
@@ -349,10 +349,10 @@ fn log_that_could_not_be_closed_is_opened_again_and_does_not_block_the_ring() {
 #[test]
 fn verification_continues_in_the_journal() {
     let node = Node::new(2, 1 << 20);
-    assert_eq!([node.write(0), node.write(1)], [Added::Yes; 2]);
+    assert_eq!([node.write(0), node.write(1)], [Added::Taken; 2]);
     node.logs[0].sync().unwrap();
     append(&node.logs[0], 1..3, 1).unwrap();
-    assert_eq!(node.commit([0]), [Added::Yes]);
+    assert_eq!(node.commit([0]), [Added::Taken]);
     let world = of_replica(&node.world, 0);
     let content = JournalContent::read(world.disk.as_ref(), Path::new(DIR)).unwrap();
     let mut seen = Vec::new();
@@ -371,7 +371,7 @@ fn reads_and_searches_of_journaled_frames_write_nothing() {
     append(log, 0..3, 1).unwrap();
     log.sync().unwrap();
     append(log, 3..6, 1).unwrap();
-    assert_eq!(node.commit([0]), [Added::Yes]);
+    assert_eq!(node.commit([0]), [Added::Taken]);
     log.shed();
     assert!(!log.is_cached(at(2)) && log.is_cached(at(3)));
     let mutations = node.world.sim.mutations();
@@ -393,19 +393,19 @@ fn journaled_frame_does_not_keep_its_request_in_memory() {
     let request = Bytes::from(vec![7; 1 << 20]);
     node.logs[0].append(&[NewFrame { payload: request.slice(..10), ..data(0, 1) }]).unwrap();
     assert!(!request.is_unique());
-    assert_eq!(node.commit([0]), [Added::Yes]);
+    assert_eq!(node.commit([0]), [Added::Taken]);
     assert!(request.is_unique());
 }
 
 #[test]
-fn truncation_needs_no_room_for_the_frames_that_it_removes() {
+fn truncation_needs_room_only_for_the_journaled_frames_that_remain() {
     let mut node = Node::new(1, 1 << 20);
     append(&node.logs[0], 0..2, 1).unwrap();
-    assert_eq!(node.commit([0]), [Added::Yes]);
-    node.logs[0].append(&[data_of(2, 1, 8 << 20)]).unwrap();
+    assert_eq!(node.commit([0]), [Added::Taken]);
+    node.logs[0].append(&[data_of(2, 1, 8 << 20), data(3, 1)]).unwrap();
     node.world.sim.set_capacity(Some(1 << 20));
     assert!(matches!(node.logs[0].sync(), Err(LogError::Full)));
-    node.logs[0].truncate_after(Some(at(1))).unwrap();
+    node.logs[0].truncate_after(Some(at(2))).unwrap();
     node.restart(1);
     assert_eq!(node.logs[0].end_index(), at(2));
 }
@@ -415,7 +415,7 @@ fn verification_finds_the_frames_of_a_torn_segment_in_the_journal() {
     let node = Node::new(1, 1 << 20);
     let log = &node.logs[0];
     (0..3).for_each(|index| drop(log.append(&[data_of(index, 1, 1_500)]).unwrap()));
-    assert_eq!(node.commit([0]), [Added::Yes]);
+    assert_eq!(node.commit([0]), [Added::Taken]);
     log.write_out().unwrap();
     node.cut_power(CrashMode::KeepAll);
     let world = of_replica(&node.world, 0);
@@ -425,4 +425,17 @@ fn verification_finds_the_frames_of_a_torn_segment_in_the_journal() {
     let mut seen = Vec::new();
     let report = content.verify(&world.disk, &world.dir, &mut |it| seen.push(it.header.index));
     assert_eq!((report.unwrap().end_index, seen), (at(3), vec![at(0), at(2), at(1)]));
+}
+
+#[test]
+fn sync_of_a_dropped_log_does_not_hide_its_frames_from_the_next_one() {
+    let mut node = Node::new(1, 1 << 20);
+    assert_eq!(node.write(0), Added::Taken);
+    node.restart(1);
+    let dropped = node.journal.older_than(u64::MAX, 1).remove(0);
+    node.journal.close_log(ReplicaId::new(0));
+    let (again, _) = of_replica(&node.world, 0).open();
+    assert!(matches!(dropped.sync_journaled(), Err(LogError::Closed)));
+    node.journal.replay(&again).unwrap();
+    assert_eq!(again.end_index(), at(1));
 }

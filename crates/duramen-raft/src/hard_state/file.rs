@@ -35,7 +35,7 @@ impl VoteFile {
         Ok(())
     }
 
-    /// Writes and syncs both slots, one after the other, so that a failed write leaves a valid one.
+    /// Writes the mark to both slots, and syncs. A failed write leaves the other slot valid.
     pub(super) fn mark_journal(&mut self, owner: Owner, has_journal: bool) -> io::Result<()> {
         self.check_usable()?;
         self.has_journal = has_journal;

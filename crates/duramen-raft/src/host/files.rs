@@ -102,7 +102,9 @@ impl RaftHost {
             self.close_group(id).await;
         }
         let (disk, path) = (Arc::clone(&self.env.disk), self.replica_dir(id, replica));
+        let journal = Arc::clone(&self.journal);
         let removing = move || {
+            journal.close_log(replica);
             if disk.exists(&path)? {
                 disk.remove_dir_all(&path)?;
             }

@@ -19,27 +19,34 @@ use duramen_log::{
     Added, JOURNAL_BYTES, Journal, JournalContent, JournalError, JournalOwner, Log, LogError,
 };
 use duramen_types::{FeatureLevel, ReplicaId};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::HostError;
 use super::files::replicas_in;
 use super::sync::SyncTimes;
-use crate::disk_room::is_full;
+use crate::condition::NodeCondition;
+use crate::disk_room::{DiskRoom, is_full};
 use crate::group_commit::Turn;
-use crate::hard_state::HardState;
+use crate::hard_state::{HardState, Owner};
 use crate::level::ClusterLevel;
 use crate::limits;
 
 /// Reads the journal in the data directory of a stopped node. Writes nothing.
 ///
 /// # Errors
-/// [`JournalError`], also if the node has a journal and it is missing.
+/// [`JournalError`], also if the journal is missing or another node's.
 pub fn read_journal(disk: &dyn Disk, dir: &Path) -> Result<JournalContent, JournalError> {
-    let path = dir.join(Journal::FILE);
-    if matches!(disk.exists(&path), Ok(false)) && HardState::marks_journal(disk, dir) {
-        return Err(JournalError::Missing { path });
+    let (path, content) = (dir.join(Journal::FILE), JournalContent::read(disk, dir)?);
+    let Some((Owner { cluster, node }, is_marked)) = HardState::peek(disk, dir) else {
+        return Ok(content);
+    };
+    match content.owner() {
+        None if is_marked => Err(JournalError::Missing { path }),
+        Some(owner) if owner != (JournalOwner { cluster, node }) => {
+            Err(JournalError::OtherOwner { path, owner })
+        }
+        _ => Ok(content),
     }
-    JournalContent::read(disk, dir)
 }
 
 /// What a host does with a journal that it finds.
@@ -57,6 +64,7 @@ pub(super) struct JournalParts {
     pub(super) hard_state: Arc<HardState>,
     pub(super) level: ClusterLevel,
     pub(super) times: Arc<SyncTimes>,
+    pub(super) condition: watch::Receiver<NodeCondition>,
 }
 
 /// The journal of a node, and the logs that wait for it.
@@ -71,7 +79,7 @@ pub(super) struct NodeJournal {
     /// Notified after each batch.
     used: Notify,
     /// Notified when logs should be synced at once.
-    crowded: Notify,
+    sync_wanted: Notify,
 }
 
 #[derive(Default)]
@@ -96,23 +104,43 @@ impl NodeJournal {
             let on_disk = replicas_in(env, dir).map_err(unprepared)?;
             let known = on_disk.into_iter().chain(hard_state.partitions());
             let known: BTreeSet<_> = known.map(|(_, replica)| replica).collect();
-            let opened = Journal::open(&env.disk, dir, *owner, |it| known.contains(&it))?;
-            journal.get_or_init(|| opened);
+            // Without partitions, no frame matters, and so no damage does.
+            let is_needed = !known.is_empty();
+            if is_needed {
+                let opened = Journal::open(&env.disk, dir, *owner, |it| known.contains(&it))?;
+                journal.get_or_init(|| opened);
+            }
             // The previous process may have ended before its mark was durable.
-            hard_state.mark_journal(true).map_err(unprepared)?;
+            hard_state.mark_journal(is_needed).map_err(unprepared)?;
+            if !is_needed {
+                Journal::remove(&*env.disk, dir).map_err(unprepared)?;
+            }
         }
-        let (used, crowded) = (Notify::new(), Notify::new());
+        let used = Notify::new();
         used.notify_one();
-        let (bytes, create_at, queue) = (JOURNAL_BYTES.into(), Mutex::default(), Mutex::default());
-        Ok(Arc::new(Self { parts, journal, bytes, create_at, queue, used, crowded }))
+        Ok(Arc::new(Self {
+            parts,
+            journal,
+            bytes: JOURNAL_BYTES.into(),
+            create_at: Mutex::default(),
+            queue: Mutex::default(),
+            used,
+            sync_wanted: Notify::new(),
+        }))
     }
 
     pub(super) fn set_bytes(&self, bytes: u64) {
         self.bytes.store(bytes, Ordering::Relaxed);
     }
 
-    pub(super) fn is_open(&self) -> bool {
-        self.journal.get().is_some()
+    /// See [`Journal::close_log`].
+    pub(super) fn close_log(&self, replica: ReplicaId) {
+        self.journal.get().inspect(|journal| journal.close_log(replica));
+    }
+
+    /// Whether the remaining space is that of the spare file, which retention needs.
+    fn is_disk_exhausted(&self) -> bool {
+        self.parts.condition.borrow().room == DiskRoom::Exhausted
     }
 
     /// See [`Journal::replay`].
@@ -127,8 +155,9 @@ impl NodeJournal {
 
     /// Takes the next sync of a log. Returns the turn if the log should sync its segment instead.
     pub(super) fn offer(self: &Arc<Self>, log: &Arc<Log>, turn: Turn) -> Option<Turn> {
-        let is_allowed = self.is_open() || self.parts.level.get() >= FeatureLevel::SEVEN;
-        if !is_allowed || !log.suits_journal() {
+        let is_allowed =
+            self.journal.get().is_some() || self.parts.level.get() >= FeatureLevel::SEVEN;
+        if !is_allowed || self.is_disk_exhausted() || !log.suits_journal() {
             return Some(turn);
         }
         let replica = log.identity().replica;
@@ -190,20 +219,20 @@ impl NodeJournal {
         let mut batch = journal.begin()?;
         while let Some((log, mut turn)) = waiting.pop_front() {
             // The requests first, so that the batch has the frames of all of them.
-            match if turn.gather() { batch.add(&log) } else { Added::No } {
-                Added::Yes => taken.push(turn),
-                Added::No => turn.sync_alone(),
-                Added::Later => {
+            match if turn.gather() { batch.add(&log) } else { Added::Refused } {
+                Added::Taken => taken.push(turn),
+                Added::Refused => turn.sync_alone(),
+                Added::BatchFull => {
                     waiting.push_front((log, turn));
                     break;
                 }
             }
         }
-        let is_crowded = batch.commit();
-        // Also after a failure, which leaves claims.
+        let is_sync_wanted = batch.commit();
+        // A failed batch also leaves claims to release.
         self.used.notify_one();
-        if is_crowded? {
-            self.crowded.notify_one();
+        if is_sync_wanted? {
+            self.sync_wanted.notify_one();
         }
         if !taken.is_empty() {
             self.parts.times.record(self.parts.env.clock.monotonic().saturating_sub(started));

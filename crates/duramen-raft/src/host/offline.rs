@@ -66,20 +66,19 @@ impl RaftHost {
         machine: Option<Box<dyn StateMachine>>,
     ) -> Result<OfflineReplica, GroupOpenError> {
         let log = self.open_log(group, id, options).await?;
-        let opened = Replica::open(self.parts(group, id, Arc::clone(&log), machine));
+        let opened = Replica::open(self.parts(group, id, log, machine));
         let opened = opened.and_then(|(replica, applied)| {
             apply_from(&replica, applied.end_index())?;
             let ahead = replica.snapshot()?.filter(|it| it.end_index() > replica.log.end_index());
             Ok(OfflineReplica { replica, ahead })
         });
-        let opened = opened.map_err(|error| {
+        opened.map_err(|error| {
             if is_corrupt(&error) && !is_newer(&error) {
                 let path = self.replica_dir(group, id);
                 return GroupOpenError::Unreadable { group, path, source: Box::new(error) };
             }
             GroupOpenError::Io { group, action: "open", source: Box::new(error) }
-        });
-        self.close_on_error(log, opened).await
+        })
     }
 
     /// Like [`RaftHost::open`], but accepts a damaged or missing journal. Also returns whether that

@@ -42,30 +42,6 @@ impl RaftHost {
     }
 
     async fn start_group(&self, spec: GroupSpec) -> Result<Arc<RaftGroup>, GroupOpenError> {
-        let log = self.open_log(spec.id, spec.replica, spec.log).await?;
-        let started = self.start_raft(spec, Arc::clone(&log)).await;
-        self.close_on_error(log, started).await
-    }
-
-    /// Closes the log of a replica that could not be opened. Otherwise, the journal could sync it
-    /// while it is opened again or removed.
-    pub(super) async fn close_on_error<T>(
-        &self,
-        log: Arc<Log>,
-        opened: Result<T, GroupOpenError>,
-    ) -> Result<T, GroupOpenError> {
-        if opened.is_err() && self.journal.is_open() {
-            // If this fails, the journal keeps the frames.
-            drop(self.env.tasks.blocking("log-close", move || log.close()).await);
-        }
-        opened
-    }
-
-    async fn start_raft(
-        &self,
-        spec: GroupSpec,
-        log: Arc<Log>,
-    ) -> Result<Arc<RaftGroup>, GroupOpenError> {
         let id = spec.id;
         let io = |action| {
             move |source: Box<dyn std::error::Error + Send + Sync>| GroupOpenError::Io {
@@ -74,6 +50,7 @@ impl RaftHost {
                 source,
             }
         };
+        let log = self.open_log(id, spec.replica, spec.log).await?;
         self.check_vote(id, spec.replica, &log)?;
         let is_partition = spec.machine.is_none();
         let mut parts = self.parts(id, spec.replica, log, spec.machine);
@@ -184,7 +161,11 @@ impl RaftHost {
         let (env, path) = (self.env.clone(), self.replica_dir(group, replica));
         let identity = self.log_identity(replica);
         let dir = path.clone();
-        let opening = move || Log::open(&env.disk, &env.random, &dir, identity, options);
+        let journal = Arc::clone(&self.journal);
+        let opening = move || {
+            journal.close_log(replica);
+            Log::open(&env.disk, &env.random, &dir, identity, options)
+        };
         let opened = self.env.tasks.blocking("log-open", opening).await;
         let (log, recovery) = opened.map_err(|source| match source {
             newer if newer.is_newer() => {

@@ -1,15 +1,17 @@
 //! Partitions share the syncs of their node's journal.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_env::panics::lock;
 use duramen_env::{CrashMode, Disk as _, DiskCall, Fault};
 use duramen_types::{FeatureLevel, Offset, PartitionId, TopicPartition};
 
 use super::cluster::Cluster;
 use super::content::records;
-use super::node::DISTINCT;
-use crate::{DiskRoom, GroupId, limits};
+use super::node::{DIR, DISTINCT};
+use crate::{DiskRoom, GroupId, limits, read_journal};
 
 const NODES: [u64; 3] = [1, 2, 3];
 const JOURNAL: &str = "/data/journal";
@@ -143,7 +145,7 @@ fn failed_sync_of_the_journal_stops_the_node_and_a_full_disk_does_not() {
 }
 
 #[test]
-fn replica_that_fails_to_open_leaves_no_log_for_the_journal_to_write() {
+fn log_of_a_failed_open_is_closed_before_the_next_attempt() {
     let (mut cluster, groups) = partitions(96, 2, FeatureLevel::SEVEN);
     write_to_all(&mut cluster, &groups);
     cluster.crash(2, Some(CrashMode::KeepNone));
@@ -154,13 +156,12 @@ fn replica_that_fails_to_open_leaves_no_log_for_the_journal_to_write() {
     cluster.start(2);
     disk.clear_faults();
     assert!(cluster.node(2).refusal(id).is_some());
-    disk.set_trace(true);
-    cluster.pass(3 * limits::JOURNAL_AGE);
-    let calls = disk.take_trace();
-    assert!(calls.iter().all(|call| !call.contains(&format!("{id}-"))), "{calls:#?}");
-    cluster.crash(2, Some(CrashMode::KeepNone));
-    cluster.start(2);
-    assert_eq!(cluster.group(2, id).replica.log.end_offset(), Offset::new(1));
+    let plan = lock(&cluster.node(2).plans)[&id].clone();
+    let spec = cluster.node(2).spec(id, &plan);
+    let log = cluster.call(2, |host| async move {
+        Arc::clone(&host.open_group(spec).await.unwrap().replica.log)
+    });
+    assert_eq!((log.end_offset(), log.unsynced_bytes()), (Offset::new(1), 0));
 }
 
 #[test]
@@ -168,11 +169,17 @@ fn replica_whose_truncation_waits_for_room_can_be_removed() {
     let (mut cluster, groups) = partitions(97, 2, FeatureLevel::SEVEN);
     write_to_all(&mut cluster, &groups);
     let (id, disk) = (groups[0], cluster.node(1).disk.clone());
-    let full = Fault::new(DiskCall::Write).error(std::io::ErrorKind::StorageFull).times(u64::MAX);
-    disk.inject(full.path_contains(".log"));
     cluster.mute(1, &[2, 3]);
     cluster.start_writing(1, id, 1);
-    let hits = disk.faults_hit();
+    cluster.until("the entry is in the journal", |cluster| {
+        let log = &cluster.group(1, id).replica.log;
+        log.end_offset() == Offset::new(2) && log.durable_index() == log.end_index().prev()
+    });
+    // From here on, only the truncation writes to the segment.
+    cluster.node(1).host().unwrap().set_disk_room(DiskRoom::Exhausted);
+    let (hits, path) = (disk.faults_hit(), format!("{id}-"));
+    let full = Fault::new(DiskCall::Write).error(std::io::ErrorKind::StorageFull).times(u64::MAX);
+    disk.inject(full.path_contains(&path));
     cluster.leader_but(id, 1);
     cluster.until("the truncation finds no room", |_| disk.faults_hit() > hits);
     let replica = cluster.group(1, id).replica();
@@ -181,12 +188,37 @@ fn replica_whose_truncation_waits_for_room_can_be_removed() {
 }
 
 #[test]
-fn exhausted_disk_keeps_its_room_for_retention() {
+fn exhausted_disk_gets_no_writes_for_the_journal() {
     let (mut cluster, groups) = partitions(98, 2, FeatureLevel::SEVEN);
     write_to_all(&mut cluster, &groups);
     cluster.node(2).host().unwrap().set_disk_room(DiskRoom::Exhausted);
     cluster.pass(3 * limits::JOURNAL_AGE);
     assert_eq!([2, 3].map(|node| unsynced_logs(&cluster, &groups, node)), [2, 0]);
+    cluster.node(2).disk.set_trace(true);
+    cluster.crash(1, None);
+    groups.iter().for_each(|id| cluster.settle(*id, &[2, 3]));
+    let calls = cluster.node(2).disk.take_trace();
+    assert!(calls.iter().any(|call| call.starts_with("Sync") && call.contains(".log")));
+    assert!(calls.iter().all(|call| !call.contains("/journal ")), "{calls:#?}");
     cluster.node(2).host().unwrap().set_disk_room(DiskRoom::Short);
     cluster.until("the logs are synced", |cluster| unsynced_logs(cluster, &groups, 2) == 0);
+}
+
+#[test]
+fn journal_of_another_node_is_refused_and_one_without_partitions_is_dropped() {
+    let (mut cluster, groups) = partitions(99, 1, FeatureLevel::SEVEN);
+    let replica = cluster.group(2, groups[0]).replica();
+    let foreign = cluster.node(3).disk.durable(Path::new(JOURNAL)).unwrap();
+    cluster
+        .call(2, move |host| async move { host.remove_replica(groups[0], replica).await.unwrap() });
+    lock(&cluster.node(2).plans).clear();
+    cluster.crash(2, None);
+    let disk = cluster.node(2).disk.clone();
+    assert!(read_journal(&disk, Path::new(DIR)).is_ok());
+    disk.replace(Path::new(JOURNAL), &foreign).unwrap();
+    let error = read_journal(&disk, Path::new(DIR)).unwrap_err().to_string();
+    assert!(error.contains("is that of node 3"), "{error}");
+    disk.replace(Path::new(JOURNAL), b"damaged").unwrap();
+    cluster.start(2);
+    assert!(!has_journal(&cluster, 2) && read_journal(&disk, Path::new(DIR)).is_ok());
 }

@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use duramen_log::{Journal, Log, LogError};
 use futures::future::join_all;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeJournal;
-use crate::condition::NodeCondition;
-use crate::{DiskRoom, FailStop, limits};
+use crate::{FailStop, limits};
 
 /// Chooses one log at a time whose frames have been in the journal for a while.
 struct Aging {
@@ -40,18 +38,13 @@ impl Aging {
 
 impl NodeJournal {
     /// Runs until it is dropped. Has no timer while the journal is empty.
-    pub(in crate::host) async fn release(
-        self: Arc<Self>,
-        condition: watch::Receiver<NodeCondition>,
-        fail_stop: FailStop,
-    ) {
+    pub(in crate::host) async fn release(self: Arc<Self>, fail_stop: FailStop) {
         loop {
             self.used.notified().await;
             let Some(journal) = self.journal.get() else { continue };
             let mut aging = Aging::new(journal, Instant::now());
             while !journal.is_empty() {
-                // The space of the spare file is for retention.
-                if condition.borrow().room == DiskRoom::Exhausted {
+                if self.is_disk_exhausted() {
                     sleep(limits::NO_ROOM_WAIT).await;
                     continue;
                 }
@@ -60,7 +53,7 @@ impl NodeJournal {
                     logs = aging.choose(journal, Instant::now());
                 }
                 if logs.is_empty() {
-                    drop(timeout_at(aging.due, self.crowded.notified()).await);
+                    drop(timeout_at(aging.due, self.sync_wanted.notified()).await);
                 } else if !self.sync(logs, &fail_stop).await {
                     sleep(limits::NO_ROOM_WAIT).await;
                 }
