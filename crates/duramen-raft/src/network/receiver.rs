@@ -178,8 +178,9 @@ async fn append_to(
 ) -> pb::AppendResult {
     // Only records are rejected: a full node must still accept a new leader, new members and a new
     // log start.
-    let bytes: usize = request.entries.iter().map(|entry| entry.record_bytes()).sum();
-    if bytes > 0 && !group.stores_records() {
+    // A new leader also sends old entries, to find out which of them the replica has.
+    let mut records = request.entries.iter().filter(|entry| entry.record_bytes() > 0);
+    if !group.stores_records() && records.any(|entry| !group.replica.has(&entry.log_id)) {
         return refused("the disk is full".to_owned());
     }
     // This is recorded before the response, which may wait for a slow disk. Requests of an earlier

@@ -169,7 +169,7 @@ fn replica_whose_truncation_waits_for_room_can_be_removed() {
     let (mut cluster, groups) = partitions(97, 2, FeatureLevel::SEVEN);
     write_to_all(&mut cluster, &groups);
     let (id, disk) = (groups[0], cluster.node(1).disk.clone());
-    cluster.mute(1, &[2, 3]);
+    cluster.cut(1, &[2, 3]);
     cluster.start_writing(1, id, 1);
     cluster.until("the entry is in the journal", |cluster| {
         let log = &cluster.group(1, id).replica.log;
@@ -181,6 +181,7 @@ fn replica_whose_truncation_waits_for_room_can_be_removed() {
     let full = Fault::new(DiskCall::Write).error(std::io::ErrorKind::StorageFull).times(u64::MAX);
     disk.inject(full.path_contains(&path));
     cluster.leader_but(id, 1);
+    cluster.heal(1, &[2, 3]);
     cluster.until("the truncation finds no room", |_| disk.faults_hit() > hits);
     let replica = cluster.group(1, id).replica();
     cluster.call(1, move |host| async move { host.remove_replica(id, replica).await.unwrap() });
