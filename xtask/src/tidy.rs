@@ -84,6 +84,7 @@ fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
         }
         if file.has_extension("toml") {
             findings.extend(packages::check_manifest(file));
+            findings.extend(packages::check_examples(file, &files));
             findings.extend(packages::check_profile(file));
         }
         if file.has_extension("md") {

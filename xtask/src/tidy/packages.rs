@@ -99,6 +99,22 @@ pub(super) fn check_manifest(file: &File) -> Option<Finding> {
         .then(|| Finding::new(&file.path, 0, "needs [lints] workspace = true"))
 }
 
+/// Checks that a package with examples in its documentation runs them. The others switch this off,
+/// because looking for examples takes seconds.
+pub(super) fn check_examples(manifest: &File, files: &[File]) -> Option<Finding> {
+    let dir = manifest.path.strip_suffix("Cargo.toml")?;
+    manifest.text.lines().find(|line| *line == "doctest = false")?;
+    let has_example = |file: &&File| {
+        let comments = file.text.lines().filter_map(|line| line.trim_start().strip_prefix("//"));
+        let fences = comments.filter_map(|line| line.split_once("```"));
+        // Every second fence closes a block.
+        fences.step_by(2).any(|(_, language)| language != "text")
+    };
+    let sources = files.iter().filter(|file| file.path.starts_with(&format!("{dir}src/")));
+    let found = sources.filter(|file| file.has_extension("rs")).find(has_example)?;
+    Some(Finding::new(&found.path, 0, "has an example, but its package has doctest = false"))
+}
+
 /// Checks that releases have overflow checks. Without them, wrapped numbers would be used as data.
 pub(super) fn check_profile(file: &File) -> Option<Finding> {
     let line = |line: &str| line.replace([' ', '\r'], "");
@@ -147,6 +163,16 @@ mod tests {
         let packages: Vec<Value> = packages.iter().map(package).collect();
         let metadata = json!({ "packages": packages, "metadata": { "layers": layers } });
         check(&metadata).iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn example_is_found_in_a_package_that_runs_none() {
+        let file = |path: &str, text: &str| File { path: path.into(), text: text.into() };
+        let source = |language| [file("a/src/lib.rs", &format!("/// ```{language}\n/// ```\n"))];
+        let manifest = file("a/Cargo.toml", "[lib]\ndoctest = false\n");
+        assert!(check_examples(&manifest, &source("")).is_some());
+        assert!(check_examples(&manifest, &source("text")).is_none());
+        assert!(check_examples(&file("a/Cargo.toml", ""), &source("")).is_none());
     }
 
     #[test]
