@@ -162,7 +162,7 @@ impl Injector {
         }
         // Only syncs of a log, the journal or the votes matter, because a node survives all other
         // failed syncs.
-        let path = self.rng.pick(&[".log", "journal", "hardstate"]);
+        let path = self.rng.pick(&[".log", ".log", "journal", "hardstate"]);
         // Compaction discards its copy of a segment if the copy cannot be synced.
         let fault = Fault::new(DiskCall::Sync).path_contains(path).path_lacks(".log.tmp");
         let fault = fault.after(self.rng.of(0..=20));
