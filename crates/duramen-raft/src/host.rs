@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 
 use duramen_env::panics::{lock, poisoned};
 use duramen_env::{Env, TaskHandle};
-use duramen_log::{JournalOwner, LogOptions};
+use duramen_log::LogOptions;
 use duramen_types::{FeatureLevel, NodeId, ReplicaId};
 use futures::StreamExt as _;
 use openraft::Config;
@@ -129,7 +129,7 @@ impl RaftHost {
             condition: condition.subscribe(),
             env: env.clone(),
             dir: dir.into(),
-            owner: JournalOwner { cluster: owner.cluster, node: owner.node },
+            owner,
             hard_state: Arc::clone(&hard_state),
             level: level.clone(),
             times: Arc::clone(&sync_times),

@@ -27,6 +27,8 @@
 
 use std::collections::BTreeMap;
 
+/// The owner of the file. A node with a new incarnation may keep the file.
+pub(crate) use duramen_log::JournalOwner as Owner;
 use duramen_types::{ClusterId, NodeId, PartitionId, ReplicaId, TopicId, TopicPartition};
 use openraft::vote::leader_id_std::LeaderId;
 
@@ -49,13 +51,6 @@ const METADATA: u8 = 4;
 
 /// The last vote of each replica.
 pub(crate) type Votes = BTreeMap<(GroupId, ReplicaId), Vote>;
-
-/// The owner of the file. A node with a new incarnation may keep the file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Owner {
-    pub(crate) cluster: ClusterId,
-    pub(crate) node: NodeId,
-}
 
 /// The contents of a slot in the head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

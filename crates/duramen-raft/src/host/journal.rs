@@ -27,7 +27,7 @@ use super::sync::SyncTimes;
 use crate::condition::NodeCondition;
 use crate::disk_room::{DiskRoom, is_full};
 use crate::group_commit::Turn;
-use crate::hard_state::{HardState, Owner};
+use crate::hard_state::HardState;
 use crate::level::ClusterLevel;
 use crate::limits;
 
@@ -37,14 +37,12 @@ use crate::limits;
 /// [`JournalError`], also if the journal is missing or another node's.
 pub fn read_journal(disk: &dyn Disk, dir: &Path) -> Result<JournalContent, JournalError> {
     let (path, content) = (dir.join(Journal::FILE), JournalContent::read(disk, dir)?);
-    let Some((Owner { cluster, node }, is_marked)) = HardState::peek(disk, dir) else {
+    let Some((own, is_marked)) = HardState::peek(disk, dir) else {
         return Ok(content);
     };
     match content.owner() {
         None if is_marked => Err(JournalError::Missing { path }),
-        Some(owner) if owner != (JournalOwner { cluster, node }) => {
-            Err(JournalError::OtherOwner { path, owner })
-        }
+        Some(owner) if owner != own => Err(JournalError::OtherOwner { path, owner }),
         _ => Ok(content),
     }
 }
