@@ -260,11 +260,7 @@ struct Stage {
 impl Stage {
     /// The whole aligned buffer.
     fn whole(&mut self) -> &mut [u8] {
-        if self.memory.is_empty() {
-            self.memory = vec![0; WRITE_BYTES + DIRECT_BYTES];
-        }
-        let start = self.memory.as_ptr().align_offset(DIRECT_BYTES);
-        &mut self.memory[start..start + WRITE_BYTES]
+        aligned(&mut self.memory, WRITE_BYTES)
     }
 
     /// The bytes in the buffer.
@@ -272,6 +268,15 @@ impl Stage {
         let len = self.len;
         &self.whole()[..len]
     }
+}
+
+/// Returns a part of a buffer that suits direct writes. Replaces a buffer that is too small.
+pub(crate) fn aligned(buffer: &mut Vec<u8>, len: usize) -> &mut [u8] {
+    if buffer.len() < len + DIRECT_BYTES {
+        *buffer = vec![0; len + DIRECT_BYTES];
+    }
+    let start = buffer.as_ptr().align_offset(DIRECT_BYTES);
+    &mut buffer[start..start + len]
 }
 
 /// Consecutive bytes that are being written to a file.

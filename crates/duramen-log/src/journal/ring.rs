@@ -12,6 +12,7 @@ use crate::format::journal::{
     BLOCK_SECTORS, BODY_BYTES, BatchHead, Head, SECTOR_BYTES, encode_sector,
 };
 use crate::limits::{ATOMIC_BYTES, JOURNAL_BATCH_BYTES, JOURNAL_EXTENT_BYTES};
+use crate::segment_writer::aligned;
 
 /// The file of a journal, with the position of the next batch.
 #[derive(Debug)]
@@ -111,13 +112,13 @@ impl Ring {
         let (position, bytes) = (self.head.position(batch.first), batch_bytes(batch));
         let before_end = bytes.min(self.len_max() - position);
         self.extend(position + before_end)?;
-        let buffer = aligned(&mut self.buffer, bytes);
+        let buffer = aligned(&mut self.buffer, in_memory(bytes));
         let mut bodies = records.chunks(BODY_BYTES);
         for (place, sector) in (0..).zip(buffer.as_chunks_mut::<ATOMIC_BYTES>().0) {
             *sector = encode_sector(batch, place, bodies.next().unwrap_or_default());
         }
         (self.end, self.torn) = (batch.first, Some(batch.sectors));
-        let (first, wrapped) = buffer.split_at(usize::try_from(before_end).unwrap_or(0));
+        let (first, wrapped) = buffer.split_at(in_memory(before_end));
         self.writer.write_at(first, position)?;
         if !wrapped.is_empty() {
             self.writer.write_at(wrapped, self.head.position(0))?;
@@ -138,7 +139,7 @@ impl Ring {
     fn extend(&mut self, len: u64) -> io::Result<()> {
         while self.len < len {
             let bytes = self.len.min(JOURNAL_EXTENT_BYTES).min(self.len_max() - self.len);
-            let zeros = aligned(&mut self.buffer, bytes);
+            let zeros = aligned(&mut self.buffer, in_memory(bytes));
             zeros.fill(0);
             self.writer.write_at(zeros, self.len)?;
             self.len += bytes;
@@ -151,12 +152,6 @@ fn batch_bytes(batch: &BatchHead) -> u64 {
     u64::from(batch.sectors) * SECTOR_BYTES
 }
 
-/// Returns a part of a buffer that suits direct writes.
-fn aligned(buffer: &mut Vec<u8>, len: u64) -> &mut [u8] {
-    let len = usize::try_from(len).expect("batches and extents have a limited size");
-    if buffer.len() < len + DIRECT_BYTES {
-        buffer.resize(len + DIRECT_BYTES, 0);
-    }
-    let start = buffer.as_ptr().align_offset(DIRECT_BYTES);
-    &mut buffer[start..start + len]
+fn in_memory(bytes: u64) -> usize {
+    usize::try_from(bytes).expect("batches and extents have a limited size")
 }
