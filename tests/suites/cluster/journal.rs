@@ -11,9 +11,11 @@ use super::{check_histories, cluster_with, verify_all};
 const TOPIC: &str = "ledgers";
 const PARTITIONS: u32 = 4;
 
-fn load(client: &Client) -> Load {
+async fn under_load() -> Outcome<(Cluster, Client, Load)> {
+    let (cluster, client) = cluster_with(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
     let options = LoadOptions { partitions: PARTITIONS, ..LoadOptions::default() };
-    Load::start(client, TOPIC, options)
+    let load = Load::start(&client, TOPIC, options);
+    Ok((cluster, client, load))
 }
 
 /// Returns the frames that `dump` shows in the journal of a data directory.
@@ -24,9 +26,7 @@ async fn frames(cluster: &Cluster, dir: &Path) -> Outcome<Vec<serde_json::Value>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn records_in_the_journal_survive_a_kill_and_are_seen_by_the_tools() {
-    let (mut cluster, client) =
-        cluster_with(NewTopic::new(TOPIC).partitions(PARTITIONS)).await.unwrap();
-    let load = load(&client);
+    let (mut cluster, client, load) = under_load().await.unwrap();
     load.wait_acknowledged(PARTITIONS, 30).await.unwrap();
     // A journal that is being written does not look damaged.
     for _ in 0..5 {
@@ -56,9 +56,7 @@ async fn records_in_the_journal_survive_a_kill_and_are_seen_by_the_tools() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_a_damaged_or_lost_journal_gets_new_replicas() {
-    let (mut cluster, client) =
-        cluster_with(NewTopic::new(TOPIC).partitions(PARTITIONS)).await.unwrap();
-    let load = load(&client);
+    let (mut cluster, client, load) = under_load().await.unwrap();
     let dir = cluster.node(2).dir.clone();
     let journal = dir.join("journal");
     for is_lost in [false, true] {
@@ -100,9 +98,7 @@ async fn node_with_a_damaged_or_lost_journal_gets_new_replicas() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn frames_of_a_replaced_replica_do_not_stay_in_the_journal() {
-    let (mut cluster, client) =
-        cluster_with(NewTopic::new(TOPIC).partitions(PARTITIONS)).await.unwrap();
-    let load = load(&client);
+    let (mut cluster, _client, load) = under_load().await.unwrap();
     load.wait_acknowledged(PARTITIONS, 30).await.unwrap();
     cluster.node(2).kill().await.unwrap();
     load.finish().await.unwrap();
