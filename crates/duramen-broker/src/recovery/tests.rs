@@ -6,7 +6,7 @@ use duramen_types::{
     TopicPartition,
 };
 
-use super::format::{SurveyedReplica, Surveys};
+use super::format::{Survey, SurveyedReplica, Surveys};
 use super::plan::{PartitionPlan, Plan};
 
 const fn replica(id: u64) -> Replica {
@@ -101,4 +101,20 @@ fn partition_whose_addition_was_lost_ends_at_zero() {
     };
     let ends = [id(1, 0), id(1, 1), id(2, 0)].map(|id| plan.end_offset(id).map(Offset::get));
     assert_eq!(ends, [Some(8), Some(0), None]);
+}
+
+#[test]
+fn damaged_directory_beside_its_replacement_is_no_lost_journal() {
+    let topic = TopicId::from_bytes([1; 16]);
+    let ids = [0, 1].map(|it| TopicPartition { topic, partition: PartitionId::new(it) });
+    let survey = |damaged: &[TopicPartition]| Survey {
+        node: NodeId::new(1),
+        incarnation: ReplicaId::new(1),
+        cluster: ClusterId::from_bytes([2; 16]),
+        metadata: None,
+        replicas: ids.map(|id| (id, found(1, (1, 5), &[[1, 2, 3]]))).into(),
+        damaged: damaged.iter().copied().collect(),
+    };
+    assert!(!survey(&ids[..1]).has_lost_journal());
+    assert!(survey(&ids).has_lost_journal());
 }
