@@ -95,23 +95,24 @@ impl NodeJournal {
         let JournalParts { env, dir, owner, hard_state, .. } = &parts;
         let path = dir.join(Journal::FILE);
         let unprepared = |source| HostError::Prepare { path: path.clone(), source };
-        let journal = OnceLock::new();
+        let mut journal = OnceLock::new();
         let exists = hard_state.has_journal() || env.disk.exists(&path).map_err(unprepared)?;
         if exists && wanted == JournalUse::Open {
             // A directory that is missing although its replica has voted may come back.
             let on_disk = replicas_in(env, dir).map_err(unprepared)?;
             let known = on_disk.into_iter().chain(hard_state.partitions());
             let known: BTreeSet<_> = known.map(|(_, replica)| replica).collect();
-            // Without partitions, no frame matters, and so no damage does.
-            let is_needed = !known.is_empty();
-            if is_needed {
-                let opened = Journal::open(&env.disk, dir, *owner, |it| known.contains(&it))?;
-                journal.get_or_init(|| opened);
-            }
-            // The previous process may have ended before its mark was durable.
-            hard_state.mark_journal(is_needed).map_err(unprepared)?;
-            if !is_needed {
-                Journal::remove(&*env.disk, dir).map_err(unprepared)?;
+            match Journal::open(&env.disk, dir, *owner, |it| known.contains(&it)) {
+                // Without partitions, no frame matters.
+                Err(error) if error.is_loss() && known.is_empty() => {
+                    let unmarked = hard_state.mark_journal(false);
+                    unmarked.and_then(|()| Journal::remove(&*env.disk, dir)).map_err(unprepared)?;
+                }
+                opened => {
+                    journal = OnceLock::from(opened?);
+                    // The previous process may have ended before its mark was durable.
+                    hard_state.mark_journal(true).map_err(unprepared)?;
+                }
             }
         }
         let used = Notify::new();

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::panics::lock;
-use duramen_env::{CrashMode, Disk as _, DiskCall, Fault};
-use duramen_types::{FeatureLevel, Offset, PartitionId, TopicPartition};
+use duramen_env::{CrashMode, Disk as _, DiskCall, Env, Fault, SimClock};
+use duramen_types::{FeatureLevel, Offset, PartitionId, Timestamp, TopicPartition};
 
 use super::cluster::Cluster;
 use super::content::records;
 use super::node::{DIR, DISTINCT};
-use crate::{DiskRoom, GroupId, limits, read_journal};
+use crate::{DiskRoom, FailStop, GroupId, RaftHost, limits, read_journal};
 
 const NODES: [u64; 3] = [1, 2, 3];
 const JOURNAL: &str = "/data/journal";
@@ -213,12 +213,18 @@ fn journal_of_another_node_is_refused_and_one_without_partitions_is_dropped() {
     cluster
         .call(2, move |host| async move { host.remove_replica(groups[0], replica).await.unwrap() });
     lock(&cluster.node(2).plans).clear();
+    let local = *cluster.node(2).host().unwrap().identity();
     cluster.crash(2, None);
     let disk = cluster.node(2).disk.clone();
     assert!(read_journal(&disk, Path::new(DIR)).is_ok());
     disk.replace(Path::new(JOURNAL), &foreign).unwrap();
     let error = read_journal(&disk, Path::new(DIR)).unwrap_err().to_string();
     assert!(error.contains("is that of node 3"), "{error}");
+    let env = Env::sim(1, &disk, Arc::new(SimClock::new(Timestamp::MIN)));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let opened =
+        runtime.block_on(async { RaftHost::open(&env, Path::new(DIR), local, FailStop::new()) });
+    assert!(opened.is_err() && has_journal(&cluster, 2), "the other node may need it");
     disk.replace(Path::new(JOURNAL), b"damaged").unwrap();
     cluster.start(2);
     assert!(!has_journal(&cluster, 2) && read_journal(&disk, Path::new(DIR)).is_ok());
