@@ -341,8 +341,13 @@ def test_group_of_other_clients_grows_and_shrinks(cluster, name, member):
 
 
 def test_kafka_python_administrates_and_kcat_lists(cluster, name):
+    def list_from(servers):
+        return json.loads(subprocess.check_output(["kcat", "-LJ", "-b", servers], timeout=60))
+
     def partitions():
-        listed = json.loads(subprocess.check_output(["kcat", "-LJ", "-b", cluster.kafka], timeout=60))
+        # The controller has made the changes. The other nodes apply them a moment later.
+        listed = list_from(cluster.kafka)
+        listed = list_from(next(it["name"] for it in listed["brokers"] if it["id"] == listed["controllerid"]))
         assert len(listed["brokers"]) == len(cluster.nodes)
         return [len(it["partitions"]) for it in listed["topics"] if it["topic"] == name]
 
