@@ -19,6 +19,17 @@ PROGRAM = shutil.which(os.environ.get("DURAMEN", "duramen"))
 PAGES = [ROOT / "README.md", *sorted(page for part in ["use", "operate", "reference"] for page in (ROOT / "docs" / part).glob("*.md"))]
 # These have their own tests, which set up what they need.
 TESTED_ELSEWHERE = ["docs/operate/security.md", "docs/operate/deploy.md", "docs/use/http-api.md"]
+# These pages run on a secured node, as its administrator. The commands create what each page assumes.
+SECURED = {
+    "docs/use/amqp.md": "",
+    "docs/use/azure.md": "duramen user create shop --no-password",
+    "docs/use/sqs.md": "duramen user create shop --no-password",
+    "docs/reference/cli.md": 'cp "$DURAMEN_TLS_CA" ca.pem; cp "$DURAMEN_TOKEN_FILE" admin.key; unset "${!DURAMEN_@}"',
+    "docs/reference/permissions.md": """
+        for user in mailer shop; do duramen user create $user --admin --out $user.password; done
+        duramen topic create failed
+        for queue in emails shop.wait; do duramen queue create $queue; done""",
+}
 
 
 def name_of(page):
@@ -42,12 +53,16 @@ def run_page(page, home):
     """Returns what the blocks have printed."""
     (home / "bin").mkdir()
     (home / "bin/duramen").symlink_to(PROGRAM)
-    cluster = Cluster(3)
+    setup = SECURED.get(name_of(page))
+    cluster = Cluster(3) if setup is None else Cluster(1, "--secure")
     try:
         script = "\n".join(prepared(line) for block in blocks(page, "sh") for line in block.splitlines())
         for port, listener in [(7650, "grpc"), (7651, "http"), (9092, "kafka")]:
-            script = re.sub(rf"(127\.0\.0\.1|localhost):{port}", cluster.nodes[1][listener], script)
+            script = re.sub(rf"(127\.0\.0\.1|localhost|[ab]\.prod):{port}", cluster.nodes[1][listener], script)
         env = {"PATH": f"{home / 'bin'}:{os.environ['PATH']}", "HOME": str(home), "DURAMEN_SERVERS": cluster.grpc}
+        if setup is not None:
+            env |= {"DURAMEN_TLS_CA": cluster.ready["ca"], "DURAMEN_TOKEN_FILE": cluster.ready["token_file"]}
+            script = f"{setup}\n{script}"
         command = ["bash", "-o", "pipefail", "-exc", script + '\nfor pid in "${started[@]}"; do wait "$pid"; done']
         done = subprocess.run(command, cwd=home, env=env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=180)
     finally:
