@@ -9,6 +9,7 @@
 
 pub mod limits;
 mod record_list;
+mod unary;
 
 pub use record_list::RecordList;
 

@@ -55,7 +55,32 @@ fn generate_all() -> Outcome<[(&'static str, Vec<u8>); 4]> {
 fn generate(generator: Builder, package: &str) -> Outcome<Vec<u8>> {
     let out = tempfile::tempdir()?;
     generator.out_dir(out.path()).compile_fds(parse(package)?)?;
-    Ok([HEADER.as_bytes(), &fs::read(out.path().join(format!("{package}.rs")))?].concat())
+    let code = fs::read_to_string(out.path().join(format!("{package}.rs")))?;
+    Ok([HEADER, &share_unary_code(&code)?].concat().into_bytes())
+}
+
+/// Leads the unary calls of clients and servers through the module `unary` of `duramen-proto`.
+fn share_unary_code(code: &str) -> Outcome<String> {
+    const CODEC: &str = "tonic_prost::ProstCodec::default()";
+    const CALLS: [(&str, &str); 2] = [
+        ("self.inner.unary(req, ", "crate::unary::call(&mut self.inner, req, "),
+        ("grpc.unary(method, ", "grpc.unary(crate::unary::handler(method), "),
+    ];
+    // Each method creates its codec, and then makes one call.
+    let mut parts = code.split(CODEC);
+    let mut shared = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match CALLS.iter().find(|(call, _)| part.contains(call)) {
+            Some((call, ours)) => {
+                shared.extend(["crate::unary::AnyCodec", &part.replace(call, ours)])
+            }
+            None if part.contains("streaming(") => shared.extend([CODEC, part]),
+            None => {
+                return Err("tonic generates a call that `share_unary_code` does not know".into());
+            }
+        }
+    }
+    Ok(shared)
 }
 
 /// Returns the descriptors of a package's files and of their imports.

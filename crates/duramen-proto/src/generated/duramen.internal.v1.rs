@@ -1484,7 +1484,7 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/ProposeMetadata",
             );
@@ -1493,7 +1493,7 @@ pub mod peer_service_client {
                 .insert(
                     GrpcMethod::new("duramen.internal.v1.PeerService", "ProposeMetadata"),
                 );
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sent by the first seed to found a cluster. Every seed stores the cluster id before Raft starts.
         pub async fn form(
@@ -1508,14 +1508,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/Form",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.internal.v1.PeerService", "Form"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sent by a node with a new incarnation to become a member of the metadata group.
         pub async fn join(
@@ -1530,14 +1530,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/Join",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.internal.v1.PeerService", "Join"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sent by a node without a leader. It reports its own address and asks for those of the other
         /// members.
@@ -1553,14 +1553,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/Locate",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.internal.v1.PeerService", "Locate"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the readable offsets of partitions from their leader, for the lag of groups.
         pub async fn bounds(
@@ -1575,14 +1575,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/Bounds",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.internal.v1.PeerService", "Bounds"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the load of the node. Only sent to nodes that support feature level 4.
         pub async fn report(
@@ -1597,14 +1597,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/Report",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.internal.v1.PeerService", "Report"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Transfers the leadership of a partition to its replica on another node.
         pub async fn lead(
@@ -1619,14 +1619,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/Lead",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.internal.v1.PeerService", "Lead"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Counts the groups that the receiver leads and that need a stopping node for their majority.
         /// Sent only to nodes with feature level 4 or higher.
@@ -1645,14 +1645,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/CheckStop",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.internal.v1.PeerService", "CheckStop"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Executes a client's call at the leader of a partition. Needs feature level 2.
         pub async fn forward(
@@ -1670,14 +1670,14 @@ pub mod peer_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.internal.v1.PeerService/Forward",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.internal.v1.PeerService", "Forward"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -1909,7 +1909,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ProposeMetadataSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1919,7 +1919,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1952,7 +1952,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = FormSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -1962,7 +1962,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -1995,7 +1995,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = JoinSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2005,7 +2005,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2040,7 +2040,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LocateSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2050,7 +2050,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2085,7 +2085,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BoundsSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2095,7 +2095,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2130,7 +2130,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReportSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2140,7 +2140,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2173,7 +2173,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LeadSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2183,7 +2183,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2218,7 +2218,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CheckStopSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2228,7 +2228,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -2263,7 +2263,7 @@ pub mod peer_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForwardSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
+                        let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -2273,7 +2273,7 @@ pub mod peer_service_server {
                                 max_decoding_message_size,
                                 max_encoding_message_size,
                             );
-                        let res = grpc.unary(method, req).await;
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

@@ -914,14 +914,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/CreateTopic",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "CreateTopic"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn alter_topic(
             &mut self,
@@ -935,14 +935,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/AlterTopic",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "AlterTopic"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn delete_topic(
             &mut self,
@@ -959,14 +959,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/DeleteTopic",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "DeleteTopic"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn list_topics(
             &mut self,
@@ -983,14 +983,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/ListTopics",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "ListTopics"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn describe_topic(
             &mut self,
@@ -1004,14 +1004,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/DescribeTopic",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "DescribeTopic"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Moves a replica of a partition to a node that has none. Returns when the move is recorded; it
         /// then continues in the background. DescribeTopic reports its progress.
@@ -1027,14 +1027,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/MoveReplica",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "MoveReplica"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Makes a replica the preferred leader of its partition, and transfers the leadership to it.
         pub async fn move_leader(
@@ -1052,14 +1052,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/MoveLeader",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "MoveLeader"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adds partitions to a topic. Producers then send most keys to other partitions than before.
         pub async fn add_partitions(
@@ -1077,14 +1077,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/AddPartitions",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "AddPartitions"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes the oldest records of a partition. Only the partition's leader accepts this call.
         pub async fn delete_records(
@@ -1102,14 +1102,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/DeleteRecords",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "DeleteRecords"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn describe_cluster(
             &mut self,
@@ -1126,14 +1126,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/DescribeCluster",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "DescribeCluster"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Reports the state of the responding node. Needs no leader and wakes no idle partition.
         pub async fn describe_node(
@@ -1151,14 +1151,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/DescribeNode",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "DescribeNode"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Raises the cluster's feature level to the newest one that all nodes support. After that, no
         /// node can be downgraded to an earlier version.
@@ -1177,14 +1177,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/FinalizeCluster",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "FinalizeCluster"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes a node. Returns when the removal is recorded; the cluster then moves the node's
         /// replicas to other nodes and unregisters it. DescribeCluster lists the node until then.
@@ -1203,14 +1203,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/RemoveNode",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "RemoveNode"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Cancels the removal of a node.
         pub async fn keep_node(
@@ -1228,14 +1228,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/KeepNode",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "KeepNode"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the loads of all nodes, and the moves that are under way or planned.
         pub async fn describe_balance(
@@ -1253,14 +1253,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/DescribeBalance",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "DescribeBalance"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Pauses or resumes the balancer. Moves under way continue.
         pub async fn pause_balance(
@@ -1278,14 +1278,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/PauseBalance",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "PauseBalance"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the transactions that have not finished, the oldest first: at most 250 of each of the
         /// 16 shards.
@@ -1304,14 +1304,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/ListTransactions",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "ListTransactions"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Aborts an open transaction and fences its producer. Returns when the verdict is stored.
         pub async fn abort_transaction(
@@ -1329,14 +1329,14 @@ pub mod admin_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.AdminService/AbortTransaction",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.AdminService", "AbortTransaction"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -1636,14 +1636,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.BackupService/ListCatalog",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "ListCatalog"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns what a partition has removed, and what open transactions hold back. Needs the leader.
         pub async fn describe_partition(
@@ -1661,7 +1661,7 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.BackupService/DescribePartition",
             );
@@ -1670,7 +1670,7 @@ pub mod backup_service_client {
                 .insert(
                     GrpcMethod::new("duramen.v1.BackupService", "DescribePartition"),
                 );
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns a page of a queue's ledger, or of a partition's unsent outputs. Needs the leader.
         pub async fn export_ledger(
@@ -1688,14 +1688,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.BackupService/ExportLedger",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "ExportLedger"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates a topic that only RestorePartition can use, or opens such a topic for clients. Needs
         /// feature level 4. A repeated call has no effect.
@@ -1714,14 +1714,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.BackupService/RestoreTopic",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreTopic"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Executes one step of the restore of a partition. Needs the leader. A repeated call has no effect.
         pub async fn restore_partition(
@@ -1739,14 +1739,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.BackupService/RestorePartition",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "RestorePartition"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns a page of the users, API keys, ACLs and quotas. It contains the hashes of passwords and
         /// keys, so the caller needs Alter on the cluster.
@@ -1765,14 +1765,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.BackupService/ExportSecurity",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "ExportSecurity"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adds an item of ExportSecurity. It replaces nothing. A repeated call has no effect.
         pub async fn restore_security(
@@ -1790,14 +1790,14 @@ pub mod backup_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.BackupService/RestoreSecurity",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreSecurity"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -1922,14 +1922,14 @@ pub mod discovery_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.DiscoveryService/Identify",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.DiscoveryService", "Identify"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -2676,14 +2676,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/Receive",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "Receive"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Reports what became of messages. Returns once a majority has the outcomes on disk. Repeating
         /// the call is harmless.
@@ -2699,14 +2699,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/Settle",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "Settle"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Stores a record and waits until a worker replies to it.
         pub async fn request(
@@ -2724,14 +2724,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/Request",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "Request"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates a queue. It misses no record that is produced after the call has returned.
         pub async fn create_queue(
@@ -2746,14 +2746,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/CreateQueue",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "CreateQueue"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Changes the topics and settings of a queue.
         pub async fn alter_queue(
@@ -2768,14 +2768,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/AlterQueue",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "AlterQueue"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes a queue and its dead letters. Its topics remain.
         pub async fn delete_queue(
@@ -2793,14 +2793,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/DeleteQueue",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "DeleteQueue"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn list_queues(
             &mut self,
@@ -2817,14 +2817,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/ListQueues",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "ListQueues"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn describe_queue(
             &mut self,
@@ -2841,14 +2841,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/DescribeQueue",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "DescribeQueue"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Shows messages without leasing them.
         pub async fn peek(
@@ -2863,14 +2863,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/Peek",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "Peek"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Says why a message is not delivered, or why a queue makes no progress.
         pub async fn explain(
@@ -2888,14 +2888,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/Explain",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "Explain"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes one message from a queue, such as a scheduled one.
         pub async fn cancel(
@@ -2910,14 +2910,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/Cancel",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "Cancel"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Forgets all open messages and dead letters, and starts again. A purge is a reset to `latest`.
         pub async fn reset_queue(
@@ -2935,14 +2935,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/ResetQueue",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "ResetQueue"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Starts to redrive, move or drop dead letters. The cluster finishes the job by itself, also
         /// after a leader change. DescribeQueue shows its progress.
@@ -2961,14 +2961,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/StartJob",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "StartJob"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         pub async fn stop_job(
             &mut self,
@@ -2985,14 +2985,14 @@ pub mod queue_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.QueueService/StopJob",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.QueueService", "StopJob"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -3637,14 +3637,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/FindCoordinator",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "FindCoordinator"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// A stream per member. Its first message joins the group or resumes a session. The coordinator
         /// responds with the member's assignment, and sends a new one whenever it changes.
@@ -3703,14 +3703,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/CommitOffsets",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "CommitOffsets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Commits offsets of a member and stores records: either all of it takes effect, or nothing. The
         /// call can be repeated after any error. After UNKNOWN_GROUP, UNKNOWN_MEMBER, PARTITION_NOT_HELD or
@@ -3730,14 +3730,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/CommitWithOutputs",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "CommitWithOutputs"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the groups of all shards that the responding node leads.
         pub async fn list_groups(
@@ -3755,14 +3755,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/ListGroups",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "ListGroups"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns a group's members, offsets and lag, and the reasons if it makes no progress.
         pub async fn describe_group(
@@ -3780,14 +3780,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/DescribeGroup",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "DescribeGroup"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Sets committed offsets, also to lower values and while members read. Members that read such a
         /// partition discard their position and continue at the new offset. Records read before the reset
@@ -3807,14 +3807,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/ResetOffsets",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "ResetOffsets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes the offsets of partitions that no member reads.
         pub async fn delete_offsets(
@@ -3832,14 +3832,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/DeleteOffsets",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "DeleteOffsets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes a group that has no members.
         pub async fn delete_group(
@@ -3857,14 +3857,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/DeleteGroup",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "DeleteGroup"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes a member as if its session had expired.
         pub async fn remove_member(
@@ -3882,14 +3882,14 @@ pub mod group_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.GroupService/RemoveMember",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.GroupService", "RemoveMember"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -4261,14 +4261,14 @@ pub mod log_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.LogService/Produce",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.LogService", "Produce"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Like Produce, for high throughput: a stream with many requests in flight, to any partitions
         /// that the node leads. Responses arrive as requests finish, in order within each partition, and
@@ -4311,14 +4311,14 @@ pub mod log_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.LogService/Fetch",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.LogService", "Fetch"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Like Fetch, as a stream from the partition's leader. The first message contains the partition,
         /// the position and a credit in bytes; later messages add credit. The node sends data while credit
@@ -4365,14 +4365,14 @@ pub mod log_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.LogService/ListOffsets",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.LogService", "ListOffsets"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns a new producer id for idempotent producing.
         pub async fn init_producer(
@@ -4390,14 +4390,14 @@ pub mod log_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.LogService/InitProducer",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.LogService", "InitProducer"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
@@ -4776,14 +4776,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/WhoAmI",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "WhoAmI"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates a user. The setup token may create one administrator with a password.
         pub async fn create_user(
@@ -4798,14 +4798,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/CreateUser",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "CreateUser"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Replaces a password. Calls that use the old one end within seconds.
         pub async fn set_password(
@@ -4820,14 +4820,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/SetPassword",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "SetPassword"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes a user, its API keys and the ACLs that allow it something.
         pub async fn delete_user(
@@ -4842,14 +4842,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/DeleteUser",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "DeleteUser"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the users and the ids of their API keys.
         pub async fn list_users(
@@ -4867,14 +4867,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/ListUsers",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "ListUsers"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Creates an API key. It cannot be read again.
         pub async fn create_key(
@@ -4892,14 +4892,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/CreateKey",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "CreateKey"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Deletes an API key.
         pub async fn delete_key(
@@ -4914,14 +4914,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/DeleteKey",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "DeleteKey"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Adds all of the ACLs, or none.
         pub async fn add_acls(
@@ -4936,14 +4936,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/AddAcls",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "AddAcls"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Removes exactly these ACLs. Returns those that existed.
         pub async fn remove_acls(
@@ -4958,14 +4958,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/RemoveAcls",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "RemoveAcls"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the ACLs.
         pub async fn list_acls(
@@ -4983,14 +4983,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/ListAcls",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "ListAcls"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Explains whether a user may perform an operation.
         pub async fn test_acl(
@@ -5008,14 +5008,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/TestAcl",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "TestAcl"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Changes the rates that are present. A rate of 0 removes its limit.
         pub async fn set_quota(
@@ -5030,14 +5030,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/SetQuota",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "SetQuota"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
         /// Returns the quotas.
         pub async fn list_quotas(
@@ -5055,14 +5055,14 @@ pub mod security_service_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = tonic_prost::ProstCodec::default();
+            let codec = crate::unary::AnyCodec;
             let path = http::uri::PathAndQuery::from_static(
                 "/duramen.v1.SecurityService/ListQuotas",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("duramen.v1.SecurityService", "ListQuotas"));
-            self.inner.unary(req, path, codec).await
+            crate::unary::call(&mut self.inner, req, path, codec).await
         }
     }
 }
