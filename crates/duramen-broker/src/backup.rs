@@ -6,6 +6,7 @@ mod security;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_metadata::{State, Topic};
 use duramen_queue::{ExportedPage, Ledgers, PageError, ReadError};
 use duramen_raft::CompactionPlan;
@@ -52,6 +53,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; `Denied` unless the caller may read all of these topics and all queues.
+    #[boxed]
     pub async fn catalog(
         &self,
         caller: &Caller,
@@ -87,6 +89,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn partition_state(
         &self,
         caller: &Caller,
@@ -115,6 +118,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn export_ledger(
         &self,
         caller: &Caller,

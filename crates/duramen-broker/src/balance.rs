@@ -1,5 +1,6 @@
 //! Shows the loads of the nodes and the moves between them, and pauses the balancer.
 
+use duramen_boxed::boxed;
 use duramen_metadata::{Command, Move, Outcome, Replica, Reports, State, plan_balance};
 use duramen_types::{MetadataIndex, NodeId};
 
@@ -43,6 +44,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn describe_balance(
         &self,
         caller: &Caller,
@@ -69,6 +71,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn pause_balance(
         &self,
         caller: &Caller,

@@ -5,9 +5,11 @@
 //! forms or joins the cluster, and then manages replicas, retention and voters until the node is
 //! stopped.
 
+use std::any::Any;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_env::{Boxed, Env, Listener};
 use duramen_net::{Admission, ClientMemory, Place, Places, ServerOptions, Share};
 use duramen_proto::internal::peer_service_server::PeerServiceServer;
@@ -46,7 +48,9 @@ pub struct Broker {
     pub(crate) relay: OnceLock<Arc<dyn Relay>>,
     fail_stop: FailStop,
     status: watch::Sender<String>,
-    local: OnceLock<Arc<LocalNode>>,
+    /// An `Arc<LocalNode>`. With its type visible, the compiler would check all of a node's types
+    /// again for each future that refers to the broker, to prove it `Send`.
+    local: OnceLock<Box<dyn Any + Send + Sync>>,
     shutdown: watch::Sender<bool>,
     places: Arc<Places>,
     client_memory: Arc<ClientMemory>,
@@ -112,6 +116,10 @@ impl Broker {
         }
     }
 
+    fn opened(&self) -> Option<&Arc<LocalNode>> {
+        self.local.get()?.downcast_ref()
+    }
+
     /// Returns the node's state as a member of a running cluster.
     ///
     /// # Errors
@@ -123,7 +131,7 @@ impl Broker {
         }
         // A node that is not registered may have no metadata yet. It must not report that a topic
         // does not exist.
-        let local = self.local.get().filter(|local| local.is_registered());
+        let local = self.opened().filter(|local| local.is_registered());
         let starting = || BrokerError::Starting { reason: self.status.borrow().clone() };
         let local = local.ok_or_else(starting)?;
         // Without topics there is nothing to serve. Clients should try the nodes of the other
@@ -236,8 +244,9 @@ impl Broker {
     /// Hands all leaderships over and stops seeking new ones. With `wait`, also gives clients a
     /// moment to find the new leaders, and waits up to that long while a group needs this node for
     /// its majority. [`Broker::run`] must continue meanwhile, and [`Broker::stop`] must follow.
+    #[boxed]
     pub async fn prepare_stop(&self, wait: Option<Duration>) {
-        if let Some(local) = self.local.get() {
+        if let Some(local) = self.opened() {
             Box::pin(stopping::prepare(local, wait)).await;
         }
     }
@@ -248,6 +257,7 @@ impl Broker {
     }
 
     /// Waits until the node is asked to stop, so that endless streams can end.
+    #[boxed]
     pub async fn stopping(&self) {
         let mut shutdown = self.shutdown.subscribe();
         drop(shutdown.wait_for(|stop| *stop).await);
@@ -413,7 +423,8 @@ impl Broker {
         if let Some(relay) = self.relay.get() {
             local.relay.get_or_init(|| Arc::clone(relay));
         }
-        Ok(Arc::clone(self.local.get_or_init(|| local)))
+        self.local.get_or_init(|| Box::new(Arc::clone(&local)));
+        Ok(local)
     }
 }
 

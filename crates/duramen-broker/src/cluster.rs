@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use duramen_boxed::boxed;
 use duramen_metadata::{
     Command, Node, Outcome, Refusal, RemoveError, check_room, plan_finalize, plan_remove_node,
 };
@@ -79,6 +80,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the node is not ready.
+    #[boxed]
     pub async fn describe_cluster(
         &self,
         caller: &Caller,
@@ -135,6 +137,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError::Finalize`] if a node is too old or cannot be reached.
+    #[boxed]
     pub async fn finalize_cluster(&self, caller: &Caller) -> Result<Finalized, BrokerError> {
         let local = self.admit_operator(caller, "finalize the feature level")?;
         let state = local.metadata().state().clone();
@@ -158,6 +161,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError::Remove`] if the node is gone.
+    #[boxed]
     pub async fn keep_node(
         &self,
         caller: &Caller,
@@ -178,6 +182,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError::Remove`] if the other nodes cannot take over the node's replicas.
+    #[boxed]
     pub async fn remove_node(
         &self,
         caller: &Caller,

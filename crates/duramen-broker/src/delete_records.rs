@@ -3,6 +3,7 @@
 //! The metadata contains the first remaining offset. All replicas hide earlier records immediately,
 //! and retention removes their segments later.
 
+use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome};
 use duramen_types::{Offset, TopicPartition};
 
@@ -18,6 +19,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; `OffsetOutOfRange` if the offset is after the high watermark.
+    #[boxed]
     pub async fn delete_records(
         &self,
         caller: &Caller,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_metadata::{Node, Topic};
 use duramen_raft::GroupId;
 use duramen_types::{NodeId, PartitionId, TopicPartition};
@@ -73,6 +74,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the node has not joined its cluster.
+    #[boxed]
     pub async fn describe_node(
         &self,
         caller: &Caller,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_log::LogError;
 use duramen_net::{Account, Charge};
 use duramen_raft::{Checksums, FetchedBatches, Progress, RaftGroup};
@@ -293,6 +294,7 @@ impl Reader {
     /// # Errors
     /// Returns a [`BrokerError`] if this node is no longer the leader, or if the log cannot be
     /// read.
+    #[boxed]
     pub async fn locate(&self, position: Position) -> Result<ListedOffset, BrokerError> {
         self.lease()?;
         let progress = self.progress();
@@ -349,6 +351,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn fetch(
         &self,
         offset: Offset,

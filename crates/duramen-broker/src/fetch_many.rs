@@ -3,6 +3,7 @@
 mod empty;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_net::{Account, Charge};
 use duramen_raft::FetchedBatches;
 use duramen_types::{Offset, Term};
@@ -34,6 +35,7 @@ pub struct FetchTarget {
 impl Broker {
     /// Reads from partitions in the given order, up to a total size. Waits if there are not enough
     /// records. Returns a result for each partition, without empty batches. An error ends the wait.
+    #[boxed]
     pub async fn fetch_many(
         &self,
         caller: &Caller,
@@ -216,6 +218,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`BrokerError`] if this node is no longer the leader.
+    #[boxed]
     pub async fn epoch_end(&self, epoch: Term) -> Result<Option<(Term, Offset)>, BrokerError> {
         self.lease()?;
         let now = self.progress();

@@ -21,6 +21,7 @@ mod transactions;
 
 use std::sync::Arc;
 
+use duramen_boxed::boxed;
 use duramen_group::{
     Action, Committer, ExpiryCause, GroupName, MemberEpoch, MemberId, OffsetCommit, Outcome, Phase,
     Refusal,
@@ -96,6 +97,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the shard has no leader.
+    #[boxed]
     pub async fn find_coordinator(
         &self,
         caller: &Caller,
@@ -139,6 +141,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or this node is not the coordinator.
+    #[boxed]
     pub async fn check_coordinator(
         &self,
         caller: &Caller,
@@ -171,6 +174,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the request is rejected or this node is not the coordinator.
+    #[boxed]
     pub async fn join_group(
         &self,
         caller: &Caller,
@@ -224,6 +228,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the group is unknown or this node is not the coordinator.
+    #[boxed]
     pub async fn describe_group(
         &self,
         caller: &Caller,
@@ -240,6 +245,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the request is rejected or this node is not the coordinator.
+    #[boxed]
     pub async fn commit_offsets(
         &self,
         caller: &Caller,
@@ -258,6 +264,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the request is rejected or this node is not the coordinator.
+    #[boxed]
     pub async fn reset_offsets(
         &self,
         caller: &Caller,
@@ -278,6 +285,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the request is rejected or this node is not the coordinator.
+    #[boxed]
     pub async fn delete_offsets(
         &self,
         caller: &Caller,
@@ -295,6 +303,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the group has members or this node is not the coordinator.
+    #[boxed]
     pub async fn delete_group(
         &self,
         caller: &Caller,
@@ -307,6 +316,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the member is unknown or this node is not the coordinator.
+    #[boxed]
     pub async fn remove_member(
         &self,
         caller: &Caller,

@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use duramen_auth::{Identity, Proof};
+use duramen_boxed::boxed;
 use duramen_metadata::Queue;
 use duramen_types::{NodeId, Timestamp};
 
@@ -60,11 +61,13 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`] if the metadata group is not available.
+    #[boxed]
     pub async fn refresh_metadata(&self) -> Result<(), BrokerError> {
         find_fresh(self.local()?, |_| None::<()>).await.map(drop)
     }
 
     /// Waits for a limited time until all reachable nodes know the metadata that this node knows.
+    #[boxed]
     pub async fn spread_metadata(&self) {
         if let Ok(local) = self.local() {
             Box::pin(await_applied(local, local.metadata().applied())).await;

@@ -1,5 +1,6 @@
 //! Transfers the leadership of partitions to other replicas.
 
+use duramen_boxed::boxed;
 use duramen_raft::TransferError;
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 
@@ -16,6 +17,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; `NotLeader` or `NoLeader` if this node does not lead the given partition.
+    #[boxed]
     pub async fn hand_over(
         &self,
         caller: &Caller,
@@ -56,6 +58,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; `NoLeader` if the preferred leader is unavailable.
+    #[boxed]
     pub async fn elect_preferred(
         &self,
         caller: &Caller,

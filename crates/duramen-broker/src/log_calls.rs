@@ -1,5 +1,6 @@
 //! Authorizes the calls that write and read the records of partitions which this node leads.
 
+use duramen_boxed::boxed;
 use duramen_types::{Offset, Term, TopicId};
 
 use crate::authorize::{Caller, Operation, Resource};
@@ -15,6 +16,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn produce(
         &self,
         caller: &Caller,
@@ -28,6 +30,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; nothing was appended in this case.
+    #[boxed]
     pub async fn queue_produce(
         &self,
         caller: &Caller,
@@ -54,6 +57,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the partition is unknown, or if this node does not lead it.
+    #[boxed]
     pub async fn reader(
         &self,
         caller: &Caller,
@@ -66,6 +70,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the partition is unknown, or if this node does not lead it.
+    #[boxed]
     pub async fn offset_reader(
         &self,
         caller: &Caller,
@@ -91,6 +96,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if a batch is invalid or its first record has too many headers.
+    #[boxed]
     pub async fn plain_records(&self, fetched: &Fetched) -> Result<PlainRecords, BrokerError> {
         let (from, below) = (fetched.start_offset, fetched.next_offset);
         let batches = fetched.batches.clone();
@@ -120,6 +126,7 @@ impl OffsetReader {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn locate(&self, position: Position) -> Result<ListedOffset, BrokerError> {
         self.0.locate(position).await
     }
@@ -136,6 +143,7 @@ impl OffsetReader {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn epoch_end(&self, epoch: Term) -> Result<Option<(Term, Offset)>, BrokerError> {
         self.0.epoch_end(epoch).await
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_auth::Access;
+use duramen_boxed::boxed;
 use duramen_env::panics::poisoned;
 use duramen_metadata::{Command, Outcome, Refusal, State};
 use duramen_proto::internal as pb;
@@ -227,6 +228,7 @@ enum Attempt {
 impl MetadataWriter {
     /// Proposes a command through the leader, until its outcome is known. Then waits until this
     /// node has applied it.
+    #[boxed]
     pub(crate) async fn propose(
         &self,
         command: &Command,

@@ -1,5 +1,6 @@
 //! Moves the leadership of a partition at an operator's request.
 
+use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome, ReplaceError};
 use duramen_types::{MetadataIndex, NodeId};
 
@@ -15,6 +16,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; `NoLeader` if the replica could not take over yet. It stays preferred.
+    #[boxed]
     pub async fn move_leader(
         &self,
         caller: &Caller,

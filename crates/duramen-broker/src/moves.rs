@@ -1,5 +1,6 @@
 //! Moves replicas between nodes, and describes the progress of moves and repairs.
 
+use duramen_boxed::boxed;
 use duramen_metadata::{
     Command, Outcome, Replica, plan_cancel_change, plan_cancel_move, plan_move_replica,
     plan_reassign,
@@ -81,6 +82,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn move_replica(
         &self,
         caller: &Caller,
@@ -116,6 +118,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn reassign(
         &self,
         caller: &Caller,

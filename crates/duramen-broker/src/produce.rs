@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_record::PlainRecord;
 use duramen_record::{BatchBuilder, Compression, HeaderRef, ProducerStamp, RecordRef};
 use duramen_transaction::TransactionalId;
@@ -82,6 +83,7 @@ impl Queued {
     ///
     /// # Errors
     /// [`BrokerError`]; `UnknownOutcome` if there was no acknowledgement in time.
+    #[boxed]
     pub async fn answer(self) -> Result<Produced, BrokerError> {
         match tokio::time::timeout_at(self.started + self.timeout, self.answer).await {
             Ok(Ok(answer)) => {

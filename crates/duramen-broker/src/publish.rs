@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_metadata::Topic;
 use duramen_record::{PlainRecord, ProducerStamp};
@@ -45,6 +46,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]. Some records may be stored, unless a record or the call is invalid.
+    #[boxed]
     pub async fn publish(
         &self,
         caller: &Caller,

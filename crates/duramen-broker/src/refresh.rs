@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_metadata::{Command, State};
 use tokio::time::Instant;
 
@@ -24,6 +25,7 @@ pub(crate) async fn find_fresh<T>(
 
 /// Waits until this node has applied every change that was committed before the call. Unlike
 /// [`find_fresh`], it has no limit of its rate, so it is only for work that writes anyway.
+#[boxed]
 pub(crate) async fn catch_up(local: &LocalNode) -> Result<(), BrokerError> {
     refresh(local, Duration::ZERO).await
 }

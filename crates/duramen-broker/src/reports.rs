@@ -1,6 +1,7 @@
 //! Collects the loads of all nodes, and reports that of this one.
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_metadata::{NodeReport, ReplicaLoad, Reports};
 use duramen_proto::internal as pb;
@@ -13,6 +14,7 @@ use crate::limits;
 use crate::local_node::LocalNode;
 
 /// Asks all nodes. Those that are down, slow or of an earlier version are left out.
+#[boxed]
 pub(crate) async fn collect(local: &LocalNode) -> Reports {
     let nodes: Vec<NodeId> = local.metadata().state().nodes().map(|node| node.id).collect();
     let answers = join_all(nodes.iter().map(|node| ask(local, *node))).await;

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_metadata::{
     Command, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, Topic, TopicChange, TopicRequest,
     plan_restore_topic,
@@ -53,6 +54,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if another topic has the name.
+    #[boxed]
     pub async fn begin_restore(
         &self,
         caller: &Caller,
@@ -94,6 +96,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn finish_restore(
         &self,
         caller: &Caller,
@@ -125,6 +128,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn restore_partition(
         &self,
         caller: &Caller,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_types::{PartitionId, TopicId};
 use tokio::time::Instant;
 
@@ -15,6 +16,7 @@ impl Broker {
     ///
     /// The result is the duration of the wait. The request needs it as its `refused_for` to use
     /// the room.
+    #[boxed]
     pub async fn wait_for_room(
         &self,
         caller: &Caller,

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use duramen_boxed::boxed;
 use duramen_metadata::{Node, Topic};
 use duramen_types::{ClusterId, MetadataIndex, NodeId, PartitionId, Term, TopicId, TopicPartition};
 
@@ -85,6 +86,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`] if this node is not ready. The result contains errors for unknown topics.
+    #[boxed]
     pub async fn topic_routes(
         &self,
         caller: &Caller,

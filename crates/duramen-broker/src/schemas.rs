@@ -13,6 +13,7 @@ mod reader;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use duramen_boxed::boxed;
 use duramen_env::Tasks;
 use duramen_metadata::{
     Outcome as Created, PlanError, Refusal, SCHEMAS_TOPIC, Topic, plan_create_schemas_topic,
@@ -89,6 +90,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`SchemaError`].
+    #[boxed]
     pub async fn look_up_schema(
         &self,
         caller: &Caller,
@@ -104,6 +106,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`SchemaError`].
+    #[boxed]
     pub async fn check_schema(
         &self,
         caller: &Caller,
@@ -119,6 +122,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`SchemaError`], also if the caller may not read the schema or one that it refers to.
+    #[boxed]
     pub async fn value_decoder(
         &self,
         caller: &Caller,
@@ -155,6 +159,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`SchemaError`]. After [`BrokerError::UnknownOutcome`], the change may have been made.
+    #[boxed]
     pub async fn change_schemas(
         &self,
         caller: &Caller,

@@ -7,6 +7,7 @@ mod signed;
 use std::time::Duration;
 
 use duramen_auth::{Mode, Operation, Proof, QuotaKind, Resource};
+use duramen_boxed::boxed;
 use duramen_net::Acceptor;
 
 pub use self::login::{Credential, ScramLogin};
@@ -70,6 +71,7 @@ impl Broker {
 
     /// Waits until the caller loses its identity, or a permission to read that its call uses. The
     /// listener must then end the call. This takes at least a second, and restarts if cancelled.
+    #[boxed]
     pub async fn withdrawn(&self, caller: &Caller) -> BrokerError {
         self.guard.withdrawn(caller).await
     }
@@ -81,6 +83,7 @@ impl Broker {
     }
 
     /// Waits until the caller is within a quota.
+    #[boxed]
     pub async fn wait_for_quota(&self, caller: &Caller, kind: QuotaKind) {
         loop {
             let delay = self.quota_delay(caller, kind);
@@ -95,6 +98,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError::Throttled`] instead of a long delay. The usage is then not counted.
+    #[boxed]
     pub async fn pass_quota(
         &self,
         caller: &Caller,

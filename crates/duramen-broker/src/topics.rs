@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use duramen_boxed::boxed;
 use duramen_metadata::{
     Command, ConfigKey, InertKey, Outcome, PartitionsRequest, Topic, TopicEdit, TopicRequest,
     plan_add_partitions, plan_alter_topic, plan_create_topic, plan_delete_topic,
@@ -74,6 +75,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn create_topic(
         &self,
         caller: &Caller,
@@ -90,6 +92,7 @@ impl Broker {
     }
 
     /// Waits for a limited time until the partitions of a topic are formed, if the topic exists.
+    #[boxed]
     pub async fn wait_for_topic(&self, topic: TopicId) {
         if let Ok(local) = self.local() {
             wait_formed(local, topic, MetadataIndex::ZERO).await;
@@ -100,6 +103,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn register_topic(
         &self,
         caller: &Caller,
@@ -131,6 +135,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn alter_topic(
         &self,
         caller: &Caller,
@@ -163,6 +168,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn add_partitions(
         &self,
         caller: &Caller,
@@ -193,6 +199,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn delete_topic(
         &self,
         caller: &Caller,
@@ -212,6 +219,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn list_topics(
         &self,
         caller: &Caller,
@@ -229,6 +237,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn describe_topic(
         &self,
         caller: &Caller,
@@ -259,6 +268,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn wait_for_metadata(
         &self,
         caller: &Caller,
@@ -273,6 +283,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
         let local = self.admit_user(caller)?;
         if !local.guard.allows(caller, Operation::IdempotentWrite, Resource::Cluster) {

@@ -2,6 +2,7 @@
 //! not be logged.
 
 use duramen_auth::{AccessError, Change};
+use duramen_boxed::boxed;
 use duramen_metadata::Refusal;
 
 use crate::authorize::{Caller, Operation};
@@ -27,6 +28,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn export_security(
         &self,
         caller: &Caller,
@@ -57,6 +59,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn restore_security(
         &self,
         caller: &Caller,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_net::Account;
 use duramen_types::{FeatureLevel, PartitionId, TopicId};
 use tokio::time::Instant;
@@ -25,6 +26,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn produce_anywhere(
         &self,
         caller: &Caller,
@@ -55,6 +57,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn fetch_anywhere(
         &self,
         caller: &Caller,

@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_types::{FeatureLevel, NodeId};
 use futures::future::BoxFuture;
 
@@ -43,6 +44,7 @@ impl Broker {
     /// # Errors
     /// [`BrokerError::NoLeader`] if the node was not reached, and [`BrokerError::UnknownOutcome`]
     /// if it did not answer.
+    #[boxed]
     pub async fn relay(
         &self,
         caller: &Caller,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_net::ChannelError;
 use duramen_net::limits::MESSAGE_BYTES_MAX;
 use duramen_proto::internal as pb;
@@ -104,6 +105,7 @@ fn choose_node(local: &LocalNode, id: TopicPartition) -> Option<NodeId> {
 }
 
 /// Sends a call to another node once.
+#[boxed]
 pub(crate) async fn send(
     local: &LocalNode,
     node: NodeId,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
 use duramen_types::{NodeId, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
@@ -30,6 +31,7 @@ pub(super) type Answers = BTreeMap<(TopicPartition, Offset), Bounds>;
 
 /// Asks the leaders of the partitions. The result does not contain partitions whose leader does not
 /// respond.
+#[boxed]
 pub(super) async fn ask(local: &Arc<LocalNode>, questions: &Questions) -> Answers {
     let mut found = BTreeMap::new();
     let mut open: BTreeMap<NodeId, Questions> = BTreeMap::new();

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_group::classic::ClassicError;
 use duramen_group::{
     Action, Group, GroupEpoch, GroupName, Join, Member as GroupMember, MemberAssignment,
@@ -90,6 +91,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; `Group` if the member has to join again.
+    #[boxed]
     pub async fn heartbeat_consumer(
         &self,
         caller: &Caller,
@@ -121,6 +123,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; `UnknownGroup` if there is no such group.
+    #[boxed]
     pub async fn describe_consumer(
         &self,
         caller: &Caller,

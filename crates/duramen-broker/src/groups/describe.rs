@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_group::{
     CommittedOffset, Explainer, Group, GroupEpoch, GroupName, Holding, Member as GroupMember,
     MemberEpoch, MemberId, PartitionBounds, Phase, Reason, Sessions,
@@ -144,6 +145,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the caller has no identity or the node is not ready.
+    #[boxed]
     pub async fn describe_groups(
         &self,
         caller: &Caller,

@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_group::{
     Action, Change, CommittedOffset, Committer, Group, GroupName, Join, MemberEpoch, MemberId,
     OffsetCommit, Outcome, Refusal, Subscription,
@@ -150,6 +151,7 @@ impl GroupSession {
     /// # Errors
     /// [`BrokerError`] if the stream has ended, because the member was removed or this node is no
     /// longer the coordinator.
+    #[boxed]
     pub async fn assignment(&mut self) -> Result<Assignment, BrokerError> {
         loop {
             if std::mem::take(&mut self.due) {

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_env::Env;
 use duramen_env::panics::{lock, poisoned};
 use duramen_group::classic::Timing;
@@ -298,6 +299,7 @@ impl Shard {
     }
 
     /// Proposes an action on a group and waits for the outcome.
+    #[boxed]
     pub(super) async fn propose(
         &self,
         term: Term,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use duramen_boxed::boxed;
 use duramen_group::{
     Change, GroupName, InstanceId, MemberId, OffsetCommit, Outcome, Stage, State, TransactionChange,
 };
@@ -23,6 +24,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if this node is not the group's coordinator.
+    #[boxed]
     pub async fn stage_offsets(
         &self,
         caller: &Caller,
@@ -51,6 +53,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if this node is not the group's coordinator.
+    #[boxed]
     pub async fn unstable_offsets(
         &self,
         caller: &Caller,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_boxed::boxed;
 use duramen_group::GroupName;
 use duramen_metadata::{
     Command, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State, Topic,
@@ -73,6 +74,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]. If a partition has no leader, the queue exists nevertheless.
+    #[boxed]
     pub async fn create_queue(
         &self,
         caller: &Caller,
@@ -104,6 +106,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn alter_queue(
         &self,
         caller: &Caller,
@@ -127,6 +130,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn delete_queue(&self, caller: &Caller, name: &str) -> Result<(), BrokerError> {
         let OpenQueue { local, queue, .. } =
             self.open_queue(caller, Operation::Delete, name).await?;
@@ -186,6 +190,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn find_queue(
         &self,
         caller: &Caller,

@@ -1,5 +1,6 @@
 //! Describes queues, and shows and explains their messages.
 
+use duramen_boxed::boxed;
 use duramen_queue::{Call, Event, Explanation, Filter, Peek, Peeked, Reply, Status, Summary};
 use duramen_types::Offset;
 
@@ -52,6 +53,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn describe_queue(
         &self,
         caller: &Caller,
@@ -67,6 +69,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn peek(
         &self,
         caller: &Caller,
@@ -93,6 +96,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn explain(
         &self,
         caller: &Caller,

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 
+use duramen_boxed::boxed;
 use duramen_queue::{
     Call, Counted, Filter, Job, JobAction, JobState, QueueError, Reply, Selection, Start,
 };
@@ -52,6 +53,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn cancel_message(
         &self,
         caller: &Caller,
@@ -101,6 +103,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn start_job(
         &self,
         caller: &Caller,
@@ -157,6 +160,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn stop_job(&self, caller: &Caller, name: &str) -> Result<(), BrokerError> {
         let open = self.open_queue(caller, Operation::Alter, name).await?;
         let replies =

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use duramen_boxed::boxed;
 use duramen_metadata::{PlanError, Refusal, Settings, Topic, TopicRequest};
 use duramen_types::Timestamp;
 
@@ -28,6 +29,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn create_queue_with_topic(
         &self,
         caller: &Caller,
@@ -67,6 +69,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn create_own_topic(
         &self,
         caller: &Caller,
@@ -114,6 +117,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn delete_queue_with_topic(
         &self,
         caller: &Caller,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duramen_auth::{Digest, QuotaKind};
+use duramen_boxed::boxed;
 use duramen_net::Account;
 use duramen_queue::limits::LEASE_MIN;
 use duramen_queue::{Outcome, Take, headers};
@@ -23,6 +24,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if the caller loses its permission while it waits.
+    #[boxed]
     pub async fn poll_queue(
         &self,
         caller: &Caller,

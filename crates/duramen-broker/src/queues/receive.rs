@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_net::{Account, Charge};
 use duramen_queue::{Call, DeliveryId, Reply, Take, Taken};
 use duramen_types::{ErrorKind, PartitionId, TopicPartition};
@@ -55,6 +56,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]. Partitions without a leader are skipped if any other one answers.
+    #[boxed]
     pub async fn receive(
         &self,
         caller: &Caller,
@@ -104,6 +106,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]. Partitions without a leader are skipped if any other one answers.
+    #[boxed]
     pub async fn wait_for_message(&self, caller: &Caller, name: &str) -> Result<bool, BrokerError> {
         let open = self.open_queue(caller, Operation::Read, name).await?;
         let mut sources = open.sources();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_net::Charge;
 use duramen_queue::headers;
@@ -23,6 +24,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; after `NoReply`, a worker may have processed the request.
+    #[boxed]
     pub async fn request(
         &self,
         caller: &Caller,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use duramen_boxed::boxed;
 use duramen_queue::limits::{CALL_MESSAGES_MAX, SETTLE_BYTES_MAX};
 use duramen_queue::{Call, Destination, Outcome, Output, QueueError, Reply, Settled, Settlement};
 use duramen_record::PlainRecord;
@@ -31,6 +32,7 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`]. Some outcomes may be recorded, unless the request is invalid. Repeating the
     /// call is harmless.
+    #[boxed]
     pub async fn settle(
         &self,
         caller: &Caller,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use duramen_boxed::boxed;
 use duramen_metadata::{Queue, Topic};
 use duramen_queue::{Call, Outcome, Policy, Reply, Settlement, Summary};
 use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicPartition};
@@ -113,6 +114,7 @@ impl<'a> OpenQueue<'a> {
         self.call_within((source.id, source.ledger), call, limits::LEADER_WAIT).await
     }
 
+    #[boxed]
     pub(super) async fn call_within(
         &self,
         (id, ledger): (TopicPartition, LedgerId),

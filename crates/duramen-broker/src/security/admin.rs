@@ -8,6 +8,7 @@ use duramen_auth::scram::{Mechanism, Verifier};
 use duramen_auth::{
     Access, AccessError, ApiKey, Change, Digest, KeyId, Operation, Proof, Secret, User, setup_token,
 };
+use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome, Refusal};
 use duramen_types::FeatureLevel;
 
@@ -38,6 +39,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn change_access(&self, caller: &Caller, change: Change) -> Result<(), BrokerError> {
         let is_quota = matches!(change, Change::SetQuotas(..));
         let access =
@@ -58,6 +60,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn create_user(
         &self,
         caller: &Caller,
@@ -88,6 +91,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn set_password(
         &self,
         caller: &Caller,
@@ -105,6 +109,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn create_key(
         &self,
         caller: &Caller,
@@ -128,6 +133,7 @@ impl Broker {
 
     /// Waits until the cluster can store users. Returns a token that creates the first
     /// administrator, or `None` if there is one, security is off or the node stops.
+    #[boxed]
     pub async fn setup_token(&self) -> Option<Secret> {
         let token = setup_token(random_digest(&*self.env.random));
         let hash = Digest::of(token.expose().as_bytes());

@@ -11,6 +11,7 @@ use duramen_auth::scram::{Challenge, ClientFirst, Mechanism};
 use duramen_auth::{
     API_KEY_PREFIX, Digest, Identity, Proof, SETUP_TOKEN_PREFIX, check_user_name, jwt,
 };
+use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_net::Remote;
 use duramen_types::{FeatureLevel, Timestamp};
@@ -66,6 +67,7 @@ impl Broker {
     }
 
     /// Completes when a token has named an unknown key. Its login waits for new keys.
+    #[boxed]
     pub async fn unknown_token_key(&self) {
         self.logins.unknown_key.notified().await;
     }
@@ -95,6 +97,7 @@ impl Broker {
     ///
     /// # Errors
     /// As [`Self::login`].
+    #[boxed]
     pub async fn login_with_header(
         &self,
         remote: &Remote,
@@ -135,6 +138,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError::Unauthenticated`] if it is wrong. The client should retry after other errors.
+    #[boxed]
     pub async fn login(
         &self,
         remote: &Remote,

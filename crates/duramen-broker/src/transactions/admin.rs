@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_boxed::boxed;
 use duramen_raft::ProducerState;
 use duramen_transaction::{
     Coordinator, Session, Transaction, TransactionError, TransactionalId, Verdict,
@@ -74,6 +75,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if this node is not the coordinator.
+    #[boxed]
     pub async fn describe_transaction(
         &self,
         caller: &Caller,
@@ -96,6 +98,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn describe_producers(
         &self,
         caller: &Caller,
@@ -109,6 +112,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if a shard has no coordinator.
+    #[boxed]
     pub async fn list_transactions(
         &self,
         caller: &Caller,
@@ -137,6 +141,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if the transaction is no longer open.
+    #[boxed]
     pub async fn abort_transaction(
         &self,
         caller: &Caller,

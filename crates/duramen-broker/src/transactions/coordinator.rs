@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_boxed::boxed;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_group::GroupName;
 use duramen_transaction::{
@@ -33,6 +34,7 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the shard has no leader.
+    #[boxed]
     pub async fn find_transaction_coordinator(
         &self,
         caller: &Caller,
@@ -49,6 +51,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if this node is not the coordinator.
+    #[boxed]
     pub async fn init_transactions(
         &self,
         caller: &Caller,
@@ -69,6 +72,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if this node is not the coordinator.
+    #[boxed]
     pub async fn add_transaction_partitions(
         &self,
         caller: &Caller,
@@ -84,6 +88,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if this node is not the coordinator.
+    #[boxed]
     pub async fn add_transaction_group(
         &self,
         caller: &Caller,
@@ -103,6 +108,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if this node is not the coordinator.
+    #[boxed]
     pub async fn end_transaction(
         &self,
         caller: &Caller,

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
+use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_group::{Advance, TransactionChange};
 use duramen_queue::Output;
@@ -47,6 +48,7 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`], also if the member has lost a partition, or if this node is not the group's
     /// coordinator. Repeating the call is harmless.
+    #[boxed]
     pub async fn commit_with_outputs(
         &self,
         caller: &Caller,

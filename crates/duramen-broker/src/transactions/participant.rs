@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_boxed::boxed;
 use duramen_group::TransactionChange;
 use duramen_raft::{BatchSummary, Proposal, RaftGroup};
 use duramen_transaction::{Reply, Step, Transaction, TransactionError, TransactionalId, Verdict};
@@ -23,6 +24,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`], also if the coordinator does not confirm the membership.
+    #[boxed]
     pub async fn join_transaction(
         &self,
         caller: &Caller,

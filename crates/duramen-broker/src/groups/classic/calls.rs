@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use duramen_boxed::boxed;
 use duramen_group::classic::{
     Answer, ClassicError, ClassicPhase, GenerationMember, JoinCall, Joined, SyncCall, Synced,
 };
@@ -37,6 +38,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn join_classic(
         &self,
         caller: &Caller,
@@ -70,6 +72,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn sync_classic(
         &self,
         caller: &Caller,
@@ -95,6 +98,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn heartbeat_classic(
         &self,
         caller: &Caller,
@@ -119,6 +123,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn leave_classic(
         &self,
         caller: &Caller,
@@ -146,6 +151,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn commit_classic(
         &self,
         caller: &Caller,
@@ -170,6 +176,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn clear_offsets(
         &self,
         caller: &Caller,
@@ -191,6 +198,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn committed_offsets(
         &self,
         caller: &Caller,
@@ -221,6 +229,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`].
+    #[boxed]
     pub async fn has_classic_members(
         &self,
         caller: &Caller,
@@ -236,6 +245,7 @@ impl Broker {
     ///
     /// # Errors
     /// [`BrokerError`]; `UnknownGroup` if it does not exist.
+    #[boxed]
     pub async fn describe_classic(
         &self,
         caller: &Caller,
