@@ -77,7 +77,7 @@ impl Node {
         if self.known(&name)?.is_none() {
             set.insert(ID.to_owned(), self.random_id());
             let edit = QueueEdit { name: name.clone(), set, ..QueueEdit::default() };
-            match Box::pin(self.broker.create_queue(caller, edit, 0)).await {
+            match self.broker.create_queue(caller, edit, 0).await {
                 Ok(_) | Err(BrokerError::Refused(Refusal::QueueExists)) => {}
                 Err(error) => return Err(error.into()),
             }

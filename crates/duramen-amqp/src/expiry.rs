@@ -103,7 +103,7 @@ impl Node {
         };
         let mut wait = limits::EXPIRY_INTERVAL;
         loop {
-            let page = Box::pin(self.broker.peek(caller, queue.name(), request.clone())).await?;
+            let page = self.broker.peek(caller, queue.name(), request.clone()).await?;
             let (now, mut expired) = (self.env.clock.now(), 0);
             for record in page.messages.into_iter().map(|it| it.record) {
                 let message = Message::from_record(&record, queue.name(), String::new);

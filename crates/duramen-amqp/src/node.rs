@@ -97,7 +97,7 @@ impl Node {
     ) -> Result<(), Failure> {
         self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
         let edit = QueueEdit { name: queue.name().to_owned(), set, unset, ..QueueEdit::default() };
-        Box::pin(self.broker.alter_queue(caller, edit)).await?;
+        self.broker.alter_queue(caller, edit).await?;
         self.broker.spread_metadata().await;
         Ok(())
     }

@@ -83,7 +83,7 @@ impl Batch {
             calls.push(async move {
                 let storing = node.broker.publish(caller, topic, copies.iter().map(copy).collect());
                 // Messages for a queue that was deleted after routing are dropped.
-                (copies, ignore_missing(Box::pin(storing).await))
+                (copies, ignore_missing(storing.await))
             });
         }
         let bytes: usize = self.records.iter().map(PlainRecord::memory_bytes).sum();

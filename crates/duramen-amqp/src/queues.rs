@@ -234,7 +234,7 @@ impl Node {
         // No topic may be left behind by a queue that cannot be created.
         let mut edit =
             QueueEdit { name: name.to_owned(), set, dry_run: true, ..QueueEdit::default() };
-        Box::pin(self.broker.create_queue(&self.own, edit.clone(), 0)).await?;
+        self.broker.create_queue(&self.own, edit.clone(), 0).await?;
         for topic in &topics {
             self.broker.authorize(caller, Operation::Read, Resource::Topic(topic))?;
         }
@@ -260,7 +260,7 @@ impl Node {
         edit.set.insert("start".to_owned(), start);
         edit.topics = topics.into_iter().zip(limits::PRIORITY_WEIGHTS).collect();
         let edit = QueueEdit { dry_run: false, owns_topics: true, ..edit };
-        Box::pin(self.broker.create_queue(caller, edit, 0)).await.map(drop)
+        self.broker.create_queue(caller, edit, 0).await.map(drop)
     }
 
     /// Sets whether a node may delete a topic in its own name.
@@ -271,7 +271,7 @@ impl Node {
         let set = labels::flags([(TEMPORARY, is_temporary)]);
         let unset = if is_temporary { Vec::new() } else { vec![TEMPORARY.to_owned()] };
         let edit = TopicEdit { name: topic.name.clone(), set, unset, ..TopicEdit::default() };
-        Box::pin(self.broker.alter_topic(&self.own, &edit, false)).await.map(drop)
+        self.broker.alter_topic(&self.own, &edit, false).await.map(drop)
     }
 
     /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
@@ -311,7 +311,7 @@ impl Node {
             }
         }
         for it in topics {
-            ignore_missing(Box::pin(self.broker.delete_topic(caller, &it.name, it.id)).await)?;
+            ignore_missing(self.broker.delete_topic(caller, &it.name, it.id).await)?;
         }
         self.delete_declared(caller, removal).await?;
         Box::pin(self.remove_bindings_to(queue.name())).await
@@ -325,7 +325,7 @@ impl Node {
     ) -> Result<(), Failure> {
         let it = &removal.queue;
         if self.current(it)?.is_some() {
-            ignore_missing(Box::pin(self.broker.delete_queue(caller, it.name())).await)?;
+            ignore_missing(self.broker.delete_queue(caller, it.name()).await)?;
             self.broker.spread_metadata().await;
         }
         Ok(())
@@ -337,7 +337,7 @@ impl Node {
         queue: &Declared,
     ) -> Result<Counts, Failure> {
         let mut counts = Counts::default();
-        for (_, summary) in Box::pin(self.broker.describe_queue(caller, queue.name())).await? {
+        for (_, summary) in self.broker.describe_queue(caller, queue.name()).await? {
             let summary = summary?;
             let ready = u32::try_from(summary.backlog.saturating_add(summary.ready));
             counts.ready = counts.ready.saturating_add(ready.unwrap_or(u32::MAX));

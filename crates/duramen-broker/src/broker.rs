@@ -247,7 +247,7 @@ impl Broker {
     #[boxed]
     pub async fn prepare_stop(&self, wait: Option<Duration>) {
         if let Some(local) = self.opened() {
-            Box::pin(stopping::prepare(local, wait)).await;
+            stopping::prepare(local, wait).await;
         }
     }
 

@@ -70,7 +70,7 @@ impl Broker {
     #[boxed]
     pub async fn spread_metadata(&self) {
         if let Ok(local) = self.local() {
-            Box::pin(await_applied(local, local.metadata().applied())).await;
+            await_applied(local, local.metadata().applied()).await;
         }
     }
 }

@@ -57,7 +57,7 @@ impl Broker {
             return Err(BrokerError::NoLeader);
         }
         let call = PeerCall::Relay(Box::new(caller.origin()), question);
-        match Box::pin(send(local, node, call)).await? {
+        match send(local, node, call).await? {
             Answer::Relayed(answer) => Ok(answer),
             _ => Err(BrokerError::UnexpectedAnswer),
         }

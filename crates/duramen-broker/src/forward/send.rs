@@ -55,7 +55,7 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
     loop {
         let result = match choose_node(local, id) {
             Some(node) if node == local.host.identity().node => here().await.map_err(Failure::from),
-            Some(node) => Box::pin(send(local, node, peer_call())).await,
+            Some(node) => send(local, node, peer_call()).await,
             None => Err(Failure::NotLeader(None)),
         };
         let leader = match result {

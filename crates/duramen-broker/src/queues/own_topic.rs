@@ -84,7 +84,7 @@ impl Broker {
         settings.extend(further);
         settings.insert(CREATED_FOR.to_owned(), queue.to_owned());
         let request = TopicRequest { name: topic.to_owned(), settings, ..TopicRequest::default() };
-        is_new(Box::pin(self.create_topic(caller, request, false)).await)
+        is_new(self.create_topic(caller, request, false).await)
     }
 
     /// Returns the setting `start` for a new queue, given those of its topics that existed before.

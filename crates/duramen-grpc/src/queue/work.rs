@@ -53,7 +53,7 @@ pub(super) async fn receive(
         let receipts =
             response.message.messages.iter().filter_map(|it| Receipt::decode(&it.receipt));
         let releases = receipts.map(|receipt| (receipt, Outcome::Release)).collect();
-        Box::pin(broker.settle(caller, &request.queue, releases)).await?;
+        broker.settle(caller, &request.queue, releases).await?;
         return Err(error);
     }
     Ok(response)

@@ -59,7 +59,7 @@ impl Context {
         }
         let json = serde_json::to_string(question).map_err(ApiError::invalid)?;
         let asking = broker.relay(caller, node, format!("{}\n{json}", Q::NAME).into());
-        let answer = match timeout(question.timeout(), Box::pin(asking)).await {
+        let answer = match timeout(question.timeout(), asking).await {
             Ok(Err(BrokerError::NoLeader)) => {
                 return Err(ApiError::new(
                     ErrorCode::Unavailable,
@@ -96,7 +96,7 @@ impl Context {
     ) -> Reply<Q::Answer> {
         let deadline = Instant::now() + limits::LEADER_WAIT;
         loop {
-            let answer = match Box::pin(self.broker.find_coordinator(&self.caller, group)).await {
+            let answer = match self.broker.find_coordinator(&self.caller, group).await {
                 Ok(coordinator) if Q::HAS_LARGE_ANSWER => {
                     let _turn = self.shared.start_survey().await?;
                     self.ask(coordinator.node.id, question).await

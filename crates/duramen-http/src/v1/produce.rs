@@ -148,7 +148,7 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
     let mut places = BTreeMap::new();
     for (partition, (indexes, records)) in parts {
         let Some(partition) = partition else {
-            let published = Box::pin(broker.publish(caller, &topic, records)).await?.into_iter();
+            let published = broker.publish(caller, &topic, records).await?.into_iter();
             places.extend(
                 indexes.into_iter().zip(published.map(|it| (it.partition.get(), it.offset.get()))),
             );
@@ -164,7 +164,7 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
             refused_for: Duration::ZERO,
             metadata_index: MetadataIndex::ZERO,
         };
-        let first = Box::pin(broker.produce_anywhere(caller, request)).await?.base_offset.get();
+        let first = broker.produce_anywhere(caller, request).await?.base_offset.get();
         places.extend(indexes.into_iter().zip((first..).map(|offset| (partition, offset))));
     }
     let stored = |(partition, offset)| StoredRecord { topic: topic.clone(), partition, offset };

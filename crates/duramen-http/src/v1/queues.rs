@@ -111,7 +111,7 @@ pub(super) fn definitions(context: &Context) -> Reply<Vec<QueueDefinition>> {
 pub(super) async fn rows(context: &Context, queues: Vec<QueueDefinition>) -> Vec<QueueRow> {
     let deadline = Instant::now() + limits::QUEUES_TIMEOUT;
     let described = queues.into_iter().enumerate().map(|(index, queue)| async move {
-        let describing = Box::pin(context.broker.describe_queue(&context.caller, &queue.name));
+        let describing = context.broker.describe_queue(&context.caller, &queue.name);
         let summaries = timeout_at(deadline, describing).await.ok().and_then(Result::ok);
         (index, row(queue, summaries.as_deref()))
     });

@@ -87,7 +87,7 @@ impl Security {
 
 /// Stores and prints a setup token if the cluster has no administrator. The token is never logged.
 async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf) {
-    let token = Box::pin(broker.setup_token()).await;
+    let token = broker.setup_token().await;
     let offer = move || {
         let Some(token) = token else {
             // The file of an earlier start is useless, and usually missing.

@@ -163,7 +163,7 @@ async fn page(
     size: Size,
 ) -> Reply<Page> {
     let queue: String = context.path("queue")?;
-    let page = Box::pin(context.broker.peek(&context.caller, &queue, request)).await?;
+    let page = context.broker.peek(&context.caller, &queue, request).await?;
     let records: Vec<_> = page.messages.iter().map(|message| message.record.clone()).collect();
     let bytes = records.iter().map(|record| record.memory_bytes()).sum();
     context.broker.pass_quota(&context.caller, QuotaKind::FetchBytes, bytes).await?;

@@ -53,7 +53,7 @@ pub(in crate::v1) async fn fetch(
     let start = (&name, Position::Offset(Offset::new(offset)));
     // With the connection's account, a large batch would wait for the memory of its own read.
     let account = Account::open(broker.client_memory());
-    let fetching = Box::pin(broker.fetch_anywhere(caller, start, wanted, &account));
+    let fetching = broker.fetch_anywhere(caller, start, wanted, &account);
     let fetched = tokio::time::timeout(limits::WORK_TIMEOUT, fetching).await;
     let fetched = fetched.map_err(|_| BrokerError::Deadline(limits::WORK_TIMEOUT))??;
     let size = fetched.batches.iter().map(|batch| batch.len() as u64).sum();
