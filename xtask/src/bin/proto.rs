@@ -66,6 +66,9 @@ fn share_unary_code(code: &str) -> Outcome<String> {
         ("self.inner.unary(req, ", "crate::unary::call(&mut self.inner, req, "),
         ("grpc.unary(method, ", "grpc.unary(crate::unary::handler(method), "),
     ];
+    if !code.contains(CODEC) {
+        return Err("tonic generates a codec that `share_unary_code` does not know".into());
+    }
     // Each method creates its codec, and then makes one call.
     let mut parts = code.split(CODEC);
     let mut shared = parts.next().unwrap_or_default().to_owned();
