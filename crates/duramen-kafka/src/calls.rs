@@ -117,7 +117,8 @@ pub(crate) fn answer<'a>(
 }
 
 async fn answer_fetch(context: &Context, header: &RequestHeader, mut message: Reader) -> Answer {
-    let (mut answer, fault) = fetch::fetch(context, Wire::read(&mut message)?).await;
+    let (mut answer, fault) =
+        fetch::fetch(context, header.version, Wire::read(&mut message)?).await;
     answer.throttle_time_ms = throttle::delay_ms(context, Api::Fetch);
     fault.happen().await?;
     Ok(Some(response(header, Api::Fetch, &answer)))

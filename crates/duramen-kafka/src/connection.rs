@@ -307,7 +307,8 @@ impl Server {
             return Box::pin(self.answer_sasl(api, &header, message)).await;
         }
         // The decoded request replaces the frame.
-        let charge = match message.memory() {
+        let unlisted = if api == Api::Fetch { self.context.fetch_session.fetch_bytes() } else { 0 };
+        let charge = match message.memory() + unlisted {
             // These requests can wait for a long time, and the coordinator counts their memory.
             _ if matches!(api, Api::JoinGroup | Api::SyncGroup) => None,
             bytes if bytes <= UNCOUNTED_BYTES => None,

@@ -7,6 +7,7 @@ use duramen_broker::{Broker, BrokerError, CallFaults, Caller};
 use duramen_env::{Env, Listener};
 use duramen_net::{Account, Remote, Side};
 
+use crate::fetch_session::SessionSlot;
 use crate::share::ShareState;
 
 /// The configuration of the listener.
@@ -29,6 +30,7 @@ pub(crate) struct Context {
     pub(crate) broker: Arc<Broker>,
     pub(crate) options: KafkaOptions,
     pub(crate) share: Arc<ShareState>,
+    pub(crate) fetch_session: Arc<SessionSlot>,
     /// Identifies the connection on this node.
     pub(crate) connection: u64,
     /// The client's network address.
@@ -115,6 +117,7 @@ impl Context {
             broker,
             options: KafkaOptions::default(),
             share: Arc::default(),
+            fetch_session: Arc::new(SessionSlot::new(Arc::new(tokio::sync::Semaphore::new(0)), 0)),
             connection: 0,
             side: Side::Internal,
             host: "".into(),

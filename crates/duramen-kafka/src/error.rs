@@ -82,6 +82,7 @@ pub(crate) mod code {
     pub(crate) const NON_EMPTY_GROUP: i16 = 68;
     pub(crate) const GROUP_ID_NOT_FOUND: i16 = 69;
     pub(crate) const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;
+    pub(crate) const INVALID_FETCH_SESSION_EPOCH: i16 = 71;
     pub(crate) const FENCED_LEADER_EPOCH: i16 = 74;
     pub(crate) const UNKNOWN_LEADER_EPOCH: i16 = 75;
     pub(crate) const UNSUPPORTED_COMPRESSION_TYPE: i16 = 76;
@@ -101,6 +102,7 @@ pub(crate) mod code {
     pub(crate) const UNACCEPTABLE_CREDENTIAL: i16 = 93;
     pub(crate) const UNKNOWN_TOPIC_ID: i16 = 100;
     pub(crate) const TRANSACTIONAL_ID_NOT_FOUND: i16 = 105;
+    pub(crate) const FETCH_SESSION_TOPIC_ID_ERROR: i16 = 106;
     pub(crate) const FENCED_MEMBER_EPOCH: i16 = 110;
     pub(crate) const UNRELEASED_INSTANCE_ID: i16 = 111;
     pub(crate) const UNSUPPORTED_ASSIGNOR: i16 = 112;

@@ -211,6 +211,10 @@ impl Records {
         Self(pieces.collect())
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the pieces.
     pub(crate) fn into_pieces(self) -> Vec<Bytes> {
         self.0

@@ -24,6 +24,7 @@ mod consumer;
 mod context;
 mod error;
 mod faults;
+mod fetch_session;
 mod format;
 mod frames;
 #[cfg(feature = "fuzz")]

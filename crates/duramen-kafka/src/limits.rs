@@ -37,6 +37,13 @@ pub(crate) const PROTOCOLS_MAX: usize = 100;
 /// the request is handled.
 pub(crate) const FETCH_PARTITIONS_MAX: usize = 50_000;
 
+/// Partitions in all fetch sessions of a node: at most 50 MB, if each has its own topic with a long
+/// name. Further clients fetch without a session.
+pub(crate) const FETCH_SESSIONS_PARTITIONS_MAX: usize = 100_000;
+
+/// Memory that a fetch is charged for each partition of its session, as if its request listed it.
+pub(crate) const FETCH_PARTITION_BYTES: usize = 32 * ELEMENT_BYTES_PER_BYTE;
+
 /// Session timeout with `group.protocol=consumer` and in share groups, as in Kafka. Clients cannot
 /// choose it.
 pub(crate) const CONSUMER_SESSION_MS: u32 = 45_000;

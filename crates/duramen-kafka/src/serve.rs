@@ -6,11 +6,12 @@ use std::sync::Arc;
 use duramen_broker::{Broker, Caller};
 use duramen_env::{Boxed, Connection, Env, Listener};
 use duramen_net::{Account, Listeners, Remote};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use crate::calls::close_share_sessions;
 use crate::connection::{Ended, Server};
 use crate::context::{Context, KafkaOptions};
+use crate::fetch_session::SessionSlot;
 use crate::limits;
 
 /// Serves Kafka clients on a listener. Returns when `shutdown` has completed and all connections
@@ -27,6 +28,7 @@ pub fn serve<'a>(
         tokio::pin!(shutdown);
         let listeners = Listeners { internal: listener, external: options.external.take() };
         let share = Arc::default();
+        let session_room = Arc::new(Semaphore::new(limits::FETCH_SESSIONS_PARTITIONS_MAX));
         for number in 0..u64::MAX {
             let accepted = tokio::select! {
                 biased;
@@ -51,6 +53,7 @@ pub fn serve<'a>(
                 broker: Arc::clone(&broker),
                 options: options.clone(),
                 share: Arc::clone(&share),
+                fetch_session: Arc::new(SessionSlot::new(Arc::clone(&session_room), number)),
                 connection: number,
                 side,
                 host: peer.ip().to_string().into(),

@@ -1,5 +1,7 @@
 //! Unusual produce and fetch requests.
 
+use std::time::Duration;
+
 use duramen_env::Env;
 use duramen_net::Channel;
 use duramen_proto::v1::DescribeNodeRequest;
@@ -7,8 +9,8 @@ use duramen_proto::v1::admin_service_client::AdminServiceClient;
 use duramen_record::fuzz::seal_batches;
 use duramen_record::{BatchBuilder, Compression, RecordRef};
 use duramen_types::Timestamp;
-use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest};
 
 use super::{TOPIC, batch, fetch, node, produce, stored, text};
 
@@ -40,11 +42,36 @@ async fn batch_without_a_max_timestamp_is_stored_and_found_by_time() {
 #[tokio::test]
 async fn only_an_incremental_fetch_needs_a_session() {
     let (cluster, mut wire) = node().await;
-    for (id, epoch, code) in [(-1, -1, 0), (0, 0, 0), (7, 0, 0), (7, 1, 70)] {
+    let cases = [(-1, -1, 0, false), (0, 0, 0, true), (7, 0, 0, true), (-7, 1, 70, false)];
+    for (id, epoch, code, has_session) in cases {
         let request = fetch([0], 0).with_session_id(id).with_session_epoch(epoch);
         let answer = wire.call(request, 12).await.unwrap();
-        assert_eq!((answer.error_code, answer.session_id), (code, 0), "{id}, epoch {epoch}");
+        let found = (answer.error_code, answer.session_id != 0);
+        assert_eq!(found, (code, has_session), "{id}, epoch {epoch}");
     }
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn fetch_in_a_session_lists_only_the_partitions_with_news() {
+    let (cluster, mut wire) = super::nodes(1).await;
+    wire.create(TOPIC, 20).await;
+    let first = wire.call(fetch(0..20, 0).with_session_epoch(0), 12).await.unwrap();
+    assert_eq!(first.responses[0].partitions.len(), 20);
+    let next = |request: FetchRequest, epoch| {
+        request.with_session_id(first.session_id).with_session_epoch(epoch)
+    };
+    assert_eq!(wire.call(next(fetch([], 0), 1), 12).await.unwrap().responses, []);
+    assert_eq!(stored(wire.call(produce(batch(2, None), -1), 9).await.unwrap()).error_code, 0);
+    let news = wire.call(next(fetch([], 0), 2), 12).await.unwrap();
+    let [partition] = &news.responses[0].partitions[..] else { panic!("{news:?}") };
+    assert_eq!((partition.partition_index, partition.high_watermark), (0, 2));
+    assert!(!partition.records.as_ref().unwrap().is_empty());
+    assert_eq!(wire.call(next(fetch([0], 2), 3), 12).await.unwrap().responses, []);
+    assert_eq!(wire.call(next(fetch([], 0), 3), 12).await.unwrap().error_code, 71);
+    let closing = next(fetch([], 0).with_max_wait_ms(i32::MAX), -1);
+    let closed = tokio::time::timeout(Duration::from_secs(20), wire.call(closing, 12)).await;
+    assert_eq!(closed.unwrap().unwrap().session_id, 0);
     cluster.passed();
 }
 

@@ -1,5 +1,4 @@
-//! `Fetch`. The listener does not support fetch sessions, which are optional. They would need
-//! memory for the partitions of every client, and a request with many partitions is cheap.
+//! `Fetch`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +12,7 @@ use super::{isolation, term};
 use crate::context::Context;
 use crate::error::{code, topic_code};
 use crate::faults::{self, ResponseFault};
+use crate::fetch_session::Session;
 use crate::format::Records;
 use crate::format::signed;
 use crate::messages::*;
@@ -20,16 +20,40 @@ use crate::{limits, throttle};
 
 pub(super) async fn fetch(
     context: &Context,
+    version: i16,
     mut request: FetchRequest,
 ) -> (FetchResponse, ResponseFault) {
-    if let Err(error_code) = check(&request) {
-        let answer = FetchResponse { error_code, ..Default::default() };
-        return (answer, ResponseFault::default());
+    let session = match prepare(context, version, &mut request) {
+        Ok(session) => session,
+        Err(error_code) => {
+            return (FetchResponse { error_code, ..Default::default() }, ResponseFault::default());
+        }
+    };
+    let (mut response, fault) = read(context, request).await;
+    if let Some(session) = session {
+        context.fetch_session.put_back(session, &mut response);
     }
+    (response, fault)
+}
+
+/// Lists each partition to read once. Returns an error code if the whole request is rejected.
+fn prepare(
+    context: &Context,
+    version: i16,
+    request: &mut FetchRequest,
+) -> Result<Option<Session>, i16> {
+    let partitions: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    if partitions > limits::FETCH_PARTITIONS_MAX {
+        return Err(code::INVALID_REQUEST);
+    }
+    remove_repetitions(&mut request.topics);
+    context.fetch_session.take(request, version)
+}
+
+async fn read(context: &Context, request: FetchRequest) -> (FetchResponse, ResponseFault) {
     if !throttle::may_fetch(context) {
         return Default::default();
     }
-    remove_repetitions(&mut request.topics);
     let isolation = isolation(request.isolation_level);
     let targets: Vec<FetchTarget> = request
         .topics
@@ -37,10 +61,12 @@ pub(super) async fn fetch(
         .flat_map(|topic| topic.partitions.iter().map(move |it| target(topic, it, isolation)))
         .collect();
     let positive = |number: i32| u64::try_from(number).unwrap_or(0);
+    // Java's consumer ends its session with a fetch without partitions, and waits for it.
+    let wait_ms = if targets.is_empty() { 0 } else { positive(request.max_wait_ms) };
     let wanted = FetchLimits {
         bytes_max: positive(request.max_bytes).max(1),
         bytes_min: positive(request.min_bytes),
-        wait_max: Duration::from_millis(positive(request.max_wait_ms)),
+        wait_max: Duration::from_millis(wait_ms),
     };
     let (fetched, fault) = faults::fetch_many(context, targets, wanted).await;
     let batches = fetched.iter().flatten().flat_map(|part| &part.batches);
@@ -60,16 +86,6 @@ pub(super) async fn fetch(
     });
     let responses = topics.collect();
     (FetchResponse { responses, node_endpoints, ..Default::default() }, fault)
-}
-
-/// Returns an error code if the whole request is rejected.
-fn check(request: &FetchRequest) -> Result<(), i16> {
-    // With the epochs -1 and 0, a request lists all its partitions, whatever its id is (KIP-227).
-    if request.session_id != 0 && request.session_epoch > 0 {
-        return Err(code::FETCH_SESSION_ID_NOT_FOUND);
-    }
-    let partitions: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
-    if partitions > limits::FETCH_PARTITIONS_MAX { Err(code::INVALID_REQUEST) } else { Ok(()) }
 }
 
 /// Keeps the first occurrence of each partition. Clients may list a topic several times.
