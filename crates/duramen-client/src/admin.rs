@@ -99,7 +99,8 @@ pub struct PartitionDescription {
     pub in_sync: Vec<NodeId>,
     /// The first retained offset, if the responding node has a replica.
     pub log_start_offset: Option<Offset>,
-    /// The offset after the last readable record, if the responding node has a replica.
+    /// The offset after the last readable record, if the responding node has a replica. A follower's
+    /// value lags; [`Admin::list_offsets`] asks the leaders.
     pub high_watermark: Option<Offset>,
     /// The current replacement of a replica, if any.
     pub replacement: Option<ReplacementDescription>,

@@ -107,9 +107,12 @@ pub const APPEND_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Requests in flight in one append stream.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 
-/// How long a leader may delay telling followers the commit index, because the next entry may carry
-/// it. Too short for a person to notice, but longer than the time between entries of a busy
-/// partition.
+/// How long a leader may delay telling followers that records are committed, because the next entry
+/// may carry that. Followers serve no records. After a heartbeat interval, the ticker would send it.
+pub const RECORDS_COMMIT_HOLD: Duration = Duration::from_millis(100);
+const _: () = assert!(RECORDS_COMMIT_HOLD.as_millis() < HEARTBEAT_INTERVAL.as_millis());
+
+/// The same for other entries, such as metadata, for which clients of a follower may wait.
 pub const COMMIT_HOLD: Duration = Duration::from_millis(5);
 
 /// Bytes in flight in one append stream.

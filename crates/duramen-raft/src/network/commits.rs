@@ -9,7 +9,7 @@ use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
 use crate::limits;
-use crate::types::TypeConfig;
+use crate::types::{LogId, TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -18,6 +18,8 @@ struct State<S> {
     is_first: bool,
     /// A request without entries, and until when to hold it back.
     held: Option<(Request, Instant)>,
+    /// The last entry that may be something else than records, until the follower knows its commit.
+    urgent: Option<LogId>,
 }
 
 impl<S> State<S>
@@ -34,16 +36,26 @@ where
             };
             let Some(request) = next else {
                 // The time has passed, or the input has ended.
-                return self.held.take().map(|(request, _)| request);
+                return self.held.take().map(|(request, _)| self.sent(request));
             };
             let held = self.held.take();
             if self.is_first || !request.entries.is_empty() {
-                self.is_first = false;
-                return Some(request);
+                return Some(self.sent(request));
             }
-            let until = held.map_or_else(|| Instant::now() + limits::COMMIT_HOLD, |(_, at)| at);
+            let is_urgent = self.urgent.is_some();
+            let hold = if is_urgent { limits::COMMIT_HOLD } else { limits::RECORDS_COMMIT_HOLD };
+            let until = held.map_or_else(|| Instant::now() + hold, |(_, at)| at);
             self.held = Some((request, until));
         }
+    }
+
+    fn sent(&mut self, request: Request) -> Request {
+        let is_first = std::mem::take(&mut self.is_first);
+        let before = request.prev_log_id.filter(|_| is_first);
+        let other = request.entries.iter().rfind(|entry| entry.record_bytes() == 0);
+        let urgent = other.map(|entry| entry.log_id).or(before).or(self.urgent);
+        self.urgent = urgent.filter(|urgent| Some(*urgent) > request.leader_commit);
+        request
     }
 }
 
@@ -53,7 +65,7 @@ pub(super) fn with_entries<S>(input: S) -> impl Stream<Item = Request> + Send
 where
     S: Stream<Item = Request> + Send + Unpin,
 {
-    let state = State { input: input.fuse(), is_first: true, held: None };
+    let state = State { input: input.fuse(), is_first: true, held: None, urgent: None };
     futures::stream::unfold(state, |mut state| async move {
         let request = state.next().await?;
         Some((request, state))
@@ -68,7 +80,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::types::{Entry, LogId, LogPayload, Vote};
+    use crate::types::{Entry, LogPayload, Vote};
 
     fn id(index: u64) -> LogId {
         LogId::new_term_index(3, index)
@@ -128,6 +140,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn commits_without_further_entries_are_combined_and_sent_soon() {
         let mut lane = lane();
+        lane.input.try_send(request(&[1, 2, 3, 4], 0)).unwrap();
+        assert_eq!(says(lane.now()), Some((4, 0)));
         let begin = Instant::now();
         for committed in 1..=4 {
             lane.input.try_send(request(&[], committed)).unwrap();

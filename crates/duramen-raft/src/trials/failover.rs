@@ -111,6 +111,21 @@ fn elections_are_limited_and_a_partition_in_use_comes_first() {
     assert!(elections * 10 <= u64::from(count) * 12, "{elections} elections");
 }
 
+#[test]
+fn records_in_quick_succession_cost_one_request_to_each_follower() {
+    let (mut cluster, leader, followers) = idle_group(90);
+    cluster.write(1);
+    let before = requests(&cluster, &[PARTITION], &[leader]);
+    for _ in 0..20 {
+        cluster.write(1);
+        cluster.pass(4 * limits::COMMIT_HOLD);
+    }
+    assert_eq!(requests(&cluster, &[PARTITION], &[leader]) - before, 2 * 20);
+    cluster.pass(limits::RECORDS_COMMIT_HOLD);
+    let end = |node| cluster.group(node, PARTITION).progress().borrow().high_watermark;
+    assert_eq!([end(followers[0]), end(followers[1])], [end(leader); 2]);
+}
+
 fn idle_group(seed: u64) -> (Cluster, u64, Vec<u64>) {
     let mut cluster = Cluster::of_three(seed);
     cluster.write(3);
