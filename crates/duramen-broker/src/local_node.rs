@@ -324,6 +324,7 @@ impl LocalNode {
         if handle.group.serving_term().is_some() {
             return Ok(handle);
         }
+        handle.group.hurry_election();
         let status = handle.group.status();
         let is_heard = handle.group.leader_silent_for() < limits::LEADER_SILENCE;
         let leader = status.leader.filter(|_| !status.is_leader && is_heard);

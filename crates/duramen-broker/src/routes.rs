@@ -115,6 +115,19 @@ impl Broker {
         let routes = |topic: Arc<Topic>| routes(local, &topic, &elsewhere);
         Ok(found.into_iter().map(|topic| topic.map(routes)).collect())
     }
+
+    /// Prefers the elections of a topic's partitions, for a client that only waits for new routes.
+    pub fn hurry_elections(&self, topic: &TopicRoutes) {
+        let Ok(local) = self.local() else { return };
+        for route in &topic.partitions {
+            if !route.leader.is_some_and(|(node, _)| route.reachable.contains(&node))
+                && let Some(handle) =
+                    local.replicas.get(TopicPartition { topic: topic.id, partition: route.id })
+            {
+                handle.group.hurry_election();
+            }
+        }
+    }
 }
 
 /// Waits until this node knows the leaders of all partitions, and updates the topic. A follower may

@@ -18,6 +18,8 @@ enum Urgency {
     Shard,
     /// Clients have written to it recently, and probably wait now.
     Used,
+    /// A client has asked for it, maybe only as a part of its topic.
+    Asked,
     Idle,
     /// Another voter should campaign first. These are taken from the other end, so that two nodes
     /// rarely meet in a group.
@@ -43,26 +45,32 @@ struct Known {
 }
 
 impl Elections {
-    /// Queues a group whose campaign is due, unless it waits already.
+    /// Queues a group whose campaign is due. One that waits already can only move up.
     pub(crate) fn offer(&mut self, group: &RaftGroup, candidacy: Candidacy, now: Instant) {
         if group.id() == GroupId::Metadata {
             group.campaign();
             return;
         }
         let (known, is_reserve) = (self.known.entry(group.id()).or_default(), candidacy.is_reserve);
-        if known.place.is_some() {
-            return;
-        }
         if !candidacy.is_retry {
             known.attempts = 0;
         }
-        let urgency = match group.used_at() {
-            _ if known.attempts >= limits::ELECTION_ATTEMPTS_URGENT => Urgency::Failing,
+        let is_recent =
+            |at: Option<Instant>| at.is_some_and(|at| now < at + limits::ELECTION_URGENT_FOR);
+        let urgency = match known.attempts {
+            limits::ELECTION_ATTEMPTS_URGENT.. => Urgency::Failing,
             _ if group.is_shard() => Urgency::Shard,
-            Some(used) if now < used + limits::ELECTION_URGENT_FOR => Urgency::Used,
+            _ if is_recent(group.used_at()) => Urgency::Used,
+            _ if is_recent(group.asked_at()) => Urgency::Asked,
             _ if is_reserve => Urgency::Reserve,
             _ => Urgency::Idle,
         };
+        if let Some(place) = known.place {
+            if place.0 <= urgency {
+                return;
+            }
+            self.waiting.remove(&place);
+        }
         self.next_number += 1;
         let number = if is_reserve { u64::MAX - self.next_number } else { self.next_number };
         known.place = Some((urgency, number));

@@ -39,6 +39,9 @@ pub(super) async fn metadata(
         && !all
         && (header.version < 4 || request.allow_auto_topic_creation);
     let routes = find(context, &asked, creates).await;
+    if !all {
+        routes.iter().flatten().for_each(|topic| context.broker.hurry_elections(topic));
+    }
     let includes_topics = request.include_topic_authorized_operations;
     let found = asked.into_iter().zip(routes).map(|it| topic(context, includes_topics, it));
     let includes_cluster = request.include_cluster_authorized_operations;

@@ -1,5 +1,6 @@
 //! When a replica campaigns, and when it may vote.
 
+use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::ReplicaId;
 use futures::FutureExt as _;
@@ -9,6 +10,7 @@ use openraft::raft::VoteRequest;
 use tokio::time::Instant;
 
 use super::RaftGroup;
+use crate::liveness::Mark;
 use crate::types::{GroupId, RaftNodeId, TypeConfig, Vote};
 use crate::{limits, metrics};
 
@@ -98,6 +100,15 @@ impl RaftGroup {
         metrics::election();
         // With pre-vote, so that a healthy leader is not disturbed.
         self.raft.trigger().elect(true).now_or_never().is_some()
+    }
+
+    /// Lets this group pass idle ones in the node's queue of elections, because a client waits.
+    /// Does nothing while the group has a leader.
+    pub fn hurry_election(&self) {
+        if !self.status().is_leader && self.leader_silent_for() >= limits::LEADER_LEASE {
+            lock(&self.visits).asked_at = Some(Instant::now());
+            self.replica.liveness.attention.mark(Mark::Check);
+        }
     }
 
     /// Whether this replica has just begun a campaign that should win over another one. If both

@@ -46,6 +46,7 @@ pub(super) struct Visits {
     was_leader: bool,
     changed_at: Option<Instant>,
     used_at: Option<Instant>,
+    pub(super) asked_at: Option<Instant>,
     /// Whether the log may hold memory and files that it does not need while it is idle.
     is_to_shed: bool,
     /// Since when the leader has had work without sending a request, and how many it had sent.
@@ -83,6 +84,11 @@ impl RaftGroup {
     /// When this replica last had work for a client.
     pub(crate) fn used_at(&self) -> Option<Instant> {
         lock(&self.visits).used_at
+    }
+
+    /// When a client last asked for this group while it had no leader.
+    pub(crate) fn asked_at(&self) -> Option<Instant> {
+        lock(&self.visits).asked_at
     }
 
     /// Called by the ticker. Never waits.

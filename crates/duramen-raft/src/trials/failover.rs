@@ -112,6 +112,23 @@ fn elections_are_limited_and_a_partition_in_use_comes_first() {
 }
 
 #[test]
+fn partition_that_a_client_asks_for_passes_the_idle_ones() {
+    let count = u32::try_from(6 * limits::ELECTIONS_RUNNING_MAX).unwrap();
+    let (mut cluster, groups) = many(89, count, |_| 3);
+    let _held = [1, 2].map(|node| hold_syncs(&mut cluster, node));
+    cluster.crash(3, None);
+    let has_leader =
+        |cluster: &Cluster, id| [1, 2].iter().any(|it| cluster.group(*it, id).status().is_leader);
+    // No election ends, so each round takes a timeout.
+    cluster.pass(limits::ELECTION_TIMEOUT_MAX);
+    let last = *groups.iter().rfind(|id| !has_leader(&cluster, **id)).unwrap();
+    cluster.group(1, last).hurry_election();
+    cluster.pass(limits::ELECTION_TIMEOUT_MIN);
+    assert!(has_leader(&cluster, last));
+    assert!(groups.iter().any(|id| !has_leader(&cluster, *id)));
+}
+
+#[test]
 fn records_in_quick_succession_cost_one_request_to_each_follower() {
     let (mut cluster, leader, followers) = idle_group(90);
     cluster.write(1);
