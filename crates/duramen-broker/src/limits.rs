@@ -55,6 +55,16 @@ pub const KEPT_IN_PLACE_MIN: usize = ENTRY_BYTES / 2;
 /// Entries in flight per partition. Meanwhile, arriving batches are gathered into the next entry.
 pub const ENTRIES_IN_FLIGHT: usize = 4;
 
+/// While a node has this many entries in flight, a partition's small entry waits for the previous
+/// one. Entries cost the same whatever their size, so more of them would only queue for the CPU.
+pub const BUSY_NODE_ENTRIES: usize = 16;
+
+/// An entry counts for that no longer than this. Later, it probably waits for a lost node.
+pub const BUSY_ENTRY_TIME: Duration = Duration::from_millis(500);
+
+/// An entry of this size is not small: its bytes cost about as much as the entry itself.
+pub const SMALL_ENTRY_BYTES: usize = 64 << 10;
+
 /// How often a leader checks whether its own disk has caught up. While the disk is too far behind,
 /// no entries are proposed. This is much shorter than the syncs that the leader waits for.
 pub const DISK_PAUSE: Duration = Duration::from_millis(5);

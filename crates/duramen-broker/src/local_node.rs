@@ -32,7 +32,7 @@ use crate::history::History;
 use crate::limits;
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::options::StartOptions;
-use crate::partition::PartitionHandle;
+use crate::partition::{NodeWrites, PartitionHandle};
 use crate::produce::checks::Checks;
 use crate::producer_ids::ProducerIds;
 use crate::publish::IdleProducers;
@@ -90,8 +90,7 @@ pub(crate) struct LocalNode {
     clocks: RwLock<Clocks>,
     /// What the node is waiting for; `None` once it has caught up.
     pub(crate) unready: watch::Sender<Option<String>>,
-    /// Bytes that are waiting or in flight in the produce queues of all partitions.
-    pub(crate) queued_bytes: Arc<AtomicUsize>,
+    pub(crate) writes: NodeWrites,
     /// Replicas that are not open because the process may not open enough files.
     pub(crate) without_files: AtomicUsize,
     /// Limits how many reads decompress batches at the same time.
@@ -182,7 +181,7 @@ impl LocalNode {
             moved: peers::MovedNodes::default(),
             clocks: RwLock::default(),
             unready: watch::Sender::new(Some("the replicas are not checked yet".to_owned())),
-            queued_bytes: Arc::default(),
+            writes: NodeWrites::default(),
             without_files: AtomicUsize::new(0),
         })
     }

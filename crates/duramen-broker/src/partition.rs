@@ -14,7 +14,7 @@ use duramen_env::{Env, TaskHandle};
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
 use duramen_types::{Offset, Term, Timestamp};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::error::BrokerError;
 use crate::groups::coordinator::ShardHandle;
@@ -61,6 +61,20 @@ pub struct Produced {
     pub synced_replicas: u32,
     /// Number of voters of the partition.
     pub replicas: u32,
+}
+
+/// The pending writes of all partitions of a node.
+#[derive(Debug)]
+pub(crate) struct NodeWrites {
+    bytes: Arc<AtomicUsize>,
+    /// An entry in flight holds a permit if it could get one.
+    entries: Arc<Semaphore>,
+}
+
+impl Default for NodeWrites {
+    fn default() -> Self {
+        Self { bytes: Arc::default(), entries: Arc::new(Semaphore::new(limits::BUSY_NODE_ENTRIES)) }
+    }
 }
 
 /// Bytes that are waiting or in flight in one partition, and in all partitions of the node.
@@ -126,17 +140,22 @@ pub(crate) struct PartitionHandle {
 }
 
 impl PartitionHandle {
-    /// Starts the actor of a replica. `queued` counts the bytes in the queues of all partitions.
+    /// Starts the actor of a replica.
     pub(crate) fn start(
         env: &Env,
         group: Arc<RaftGroup>,
         shard: Option<ShardHandle>,
-        queued: &Arc<AtomicUsize>,
+        writes: &NodeWrites,
     ) -> Arc<Self> {
         let (queue, items) = mpsc::channel(limits::PARTITION_REQUESTS_MAX);
-        let (partition, node) = (AtomicUsize::new(0), Arc::clone(queued));
+        let (partition, node) = (AtomicUsize::new(0), Arc::clone(&writes.bytes));
         let bytes = Arc::new(QueuedBytes { partition, node });
-        let owner = actor::Actor::new(Arc::clone(&group), items, Arc::clone(&bytes));
+        let owner = actor::Actor::new(
+            Arc::clone(&group),
+            items,
+            Arc::clone(&bytes),
+            Arc::clone(&writes.entries),
+        );
         let actor = env.tasks.critical("partition", owner.run());
         Arc::new(Self {
             group,

@@ -16,7 +16,7 @@ use duramen_raft::{
 use duramen_types::{Offset, Term, Timestamp};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::gathering::{self, Gathering};
@@ -40,6 +40,8 @@ pub(super) struct Actor {
     group: Arc<RaftGroup>,
     items: mpsc::Receiver<ProduceItem>,
     bytes: Arc<QueuedBytes>,
+    /// Has no permits while the node is busy.
+    node_entries: Arc<Semaphore>,
     overlay: Overlay,
     term: Term,
     /// Until this time, entries are proposed without a check of the leader's lease.
@@ -57,11 +59,13 @@ impl Actor {
         group: Arc<RaftGroup>,
         items: mpsc::Receiver<ProduceItem>,
         bytes: Arc<QueuedBytes>,
+        node_entries: Arc<Semaphore>,
     ) -> Self {
         Self {
             group,
             items,
             bytes,
+            node_entries,
             overlay: Overlay::default(),
             term: Term::ZERO,
             lease_until: Instant::now(),
@@ -75,8 +79,8 @@ impl Actor {
     pub(super) async fn run(mut self) {
         loop {
             let is_disk_behind = self.group.is_disk_behind();
-            let may_propose = !is_disk_behind && self.in_flight.len() < limits::ENTRIES_IN_FLIGHT;
-            if may_propose && !self.gathered.is_empty() {
+            let is_node_busy = self.node_entries.available_permits() == 0;
+            if !is_disk_behind && self.gathered.is_due(self.in_flight.len(), is_node_busy) {
                 self.propose_gathered().await;
                 continue;
             }
@@ -213,7 +217,8 @@ impl Actor {
         self.next_number += 1;
         match self.group.propose(proposal, term).await {
             Ok(proposed) => {
-                self.in_flight.push(Box::pin(await_commit(number, term, items, proposed)))
+                let permit = Arc::clone(&self.node_entries).try_acquire_owned().ok();
+                self.in_flight.push(Box::pin(await_commit(number, term, items, proposed, permit)));
             }
             Err(error) => {
                 self.complete(CompletedEntry { number, term, items, outcome: Err(error) })
@@ -289,8 +294,20 @@ async fn await_commit(
     term: Term,
     items: Vec<ProduceItem>,
     proposed: Proposed,
+    permit: Option<OwnedSemaphorePermit>,
 ) -> CompletedEntry {
-    CompletedEntry { number, term, items, outcome: proposed.outcome().await }
+    CompletedEntry { number, term, items, outcome: holding(permit, proposed.outcome()).await }
+}
+
+/// Holds a permit while an entry is in flight, but not for one that is stuck without a majority.
+async fn holding<T>(permit: Option<OwnedSemaphorePermit>, entry: impl Future<Output = T>) -> T {
+    let mut entry = std::pin::pin!(entry);
+    if let Some(_permit) = permit
+        && let Ok(outcome) = tokio::time::timeout(limits::BUSY_ENTRY_TIME, &mut entry).await
+    {
+        return outcome;
+    }
+    entry.await
 }
 
 struct Place {
@@ -328,6 +345,18 @@ mod tests {
             progress.leader_term = Term::new(leader_term);
         });
         decided.await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stuck_entry_does_not_keep_the_node_busy() {
+        let entries = Arc::new(Semaphore::new(1));
+        let permit = Arc::clone(&entries).try_acquire_owned().ok();
+        let stuck = async {
+            let before = entries.available_permits();
+            tokio::time::sleep(limits::BUSY_ENTRY_TIME * 2).await;
+            (before, entries.available_permits())
+        };
+        assert_eq!(holding(permit, stuck).await, (0, 1));
     }
 
     #[tokio::test]

@@ -21,6 +21,13 @@ impl Gathering {
         self.items.is_empty()
     }
 
+    /// Whether the entry should be proposed while its partition has this many in flight.
+    pub(super) const fn is_due(&self, in_flight: usize, is_node_busy: bool) -> bool {
+        let is_small = self.has_room() && self.bytes < limits::SMALL_ENTRY_BYTES;
+        let most = if is_small && is_node_busy { 1 } else { limits::ENTRIES_IN_FLIGHT };
+        !self.is_empty() && in_flight < most
+    }
+
     /// Whether another request may be added.
     pub(super) const fn has_room(&self) -> bool {
         self.carried.is_none() && self.bytes < limits::ENTRY_BYTES
@@ -148,6 +155,19 @@ mod tests {
             // The requests must not keep a reference to the buffer.
             assert!(entry.is_unique());
         }
+    }
+
+    #[test]
+    fn only_a_small_entry_on_a_busy_node_waits_for_the_previous_one() {
+        let most_in_flight = |bytes, is_node_busy| {
+            let mut gathering = Gathering::default();
+            assert!(!gathering.is_due(0, is_node_busy));
+            gathering.add(item(1, bytes));
+            (0..100).take_while(|in_flight| gathering.is_due(*in_flight, is_node_busy)).count()
+        };
+        let (large, all) = (limits::SMALL_ENTRY_BYTES, limits::ENTRIES_IN_FLIGHT);
+        assert_eq!([large - 1, large].map(|bytes| most_in_flight(bytes, true)), [1, all]);
+        assert_eq!([large - 1, large].map(|bytes| most_in_flight(bytes, false)), [all, all]);
     }
 
     #[test]
