@@ -1,18 +1,16 @@
 //! Descriptions of the cluster.
 
-use std::collections::BTreeMap;
-
 use duramen_boxed::boxed;
 use duramen_metadata::{
     Command, Node, Outcome, Refusal, RemoveError, check_room, plan_finalize, plan_remove_node,
 };
 use duramen_raft::{ClockState, GroupId};
-use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, TopicPartition};
+use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId};
 
 use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::local_node::ResolvedPartition;
+use crate::partition_counts::PartitionCounts;
 use crate::reports;
 use crate::topics::refused;
 
@@ -94,27 +92,16 @@ impl Broker {
             .group(GroupId::Metadata)
             .map(|group| group.established_voters())
             .unwrap_or_default();
-        let mut leaders: BTreeMap<NodeId, usize> = BTreeMap::new();
-        let mut leaderless = 0;
-        for topic in state.topics() {
-            for (partition, _) in topic.partitions() {
-                let id = TopicPartition { topic: topic.id, partition };
-                let found = ResolvedPartition { topic: topic.clone(), id };
-                match local.leader_of(&found) {
-                    Some((node, _)) => *leaders.entry(node).or_default() += 1,
-                    None if local.replicas.get(id).is_some() => leaderless += 1,
-                    None => {}
-                }
-            }
-        }
+        let size = (state.applied(), state.partition_count());
+        let counts = local.partition_counts.get(size, || PartitionCounts::of(local, &state));
         let clocks = local.clocks();
         let is_time_known = clocks.state != ClockState::Unknown;
         let nodes = state.nodes().map(|node| NodeDescription {
             node: node.clone(),
             metadata_voter: voters.contains(&node.incarnation),
             alive: local.host.is_node_up(node.id),
-            leaders: leaders.get(&node.id).copied().unwrap_or(0),
-            replicas: state.replicas_on(node.id).count(),
+            leaders: counts.leaders.get(&node.id).copied().unwrap_or(0),
+            replicas: counts.replicas.get(&node.id).copied().unwrap_or(0),
             level: local.host.node_level(node.id),
             disk_full: local.is_disk_full(node.id),
             leaving: state.is_leaving(node.id),
@@ -128,7 +115,7 @@ impl Broker {
             metadata_index: state.applied(),
             topics: state.topic_count(),
             partitions: state.partition_count(),
-            leaderless,
+            leaderless: counts.leaderless,
             level: state.level(),
         })
     }

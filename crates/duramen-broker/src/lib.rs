@@ -41,6 +41,7 @@ mod node_error;
 mod options;
 mod parallel;
 mod partition;
+mod partition_counts;
 mod peer_calls;
 mod produce;
 mod producer_ids;

@@ -65,6 +65,10 @@ pub const BUSY_ENTRY_TIME: Duration = Duration::from_millis(500);
 /// An entry of this size is not small: its bytes cost about as much as the entry itself.
 pub const SMALL_ENTRY_BYTES: usize = 64 << 10;
 
+/// How long the counts in a description of the cluster are used again, for each full thousand of
+/// partitions. Counting them takes about a millisecond.
+pub const COUNTS_KEPT_PER_THOUSAND: Duration = Duration::from_millis(25);
+
 /// How often a leader checks whether its own disk has caught up. While the disk is too far behind,
 /// no entries are proposed. This is much shorter than the syncs that the leader waits for.
 pub const DISK_PAUSE: Duration = Duration::from_millis(5);

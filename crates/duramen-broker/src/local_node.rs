@@ -33,6 +33,7 @@ use crate::limits;
 use crate::metadata::{MetadataCopy, MetadataWriter};
 use crate::options::StartOptions;
 use crate::partition::{NodeWrites, PartitionHandle};
+use crate::partition_counts::LastCounts;
 use crate::produce::checks::Checks;
 use crate::producer_ids::ProducerIds;
 use crate::publish::IdleProducers;
@@ -91,6 +92,7 @@ pub(crate) struct LocalNode {
     /// What the node is waiting for; `None` once it has caught up.
     pub(crate) unready: watch::Sender<Option<String>>,
     pub(crate) writes: NodeWrites,
+    pub(crate) partition_counts: LastCounts,
     /// Replicas that are not open because the process may not open enough files.
     pub(crate) without_files: AtomicUsize,
     /// Limits how many reads decompress batches at the same time.
@@ -182,6 +184,7 @@ impl LocalNode {
             clocks: RwLock::default(),
             unready: watch::Sender::new(Some("the replicas are not checked yet".to_owned())),
             writes: NodeWrites::default(),
+            partition_counts: LastCounts::default(),
             without_files: AtomicUsize::new(0),
         })
     }
