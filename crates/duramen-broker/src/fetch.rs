@@ -1,5 +1,7 @@
 //! Fetching: returns committed batches of a partition, from a position up to the high watermark.
 
+mod timestamp;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +13,7 @@ use duramen_raft::{Checksums, FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
 use duramen_transaction::AbortedRanges;
 use duramen_types::{
-    ErrorKind, LogIndex, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId,
-    TopicPartition,
+    ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -341,7 +342,7 @@ impl Reader {
         progress: Progress,
     ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
         let (group, begin) = (Arc::clone(self.group()), progress.log_start_offset);
-        let search = move || search(&group, time, begin);
+        let search = move || timestamp::search(&group, time, begin);
         let slot = self.local.timestamp_searches.reserve().await;
         slot.run("find-timestamp", search).await.map_err(|error| self.storage(&error))?
     }
@@ -461,44 +462,6 @@ impl Reader {
             ..progress
         }
     }
-}
-
-/// The offset and the timestamp of a record, if there is one.
-type Found = Result<Option<(Offset, Timestamp)>, BrokerError>;
-
-/// Searches the log for a timestamp. Compaction may have removed the record that the log's index
-/// points to. The search then continues for a limited distance, and may end at a removed record.
-fn search(group: &RaftGroup, time: Timestamp, begin: Offset) -> Result<Found, LogError> {
-    let mut from = LogIndex::ZERO;
-    let mut entries_left = limits::TIMESTAMP_SEARCH_ENTRIES_MAX;
-    while let Some(frame) = group.find_timestamp(time, from)? {
-        let base_offset = frame.header.base_offset;
-        entries_left -= 1;
-        match first_record_since(frame.payload, time, begin) {
-            Ok(None) if base_offset >= begin && entries_left > 0 => from = frame.header.end_index(),
-            Ok(None) => return Ok(Ok(Some((base_offset.max(begin), time)))),
-            found => return Ok(found),
-        }
-    }
-    Ok(Ok(None))
-}
-
-/// Returns the offset and the timestamp of the first record with this timestamp or a later one.
-fn first_record_since(batches: Bytes, time: Timestamp, log_start_offset: Offset) -> Found {
-    for batch in split_batches(batches) {
-        let batch = batch?;
-        if batch.header().stated_max_timestamp().is_some_and(|latest| latest < time) {
-            continue;
-        }
-        let payload = batch.payload(limits::DECOMPRESSED_BYTES_MAX)?;
-        for record in batch.records(&payload) {
-            let record = record?;
-            if record.timestamp >= time && record.offset >= log_start_offset {
-                return Ok(Some((record.offset, record.timestamp)));
-            }
-        }
-    }
-    Ok(None)
 }
 
 #[cfg(test)]
