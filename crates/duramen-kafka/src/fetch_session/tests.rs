@@ -1,3 +1,5 @@
+//! Tests of fetch sessions.
+
 use bytes::Bytes;
 
 use super::*;
