@@ -28,6 +28,14 @@ enum Urgency {
     Failing,
 }
 
+impl Urgency {
+    /// Leaves room for groups in use. They heard their leader last, so idle ones are due before them.
+    fn running_max(self) -> usize {
+        let most = limits::ELECTIONS_RUNNING_MAX;
+        if self <= Self::Used { most } else { most / 4 * 3 }
+    }
+}
+
 /// The elections of a node. The ticker owns them.
 #[derive(Default)]
 pub(crate) struct Elections {
@@ -91,10 +99,11 @@ impl Elections {
                 && group.upgrade().is_some_and(|group| group.is_electing())
         });
         let mut taken = Vec::new();
-        while self.running.len() < limits::ELECTIONS_RUNNING_MAX
-            && taken.len() < limits::VISITS_PER_TICK
-            && let Some((_, id)) = self.waiting.pop_first()
+        while taken.len() < limits::VISITS_PER_TICK
+            && let Some(first) = self.waiting.first_entry()
+            && self.running.len() < first.key().0.running_max()
         {
+            let id = first.remove();
             taken.push(id);
             let known = self.known.entry(id).or_default();
             known.place = None;
