@@ -103,7 +103,7 @@ pub(super) async fn run(local: &Arc<LocalNode>) {
     let (started, mut open_since) = (Instant::now(), None);
     let mut check = Check { local, started, replicas: BTreeMap::new(), replaceable_at: None };
     while local.unready.borrow().is_some() {
-        tokio::time::sleep(limits::READY_INTERVAL).await;
+        tokio::time::sleep(pause(local.replicas.count())).await;
         if local.is_registered() {
             let unserved = check.unserved().await;
             local.unready.send_replace(unserved.reason_at(&mut open_since, Instant::now()));
@@ -112,6 +112,13 @@ pub(super) async fn run(local: &Arc<LocalNode>) {
     drop(check);
     tracing::info!("this node has caught up and is ready");
     std::future::pending().await
+}
+
+/// Returns the time between two checks. Each visits all replicas, and must leave them time to catch
+/// up. A round of a busy replica must still be able to be short.
+fn pause(replicas: usize) -> Duration {
+    let thousands = u32::try_from(replicas / 1_000).unwrap_or(u32::MAX);
+    (limits::READY_INTERVAL * thousands.max(1)).min(limits::READY_LAG / 2)
 }
 
 impl Check<'_> {
@@ -195,6 +202,12 @@ impl Check<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_replicas_are_checked_less_often() {
+        let pauses = [0, 1_999, 3_000, 100_000].map(|replicas| pause(replicas).as_millis());
+        assert_eq!(pauses, [100, 100, 300, 500]);
+    }
 
     #[test]
     fn open_replicas_with_leaders_make_a_node_ready() {
