@@ -140,7 +140,7 @@ fn document(root: &Path) -> bool {
 
 fn in_background(root: &Path, arguments: &str) -> Command {
     let mut command = tool_command(root, "nice");
-    command.args(["-n", "10"]).arg(cargo()).args(arguments.split(' '));
+    command.args(["-n", "6"]).arg(cargo()).args(arguments.split(' '));
     // Read by `cargo doc` and by the examples in the documentation.
     command.env("RUSTDOCFLAGS", "-D warnings");
     command
