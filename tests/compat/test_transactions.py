@@ -18,12 +18,15 @@ from conftest import Cluster
 KILLS = int(os.environ.get("KILLS", "3"))
 PARTITIONS = 3
 
-PLAN = """
+# The kills must end. Each new coordinator waits a whole session (6 s) for a member that is gone, so a group
+# cannot rebalance while its coordinator is killed every 5 s. Some kills find no leader, hence the spare ones.
+PLAN = f"""
 [[fault]]
 kind = "kill"
 target = "leader of out/0"
 start = "3s"
 every = "5s"
+times = {4 * KILLS}
 
 [[fault]]
 kind = "lost_ack"
