@@ -12,9 +12,10 @@ mod transactions;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use duramen_broker::limits::ABSENT_NODE_LISTED;
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef, split_batches};
 use duramen_tests::kafka::KafkaWire;
-use duramen_tests::processes::{Cluster, Node, Outcome, free_addresses};
+use duramen_tests::processes::{Cluster, Node, Outcome, eventually, free_addresses};
 use duramen_types::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::delete_records_request::{
@@ -270,6 +271,31 @@ async fn versions_are_negotiated_and_other_frames_end_the_connection() {
         assert!(other.is_closed().await, "{frame:?}");
     }
     wire.call(MetadataRequest::default(), 12).await.unwrap();
+    cluster.passed();
+}
+
+#[tokio::test]
+async fn unreachable_node_is_listed_until_its_roles_have_moved() {
+    async fn wait_until_two_are_listed(address: &str) {
+        let two = eventually("two nodes are listed", async || {
+            let found = Wire::connect(address).await?.call(MetadataRequest::default(), 12).await?;
+            if found.brokers.len() == 2 { Ok(()) } else { Err(format!("{found:?}").into()) }
+        });
+        two.await.unwrap();
+    }
+    let (mut cluster, wire) = nodes(3).await;
+    let killed = tokio::time::Instant::now();
+    cluster.node(3).kill().await.unwrap();
+    wait_until_two_are_listed(&wire.address).await;
+    assert!(killed.elapsed() >= ABSENT_NODE_LISTED);
+
+    // A node that has just started does not know yet which of the others it will reach.
+    cluster.node(1).kill().await.unwrap();
+    let started = tokio::time::Instant::now();
+    cluster.node(1).start().unwrap();
+    cluster.node(1).wait_ready().await.unwrap();
+    wait_until_two_are_listed(&wire.address).await;
+    assert!(started.elapsed() >= ABSENT_NODE_LISTED);
     cluster.passed();
 }
 

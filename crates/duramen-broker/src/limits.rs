@@ -99,6 +99,10 @@ pub const GROUPS_CREATED_AT_ONCE: usize = 64;
 /// How long the node waits for the leaders of these groups before it creates more.
 pub const FIRST_LEADER_WAIT: Duration = Duration::from_secs(1);
 
+/// How long routes still list an unreachable node, as Kafka does. librdkafka destroys its state for
+/// a node that is not listed, and can hang if that node is still a leader or a coordinator.
+pub const ABSENT_NODE_LISTED: Duration = Duration::from_secs(9);
+
 /// How long the creation of a partition's Raft group waits for the logs of replicas whose nodes are
 /// up, once a majority of the logs exist. Creating a log takes milliseconds, so a node that needs
 /// longer has a full or broken disk.

@@ -21,7 +21,7 @@ use crate::topics::wait_formed;
 pub struct ClusterRoutes {
     /// The cluster's id.
     pub cluster: ClusterId,
-    /// The nodes that can be reached.
+    /// The nodes, except those that have been unreachable for [`limits::ABSENT_NODE_LISTED`].
     pub nodes: Vec<Node>,
     /// The leader of the metadata group, if known.
     pub controller: Option<NodeId>,
@@ -61,10 +61,11 @@ impl Broker {
     pub fn cluster_routes(&self, caller: &Caller) -> Result<ClusterRoutes, BrokerError> {
         let local = self.admit_user(caller)?;
         let (state, this_node) = (local.metadata().state(), local.host.identity().node);
-        let is_up = |node: &&Node| node.id == this_node || local.host.is_node_up(node.id);
+        let is_listed =
+            |node: &&Node| !local.host.is_node_down_for(node.id, limits::ABSENT_NODE_LISTED);
         Ok(ClusterRoutes {
             cluster: local.writer.cluster,
-            nodes: state.nodes().filter(is_up).cloned().collect(),
+            nodes: state.nodes().filter(is_listed).cloned().collect(),
             controller: local.controller(),
             this_node,
         })

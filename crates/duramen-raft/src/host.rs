@@ -12,6 +12,7 @@ mod sync;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use duramen_env::panics::{lock, poisoned};
 use duramen_env::{Env, TaskHandle};
@@ -200,6 +201,12 @@ impl RaftHost {
     #[must_use]
     pub fn is_node_up(&self, node: NodeId) -> bool {
         self.links.is_up(node)
+    }
+
+    /// Whether a node has been unreachable for `time`. The count starts when this node starts.
+    #[must_use]
+    pub fn is_node_down_for(&self, node: NodeId, time: Duration) -> bool {
+        self.links.is_down_for(node, time)
     }
 
     /// The newest feature level that a node supports; `None` if it is not reachable.

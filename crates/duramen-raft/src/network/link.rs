@@ -17,6 +17,7 @@ use duramen_proto::internal::peer_frame::Frame;
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
 use futures::Stream;
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::handshake::{LINK_PATH, NodeIdentity};
 use crate::limits;
@@ -61,6 +62,8 @@ struct Shared {
     class: pb::LinkClass,
     channel: Channel,
     up: AtomicBool,
+    /// When the link was started, or last lost.
+    down_since: Mutex<Instant>,
     /// Notified whenever a link of this node comes up.
     connected: Arc<Notify>,
     /// The newest feature level that the other node supports. It is sent when the link is opened.
@@ -104,6 +107,7 @@ impl Link {
             class,
             channel: Channel::new(env, address),
             up: AtomicBool::new(false),
+            down_since: Mutex::new(Instant::now()),
             connected,
             level: AtomicU32::new(FeatureLevel::BASE.get()),
             short_of_space: AtomicBool::new(false),
@@ -122,6 +126,12 @@ impl Link {
 
     pub(super) fn is_up(&self) -> bool {
         self.shared.up.load(Ordering::Relaxed)
+    }
+
+    /// How long the link has been down; zero while it is up.
+    pub(super) fn down_for(&self) -> Duration {
+        let since = self.shared.down_since.lock().unwrap_or_else(poisoned);
+        if self.is_up() { Duration::ZERO } else { since.elapsed() }
     }
 
     /// The newest feature level that the other node supports; `None` if the link is down.
@@ -367,7 +377,14 @@ async fn run(shared: Arc<Shared>, queue: mpsc::Receiver<Outgoing>) {
     let mut wait = limits::LINK_RETRY_MIN;
     loop {
         let reason = connect_and_pump(&shared, &queue).await;
-        let was_up = shared.up.swap(false, Ordering::Relaxed);
+        let was_up = {
+            let mut down_since = shared.down_since.lock().unwrap_or_else(poisoned);
+            let was_up = shared.up.swap(false, Ordering::Relaxed);
+            if was_up {
+                *down_since = Instant::now();
+            }
+            was_up
+        };
         shared.stopping.store(false, Ordering::Relaxed);
         shared.short_of_space.store(false, Ordering::Relaxed);
         shared.fail_all(&mut *queue.lock().await);

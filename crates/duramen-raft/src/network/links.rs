@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use duramen_env::Env;
 use duramen_env::panics::poisoned;
@@ -90,6 +91,12 @@ impl Links {
     /// Whether the urgent link to a node is up.
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
         node == self.local.node || self.lock().get(&node).is_some_and(|peer| peer.urgent.is_up())
+    }
+
+    /// Whether the urgent link to a node has been down for `time`, or does not exist.
+    pub(crate) fn is_down_for(&self, node: NodeId, time: Duration) -> bool {
+        let is_down = |peer: &Peer| peer.urgent.down_for() >= time;
+        node != self.local.node && self.lock().get(&node).is_none_or(is_down)
     }
 
     /// Whether a node's link is up and it answers beats. A frozen node keeps its link for a while.
