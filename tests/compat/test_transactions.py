@@ -187,8 +187,8 @@ class Source:
         self.deadline = time.monotonic() + 120 + 20 * KILLS
 
     def __call__(self):
-        assert time.monotonic() < self.deadline, (self.count, self.copied)
         kills = sum((it["kind"], it["what"]) == ("kill", "hit") for it in self.cluster.faults)
+        assert time.monotonic() < self.deadline, (kills, self.count, self.copied)
         if kills >= KILLS and self.count >= 5 * KILLS:
             return self.copied == dict.fromkeys(range(PARTITIONS), self.count)
         for partition in range(PARTITIONS):

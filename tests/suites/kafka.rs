@@ -275,7 +275,7 @@ async fn versions_are_negotiated_and_other_frames_end_the_connection() {
 }
 
 #[tokio::test]
-async fn unreachable_node_is_listed_until_its_roles_have_moved() {
+async fn unreachable_node_is_listed_for_nine_seconds() {
     async fn wait_until_two_are_listed(address: &str) {
         let two = eventually("two nodes are listed", async || {
             let found = Wire::connect(address).await?.call(MetadataRequest::default(), 12).await?;
