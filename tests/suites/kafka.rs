@@ -12,7 +12,6 @@ mod transactions;
 use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use duramen_broker::limits::ABSENT_NODE_LISTED;
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef, split_batches};
 use duramen_tests::kafka::KafkaWire;
 use duramen_tests::processes::{Cluster, Node, Outcome, eventually, free_addresses};
@@ -287,7 +286,7 @@ async fn unreachable_node_is_listed_for_nine_seconds() {
     let killed = tokio::time::Instant::now();
     cluster.node(3).kill().await.unwrap();
     wait_until_two_are_listed(&wire.address).await;
-    assert!(killed.elapsed() >= ABSENT_NODE_LISTED);
+    assert!(killed.elapsed() >= Duration::from_secs(9));
 
     // A node that has just started does not know yet which of the others it will reach.
     cluster.node(1).kill().await.unwrap();
@@ -295,7 +294,7 @@ async fn unreachable_node_is_listed_for_nine_seconds() {
     cluster.node(1).start().unwrap();
     cluster.node(1).wait_ready().await.unwrap();
     wait_until_two_are_listed(&wire.address).await;
-    assert!(started.elapsed() >= ABSENT_NODE_LISTED);
+    assert!(started.elapsed() >= Duration::from_secs(9));
     cluster.passed();
 }
 
