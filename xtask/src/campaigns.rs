@@ -1,10 +1,8 @@
 //! The long test programs. They are built with optimizations and receive all further arguments.
 
 use std::path::Path;
-use std::process::ExitCode;
 
-use crate::say;
-use crate::steps::cargo_command;
+use crate::process::{cargo_command, succeeds};
 
 /// A long test program.
 pub(crate) struct Campaign {
@@ -42,28 +40,13 @@ pub(crate) fn find(name: &str) -> Option<&'static Campaign> {
     ALL.iter().find(|campaign| campaign.name == name)
 }
 
-/// Builds and runs a test program. Returns its exit code.
-pub(crate) fn run(root: &Path, campaign: &Campaign, arguments: &[String]) -> ExitCode {
+/// Builds and runs a test program. Returns whether it passed.
+pub(crate) fn run(root: &Path, campaign: &Campaign, arguments: &[String]) -> bool {
     // Build all programs, because some of them start others as workers.
     let mut building = cargo_command(root);
     building.arg("build").args(PACKAGE).args(["--bins", "--features", campaign.features]);
-    match building.status() {
-        Ok(status) if status.success() => {}
-        Ok(_) => return ExitCode::FAILURE,
-        Err(error) => {
-            say(&format!("could not run cargo: {error}"));
-            return ExitCode::FAILURE;
-        }
-    }
     let mut running = cargo_command(root);
     running.arg("run").args(PACKAGE).args(["--features", campaign.features]);
     running.args(["--bin", campaign.binary, "--"]).args(campaign.before).args(arguments);
-    match running.status() {
-        Ok(status) if status.success() => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(error) => {
-            say(&format!("could not run cargo: {error}"));
-            ExitCode::FAILURE
-        }
-    }
+    succeeds(&mut building) && succeeds(&mut running)
 }

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::steps::{cargo_command, given_program, output, succeeds, target_dir, tool_command};
+use crate::process::{cargo_command, given_program, output, succeeds, target_dir, tool_command};
 use crate::{dist, python, say};
 
 const USAGE: &str = "\

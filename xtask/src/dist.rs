@@ -4,7 +4,7 @@ use std::env::var_os;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::steps::{cargo_command, given_program, succeeds, target_dir};
+use crate::process::{cargo_command, given_program, succeeds, target_dir};
 
 const TARGET: &str = "x86_64-unknown-linux-gnu";
 

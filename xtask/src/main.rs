@@ -3,6 +3,7 @@
 mod campaigns;
 mod compat;
 mod dist;
+mod process;
 mod python;
 mod steps;
 mod testing;
@@ -15,13 +16,14 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
-  quick  format, tidy, and the tests of the packages with uncommitted changes
-  test   all Rust tests, or those whose names contain an argument
-  check  all that CI runs: lints, licenses, Rust tests, clients and console; changes no files
-  dist   write a static program and its packages to target/dist; DURAMEN=PROGRAM skips the build
-  fix    format the code and apply clippy's suggestions
-  proto  regenerate the committed code after a change in proto/
-  tidy   check the project's own rules; fast
+  quick   format, tidy, and the tests of the packages with uncommitted changes
+  test    all Rust tests, or those whose names contain an argument
+  check   all that CI runs: lints, licenses, Rust tests, clients and console; changes no files
+  compat  the clients of other systems, and deploy/
+  dist    write a static program and its packages to target/dist; DURAMEN=PROGRAM skips the build
+  fix     format the code and apply clippy's suggestions
+  proto   regenerate the committed code after a change in proto/
+  tidy    check the project's own rules; fast
 
 Long test programs. All support --help and --json, and print their results at the end:
 
@@ -35,17 +37,13 @@ Long test programs. All support --help and --json, and print their results at th
   hostile      clients that lie, or take no responses; a thousand clients in little memory
   life         a cluster grows, loses machines, gets new addresses, shrinks and restarts
   mutants      bugs planted on purpose, each of which must be found
-  fuzz         every decoder of bytes from disk or network
-  compat       Kafka's clients and tools, the test suite of librdkafka, and deploy/";
+  fuzz         every decoder of bytes from disk or network";
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let command = arguments.next().unwrap_or_default();
     let arguments: Vec<_> = arguments.collect();
     let root = root();
-    if let Some(campaign) = campaigns::find(&command) {
-        return campaigns::run(&root, campaign, &arguments);
-    }
     let passed = match (command.as_str(), &arguments[..]) {
         ("compat", arguments) => compat::run(&root, arguments),
         ("test", filters) => testing::all(&root, filters),
@@ -55,6 +53,9 @@ fn main() -> ExitCode {
         ("proto", []) => steps::run(&root, &steps::PROTO),
         ("quick", []) => steps::run(&root, &steps::QUICK),
         ("tidy", []) => steps::run(&root, &steps::TIDY),
+        (name, arguments) if let Some(campaign) = campaigns::find(name) => {
+            campaigns::run(&root, campaign, arguments)
+        }
         _ => {
             say(USAGE);
             false

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::say;
-use crate::steps::{git_lines, succeeds};
+use crate::process::{git_lines, succeeds};
 
 /// Lists the files that no check reads.
 const EXEMPT: &str = ".config/python-exempt.txt";

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::say;
-use crate::steps::{cargo_command, git_lines, is_installed, succeeds};
+use crate::process::{cargo_command, git_lines, is_installed, succeeds};
 
 /// The arguments of cargo that run the examples in the documentation.
 pub(crate) const EXAMPLES: &str = "test --locked --workspace --doc --quiet";

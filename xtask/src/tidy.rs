@@ -13,7 +13,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::say;
-use crate::steps::cargo_command;
+use crate::process::cargo_command;
 
 /// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
