@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::say;
 use crate::process::{git_lines, succeeds};
+use crate::say;
 
 /// Lists the files that no check reads.
 const EXEMPT: &str = ".config/python-exempt.txt";

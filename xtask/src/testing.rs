@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use crate::say;
 use crate::process::{cargo_command, git_lines, is_installed, succeeds};
+use crate::say;
 
 /// The arguments of cargo that run the examples in the documentation.
 pub(crate) const EXAMPLES: &str = "test --locked --workspace --doc --quiet";
@@ -32,9 +32,15 @@ pub(crate) fn changed(root: &Path) -> bool {
     }
     // One build for each package: together, they would build the dependencies with other features.
     let manifests = dirs.into_iter().map(|dir| root.join(dir).join("Cargo.toml"));
-    manifests
-        .filter(|manifest| manifest.exists())
-        .all(|manifest| run(root, &[format!("--manifest-path={}", manifest.display())], &[]))
+    manifests.filter_map(|manifest| selection(&manifest)).all(|package| run(root, &package, &[]))
+}
+
+/// Returns the arguments that select a package with all the code that a node uses, if it exists.
+fn selection(manifest: &Path) -> Option<Vec<String>> {
+    let has_server = std::fs::read_to_string(manifest).ok()?.contains("\nserver = [");
+    let mut arguments = vec![format!("--manifest-path={}", manifest.display())];
+    arguments.extend(has_server.then(|| "--features=server".into()));
+    Some(arguments)
 }
 
 /// Returns the directory of the package whose tests read a file.
@@ -63,6 +69,17 @@ fn run(root: &Path, packages: &[String], filters: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn changed_package_is_tested_with_its_code_for_servers() {
+        let features = |name| {
+            let manifest = crate::root().join("crates").join(name).join("Cargo.toml");
+            selection(&manifest).map(|arguments| arguments[1..].join(" "))
+        };
+        assert_eq!(features("duramen-proto").as_deref(), Some("--features=server"));
+        assert_eq!(features("duramen-types").as_deref(), Some(""));
+        assert_eq!(features("deleted"), None);
+    }
 
     #[test]
     fn files_belong_to_their_packages() {

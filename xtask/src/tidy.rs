@@ -12,8 +12,8 @@ use std::fmt;
 use std::fs;
 use std::path::Path;
 
-use crate::say;
 use crate::process::cargo_command;
+use crate::say;
 
 /// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
