@@ -219,13 +219,7 @@ impl ClusterPlan {
         };
         let mut command = Command::new(program);
         // Variables that configure the user's own server must not affect these nodes.
-        let variables =
-            duramen_server::ENVIRONMENT.into_iter().chain(duramen_server::SECURITY_ENVIRONMENT);
-        let variables = variables.chain(duramen_server::PROTOCOL_ENVIRONMENT);
-        let variables = variables.chain(duramen_server::CONSOLE_ENVIRONMENT);
-        for variable in
-            variables.chain(duramen_server::EXTERNAL_ENVIRONMENT).chain(IDENTITY_ENVIRONMENT)
-        {
+        for variable in duramen_server::variables().chain(IDENTITY_ENVIRONMENT) {
             command.env_remove(variable);
         }
         command

@@ -6,12 +6,8 @@ pub mod fuzz;
 mod limits;
 mod server;
 
-pub use server::ServerArgs;
 pub use server::health::HealthArgs;
-pub use server::{
-    CONSOLE_ENVIRONMENT, ENVIRONMENT, EXTERNAL_ENVIRONMENT, PROTOCOL_ENVIRONMENT, Protocol,
-    SECURITY_ENVIRONMENT,
-};
+pub use server::{Protocol, ServerArgs, variables};
 
 duramen_command::impl_run! {
     ServerArgs => server::run,

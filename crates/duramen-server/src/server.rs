@@ -22,17 +22,13 @@ use duramen_command::context::Context;
 use duramen_command::error::CliError;
 use duramen_command::logging;
 
-pub use config::ENVIRONMENT;
 #[cfg(feature = "fuzz")]
 pub(crate) use config::read as read_config;
 use config::{Layer, ServerConfig};
-pub use console::CONSOLE_ENVIRONMENT;
 use console::ConsoleLayer;
-pub use external::EXTERNAL_ENVIRONMENT;
 use external::ExternalLayer;
+pub use protocols::Protocol;
 use protocols::ProtocolLayer;
-pub use protocols::{PROTOCOL_ENVIRONMENT, Protocol};
-pub use security_config::SECURITY_ENVIRONMENT;
 use security_config::SecurityLayer;
 
 const EXAMPLES: &str = "\
@@ -47,6 +43,18 @@ Options can also be set in the --config file or the environment: --id is `id` in
 DURAMEN_ID in the environment. Flags override variables, and variables override the file.
 SIGTERM hands the node's leaderships over, and waits while a partition needs the node for its
 majority. SIGINT or a second signal skips the wait.";
+
+/// Returns the environment variables that configure a server.
+pub fn variables() -> impl Iterator<Item = &'static str> {
+    let lists: [&[&str]; 5] = [
+        &config::ENVIRONMENT,
+        &console::CONSOLE_ENVIRONMENT,
+        &external::EXTERNAL_ENVIRONMENT,
+        &protocols::PROTOCOL_ENVIRONMENT,
+        &security_config::SECURITY_ENVIRONMENT,
+    ];
+    lists.into_iter().flatten().copied()
+}
 
 /// Options of `duramen server`. Missing ones are taken from the environment, the configuration file
 /// or the defaults.

@@ -44,7 +44,7 @@ const GROUP_INITIAL_DELAY: Duration = Duration::from_secs(3);
 const GROUP_RETENTION_DAYS: u64 = 100;
 
 /// The environment variables, in the order of the fields in `Layer`.
-pub const ENVIRONMENT: [&str; 27] = [
+pub(super) const ENVIRONMENT: [&str; 27] = [
     "DURAMEN_ID",
     "DURAMEN_DIR",
     "DURAMEN_LISTEN",

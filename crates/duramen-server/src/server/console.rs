@@ -8,7 +8,7 @@ use duramen_http::{ConsoleOptions, HttpAccess};
 use serde::Deserialize;
 
 /// The environment variables, in the order of the fields in `ConsoleLayer`.
-pub const CONSOLE_ENVIRONMENT: [&str; 2] = ["DURAMEN_HTTP_ACCESS", "DURAMEN_HTTP_HOSTS"];
+pub(super) const CONSOLE_ENVIRONMENT: [&str; 2] = ["DURAMEN_HTTP_ACCESS", "DURAMEN_HTTP_HOSTS"];
 
 /// The options from one source. The field names are the keys in the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use super::address::{OFF, advertised, check_reach, missing};
 
 /// The environment variables, in the order of the fields in `ExternalLayer`.
-pub const EXTERNAL_ENVIRONMENT: [&str; 4] = [
+pub(super) const EXTERNAL_ENVIRONMENT: [&str; 4] = [
     "DURAMEN_EXTERNAL_LISTEN",
     "DURAMEN_EXTERNAL_ADVERTISE",
     "DURAMEN_KAFKA_EXTERNAL_LISTEN",

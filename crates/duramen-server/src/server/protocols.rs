@@ -67,7 +67,7 @@ impl Protocol {
 }
 
 /// The environment variables, in the order of the fields in `ProtocolLayer`.
-pub const PROTOCOL_ENVIRONMENT: [&str; 4] =
+pub(super) const PROTOCOL_ENVIRONMENT: [&str; 4] =
     ["DURAMEN_PUBSUB_LISTEN", "DURAMEN_SQS_LISTEN", "DURAMEN_AMQP_LISTEN", "DURAMEN_AZURE_LISTEN"];
 
 /// The options from one source. The field names are the keys in the file.

@@ -19,7 +19,7 @@ const CONNECTIONS_PER_ADDRESS: usize = 1_000;
 const CONNECTIONS_PER_USER: usize = 10_000;
 
 /// The environment variables, in the order of the fields in `SecurityLayer`.
-pub const SECURITY_ENVIRONMENT: [&str; 11] = [
+pub(super) const SECURITY_ENVIRONMENT: [&str; 11] = [
     "DURAMEN_TLS_DIR",
     "DURAMEN_SECURITY",
     "DURAMEN_CERTIFICATE_NAME",
