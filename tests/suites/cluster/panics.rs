@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,9 @@ use futures::StreamExt as _;
 
 /// A topic whose name causes a panic in the node.
 const CURSED: &str = "cursed";
+
+/// Set in the process that runs the test alone.
+const ALONE: &str = "DURAMEN_TEST_ALONE";
 
 /// Panics in every call that names this topic.
 #[derive(Debug)]
@@ -118,6 +122,14 @@ async fn panic_beside_a_bystander(broker: &Broker) -> Outcome {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn panic_in_a_request_ends_only_that_request() {
+    // The next line affects the whole process, so the test needs one of its own.
+    if std::env::var_os(ALONE).is_none() {
+        let test = "cluster::panics::panic_in_a_request_ends_only_that_request";
+        let mut again = Command::new(std::env::current_exe().unwrap());
+        let ended = again.args(["--exact", test]).env(ALONE, "1").output().unwrap();
+        assert!(String::from_utf8_lossy(&ended.stdout).contains("ok. 1 passed"), "{ended:?}");
+        return;
+    }
     // As in a release, a panic that endangers shared state would end this process.
     duramen_env::panics::end_process_on_panic();
     let dir = tempfile::tempdir().unwrap();
