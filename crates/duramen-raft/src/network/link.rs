@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use duramen_env::panics::poisoned;
+use duramen_env::panics::lock;
 use duramen_env::{Env, TaskHandle};
 use duramen_net::Channel;
 use duramen_net::grpc::{Messages, call};
@@ -130,7 +130,7 @@ impl Link {
 
     /// How long the link has been down; zero while it is up.
     pub(super) fn down_for(&self) -> Duration {
-        let since = self.shared.down_since.lock().unwrap_or_else(poisoned);
+        let since = lock(&self.shared.down_since);
         if self.is_up() { Duration::ZERO } else { since.elapsed() }
     }
 
@@ -271,7 +271,7 @@ impl Drop for AppendLane {
 
 impl Shared {
     fn lock(&self) -> std::sync::MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(poisoned)
+        lock(&self.waiting)
     }
 
     fn next_id(&self) -> u64 {
@@ -378,7 +378,7 @@ async fn run(shared: Arc<Shared>, queue: mpsc::Receiver<Outgoing>) {
     loop {
         let reason = connect_and_pump(&shared, &queue).await;
         let was_up = {
-            let mut down_since = shared.down_since.lock().unwrap_or_else(poisoned);
+            let mut down_since = lock(&shared.down_since);
             let was_up = shared.up.swap(false, Ordering::Relaxed);
             if was_up {
                 *down_since = Instant::now();
