@@ -62,7 +62,10 @@ pub(crate) const DIRECT_PAYLOAD_BYTES: usize = 32 << 10;
 /// Size of a `pread` when only headers are needed.
 pub(crate) const HEADER_CHUNK_BYTES: usize = 16 << 10;
 
-/// Maximum read-ahead of a `pread`: a batch of a megabyte with its surrounding headers.
+/// A payload of this size gets a `pread` of its own, which costs less than copying a part of it twice.
+pub(crate) const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
+
+/// Maximum read-ahead of a `pread`: a megabyte of small frames with their surrounding headers.
 pub(crate) const READ_CHUNK_BYTES_MAX: usize = 17 << 16;
 
 /// Size of a read during recovery.

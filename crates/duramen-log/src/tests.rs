@@ -9,6 +9,7 @@ mod gaps;
 mod golden;
 mod journal;
 mod model;
+mod reads;
 mod rewrite;
 mod versions;
 mod writes;

@@ -12,14 +12,17 @@ use crate::checked::Checked;
 use crate::error::FrameFault;
 use crate::format::frame::{Envelope, decode_head};
 use crate::frame::FrameHeader;
-use crate::limits::{AHEAD_BYTES, AHEAD_STEP_BYTES, FRAME_OVERHEAD_BYTES, SECTOR_BYTES};
+use crate::limits::{
+    AHEAD_BYTES, AHEAD_STEP_BYTES, FRAME_OVERHEAD_BYTES, HEADER_CHUNK_BYTES, LARGE_PAYLOAD_BYTES,
+    SECTOR_BYTES,
+};
 
 /// A view of the first `limit` bytes of a file or of a mapping.
 pub(crate) struct Window {
     /// The file; `None` for a mapping, whose view never moves.
     file: Option<Arc<dyn DiskFile>>,
     limit: u64,
-    /// The minimum size of a read.
+    /// The size of a read of small frames.
     chunk: usize,
     bytes: Bytes,
     start: u64,
@@ -141,7 +144,7 @@ impl Window {
     fn fill(&mut self, position: u64, len: usize) -> Result<(), FrameFault> {
         let Some(file) = self.file.clone() else { return Err(FrameFault::Short) };
         let rest = usize::try_from(self.limit - position).unwrap_or(usize::MAX);
-        let want = len.max(self.chunk).min(rest);
+        let want = self.read_size(len).min(rest);
         self.bytes = match file.read_bytes(position, want) {
             Ok(bytes) => bytes.into(),
             Err(error) if self.unreadable.is_none() => {
@@ -152,6 +155,19 @@ impl Window {
         };
         self.start = position;
         Ok(())
+    }
+
+    /// Returns how much to read when `len` bytes are needed. The part of a frame that a read has cut
+    /// off is read again, so only small frames get whole chunks.
+    fn read_size(&self, len: usize) -> usize {
+        if len >= LARGE_PAYLOAD_BYTES {
+            // Includes the next header, and small frames between large ones.
+            len.saturating_add(SECTOR_BYTES)
+        } else if self.bytes.is_empty() && self.unreadable.is_none() {
+            len.max(HEADER_CHUNK_BYTES)
+        } else {
+            len.max(self.chunk)
+        }
     }
 
     /// Reads sector by sector, and records the unreadable ones.
