@@ -96,7 +96,7 @@ pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Raft groups that a node creates at the same time.
 pub const GROUPS_CREATED_AT_ONCE: usize = 64;
 
-/// How long the node waits for the leaders of these groups before it creates more.
+/// How long the node waits for the leader of such a group before it creates the next one.
 pub const FIRST_LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// How long routes still list an unreachable node, as Kafka does. librdkafka destroys its state for

@@ -5,11 +5,12 @@
 //! if two of them do so at the same time. The metadata records a group as formed only after it has
 //! elected a leader. Until then, another replica can still create it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use duramen_metadata::{FormedMark, Partition};
 use duramen_types::{NodeId, ReplicaId, Term, TopicPartition};
+use futures::StreamExt as _;
 use tokio::time::Instant;
 
 use super::reconcile::{Placed, mark};
@@ -23,18 +24,18 @@ pub(super) struct Initializer {
     possible_since: BTreeMap<TopicPartition, Instant>,
 }
 
-/// A group that this node created or leads, but that the metadata does not record as formed yet.
+/// A group that this node creates or leads, but that the metadata does not record as formed yet.
 struct NewGroup {
     id: TopicPartition,
     handle: Arc<PartitionHandle>,
+    voters: BTreeSet<ReplicaId>,
 }
 
 impl Initializer {
     /// Processes this node's replicas once. Returns whether all of their groups are formed.
     pub(super) async fn run(&mut self, local: &LocalNode, placed: &[Placed]) -> bool {
         let state = local.metadata().state().clone();
-        let (mut marks, mut created) = (Vec::new(), Vec::new());
-        let mut unformed = 0;
+        let (mut new, mut unformed) = (Vec::new(), 0);
         self.possible_since.retain(|id, _| state.partition(*id).is_some_and(|p| !p.formed));
         for placed in placed {
             let Some(partition) = state.partition(placed.id).filter(|p| !p.formed) else {
@@ -52,14 +53,13 @@ impl Initializer {
                 if let (Some(first), Some(created_at)) = (partition.replicas.first(), created_at) {
                     handle.group.set_first_entry(first.node, created_at);
                 }
-                initialize(local, partition, &handle).await;
             }
-            created.push(NewGroup { id: placed.id, handle });
-            if created.len() >= limits::GROUPS_CREATED_AT_ONCE {
-                marks.extend(await_leaders(&mut created).await);
-            }
+            new.push(NewGroup { id: placed.id, handle, voters: partition.replica_ids() });
         }
-        marks.extend(await_leaders(&mut created).await);
+        // They share their syncs. Too many elections at the same time would delay each other.
+        let creating = futures::stream::iter(new.into_iter().map(|group| create(local, group)));
+        let created = creating.buffer_unordered(limits::GROUPS_CREATED_AT_ONCE);
+        let marks: Vec<_> = created.filter_map(std::future::ready).collect().await;
         let marked = marks.len();
         mark(local, marks).await && marked == unformed
     }
@@ -89,36 +89,20 @@ fn creator(partition: &Partition, is_up: &dyn Fn(NodeId) -> bool) -> Option<Repl
     (first.formed && up.all(|replica| replica.formed)).then_some(first.id)
 }
 
-async fn initialize(local: &LocalNode, partition: &Partition, handle: &PartitionHandle) {
+/// Creates a group unless it exists. Returns its mark if it has a leader soon.
+async fn create(local: &LocalNode, new: NewGroup) -> Option<FormedMark> {
+    let NewGroup { id, handle, voters } = new;
     // A replica that knows the voters has been initialized before, by this node or another one.
-    if !handle.group.membership().voters.is_empty() {
-        return;
-    }
-    if let Err(error) = local.host.initialize(&handle.group, &partition.replica_ids()).await {
+    if handle.group.membership().voters.is_empty()
+        && let Err(error) = local.host.initialize(&handle.group, &voters).await
+    {
         tracing::debug!(group = %handle.group.id(), %error, "the group exists already");
     }
-}
-
-/// Waits for the leaders of new groups, and returns the marks of groups that have one. Too many
-/// elections at the same time would delay each other.
-async fn await_leaders(created: &mut Vec<NewGroup>) -> Vec<FormedMark> {
-    let has_leader =
-        |created: &NewGroup| created.handle.group.progress().borrow().leader_term > Term::ZERO;
-    let elected = async {
-        for NewGroup { handle, .. } in created.iter() {
-            let mut progress = handle.group.progress();
-            // This fails if the group has stopped. Then there is no leader to wait for.
-            drop(progress.wait_for(|progress| progress.leader_term > Term::ZERO).await);
-        }
-    };
-    drop(tokio::time::timeout(limits::FIRST_LEADER_WAIT, elected).await);
-    let formed = created.drain(..).filter(has_leader);
-    let mark = |NewGroup { id, .. }| FormedMark {
-        topic: id.topic,
-        partition: id.partition,
-        replica: None,
-    };
-    formed.map(mark).collect()
+    let mut progress = handle.group.progress();
+    let elected = progress.wait_for(|progress| progress.leader_term > Term::ZERO);
+    let elected = tokio::time::timeout(limits::FIRST_LEADER_WAIT, elected).await;
+    let mark = FormedMark { topic: id.topic, partition: id.partition, replica: None };
+    matches!(elected, Ok(Ok(_))).then_some(mark)
 }
 
 #[cfg(test)]
