@@ -112,7 +112,16 @@ pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 pub const RECORDS_COMMIT_HOLD: Duration = Duration::from_millis(100);
 const _: () = assert!(RECORDS_COMMIT_HOLD.as_millis() < HEARTBEAT_INTERVAL.as_millis());
 
-/// The same for other entries, such as metadata, for which clients of a follower may wait.
+/// The same on a crowded node, where each partition is written rarely and these messages would be a
+/// third of all. The followers still learn the commit before they hibernate.
+pub const CROWDED_COMMIT_HOLD: Duration = Duration::from_millis(2_500);
+const _: () = assert!(CROWDED_COMMIT_HOLD.as_millis() < HIBERNATE_AFTER.as_millis());
+
+/// A node with this many replicas awake is crowded.
+pub const CROWDED_REPLICAS: usize = 64;
+
+/// How long a leader may delay the commit of other entries, such as metadata, for which clients of a
+/// follower may wait.
 pub const COMMIT_HOLD: Duration = Duration::from_millis(5);
 
 /// Bytes in flight in one append stream.

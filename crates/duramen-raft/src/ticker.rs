@@ -29,7 +29,8 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut ticker = Ticker {
         groups,
-        beats: Beats::new(links),
+        beats: Beats::new(Arc::clone(&links)),
+        links,
         elections: Elections::default(),
         awake: Schedule::default(),
         checks: Schedule::default(),
@@ -54,6 +55,7 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
 struct Ticker {
     groups: Arc<RaftGroups>,
     beats: Beats,
+    links: Arc<Links>,
     elections: Elections,
     /// Replicas with work. They are visited once for each beat.
     awake: Schedule,
@@ -76,6 +78,7 @@ impl Ticker {
         self.groups.sources.newly_late(now).into_iter().for_each(|id| self.checks.add(id, now));
         self.groups.woken.take().into_iter().for_each(|id| self.awake.add(id, now));
         self.visit_due(now);
+        self.links.note_awake(self.awake.len());
         for id in self.elections.advance(&self.groups, now) {
             self.checks.add(id, now + limits::VISIT_INTERVAL);
         }

@@ -54,6 +54,7 @@ impl RaftGroup {
         let is_changing = !self.is_membership_settled() || !self.is_voter();
         let is_urgent = is_slow || is_changing || !may_cover;
         let may_send = is_urgent || is_in_use || *round.heartbeats > 0;
+        let is_held = visits.has_just_changed(now) || (is_in_use && self.links.is_crowded());
         let (mut is_needed, mut is_calm, mut asks_next) = (is_urgent, true, false);
         for Member { id, session, matched } in reachable {
             let cover = covers.of(id, session);
@@ -75,7 +76,7 @@ impl RaftGroup {
             is_needed |= match cover {
                 Cover::None | Cover::Asked => false,
                 Cover::Void | Cover::Refused => true,
-                Cover::Agreed => self.lacks_commit(id, matched, visits.has_just_changed(now)),
+                Cover::Agreed => self.lacks_commit(id, matched, is_held),
             };
             if matches!(cover, Cover::None | Cover::Void) || (cover == Cover::Refused && may_send) {
                 let last = last.filter(|_| session.is_idle_only);
@@ -108,12 +109,12 @@ impl RaftGroup {
         (now - *visits.working_since.get_or_insert(now), now - stalled.0)
     }
 
-    /// Whether a member needs a heartbeat to learn that its entries are committed. Just after a
-    /// change, the stream of appends tells it.
-    fn lacks_commit(&self, id: ReplicaId, matched: Option<LogId>, has_changed: bool) -> bool {
+    /// Whether a member needs a heartbeat to learn that its entries are committed. While the stream
+    /// of appends holds that back, it needs none.
+    fn lacks_commit(&self, id: ReplicaId, matched: Option<LogId>, is_held: bool) -> bool {
         let has = matched.map_or(LogIndex::ZERO, end_of);
         let committed = has.min(self.replica.progress.borrow().applied_end);
-        self.acknowledged.informed(id).is_none_or(|informed| informed < committed && !has_changed)
+        self.acknowledged.informed(id).is_none_or(|informed| informed < committed && !is_held)
     }
 
     fn is_voter(&self) -> bool {

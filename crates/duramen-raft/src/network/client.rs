@@ -21,6 +21,7 @@ use openraft::raft::{
 
 use super::acknowledged::{Acknowledged, Asked, Distrust};
 use super::append_stream::pipelined;
+use super::commits::with_entries;
 use super::link::{Link, LinkError};
 use super::links::Links;
 use crate::limits;
@@ -328,6 +329,8 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
             // between, it sends the index of a later term, and a follower commits a wrong entry.
             let replica = Arc::clone(&network.replica);
             let input = input.take_while(move |it| ready(!replica.liveness.has_passed(&it.vote)));
+            let links = Arc::clone(&network.links);
+            let input = Box::pin(with_entries(input, move || links.is_crowded()));
             pipelined(told, link, input).boxed()
         };
         // The wait is part of the stream, because openraft can only cancel that.

@@ -13,8 +13,9 @@ use crate::types::{LogId, TypeConfig};
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-struct State<S> {
+struct State<S, F> {
     input: S,
+    is_crowded: F,
     is_first: bool,
     /// A request without entries, and until when to hold it back.
     held: Option<(Request, Instant)>,
@@ -22,9 +23,10 @@ struct State<S> {
     urgent: Option<LogId>,
 }
 
-impl<S> State<S>
+impl<S, F> State<S, F>
 where
     S: Stream<Item = Request> + Unpin,
+    F: Fn() -> bool,
 {
     async fn next(&mut self) -> Option<Request> {
         loop {
@@ -42,8 +44,11 @@ where
             if self.is_first || !request.entries.is_empty() {
                 return Some(self.sent(request));
             }
-            let is_urgent = self.urgent.is_some();
-            let hold = if is_urgent { limits::COMMIT_HOLD } else { limits::RECORDS_COMMIT_HOLD };
+            let hold = match self.urgent {
+                Some(_) => limits::COMMIT_HOLD,
+                None if (self.is_crowded)() => limits::CROWDED_COMMIT_HOLD,
+                None => limits::RECORDS_COMMIT_HOLD,
+            };
             let until = held.map_or_else(|| Instant::now() + hold, |(_, at)| at);
             self.held = Some((request, until));
         }
@@ -61,11 +66,12 @@ where
 
 /// Delays requests without entries, and drops them if a later request contains the same
 /// information. The first request checks the follower's log and is never delayed.
-pub(super) fn with_entries<S>(input: S) -> impl Stream<Item = Request> + Send
+pub(super) fn with_entries<S, F>(input: S, is_crowded: F) -> impl Stream<Item = Request> + Send
 where
+    F: Fn() -> bool + Send,
     S: Stream<Item = Request> + Send + Unpin,
 {
-    let state = State { input: input.fuse(), is_first: true, held: None, urgent: None };
+    let state = State { input: input.fuse(), is_crowded, is_first: true, held: None, urgent: None };
     futures::stream::unfold(state, |mut state| async move {
         let request = state.next().await?;
         Some((request, state))
@@ -114,7 +120,7 @@ mod tests {
     fn lane() -> Lane {
         let (input, mut receiver) = mpsc::channel(8);
         let requests = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
-        let mut lane = Lane { input, output: with_entries(requests).boxed() };
+        let mut lane = Lane { input, output: with_entries(requests, || false).boxed() };
         lane.input.try_send(request(&[], 0)).unwrap();
         assert_eq!(says(lane.now()), Some((0, 0)), "the first request is not delayed");
         lane

@@ -1,6 +1,7 @@
 //! The links of this node to all others, and their addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::handshake::NodeIdentity;
 use super::link::Link;
+use crate::limits;
 
 /// All links of this node.
 #[derive(Debug)]
@@ -21,6 +23,8 @@ pub(crate) struct Links {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// Notified whenever a link comes up.
     pub(super) connected: Arc<Notify>,
+    /// Whether so many groups use the links that they should save messages.
+    is_crowded: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -34,7 +38,17 @@ struct Peer {
 
 impl Links {
     pub(crate) fn new(env: &Env, local: NodeIdentity) -> Self {
-        Self { env: env.clone(), local, peers: Mutex::default(), connected: Arc::default() }
+        let (connected, is_crowded) = (Arc::default(), AtomicBool::new(false));
+        Self { env: env.clone(), local, peers: Mutex::default(), connected, is_crowded }
+    }
+
+    /// Records how many replicas of this node are awake.
+    pub(crate) fn note_awake(&self, replicas: usize) {
+        self.is_crowded.store(replicas >= limits::CROWDED_REPLICAS, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.is_crowded.load(Ordering::Relaxed)
     }
 
     /// Sets the address of a node and connects to it. A new address replaces the links.

@@ -143,6 +143,34 @@ fn records_in_quick_succession_cost_one_request_to_each_follower() {
     assert_eq!([end(followers[0]), end(followers[1])], [end(leader); 2]);
 }
 
+#[test]
+fn rare_records_on_a_crowded_node_cost_no_requests_for_their_commits() {
+    // A heartbeat renews the lease before the entry. The third request is the commit.
+    assert_eq!(requests_for_a_rare_record(8), 3.0);
+    assert_eq!(requests_for_a_rare_record(64), 2.0);
+}
+
+/// Writes to each group once a second. Returns the requests to one follower for one record.
+fn requests_for_a_rare_record(count: u32) -> f64 {
+    let (mut cluster, groups) = many(92, count, |_| 1);
+    let write_to_all = |cluster: &mut Cluster| {
+        let writes: Vec<_> = groups.iter().map(|id| cluster.start_writing(1, *id, 1).1).collect();
+        for pending in writes {
+            cluster.wait(pending).remove(0).unwrap();
+        }
+        cluster.pass(Duration::from_secs(1));
+    };
+    write_to_all(&mut cluster);
+    let before = requests(&cluster, &groups, &[1]);
+    (0..4).for_each(|_| write_to_all(&mut cluster));
+    let sent = u32::try_from(requests(&cluster, &groups, &[1]) - before).unwrap();
+    until_asleep(&mut cluster, &groups, &NODES);
+    for (id, node) in groups.iter().flat_map(|id| NODES.map(|node| (*id, node))) {
+        assert_eq!(cluster.group(node, id).progress().borrow().high_watermark.get(), 5);
+    }
+    f64::from(sent) / f64::from(2 * 4 * count)
+}
+
 fn idle_group(seed: u64) -> (Cluster, u64, Vec<u64>) {
     let mut cluster = Cluster::of_three(seed);
     cluster.write(3);
