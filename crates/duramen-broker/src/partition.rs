@@ -6,11 +6,11 @@ mod gathering;
 mod overlay;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_env::{Env, TaskHandle};
+use duramen_env::{Env, TaskHandle, Tasks};
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
 use duramen_types::{Offset, Term, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -129,9 +129,11 @@ fn fits((waiting, others): (usize, usize), size: usize, refused_for: Duration) -
 #[derive(Debug)]
 pub(crate) struct PartitionHandle {
     pub(crate) group: Arc<RaftGroup>,
-    queue: mpsc::Sender<ProduceItem>,
+    /// The queue and its actor. The first request starts them, so followers need no memory for them.
+    actor: OnceLock<(mpsc::Sender<ProduceItem>, TaskHandle<()>)>,
+    tasks: Tasks,
     bytes: Arc<QueuedBytes>,
-    _actor: TaskHandle<()>,
+    node_entries: Arc<Semaphore>,
     /// The consumer groups, if the partition is a group shard.
     shard: Option<ShardHandle>,
     pub(crate) queues: ReplicaQueues,
@@ -140,33 +142,31 @@ pub(crate) struct PartitionHandle {
 }
 
 impl PartitionHandle {
-    /// Starts the actor of a replica.
-    pub(crate) fn start(
+    pub(crate) fn new(
         env: &Env,
         group: Arc<RaftGroup>,
         shard: Option<ShardHandle>,
         writes: &NodeWrites,
     ) -> Arc<Self> {
-        let (queue, items) = mpsc::channel(limits::PARTITION_REQUESTS_MAX);
         let (partition, node) = (AtomicUsize::new(0), Arc::clone(&writes.bytes));
-        let bytes = Arc::new(QueuedBytes { partition, node });
-        let owner = actor::Actor::new(
-            Arc::clone(&group),
-            items,
-            Arc::clone(&bytes),
-            Arc::clone(&writes.entries),
-        );
-        let actor = env.tasks.critical("partition", owner.run());
         Arc::new(Self {
             group,
-            queue,
-            bytes,
-            _actor: actor,
+            actor: OnceLock::new(),
+            tasks: env.tasks.clone(),
+            bytes: Arc::new(QueuedBytes { partition, node }),
+            node_entries: Arc::clone(&writes.entries),
             shard,
             write_rate: Mutex::default(),
             queues: ReplicaQueues::default(),
             traffic: TrafficCounters::default(),
         })
+    }
+
+    fn start_actor(&self) -> (mpsc::Sender<ProduceItem>, TaskHandle<()>) {
+        let (queue, items) = mpsc::channel(limits::PARTITION_REQUESTS_MAX);
+        let (group, bytes) = (Arc::clone(&self.group), Arc::clone(&self.bytes));
+        let actor = actor::Actor::new(group, items, bytes, Arc::clone(&self.node_entries));
+        (queue, self.tasks.critical("partition", actor.run()))
     }
 
     /// The consumer groups, if the partition is a group shard.
@@ -192,7 +192,8 @@ impl PartitionHandle {
         if !self.bytes.add(size, refused_for) {
             return Err(BrokerError::Overloaded);
         }
-        self.queue.try_send(item).map_err(|error| {
+        let (queue, _) = self.actor.get_or_init(|| self.start_actor());
+        queue.try_send(item).map_err(|error| {
             self.bytes.remove(size);
             match error {
                 mpsc::error::TrySendError::Full(_) => BrokerError::Overloaded,

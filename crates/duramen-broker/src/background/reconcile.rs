@@ -287,7 +287,7 @@ async fn open(local: &LocalNode, placed: Placed) -> bool {
                 let shard = Shard::new(&local.writer, &local.options, id, group, copy);
                 ShardHandle::start(shard, local.options.group_assignor)
             });
-            let handle = PartitionHandle::start(&local.env, group, shard, &local.writes);
+            let handle = PartitionHandle::new(&local.env, group, shard, &local.writes);
             local.replicas.insert(placed.id, handle);
             true
         }
