@@ -14,22 +14,36 @@ use crate::partition::PartitionHandle;
 pub(super) type Scanned = BTreeMap<TopicPartition, Arc<PartitionHandle>>;
 
 /// The position of one background task among the replicas.
-#[derive(Default)]
 pub(super) struct Scan {
+    rounds: usize,
     seen: SeenChanges,
     last: Option<TopicPartition>,
 }
 
+impl Default for Scan {
+    fn default() -> Self {
+        Self::within(limits::SCAN_ROUNDS)
+    }
+}
+
 /// Returns how many replicas a round takes in turn.
-fn share(replicas: usize) -> usize {
-    (replicas / limits::SCAN_ROUNDS + 1).max(limits::SCAN_REPLICAS_MIN)
+fn share(replicas: usize, rounds: usize) -> usize {
+    if replicas <= limits::SCAN_ALL_REPLICAS {
+        return replicas + 1;
+    }
+    (replicas / rounds + 1).max(limits::SCAN_REPLICAS_MIN)
 }
 
 impl Scan {
-    /// Returns the replicas that have changed since the last round, and the next share of all. Each
-    /// replica has its turn within [`limits::SCAN_ROUNDS`], and on a node with few in every round.
+    /// Creates a scan in which each replica has its turn within this many rounds.
+    pub(super) fn within(rounds: usize) -> Self {
+        Self { rounds, seen: SeenChanges::default(), last: None }
+    }
+
+    /// Returns the replicas that have changed since the last round, and the next share of all. On a
+    /// node with few, that is all of them.
     pub(super) fn next(&mut self, local: &LocalNode) -> Scanned {
-        let share = share(local.replicas.count());
+        let share = share(local.replicas.count(), self.rounds);
         let in_turn = local.replicas.after(self.last, share);
         self.last = in_turn.last().filter(|_| in_turn.len() == share).map(|(id, _)| *id);
         let changed = local.host.changed_groups(&mut self.seen).into_iter().filter_map(|group| {
@@ -46,9 +60,12 @@ mod tests {
 
     #[test]
     fn all_replicas_have_their_turn_within_the_rounds() {
-        for replicas in [0, 1, 1_023, 1_024, 16_383, 16_384, 20_000, 100_000] {
-            assert!(share(replicas) * limits::SCAN_ROUNDS > replicas, "{replicas}");
+        for replicas in [0, 1, 1_023, 1_024, 1_025, 16_383, 16_384, 20_000, 100_000] {
+            for rounds in [limits::GAUGES_ROUNDS, limits::SCAN_ROUNDS] {
+                assert!(share(replicas, rounds) * rounds > replicas, "{replicas}");
+            }
         }
-        assert!(share(1_000) > 1_000);
+        assert!(share(1_024, limits::SCAN_ROUNDS) > 1_024);
+        assert_eq!(share(20_000, limits::SCAN_ROUNDS), 313);
     }
 }

@@ -5,12 +5,17 @@ use std::time::Duration;
 /// How often the metrics of replicas are updated.
 pub const GAUGES_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Periodic work reaches each idle replica within this many rounds. For the metrics, that is half
-/// of the time after which a gauge expires.
-pub const SCAN_ROUNDS: usize = 16;
+/// Periodic work reaches each idle replica within this many rounds.
+pub const SCAN_ROUNDS: usize = 64;
 
-/// Idle replicas that one round takes at least: a few milliseconds of work.
-pub const SCAN_REPLICAS_MIN: usize = 1_024;
+/// The same for the metrics: half of the time after which a gauge expires.
+pub const GAUGES_ROUNDS: usize = 16;
+
+/// On a node with up to this many replicas, each round takes all: a few milliseconds of work.
+pub const SCAN_ALL_REPLICAS: usize = 1_024;
+
+/// Idle replicas that one round takes at least on a node with more.
+pub const SCAN_REPLICAS_MIN: usize = 256;
 
 /// How often retention checks the partitions that this node leads.
 pub const RETENTION_INTERVAL: Duration = Duration::from_secs(2);
