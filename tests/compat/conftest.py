@@ -57,8 +57,9 @@ class Cluster:
         self.process.wait(timeout=patience)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def cluster():
+    """One for each file. A shared one would tend the topics of all earlier files until the end."""
     started = Cluster(os.environ.get("DURAMEN_NODES", "3"))
     yield started
     started.stop()
