@@ -12,7 +12,7 @@ use crate::metrics;
 pub(super) async fn run(local: &LocalNode) {
     let mut interval = tokio::time::interval(limits::GAUGES_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut scan, mut leaderless) = (Scan::within(limits::GAUGES_ROUNDS), BTreeSet::new());
+    let (mut scan, mut leaderless) = (Scan::within(limits::SCAN_ROUNDS_WATCHED), BTreeSet::new());
     loop {
         interval.tick().await;
         metrics::replicas_out(local.replicas.problem_count());

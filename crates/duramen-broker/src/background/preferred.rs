@@ -60,7 +60,9 @@ struct Returns {
 
 /// Never returns.
 pub(super) async fn run(local: &LocalNode) {
-    let mut returns = Returns::default();
+    // The end of a pause marks no replica as changed.
+    let scan = Scan::within(limits::SCAN_ROUNDS_WATCHED);
+    let mut returns = Returns { scan, ..Returns::default() };
     loop {
         tokio::time::sleep(limits::RETURN_INTERVAL).await;
         let mut moved = 0;

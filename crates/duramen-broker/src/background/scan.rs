@@ -61,7 +61,7 @@ mod tests {
     #[test]
     fn all_replicas_have_their_turn_within_the_rounds() {
         for replicas in [0, 1, 1_023, 1_024, 1_025, 16_383, 16_384, 20_000, 100_000] {
-            for rounds in [limits::GAUGES_ROUNDS, limits::SCAN_ROUNDS] {
+            for rounds in [limits::SCAN_ROUNDS_WATCHED, limits::SCAN_ROUNDS] {
                 assert!(share(replicas, rounds) * rounds > replicas, "{replicas}");
             }
         }

@@ -8,8 +8,9 @@ pub const GAUGES_INTERVAL: Duration = Duration::from_secs(2);
 /// Periodic work reaches each idle replica within this many rounds.
 pub const SCAN_ROUNDS: usize = 64;
 
-/// The same for the metrics: half of the time after which a gauge expires.
-pub const GAUGES_ROUNDS: usize = 16;
+/// The same for work that an operator watches. For the metrics, that is half of the time after which
+/// a gauge expires.
+pub const SCAN_ROUNDS_WATCHED: usize = 16;
 
 /// On a node with up to this many replicas, each round takes all: a few milliseconds of work.
 pub const SCAN_ALL_REPLICAS: usize = 1_024;
