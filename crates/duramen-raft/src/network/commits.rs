@@ -117,10 +117,10 @@ mod tests {
         output: futures::stream::BoxStream<'static, Request>,
     }
 
-    fn lane() -> Lane {
+    fn lane(is_crowded: bool) -> Lane {
         let (input, mut receiver) = mpsc::channel(8);
         let requests = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
-        let mut lane = Lane { input, output: with_entries(requests, || false).boxed() };
+        let mut lane = Lane { input, output: with_entries(requests, move || is_crowded).boxed() };
         lane.input.try_send(request(&[], 0)).unwrap();
         assert_eq!(says(lane.now()), Some((0, 0)), "the first request is not delayed");
         lane
@@ -134,7 +134,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn commit_is_sent_with_the_next_entries() {
-        let mut lane = lane();
+        let mut lane = lane(false);
         lane.input.try_send(request(&[], 1)).unwrap();
         assert_eq!(says(lane.now()), None);
         lane.input.try_send(request(&[2], 1)).unwrap();
@@ -145,7 +145,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn commits_without_further_entries_are_combined_and_sent_soon() {
-        let mut lane = lane();
+        combine_commits(lane(false)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn crowded_node_does_not_delay_the_commit_of_entries_without_records() {
+        combine_commits(lane(true)).await;
+    }
+
+    async fn combine_commits(mut lane: Lane) {
         lane.input.try_send(request(&[1, 2, 3, 4], 0)).unwrap();
         assert_eq!(says(lane.now()), Some((4, 0)));
         let begin = Instant::now();
@@ -160,7 +168,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn delayed_request_is_sent_when_the_input_ends() {
-        let mut lane = lane();
+        let mut lane = lane(false);
         lane.input.try_send(request(&[], 1)).unwrap();
         drop(lane.input);
         assert_eq!(says(lane.output.next().now_or_never().flatten()), Some((0, 1)));
