@@ -312,7 +312,8 @@ pub struct Partition {
     pub leader_epoch: u64,
     #[prost(uint64, repeated, tag = "4")]
     pub replicas: ::prost::alloc::vec::Vec<u64>,
-    /// Values of the responding node's own replica; absent if it has none.
+    /// Values of the responding node's own replica; absent if it has none. Those of a follower can be
+    /// three seconds old.
     #[prost(uint64, optional, tag = "5")]
     pub log_start_offset: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "6")]
