@@ -44,6 +44,10 @@ def client_program(cache):
     return cache / "client-target" / "release" / "compare-client"
 
 
+def keyed_program(cache):
+    return cache / "keyed"
+
+
 def install(cache, here, peers):
     cache.mkdir(parents=True, exist_ok=True)
     if "redis" in peers:
@@ -52,6 +56,8 @@ def install(cache, here, peers):
         find_package("rabbitmq-server", RABBITMQ_PROGRAM)
     if "kafka" in peers:
         install_kafka(cache)
+        print("building the load client for keyed records", flush=True)
+        call("go", "build", "-o", keyed_program(cache.resolve()), ".", cwd=here / "keyed")
     if "nats" in peers:
         install_nats(cache)
     print("building the load client and librdkafka", flush=True)

@@ -67,7 +67,7 @@ def applies(row, system):
         return False
     if not known.durability(ROWS[row].nodes):
         return False
-    if ROWS[row].is_keyed and known.kind not in ("duramen", "duramen-kafka", "kafka"):
+    if ROWS[row].is_keyed and system not in ("duramen", "duramen-kafka", "kafka"):
         return False
     return ROWS[row].bench != "consume" or system == known.kind
 
@@ -93,7 +93,7 @@ def measure(name, system, data, args):
     with tempfile.TemporaryDirectory(dir=data, prefix="run-") as directory:
         with systems.cluster(system, row.nodes, Path(directory), args) as cluster:
             command = cluster.client(row, args)
-            watch = Watch(cluster.pids)
+            watch = Watch(cluster.pids, data, args.seconds)
             timeout = args.seconds + cluster.warmup(args) + PATIENCE_SECONDS
             code, output, errors = watch.run(command, timeout)
             report = last_json(output)
@@ -106,6 +106,7 @@ def measure(name, system, data, args):
     # Write back all data now, so that it does not disturb the next measurement.
     os.sync()
     report["server_rss_anon_mb"] = round(watch.rss_anon_mb, 1)
+    report["disk_mb_per_s"] = watch.disk_mb_per_s()
     report["other_cores"] = watch.other_cores
     report["stolen_cores"] = watch.stolen_cores
     report["exit_code"] = code
@@ -139,6 +140,8 @@ def summary(row, result):
         text += f", server {result['server_cpu_s_per_gb']:.2f} s/GB"
     if result.get("client_cpu_s_per_gb") is not None:
         text += f", client {result['client_cpu_s_per_gb']:.2f} s/GB"
+    if result["disk_mb_per_s"] is not None:
+        text += f", disk {result['disk_mb_per_s']:.0f} MB/s"
     text += (f", {result['server_rss_anon_mb']:.0f} MB, other processes "
              f"{result['other_cores']} and host {result['stolen_cores']} cores")
     if result.get("errors") or result.get("exit_code"):

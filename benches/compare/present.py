@@ -11,7 +11,8 @@ from systems import SYSTEMS
 REFERENCE_MB_PER_S, REFERENCE_CPU = 186, 6.0
 
 FIELDS = ("mb_per_s", "records_per_s", "server_cpu_s_per_gb", "client_cpu_s_per_gb", "p50_us",
-          "p99_us", "p999_us", "max_us", "server_rss_anon_mb", "other_cores", "stolen_cores")
+          "p99_us", "p999_us", "max_us", "server_rss_anon_mb", "disk_mb_per_s", "other_cores",
+          "stolen_cores")
 
 
 def medians(results):
@@ -113,8 +114,8 @@ def table(results):
 def full_table(results):
     """Returns a table of all figures, with one line per row and system."""
     text = ["| row | system | acknowledged after | MB/s | least–most | records/s "
-            "| server CPU s/GB | client CPU s/GB | p50 / p99 / p99.9 / max µs | memory MB | errors "
-            "| runs | cores used by others and by the host |", "|---" * 13 + "|"]
+            "| server CPU s/GB | client CPU s/GB | p50 / p99 / p99.9 / max µs | memory MB "
+            "| disk MB/s | errors | runs | cores used by others and by the host |", "|---" * 14 + "|"]
     for (row, name), cell in medians(results).items():
         system, work = SYSTEMS[name], ROWS[row]
         shown = [number(cell[field], 0) for field in ("p50_us", "p99_us", "p999_us", "max_us")]
@@ -124,7 +125,8 @@ def full_table(results):
             f"{number(cell['most'], 0)} | {number(cell['records_per_s'], 0)} "
             f"| {number(cell['server_cpu_s_per_gb'])} | {number(cell['client_cpu_s_per_gb'])} "
             f"| {'–' if work.bench == 'consume' else ' / '.join(shown)} "
-            f"| {number(cell['server_rss_anon_mb'], 0)} | {cell['errors']:,} "
+            f"| {number(cell['server_rss_anon_mb'], 0)} | {number(cell['disk_mb_per_s'], 0)} "
+            f"| {cell['errors']:,} "
             f"| {cell['runs']}{mark(cell) if cell['failed'] else ''} "
             f"| {number(cell['other_cores'])}, {number(cell['stolen_cores'])} |"]))
     return "\n".join([*text, "", machine(results)])

@@ -1,5 +1,6 @@
 """Manages the processes that this program starts. They end with it; no others are killed."""
 
+import collections
 import ctypes
 import os
 import signal
@@ -9,6 +10,7 @@ import threading
 import time
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
+SAMPLE_SECONDS = 0.25
 PR_SET_PDEATHSIG = 1
 LIBC = ctypes.CDLL(None)
 
@@ -97,11 +99,23 @@ def rss_anon_mb(pid):
     return 0.0
 
 
-class Watch:
-    """Measures the servers' memory and the load from other processes while a client runs."""
+def written_mb(path):
+    """Returns what was written to the device of a path, or None if Linux does not count it."""
+    device = os.stat(path).st_dev
+    try:
+        with open(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}/stat") as file:
+            return int(file.read().split()[6]) * 512 / 1e6
+    except OSError:
+        return None
 
-    def __init__(self, pids):
-        self.pids = pids
+
+class Watch:
+    """Measures the servers' memory, the writes to their disk and the load from other processes while
+    a client runs."""
+
+    def __init__(self, pids, data, seconds):
+        self.pids, self.data = pids, data
+        self.written = collections.deque(maxlen=round(seconds / SAMPLE_SECONDS) + 1)
         self.rss_anon_mb = 0.0
         self.other_cores = None
         self.stolen_cores = None
@@ -137,6 +151,13 @@ class Watch:
         self.stolen_cores = round((stolen_after - stolen) / took, 2)
         return process.returncode, output, errors
 
+    def disk_mb_per_s(self):
+        """Returns the rate of writes in the client's last seconds, which it has measured."""
+        if len(self.written) < 2 or self.written[0][1] is None:
+            return None
+        (began, before), (ended, after) = self.written[0], self.written[-1]
+        return round((after - before) / (ended - began), 1)
+
     def _cpu(self):
         try:
             return sum(cpu_seconds(pid) for pid in self.pids)
@@ -144,7 +165,8 @@ class Watch:
             return 0.0
 
     def _sample(self, over):
-        while not over.wait(0.25):
+        while not over.wait(SAMPLE_SECONDS):
+            self.written.append((time.monotonic(), written_mb(self.data)))
             try:
                 now = sum(rss_anon_mb(pid) for pid in self.pids)
             except OSError:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 import install
 from processes import Server, free_ports, wait_for_port
+from rows import ROWS
 
 HOST = "127.0.0.1"
 READY_SECONDS = 120
@@ -111,13 +112,12 @@ class Cluster:
             linger_ms = 0 if row.bench == "e2e" and not row.is_keyed else 5
             command += ["--linger-ms", linger_ms] if self.lingers else []
         if row.bench == "e2e":
-            command += ["--rate", row.rate, *(self.keys if row.is_keyed else [])]
+            command += ["--rate", row.rate]
         if row.bench == "queue":
             command += ["--batch", row.batch, "--backlog", 30_000, *self.consumers]
         return command
 
     lingers = True
-    keys = ["--keyed"]
     consumers = ["--prefetch", 4000]
 
     def warmup(self, args):
@@ -127,8 +127,6 @@ class Cluster:
 class Duramen(Cluster):
     # A worker has one call in flight. The other systems stream to their consumer.
     consumers = ["--workers", 4, "--prefetch", 1000]
-    # `duramen bench` sends each record to the next partition.
-    keys = []
     benches = (*Cluster.benches, "queue")
 
     def start(self):
@@ -160,14 +158,19 @@ class DuramenKafka(Duramen):
     """The same servers, with the client that measures Kafka."""
 
     benches = Cluster.benches
-    keys = Cluster.keys
 
     def start(self):
         super().start()
         self.addresses = self.kafka_addresses
 
     def command(self, row, args):
-        return [install.client_program(args.cache), row.bench, "--peer", "kafka"]
+        return kafka_client(row, args)
+
+
+def kafka_client(row, args):
+    if row.is_keyed:
+        return [install.keyed_program(args.cache)]
+    return [install.client_program(args.cache), row.bench, "--peer", "kafka"]
 
 
 def is_ready(url):
@@ -229,7 +232,7 @@ class Kafka(Cluster):
 
     def command(self, row, args):
         options = ["--topic-option", "flush.messages=1"] if self.system.is_durable else []
-        return [install.client_program(args.cache), row.bench, "--peer", "kafka", *options]
+        return [*kafka_client(row, args), *options]
 
     def warmup(self, args):
         return args.warmup_kafka
@@ -372,7 +375,8 @@ def versions(chosen, args):
             continue
         peer = {"kafka": install.kafka_dir(args.cache), "nats": install.nats_program(args.cache),
                 "rabbitmq": install.RABBITMQ_PROGRAM, "redis": install.redis_program()}[kind]
-        for path in (install.client_program(args.cache), peer):
+        clients = {kafka_client(ROWS[row], args)[0] for row in args.rows}
+        for path in (*(clients if kind == "kafka" else [install.client_program(args.cache)]), peer):
             if path is None or not path.exists():
                 raise RuntimeError(f"{path or kind} does not exist: run compare.py install")
         if kind == "rabbitmq":

@@ -44,7 +44,7 @@ pub(crate) fn produce(load: &Load) -> Result<Counted, Error> {
     let metering = meter(window, &load.pids);
     let mut payloads = Payloads::new(load.size());
     while !window.is_over() {
-        sender.send(None, &payloads.next());
+        sender.send(&payloads.next());
     }
     let tally = sender.finish();
     Ok(Counted { tally, metered: metering.read()? })
@@ -89,10 +89,7 @@ pub(crate) fn e2e(load: &Load) -> Result<Counted, Error> {
         received
     });
     let mut payloads = Payloads::new(load.size());
-    schedule.beat(|number| {
-        let key = number.to_be_bytes();
-        sender.send(load.keyed.then_some(&key), &payloads.next_numbered(number));
-    });
+    schedule.beat(|number| sender.send(&payloads.next_numbered(number)));
     let progress = sender.progress();
     let sent = sender.finish();
     let received = receiving.join().map_err(|_| "the consumer panicked")?;
@@ -150,7 +147,7 @@ fn preload(load: &Load) -> Result<u64, Error> {
     let sender = Sender::new(load, Window::new(load))?;
     let mut payloads = Payloads::new(load.size());
     for _ in 0..count {
-        sender.send(None, &payloads.next());
+        sender.send(&payloads.next());
     }
     match sender.finish().error {
         Some(error) => Err(error.into()),

@@ -68,7 +68,7 @@ pub(crate) struct Load {
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(8..=1_000_000))]
     size: u32,
     /// Number of partitions; for NATS and Redis, number of streams
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     partitions: u32,
     /// Number of replicas per partition
     #[arg(long, default_value_t = 1)]
@@ -85,9 +85,6 @@ pub(crate) struct Load {
     /// Records per second (end to end)
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
-    /// Give each record its own key, which spreads them over all partitions (Kafka, end to end)
-    #[arg(long)]
-    keyed: bool,
     /// Amount of data to write before reading, in megabytes
     #[arg(long, default_value_t = 256)]
     preload_mb: u64,

@@ -68,10 +68,9 @@ impl Sender {
     }
 
     /// Sends a record. Waits while the queue is full.
-    pub(super) fn send(&self, key: Option<&[u8]>, value: &[u8]) {
+    pub(super) fn send(&self, value: &[u8]) {
         let sent = usize::try_from(self.deliveries.start.elapsed().as_micros()).unwrap_or(0);
-        let mut record =
-            BaseRecord { key, ..BaseRecord::with_opaque_to(TOPIC, sent).payload(value) };
+        let mut record = BaseRecord::<(), [u8], usize>::with_opaque_to(TOPIC, sent).payload(value);
         loop {
             match self.producer.send(record) {
                 Ok(()) => return,
