@@ -3,6 +3,7 @@
 mod campaigns;
 mod compat;
 mod dist;
+mod go;
 mod process;
 mod python;
 mod steps;
