@@ -32,6 +32,9 @@ use crate::verify::{FrameSight, VerifyError, VerifyReport, verify_with};
 /// How often a journal is read if it seems damaged and has changed meanwhile.
 const READS_MAX: u32 = 10;
 
+/// The error of a medium that cannot be read.
+const EIO: i32 = 5;
+
 /// Stands for a sector that the disk cannot read.
 const UNREADABLE: [u8; ATOMIC_BYTES] = [0xff; ATOMIC_BYTES];
 
@@ -180,14 +183,17 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Content>, Journ
     // First, because the ring may grow beyond it meanwhile.
     let hint = read_hint(disk, dir);
     let len = file.len().map_err(JournalError::io("read", &path))?.div_ceil(SECTOR_BYTES);
-    let heads = read_sectors(&*file, 0, BLOCK_SECTORS.min(len));
+    let read_range = |first, end: u64| {
+        read_sectors(&*file, first, end.min(len)).map_err(JournalError::io("read", &path))
+    };
+    let heads = read_range(0, BLOCK_SECTORS)?;
     let head = heads.iter().map(|it| decode_head(it)).find(|it| *it != Err(SlotFault::Bad));
     let head = match head {
         Some(Ok(head)) => head,
         Some(Err(_)) => return Err(JournalError::Newer { path }),
         None => return Err(JournalError::Damaged { path, position: 0 }),
     };
-    let bytes = read_sectors(&*file, BLOCK_SECTORS, len.min(BLOCK_SECTORS + head.sectors));
+    let bytes = read_range(BLOCK_SECTORS, BLOCK_SECTORS + head.sectors)?;
     let sectors = (0..).zip(&bytes).map(|(at, sector)| match decode_sector(sector) {
         Found::Valid { number, .. } if number % head.sectors != at => Found::Damaged,
         found => found,
@@ -202,21 +208,27 @@ fn read_hint(disk: &dyn Disk, dir: &Path) -> Option<Hint> {
     decode_hint(&file.read_bytes(0, ATOMIC_BYTES).ok()?)
 }
 
-/// Reads a range of the file's sectors.
-fn read_sectors(file: &dyn DiskFile, first: u64, end: u64) -> Vec<[u8; ATOMIC_BYTES]> {
+/// Reads a range of the file's sectors. Fails if the medium is not the cause of an error, or if no
+/// sector can be read: a later attempt may succeed, so this proves no loss.
+fn read_sectors(file: &dyn DiskFile, first: u64, end: u64) -> io::Result<Vec<[u8; ATOMIC_BYTES]>> {
     const AT_A_TIME: usize = SCAN_CHUNK_BYTES / ATOMIC_BYTES;
     let mut sectors: Vec<_> = (first..end).map(|_| [0; ATOMIC_BYTES]).collect();
+    let mut readable = sectors.len();
     for (first, chunk) in (first..).step_by(AT_A_TIME).zip(sectors.chunks_mut(AT_A_TIME)) {
         if file.read_at(chunk.as_flattened_mut(), first * SECTOR_BYTES).is_ok() {
             continue;
         }
         for (at, sector) in (first..).zip(chunk) {
-            if file.read_at(sector, at * SECTOR_BYTES).is_err() {
+            if let Err(error) = file.read_at(sector, at * SECTOR_BYTES) {
+                readable -= 1;
+                if readable == 0 || error.raw_os_error() != Some(EIO) {
+                    return Err(error);
+                }
                 *sector = UNREADABLE;
             }
         }
     }
-    sectors
+    Ok(sectors)
 }
 
 /// The sectors of a ring by their position. Those beyond the end of the file are zeros.

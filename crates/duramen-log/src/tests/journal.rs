@@ -258,6 +258,24 @@ fn damage_to_the_last_batch_is_not_taken_for_a_torn_write() {
 }
 
 #[test]
+fn disk_that_cannot_be_read_for_a_while_is_not_taken_for_damage() {
+    let reads = || Fault::new(DiskCall::Read).path_contains(FILE).path_lacks(HINT);
+    let faults = [
+        reads().times(9),
+        reads().error(ErrorKind::OutOfMemory).after(1).times(2),
+        reads().error(ErrorKind::TimedOut).after(1).times(2),
+    ];
+    for fault in faults {
+        let node = Node::new(1, 1 << 20);
+        assert_eq!(node.write(0), Added::Taken);
+        node.cut_power(CrashMode::KeepAll);
+        node.world.sim.inject(fault);
+        assert!(matches!(node.open_journal(), Err(JournalError::Io { .. })));
+        assert!(!node.open_journal().unwrap().is_empty());
+    }
+}
+
+#[test]
 fn damage_to_sectors_that_are_not_needed_is_ignored() {
     let node = Node::new(1, 1 << 20);
     assert_eq!(node.write(0), Added::Taken);
