@@ -456,6 +456,14 @@ impl Replica {
         }
     }
 
+    /// Stops the node, unless the log has only been closed before the disk had room for its frames.
+    pub(crate) fn sync_failed(&self, error: &io::Error) {
+        let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+        if !(self.is_closing.load(Ordering::Relaxed) && matches!(cause, Some(LogError::Poisoned))) {
+            self.fail_stop.fail(format!("could not sync the log of {}: {error}", self.group));
+        }
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(poisoned)
     }

@@ -423,8 +423,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 replica.report(ReplicaEvent::Acknowledged { last, term });
             }
             let outcome = outcome.map_err(|error| {
-                let group = replica.group;
-                replica.fail_stop.fail(format!("could not sync the log of {group}: {error}"));
+                replica.sync_failed(&error);
                 io::Error::new(error.kind(), error)
             });
             callback.io_completed(outcome);

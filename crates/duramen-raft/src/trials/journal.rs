@@ -189,6 +189,21 @@ fn replica_whose_truncation_waits_for_room_can_be_removed() {
 }
 
 #[test]
+fn replica_whose_append_waits_for_room_can_be_removed() {
+    let (mut cluster, groups) = partitions(100, 1, FeatureLevel::SIX);
+    let (id, disk) = (groups[0], cluster.node(2).disk.clone());
+    let (hits, path) = (disk.faults_hit(), format!("{id}-"));
+    let full = Fault::new(DiskCall::Write).error(std::io::ErrorKind::StorageFull).times(u64::MAX);
+    disk.inject(full.path_contains(&path));
+    cluster.start_writing(1, id, 1);
+    cluster.until("the sync finds no room", |_| disk.faults_hit() > hits);
+    let replica = cluster.group(2, id).replica();
+    cluster.call(2, move |host| async move { host.remove_replica(id, replica).await.unwrap() });
+    cluster.pass(2 * limits::NO_ROOM_WAIT);
+    assert_eq!(cluster.node(2).stop_reason(), None);
+}
+
+#[test]
 fn exhausted_disk_gets_no_writes_for_the_journal() {
     let (mut cluster, groups) = partitions(98, 2, FeatureLevel::SEVEN);
     write_to_all(&mut cluster, &groups);
