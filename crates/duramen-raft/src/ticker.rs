@@ -73,7 +73,8 @@ struct Ticker {
 impl Ticker {
     fn tick(&mut self, now: Instant, is_beat: bool) {
         if self.beats.receive(&self.groups) {
-            self.groups.ids(None, usize::MAX).into_iter().for_each(|id| self.checks.add(id, now));
+            // Leaders come first, because their followers campaign unless they are covered again.
+            self.checks.add_all(self.groups.ids(None, usize::MAX), &self.led, now);
         }
         self.groups.sources.newly_late(now).into_iter().for_each(|id| self.checks.add(id, now));
         self.groups.woken.take().into_iter().for_each(|id| self.awake.add(id, now));

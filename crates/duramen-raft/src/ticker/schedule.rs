@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
+use crate::limits;
 use crate::types::GroupId;
 
 /// Has each group at most once.
@@ -20,6 +21,14 @@ impl Schedule {
             self.remove(group);
             self.due.insert(group, at);
             self.order.insert((at, group));
+        }
+    }
+
+    /// Adds groups that are due now. Those in `first` come before the others.
+    pub(super) fn add_all(&mut self, all: Vec<GroupId>, first: &BTreeSet<GroupId>, now: Instant) {
+        let earlier = now.checked_sub(limits::TICK).unwrap_or(now);
+        for group in all {
+            self.add(group, if first.contains(&group) { earlier } else { now });
         }
     }
 
@@ -64,5 +73,7 @@ mod tests {
         }
         assert_eq!((schedule.len(), schedule.take_due(at(1))), (2, None));
         assert_eq!([3; 3].map(|now| schedule.take_due(at(now))), [Some(b), Some(a), None]);
+        schedule.add_all(vec![a, b], &BTreeSet::from([b]), at(5));
+        assert_eq!([5; 3].map(|now| schedule.take_due(at(now))), [Some(b), Some(a), None]);
     }
 }
