@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 pub(crate) use self::attention::{Attention, Mark, WakeList};
 pub(crate) use self::beats::Beats;
 pub(crate) use self::follower::Following;
-pub(crate) use self::leader::{Ask, Cover, Covers, Session};
+pub(crate) use self::leader::{Ask, Cover, Covers, Session, followed_by_majority};
 #[cfg(feature = "fuzz")]
 pub(crate) use self::source::call_from_wire;
 pub(crate) use self::source::{BeatReceiver, Sources};

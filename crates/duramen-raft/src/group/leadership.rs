@@ -26,7 +26,13 @@ impl RaftGroup {
 
     /// Like [`Self::led_ago`], but beats always count.
     fn lease_age(&self) -> Option<Duration> {
-        let answered = self.answered_ago()?;
+        let believed = self.answered_ago()?;
+        // openraft also counts a request that only names a commit, even if it was never sent.
+        let members = Arc::clone(&self.watched.server.borrow_watched().membership_config);
+        let voters = members.membership().get_joint_config();
+        let now = Instant::now();
+        let sent = self.acknowledged.answered_by_majority(voters, self.replica.id)?;
+        let answered = believed.max(now.saturating_duration_since(sent));
         let confirmed = (answered > limits::TICK).then(|| self.confirmed_ago()).flatten();
         Some(confirmed.map_or(answered, |confirmed| confirmed.min(answered)))
     }

@@ -167,17 +167,26 @@ impl Covers {
     pub(crate) fn confirmed_by_majority(&self, sets: &[BTreeSet<RaftNodeId>]) -> Option<Instant> {
         let state = lock(&self.state);
         let own = state.vote.filter(|_| !state.members.is_empty())?.leader_id.voted_for;
-        let of_majority = |voters: &BTreeSet<RaftNodeId>| {
-            let confirmed = voters.iter().map(|voter| match *voter {
-                voter if voter == own => Some(Instant::now()),
-                voter => state.members.get(&ReplicaId::new(voter))?.confirmed(),
-            });
-            let mut confirmed: Vec<_> = confirmed.collect();
-            confirmed.sort_unstable();
-            confirmed.into_iter().nth_back(voters.len() / 2)?
-        };
-        sets.iter().map(of_majority).min()?
+        followed_by_majority(sets, own, |member| state.members.get(&member)?.confirmed())
     }
+}
+
+/// The latest time at which a majority of each set of voters followed the leader `own`.
+pub(crate) fn followed_by_majority(
+    sets: &[BTreeSet<RaftNodeId>],
+    own: RaftNodeId,
+    followed_at: impl Fn(ReplicaId) -> Option<Instant>,
+) -> Option<Instant> {
+    let of_majority = |voters: &BTreeSet<RaftNodeId>| {
+        let times = voters.iter().map(|voter| match *voter {
+            voter if voter == own => Some(Instant::now()),
+            voter => followed_at(ReplicaId::new(voter)),
+        });
+        let mut times: Vec<_> = times.collect();
+        times.sort_unstable();
+        times.into_iter().nth_back(voters.len() / 2)?
+    };
+    sets.iter().map(of_majority).min()?
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 //!   acknowledgements of this replica are ignored, and no longer count towards a majority.
 //! - openraft assumes that such losses do not happen. It never sees these responses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
 use duramen_env::panics::poisoned;
@@ -20,8 +20,9 @@ use duramen_types::{LogIndex, ReplicaId, Term};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use tokio::time::Instant;
 
+use crate::liveness::followed_by_majority;
 use crate::metrics;
-use crate::types::{GroupId, LogId, TypeConfig, Vote, end_of};
+use crate::types::{GroupId, LogId, RaftNodeId, TypeConfig, Vote, end_of};
 
 /// A replica that lacks an entry which it acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +61,7 @@ pub(super) struct Asked {
     before: Option<u64>,
     /// The end of the entries that the request names as committed, as far as it has checked them.
     committed: LogIndex,
+    sent: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -71,6 +73,8 @@ struct Memory {
     informed: BTreeMap<ReplicaId, LogIndex>,
     /// When the first request was sent that each replica has not answered.
     unanswered: BTreeMap<ReplicaId, Instant>,
+    /// When the latest request was sent that each replica has answered.
+    answered: BTreeMap<ReplicaId, Instant>,
     requests: u64,
 }
 
@@ -115,6 +119,16 @@ impl Acknowledged {
         self.lock().unanswered.get(&replica).copied()
     }
 
+    /// When the last request was sent that a majority of each set of voters has answered.
+    pub(crate) fn answered_by_majority(
+        &self,
+        sets: &[BTreeSet<RaftNodeId>],
+        own: ReplicaId,
+    ) -> Option<Instant> {
+        let memory = self.lock();
+        followed_by_majority(sets, own.get(), |member| memory.answered.get(&member).copied())
+    }
+
     pub(crate) fn forget_informed(&self, replica: ReplicaId) {
         self.lock().informed.remove(&replica);
     }
@@ -128,10 +142,11 @@ impl Acknowledged {
         memory.begin(term);
         let before = memory.last.get(&to).copied().filter(|_| memory.term == term);
         memory.requests += 1;
-        memory.unanswered.entry(to).or_insert_with(Instant::now);
+        let sent = Instant::now();
+        memory.unanswered.entry(to).or_insert(sent);
         let end = |id: Option<LogId>| id.map_or(LogIndex::ZERO, end_of);
         let committed = end(request.leader_commit).min(end(last));
-        Asked { to, term, prev, last, before, committed }
+        Asked { to, term, prev, last, before, committed, sent }
     }
 
     /// Records a response. Fails if the response must be ignored.
@@ -150,6 +165,8 @@ impl Acknowledged {
             return Ok(());
         }
         memory.unanswered.remove(&asked.to);
+        let latest = memory.answered.entry(asked.to).or_insert(asked.sent);
+        *latest = asked.sent.max(*latest);
         match answer {
             AppendEntriesResponse::Success => {
                 memory.note(asked.to, asked.last);
@@ -202,6 +219,7 @@ impl Memory {
             self.last.clear();
             self.informed.clear();
             self.unanswered.clear();
+            self.answered.clear();
         }
     }
 

@@ -10,7 +10,7 @@ use duramen_types::{PartitionId, Term, TopicId, TopicPartition};
 use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::replica;
 use crate::liveness::Mark;
-use crate::{GroupId, limits};
+use crate::{GroupId, RaftHost, limits};
 
 const NODES: [u64; 3] = [1, 2, 3];
 
@@ -231,6 +231,26 @@ fn leader_that_is_stuck_on_its_disk_is_replaced_although_its_node_beats() {
         }
         cluster.leader_but(PARTITION, leader);
     }
+}
+
+#[test]
+fn late_answers_do_not_extend_the_read_lease() {
+    let (mut cluster, leader, followers) = idle_group(94);
+    cluster.write(1);
+    let held: Vec<_> = followers.iter().map(|node| hold_syncs(&mut cluster, *node)).collect();
+    let _writing = cluster.start_writing(leader, PARTITION, 1);
+    cluster.pass(Duration::from_millis(20));
+    cluster.mute(leader, &followers);
+    let last_heard = cluster.elapsed();
+    cluster.pass(Duration::from_millis(200));
+    // The first answer commits the entry. Nobody receives the request that says so.
+    for syncs in held {
+        drop(syncs);
+        cluster.pass(Duration::from_millis(20));
+    }
+    cluster.pass(last_heard + limits::LEADER_LEASE - cluster.elapsed());
+    let lease = |host: Arc<RaftHost>| async move { host.group(PARTITION).unwrap().read_lease() };
+    assert_eq!(cluster.call(leader, lease), None);
 }
 
 #[test]
