@@ -56,11 +56,15 @@ pub const ELECTIONS_RUNNING_MAX: usize = 96;
 /// A partition that was written within this time is elected before idle ones.
 pub const ELECTION_URGENT_FOR: Duration = Duration::from_secs(60);
 
-/// After this many campaigns without a leader, a group waits behind all others.
+/// After this many campaigns without a leader, a group loses its rank in the queue.
 pub const ELECTION_ATTEMPTS_URGENT: u32 = 3;
 
 /// A leader that has work but sends nothing for this long lets its followers elect another one.
 pub const LEADER_STALL_MAX: Duration = Duration::from_millis(450);
+
+/// So does one that takes no more records because no sync has ended for this long. A busy disk may
+/// need seconds.
+pub const LEADER_DISK_PATIENCE: Duration = Duration::from_secs(5);
 
 /// If a majority last responded this long ago, a proposal waits for a round of heartbeats. The rest
 /// of [`LEADER_LEASE`] is time for the proposal to reach openraft on a busy node.

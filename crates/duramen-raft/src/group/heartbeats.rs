@@ -28,6 +28,10 @@ impl RaftGroup {
     /// Asks for covers and sends heartbeats. Returns what is left to do.
     pub(super) fn lead(&self, visits: &mut Visits, round: &mut Round<'_>) -> Next {
         let (covers, vote, now) = (&self.replica.liveness.covers, self.vote(), round.now);
+        if self.is_disk_hung(visits, now) {
+            covers.retain(|_| false);
+            return Next::Visit;
+        }
         let (last, matched) = {
             let metrics = self.data().borrow_watched();
             (metrics.last_log, metrics.replication.clone().unwrap_or_default())
@@ -94,6 +98,15 @@ impl RaftGroup {
         } else {
             Next::Nothing
         }
+    }
+
+    /// Whether the leader takes no more records, and its syncs do not end. The followers can commit
+    /// all its entries meanwhile, so it seems to have no work.
+    fn is_disk_hung(&self, visits: &mut Visits, now: Instant) -> bool {
+        let durable = self.is_disk_behind().then(|| self.replica.log.durable_index());
+        let unchanged = visits.disk_behind.filter(|(_, before)| Some(*before) == durable);
+        visits.disk_behind = unchanged.or(durable.map(|durable| (now, durable)));
+        unchanged.is_some_and(|(since, _)| now >= since + limits::LEADER_DISK_PATIENCE)
     }
 
     /// Returns for how long the leader has had work, and for how long it has sent nothing meanwhile.

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use duramen_env::panics::lock;
+use duramen_types::LogIndex;
 use tokio::time::Instant;
 
 use super::{Candidacy, RaftGroup};
@@ -51,6 +52,8 @@ pub(super) struct Visits {
     is_to_shed: bool,
     /// Since when the leader has had work without sending a request, and how many it had sent.
     pub(super) stalled: Option<(Instant, u64)>,
+    /// Since when the leader's disk has been behind without progress, and its last durable entry.
+    pub(super) disk_behind: Option<(Instant, Option<LogIndex>)>,
     /// Since when the leader has had work at each visit.
     pub(super) working_since: Option<Instant>,
 }

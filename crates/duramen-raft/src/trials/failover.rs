@@ -234,6 +234,24 @@ fn leader_that_is_stuck_on_its_disk_is_replaced_although_its_node_beats() {
 }
 
 #[test]
+fn leader_whose_disk_hangs_is_replaced_although_all_its_entries_are_committed() {
+    let (mut cluster, leader, _) = idle_group(93);
+    let group = cluster.group(leader, PARTITION);
+    let log = &group.replica.log;
+    log.set_options(LogOptions { inflight_bytes_max: 2_048, ..log.options() });
+    let _held = hold_syncs(&mut cluster, leader);
+    // From here on, its broker proposes no more records.
+    while !group.is_disk_behind() {
+        cluster.write(1);
+    }
+    drop(group);
+    cluster.pass(Duration::from_secs(2));
+    assert_eq!(cluster.leader(PARTITION), leader, "a slow sync costs no election");
+    cluster.leader_but(PARTITION, leader);
+    cluster.write(3);
+}
+
+#[test]
 fn late_answers_do_not_extend_the_read_lease() {
     let (mut cluster, leader, followers) = idle_group(94);
     cluster.write(1);
