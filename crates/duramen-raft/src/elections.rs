@@ -24,11 +24,21 @@ enum Urgency {
     /// Another voter should campaign first. These are taken from the other end, so that two nodes
     /// rarely meet in a group.
     Reserve,
-    /// Its elections keep failing. It must not hold up those that can succeed.
+    /// Its elections keep failing, and no client waits for it.
     Failing,
 }
 
 impl Urgency {
+    /// A group whose elections keep failing must not hold up those that can succeed. If clients wait
+    /// for it, it takes turns with the others that they have asked for.
+    fn after(self, attempts: u32) -> Self {
+        match attempts {
+            ..limits::ELECTION_ATTEMPTS_URGENT => self,
+            _ if self <= Self::Asked => Self::Asked,
+            _ => Self::Failing,
+        }
+    }
+
     /// Leaves room for groups in use. They heard their leader last, so idle ones are due before them.
     fn running_max(self) -> usize {
         let most = limits::ELECTIONS_RUNNING_MAX;
@@ -65,14 +75,14 @@ impl Elections {
         }
         let is_recent =
             |at: Option<Instant>| at.is_some_and(|at| now < at + limits::ELECTION_URGENT_FOR);
-        let urgency = match known.attempts {
-            limits::ELECTION_ATTEMPTS_URGENT.. => Urgency::Failing,
+        let urgency = match (is_recent(group.used_at()), is_recent(group.asked_at())) {
             _ if group.is_shard() => Urgency::Shard,
-            _ if is_recent(group.used_at()) => Urgency::Used,
-            _ if is_recent(group.asked_at()) => Urgency::Asked,
+            (true, _) => Urgency::Used,
+            (_, true) => Urgency::Asked,
             _ if is_reserve => Urgency::Reserve,
             _ => Urgency::Idle,
         };
+        let urgency = urgency.after(known.attempts);
         if let Some(place) = known.place {
             if place.0 <= urgency {
                 return;
@@ -114,5 +124,18 @@ impl Elections {
             }
         }
         taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Urgency::{Asked, Failing, Idle, Reserve, Shard, Used};
+    use super::*;
+
+    #[test]
+    fn group_that_clients_wait_for_never_falls_behind_idle_ones() {
+        let (all, most) = ([Shard, Used, Asked, Idle, Reserve], limits::ELECTION_ATTEMPTS_URGENT);
+        assert_eq!(all.map(|it| it.after(most - 1)), all);
+        assert_eq!(all.map(|it| it.after(most)), [Asked, Asked, Asked, Failing, Failing]);
     }
 }

@@ -52,7 +52,7 @@ impl RaftGroup {
         if voters == [own] {
             return Some(Candidacy { due: self.clock.opened(), is_reserve: false, is_retry: true });
         }
-        if !self.has_majority(|node| self.links.is_up(node)) {
+        if !self.has_majority(|node| self.links.answers(node)) {
             return None;
         }
         let heard = self.heard_leader();

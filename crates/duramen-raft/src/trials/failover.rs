@@ -272,6 +272,19 @@ fn late_answers_do_not_extend_the_read_lease() {
 }
 
 #[test]
+fn replica_does_not_campaign_while_the_other_nodes_are_frozen() {
+    let (mut cluster, leader, followers) = idle_group(95);
+    let (node, others) = (followers[0], [leader, followers[1]]);
+    cluster.cut(node, &others);
+    cluster.pass(Duration::from_millis(1_200));
+    let group = cluster.group(node, PARTITION);
+    assert!(cluster.call(node, move |_| async move { group.candidacy() }).is_none());
+    cluster.crash(leader, None);
+    cluster.heal(node, &others);
+    cluster.leader_but(PARTITION, leader);
+}
+
+#[test]
 fn follower_that_is_stuck_on_its_disk_is_silent_although_its_node_answers_beats() {
     let (mut cluster, leader, followers) = idle_group(87);
     let _held = hold_syncs(&mut cluster, followers[0]);
