@@ -74,7 +74,7 @@ impl Broker {
         }
         let identity = SharedIdentity::open(env, dir, options.node)?;
         let client_memory = ClientMemory::with_limits(options.security.memory);
-        env.disk.file_pool().set_limit(files::pool_files(options.files_max));
+        env.disk.file_pool().set_limit(files::pool_files(options.files_max, 0));
         let places = Places::new(files::connections_max(options.files_max, 0));
         Ok(Arc::new(Self {
             env: env.clone(),

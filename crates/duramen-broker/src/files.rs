@@ -17,10 +17,17 @@ const fn spare(files_max: usize) -> usize {
     files_max.saturating_sub(FILES_RESERVED + CONNECTIONS_MIN)
 }
 
-/// Returns how many files the logs may keep open.
-pub(crate) fn pool_files(files_max: usize) -> usize {
+/// The files that connections leave to the logs of any number of replicas.
+fn pool_files_max(files_max: usize) -> usize {
     let spare = spare(files_max);
     (spare / 2).max(FILE_POOL_MIN).min(spare)
+}
+
+/// Returns how many files the logs of a node with this many replicas may keep open. Those of the
+/// metadata log fit into the reserve.
+pub(crate) fn pool_files(files_max: usize, replicas: usize) -> usize {
+    let left = files_max.saturating_sub(FILES_RESERVED + connections_max(files_max, replicas));
+    left.min(pool_files_max(files_max)) + FILES_PER_REPLICA
 }
 
 /// Returns how many replicas a node may have.
@@ -35,7 +42,7 @@ pub(crate) fn replicas_max(files_max: usize) -> usize {
 
 /// Returns how many clients may be connected to a node with this many replicas.
 pub(crate) fn connections_max(files_max: usize, replicas: usize) -> usize {
-    let for_logs = replicas.saturating_mul(FILES_PER_REPLICA).min(pool_files(files_max));
+    let for_logs = replicas.saturating_mul(FILES_PER_REPLICA).min(pool_files_max(files_max));
     files_max.saturating_sub(FILES_RESERVED).saturating_sub(for_logs).min(CONNECTIONS_MAX)
 }
 
@@ -46,12 +53,12 @@ mod tests {
     #[test]
     fn full_node_keeps_its_reserve_and_some_connections() {
         for files_max in [0, 256, 500, 1_024, 4_096, 1 << 20, usize::MAX] {
-            let replicas = replicas_max(files_max);
-            let connections = connections_max(files_max, replicas);
-            let logs = replicas.saturating_mul(FILES_PER_REPLICA).min(pool_files(files_max));
-            let used = logs.saturating_add(connections);
-            assert!(used <= files_max.saturating_sub(FILES_RESERVED), "{files_max}: {used}");
-            assert!(replicas == 0 || connections >= CONNECTIONS_MIN, "{files_max}: {connections}");
+            for replicas in [0, 1, 50, usize::MAX].map(|it| it.min(replicas_max(files_max))) {
+                let connections = connections_max(files_max, replicas);
+                let used = pool_files(files_max, replicas) - FILES_PER_REPLICA + connections;
+                assert!(used <= files_max.saturating_sub(FILES_RESERVED), "{files_max}: {used}");
+                assert!(replicas == 0 || connections >= CONNECTIONS_MIN, "{files_max}");
+            }
         }
     }
 
