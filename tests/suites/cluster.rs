@@ -42,6 +42,7 @@ mod seeds;
 mod stalled;
 mod stopping;
 mod tools;
+mod watches;
 
 use std::collections::BTreeMap;
 

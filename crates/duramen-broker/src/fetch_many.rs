@@ -4,8 +4,9 @@ mod empty;
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
+use duramen_env::Boxed;
 use duramen_net::{Account, Charge};
-use duramen_raft::FetchedBatches;
+use duramen_raft::{FetchedBatches, Progress};
 use duramen_types::{Offset, Term};
 use futures::FutureExt as _;
 use futures::future::select_all;
@@ -34,7 +35,8 @@ pub struct FetchTarget {
 
 impl Broker {
     /// Reads from partitions in the given order, up to a total size. Waits if there are not enough
-    /// records. Returns a result for each partition, without empty batches. An error ends the wait.
+    /// records. Returns a result for each partition, without empty batches. An error ends the wait,
+    /// and so does `interrupted`.
     #[boxed]
     pub async fn fetch_many(
         &self,
@@ -42,6 +44,7 @@ impl Broker {
         targets: &[FetchTarget],
         wanted: FetchLimits,
         account: &Account,
+        interrupted: Boxed<'_>,
     ) -> Vec<Result<Fetched, BrokerError>> {
         let bytes_max = wanted.most_bytes();
         let bytes_min = wanted.bytes_min.clamp(1, bytes_max);
@@ -55,6 +58,8 @@ impl Broker {
         // While the fetch waits, it only counts the new bytes, so that their memory is free for
         // other clients.
         let (mut counted, mut skip_bytes) = (0, limits::FETCH_SKIP_BYTES_MAX);
+        let mut end = std::pin::pin!(tokio::time::timeout_at(deadline, interrupted).map(drop));
+        let mut has_ended = false;
         let mut parts = loop {
             let (parts, bytes) =
                 read_parts(&mut cursors, bytes_max - counted, account, &mut skip_bytes).await;
@@ -64,15 +69,14 @@ impl Broker {
                 Err(_) => true,
             };
             let is_enough = counted + bytes >= bytes_min || !is_all || parts.iter().any(is_final);
-            if is_enough || Instant::now() >= deadline {
+            if is_enough || has_ended || Instant::now() >= deadline {
                 break parts;
             }
             counted += bytes;
             drop(parts);
             let changes = cursors.iter().map(|it| it.reader.wait_past(it.offset).boxed());
-            let mut changes: Vec<_> = changes.collect();
-            changes.push(tokio::time::sleep_until(deadline).boxed());
-            drop(select_all(changes).await);
+            let changes = std::iter::once(end.as_mut().boxed()).chain(changes);
+            has_ended = select_all(changes).await.1 == 0;
         };
         if counted > 0 {
             drop(parts);
@@ -90,6 +94,31 @@ impl Broker {
         let mut parts = parts.into_iter();
         let mut next_part = || parts.next().expect("every reader has a cursor");
         opened.into_iter().map(|reader| reader.and_then(|_| next_part())).collect()
+    }
+
+    /// Returns a future that completes when a partition no longer spans from `log_start` to the
+    /// target's offset, or gets another leader. It keeps no file open. Returns `None` if this has
+    /// happened already, or if a fetch would fail.
+    #[must_use]
+    pub fn watch_partition(
+        &self,
+        target: &FetchTarget,
+        log_start: Offset,
+    ) -> Option<Boxed<'static>> {
+        let (local, name) = (self.local().ok()?, &target.partition);
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition).ok()?;
+        let reader = Reader::open(local, &found).ok()?;
+        reader.check_epoch(target.leader_epoch).ok()?;
+        let known = (target.offset, reader.leader_epoch());
+        // The log itself starts before `log_start` while it still has deleted records.
+        let has_changed = move |now: &Progress| {
+            now.log_start_offset > log_start || (now.high_watermark, now.leader_term) != known
+        };
+        if has_changed(&reader.progress()) {
+            return None;
+        }
+        let mut progress = reader.group().progress();
+        Some(Box::pin(async move { drop(progress.wait_for(has_changed).await) }))
     }
 
     async fn open_target(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use duramen_broker::{BrokerError, Call, Cut, FetchLimits, FetchTarget, Fetched, Position};
+use duramen_env::Boxed;
 use duramen_types::{PartitionId, TopicId};
 
 use crate::context::Context;
@@ -71,11 +72,12 @@ pub(crate) async fn fetch_many(
     context: &Context,
     mut targets: Vec<FetchTarget>,
     mut wanted: FetchLimits,
+    interrupted: Boxed<'_>,
 ) -> (Vec<Result<Fetched, BrokerError>>, ResponseFault) {
     let (broker, caller, account) = (&context.broker, context.caller(), &context.account);
     let mut fault = ResponseFault::default();
     let Some(faults) = &context.options.faults else {
-        return (broker.fetch_many(&caller, &targets, wanted, account).await, fault);
+        return (broker.fetch_many(&caller, &targets, wanted, account, interrupted).await, fault);
     };
     let mut places = Vec::with_capacity(targets.len());
     for target in &mut targets {
@@ -95,7 +97,7 @@ pub(crate) async fn fetch_many(
         }
         places.push((topic, partition.partition.get(), refusal));
     }
-    let mut fetched = broker.fetch_many(&caller, &targets, wanted, account).await;
+    let mut fetched = broker.fetch_many(&caller, &targets, wanted, account, interrupted).await;
     for (part, (topic, partition, refusal)) in fetched.iter_mut().zip(places) {
         if let Some(refusal) = refusal {
             *part = Err(refusal);

@@ -2,15 +2,22 @@
 //! requests and responses list only those that have changed.
 //!
 //! A session belongs to its connection. A client whose session is not found starts a new one.
+//!
+//! Once the client has all records of a partition, the partition *rests*: fetches do not read it
+//! until it has news.
+
+mod resting;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use duramen_env::Boxed;
 use duramen_env::panics::lock;
 use duramen_metadata::is_topic_name;
 use duramen_types::TopicId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use self::resting::Resting;
 use crate::error::code;
 use crate::limits;
 use crate::messages::*;
@@ -40,12 +47,11 @@ impl SessionSlot {
         partitions * limits::FETCH_PARTITION_BYTES
     }
 
-    /// Takes the session that a request opens or continues, and lists all its partitions in the
-    /// request. Returns `None` if the client wants no session or cannot get one. An error ends the
-    /// session.
+    /// Takes the session that a request opens or continues. Returns `None` if the client wants no
+    /// session or cannot get one. An error ends the session.
     pub(crate) fn take(
         &self,
-        request: &mut FetchRequest,
+        request: &FetchRequest,
         version: i16,
     ) -> Result<Option<Session>, i16> {
         let has_ids = version >= VERSION_WITH_IDS;
@@ -63,7 +69,6 @@ impl SessionSlot {
             return Err(code::FETCH_SESSION_TOPIC_ID_ERROR);
         }
         session.update(request).ok_or(code::FETCH_SESSION_ID_NOT_FOUND)?;
-        request.topics = session.topics();
         Ok(Some(session))
     }
 
@@ -72,8 +77,8 @@ impl SessionSlot {
             return None;
         }
         let room = Arc::clone(&self.room).try_acquire_many_owned(0).ok()?;
-        let partitions = BTreeMap::new();
-        let mut session = Session { id: self.id, epoch: 0, has_ids, partitions, turn: 0, room };
+        let (id, partitions, resting) = (self.id, BTreeMap::new(), Resting::new());
+        let mut session = Session { id, epoch: 0, has_ids, partitions, resting, turn: 0, room };
         session.add(&request.topics)?;
         Some(session)
     }
@@ -92,7 +97,10 @@ impl SessionSlot {
 }
 
 /// The id and the name of a topic. Requests contain only one of them.
-type Topic = (TopicId, Arc<str>);
+pub(crate) type Topic = (TopicId, Arc<str>);
+
+/// A topic and the number of a partition.
+type Key = (Topic, i32);
 
 /// The partitions that a client fetches.
 #[derive(Debug)]
@@ -101,7 +109,8 @@ pub(crate) struct Session {
     /// The epoch of the request that is expected or being answered.
     epoch: i32,
     has_ids: bool,
-    partitions: BTreeMap<(Topic, i32), Partition>,
+    partitions: BTreeMap<Key, Partition>,
+    resting: Resting,
     /// The last turn that was given to a partition.
     turn: u64,
     /// One permit for each partition.
@@ -116,15 +125,72 @@ struct Partition {
     /// Partitions are read in this order. One that has returned records goes to the end, so that it
     /// cannot fill every response.
     turn: u64,
+    is_resting: bool,
 }
 
 impl Session {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.partitions.is_empty()
+    }
+
+    /// Returns the partitions to read. The others rest until the future from `watch` completes. It
+    /// gets a partition whose end the client has reached, and the log start that the client knows.
+    pub(crate) fn partitions_to_read(
+        &mut self,
+        watch: impl Fn(&Topic, &FetchPartition, i64) -> Option<Boxed<'static>>,
+    ) -> Vec<FetchTopic> {
+        if self.resting.is_over() {
+            return self.all_partitions();
+        }
+        while let Some(key) = self.resting.take_woken() {
+            self.wake(&key);
+        }
+        for (key, partition) in self.partitions.iter_mut().filter(|(_, it)| !it.is_resting) {
+            if let Some([high_watermark, stable, log_start]) = partition.told
+                && [high_watermark, stable] == [partition.asked.fetch_offset; 2]
+                && let Some(news) = watch(&key.0, &partition.asked, log_start)
+            {
+                partition.is_resting = true;
+                self.resting.add(key.clone(), news);
+            }
+        }
+        self.topics()
+    }
+
+    /// Returns all partitions, and ends their rest.
+    pub(crate) fn all_partitions(&mut self) -> Vec<FetchTopic> {
+        self.wake_all();
+        self.topics()
+    }
+
+    /// Waits until a resting partition must be read.
+    pub(crate) async fn wait_for_news(&mut self) {
+        if let Some(key) = self.resting.woken().await {
+            self.wake(&key);
+        }
+    }
+
+    fn wake(&mut self, key: &Key) {
+        if let Some(partition) = self.partitions.get_mut(key) {
+            partition.is_resting = false;
+        }
+    }
+
+    fn wake_all(&mut self) {
+        self.resting = Resting::new();
+        self.partitions.values_mut().for_each(|partition| partition.is_resting = false);
+    }
+
     fn update(&mut self, request: &FetchRequest) -> Option<()> {
         for forgotten in &request.forgotten_topics_data {
             let topic = self.topic(forgotten.topic_id, &forgotten.topic)?;
             for number in &forgotten.partitions {
-                if self.partitions.remove(&(topic.clone(), *number)).is_some() {
+                if let Some(removed) = self.partitions.remove(&(topic.clone(), *number)) {
                     drop(self.room.split(1));
+                    // Otherwise, the wait for its news would remain.
+                    if removed.is_resting {
+                        self.wake_all();
+                    }
                 }
             }
         }
@@ -144,6 +210,9 @@ impl Session {
                 let key = (topic.clone(), asked.partition);
                 if let Some(known) = self.partitions.get_mut(&key) {
                     known.asked = asked.clone();
+                    if known.is_resting {
+                        self.wake_all();
+                    }
                     continue;
                 }
                 if self.partitions.len() >= limits::FETCH_PARTITIONS_MAX {
@@ -151,16 +220,22 @@ impl Session {
                 }
                 self.room.merge(Arc::clone(self.room.semaphore()).try_acquire_owned().ok()?);
                 self.turn += 1;
-                let new = Partition { asked: asked.clone(), told: None, turn: self.turn };
+                let new = Partition {
+                    asked: asked.clone(),
+                    told: None,
+                    turn: self.turn,
+                    is_resting: false,
+                };
                 self.partitions.insert(key, new);
             }
         }
         Some(())
     }
 
-    /// Returns all partitions in the order of their turns.
+    /// Returns the partitions that do not rest, in the order of their turns.
     fn topics(&self) -> Vec<FetchTopic> {
-        let mut all: Vec<_> = self.partitions.iter().map(|((topic, _), it)| (topic, it)).collect();
+        let awake = self.partitions.iter().filter(|(_, it)| !it.is_resting);
+        let mut all: Vec<_> = awake.map(|((topic, _), it)| (topic, it)).collect();
         all.sort_unstable_by_key(|(_, partition)| partition.turn);
         let topics = all.chunk_by(|a, b| a.0 == b.0).map(|run| {
             let (topic_id, name) = run[0].0;

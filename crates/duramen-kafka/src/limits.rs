@@ -37,9 +37,12 @@ pub(crate) const PROTOCOLS_MAX: usize = 100;
 /// the request is handled.
 pub(crate) const FETCH_PARTITIONS_MAX: usize = 50_000;
 
-/// Partitions in all fetch sessions of a node: at most 50 MB, if each has its own topic with a long
+/// Partitions in all fetch sessions of a node: at most 90 MB, if each has its own topic with a long
 /// name. Further clients fetch without a session.
 pub(crate) const FETCH_SESSIONS_PARTITIONS_MAX: usize = 100_000;
+
+/// A fetch session reads all its partitions this often, and otherwise only those with news.
+pub(crate) const FETCH_REST: Duration = Duration::from_millis(500);
 
 /// Memory that a fetch is charged for each partition of its session, as if its request listed it.
 pub(crate) const FETCH_PARTITION_BYTES: usize = 32 * ELEMENT_BYTES_PER_BYTE;

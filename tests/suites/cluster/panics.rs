@@ -47,7 +47,7 @@ impl CallFaults for Panics {
 }
 
 /// Opens a node in this process and serves clients. Also returns its listener for other nodes.
-async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)> {
+pub(super) async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)> {
     let clients = env.net.listen("127.0.0.1:0").await?;
     let peers = env.net.listen("127.0.0.1:0").await?;
     let address = clients.local_addr()?.to_string();
@@ -87,7 +87,7 @@ async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn Listener>)
     Ok((broker, peers.into()))
 }
 
-fn request(topic: &str) -> v1::ProduceRequest {
+pub(super) fn request(topic: &str) -> v1::ProduceRequest {
     let record = v1::Record { value: Some("heartwood".into()), ..v1::Record::default() };
     let payload = v1::produce_request::Payload::Records(v1::RecordList::new(vec![record]));
     v1::ProduceRequest { topic: topic.into(), payload: Some(payload), ..Default::default() }

@@ -76,6 +76,25 @@ async fn fetch_in_a_session_lists_only_the_partitions_with_news() {
 }
 
 #[tokio::test]
+async fn waiting_fetch_of_a_session_returns_each_new_batch() {
+    let (cluster, mut wire) = super::nodes(1).await;
+    wire.create(TOPIC, 20).await;
+    let mut producer = wire.again().await;
+    let first = wire.call(fetch(0..20, 0).with_session_epoch(0), 12).await.unwrap();
+    for epoch in 1..=20 {
+        let offset = i64::from(epoch - 1);
+        let next = fetch([0], offset).with_session_id(first.session_id).with_session_epoch(epoch);
+        let waiting = wire.call(next.with_max_wait_ms(60_000), 12);
+        let (news, _) = tokio::join!(waiting, producer.call(produce(batch(1, None), -1), 9));
+        let news = news.unwrap();
+        let [partition] = &news.responses[0].partitions[..] else { panic!("{news:?}") };
+        assert_eq!((partition.partition_index, partition.high_watermark), (0, offset + 1));
+        assert!(!partition.records.as_ref().unwrap().is_empty());
+    }
+    cluster.passed();
+}
+
+#[tokio::test]
 async fn fetch_reads_each_partition_once_and_a_limited_number_of_them() {
     let (cluster, mut wire) = node().await;
     let mut repeated = fetch([0; 100], 0);

@@ -3,9 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use duramen_broker::limits::FETCH_WAIT_MAX;
 use duramen_broker::{BrokerError, FetchLimits, FetchTarget, Fetched, Isolation, PartitionName};
+use duramen_env::Boxed;
 use duramen_metadata::is_topic_name;
 use duramen_types::{MetadataIndex, Offset, PartitionId, TopicId};
+use tokio::time::Instant;
 
 use super::produce::{current_leader, endpoints};
 use super::{isolation, term};
@@ -29,11 +32,56 @@ pub(super) async fn fetch(
             return (FetchResponse { error_code, ..Default::default() }, ResponseFault::default());
         }
     };
-    let (mut response, fault) = read(context, request).await;
-    if let Some(session) = session {
-        context.fetch_session.put_back(session, &mut response);
-    }
+    let Some(mut session) = session else {
+        let topics = std::mem::take(&mut request.topics);
+        let deadline = deadline(&request, topics.iter().all(|it| it.partitions.is_empty()));
+        return read(context, &request, topics, deadline, Box::pin(std::future::pending())).await;
+    };
+    let (mut response, fault) = read_session(context, &request, &mut session).await;
+    context.fetch_session.put_back(session, &mut response);
     (response, fault)
+}
+
+/// Java's consumer ends its session with a fetch without partitions, and waits for it.
+fn deadline(request: &FetchRequest, is_empty: bool) -> Instant {
+    let wait_ms = if is_empty { 0 } else { positive(request.max_wait_ms) };
+    Instant::now() + Duration::from_millis(wait_ms).min(FETCH_WAIT_MAX)
+}
+
+fn positive(number: i32) -> u64 {
+    u64::try_from(number).unwrap_or(0)
+}
+
+/// Reads the partitions of a session that do not rest, and starts again when another one has news.
+async fn read_session(
+    context: &Context,
+    request: &FetchRequest,
+    session: &mut Session,
+) -> (FetchResponse, ResponseFault) {
+    let deadline = deadline(request, session.is_empty());
+    loop {
+        // A fetch that waits for several batches would count them again at each start.
+        let topics = match request.min_bytes {
+            ..=1 => session.partitions_to_read(|(id, name), asked, log_start| {
+                let target = target((name, *id), asked, Isolation::Uncommitted);
+                context.broker.watch_partition(&target, Offset::new(u64::try_from(log_start).ok()?))
+            }),
+            _ => session.all_partitions(),
+        };
+        let mut has_news = false;
+        let news = Box::pin(async {
+            session.wait_for_news().await;
+            has_news = true;
+        });
+        let (response, fault) = read(context, request, topics, deadline, news).await;
+        let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        if !has_news
+            || partitions.any(|it| it.error_code != 0 || !it.records.is_empty())
+            || Instant::now() >= deadline
+        {
+            return (response, fault);
+        }
+    }
 }
 
 /// Lists each partition to read once. Returns an error code if the whole request is rejected.
@@ -50,25 +98,27 @@ fn prepare(
     context.fetch_session.take(request, version)
 }
 
-async fn read(context: &Context, request: FetchRequest) -> (FetchResponse, ResponseFault) {
+async fn read(
+    context: &Context,
+    request: &FetchRequest,
+    topics: Vec<FetchTopic>,
+    deadline: Instant,
+    interrupted: Boxed<'_>,
+) -> (FetchResponse, ResponseFault) {
     if !throttle::may_fetch(context) {
         return Default::default();
     }
     let isolation = isolation(request.isolation_level);
-    let targets: Vec<FetchTarget> = request
-        .topics
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(move |it| target(topic, it, isolation)))
-        .collect();
-    let positive = |number: i32| u64::try_from(number).unwrap_or(0);
-    // Java's consumer ends its session with a fetch without partitions, and waits for it.
-    let wait_ms = if targets.is_empty() { 0 } else { positive(request.max_wait_ms) };
+    let targets = topics.iter().flat_map(|FetchTopic { topic, topic_id, partitions }| {
+        partitions.iter().map(move |it| target((topic, *topic_id), it, isolation))
+    });
+    let targets: Vec<FetchTarget> = targets.collect();
     let wanted = FetchLimits {
         bytes_max: positive(request.max_bytes).max(1),
         bytes_min: positive(request.min_bytes),
-        wait_max: Duration::from_millis(wait_ms),
+        wait_max: deadline.saturating_duration_since(Instant::now()),
     };
-    let (fetched, fault) = faults::fetch_many(context, targets, wanted).await;
+    let (fetched, fault) = faults::fetch_many(context, targets, wanted, interrupted).await;
     let batches = fetched.iter().flatten().flat_map(|part| &part.batches);
     if !throttle::admit_fetched(context, batches.map(bytes::Bytes::len).sum()) {
         return (FetchResponse::default(), fault);
@@ -77,7 +127,7 @@ async fn read(context: &Context, request: FetchRequest) -> (FetchResponse, Respo
         endpoints(context.side, fetched.iter().filter_map(|part| part.as_ref().err()));
     let reads_committed = isolation == Isolation::Committed;
     let mut fetched = fetched.into_iter();
-    let topics = request.topics.into_iter().map(|FetchTopic { topic, topic_id, partitions }| {
+    let topics = topics.into_iter().map(|FetchTopic { topic, topic_id, partitions }| {
         let answers = partitions.iter().zip(&mut fetched);
         let partitions = answers
             .map(|(asked, fetched)| partition(asked.partition, topic_id, fetched, reads_committed))
@@ -97,14 +147,18 @@ fn remove_repetitions(topics: &mut [FetchTopic]) {
     }
 }
 
-fn target(topic: &FetchTopic, asked: &FetchPartition, isolation: Isolation) -> FetchTarget {
+fn target(
+    (name, topic_id): (&str, TopicId),
+    asked: &FetchPartition,
+    isolation: Isolation,
+) -> FetchTarget {
     // A negative number maps to a partition that does not exist.
     let partition = PartitionId::new(u32::try_from(asked.partition).unwrap_or(u32::MAX));
     FetchTarget {
         partition: PartitionName {
             // An invalid name can be long, and would be copied for each partition.
-            topic: if is_topic_name(&topic.topic) { topic.topic.clone() } else { String::new() },
-            topic_id: topic.topic_id,
+            topic: if is_topic_name(name) { name.to_owned() } else { String::new() },
+            topic_id,
             partition,
             metadata_index: MetadataIndex::ZERO,
         },
@@ -160,7 +214,7 @@ mod tests {
         let partitions = vec![FetchPartition::default(); 50_000];
         let topic = FetchTopic { topic: "x".repeat(4 << 20), partitions, ..Default::default() };
         let mut topics = [topic.clone(), topic];
-        let started = tokio::time::Instant::now();
+        let started = Instant::now();
         remove_repetitions(&mut topics);
         assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
         assert_eq!(topics.map(|topic| topic.partitions.len()), [1, 0]);

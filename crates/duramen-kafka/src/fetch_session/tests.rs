@@ -1,6 +1,8 @@
 //! Tests of fetch sessions.
 
 use bytes::Bytes;
+use futures::FutureExt as _;
+use tokio::sync::watch;
 
 use super::*;
 use crate::format::Records;
@@ -29,7 +31,10 @@ fn fetch_with(
     mut request: FetchRequest,
     change: impl Fn(&mut PartitionData),
 ) -> Result<(i32, Vec<i32>, Vec<i32>), i16> {
-    let session = slot.take(&mut request, 12)?;
+    let mut session = slot.take(&request, 12)?;
+    if let Some(session) = &mut session {
+        request.topics = session.partitions_to_read(|_, _, _| None);
+    }
     let (mut response, mut read) = (FetchResponse::default(), Vec::new());
     for FetchTopic { topic, topic_id, partitions } in request.topics {
         let mut answer = FetchableTopicResponse { topic, topic_id, partitions: Vec::new() };
@@ -131,8 +136,8 @@ fn request_that_does_not_continue_the_session_ends_it() {
         (ID, 1, 13, Err(code::FETCH_SESSION_TOPIC_ID_ERROR)),
     ] {
         fetch(&slot, request(0, 0..3)).unwrap();
-        let mut next = FetchRequest { session_id: id, ..request(epoch, []) };
-        assert_eq!(slot.take(&mut next, version).map(|it| it.is_some()), expected);
+        let next = FetchRequest { session_id: id, ..request(epoch, []) };
+        assert_eq!(slot.take(&next, version).map(|it| it.is_some()), expected);
         assert_eq!(room.available_permits(), 9);
     }
 }
@@ -142,7 +147,7 @@ fn empty_response_opens_no_session_but_continues_one() {
     let slot = slot(&room(9));
     let throttled = |epoch| {
         let mut response = FetchResponse::default();
-        slot.put_back(slot.take(&mut request(epoch, 0..2), 12).unwrap().unwrap(), &mut response);
+        slot.put_back(slot.take(&request(epoch, 0..2), 12).unwrap().unwrap(), &mut response);
         response.session_id
     };
     assert_eq!(throttled(0), 0);
@@ -158,4 +163,58 @@ fn last_epoch_is_followed_by_one() {
     lock(&slot.session).as_mut().unwrap().epoch = i32::MAX;
     fetch(&slot, request(i32::MAX, [])).unwrap();
     assert_eq!(fetch(&slot, request(1, [])).unwrap().0, ID);
+}
+
+/// Returns the partitions to read if only the one in `active` has news.
+fn awake(session: &mut Session, active: &watch::Sender<i32>) -> Vec<i32> {
+    let topics = session.partitions_to_read(|_, asked, _| {
+        let (number, mut active) = (asked.partition, active.subscribe());
+        let is_quiet = *active.borrow() != number;
+        let news = async move { drop(active.wait_for(|it| *it == number).await) };
+        is_quiet.then(|| news.boxed())
+    });
+    topics.iter().flat_map(|it| &it.partitions).map(|it| it.partition).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn partition_rests_until_it_has_news_or_all_are_checked() {
+    let (slot, active) = (slot(&room(999)), watch::Sender::new(-1));
+    let behind = |it: &mut PartitionData| match it.partition_index {
+        1 => (it.high_watermark, it.last_stable_offset) = (5, 5),
+        2 => it.high_watermark = 5,
+        3 => it.error_code = 6,
+        _ => {}
+    };
+    fetch_with(&slot, request(0, 0..500), behind).unwrap();
+    let mut session = slot.take(&request(1, []), 12).unwrap().unwrap();
+    assert_eq!(awake(&mut session, &active), [1, 2, 3]);
+    active.send_replace(499);
+    assert_eq!(awake(&mut session, &active), [1, 2, 3, 499]);
+    let started = tokio::time::Instant::now();
+    active.send_replace(7);
+    session.wait_for_news().await;
+    assert!(started.elapsed().is_zero());
+    assert_eq!(awake(&mut session, &active), [1, 2, 3, 7]);
+    session.wait_for_news().await;
+    assert_eq!(started.elapsed(), limits::FETCH_REST);
+    assert_eq!(awake(&mut session, &active).len(), 500);
+    assert_eq!(active.receiver_count(), 0);
+    assert_eq!(awake(&mut session, &active), [1, 2, 3, 7]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn changed_or_forgotten_partition_leaves_no_wait_behind() {
+    let (slot, active) = (slot(&room(9)), watch::Sender::new(-1));
+    fetch(&slot, request(0, 0..3)).unwrap();
+    let mut moved = request(2, [1]);
+    moved.topics[0].partitions[0].fetch_offset = 9;
+    let mut less = request(3, []);
+    less.forgotten_topics_data =
+        vec![ForgottenTopic { topic: "t".into(), partitions: vec![0], ..Default::default() }];
+    for (next, read, waits) in [(request(1, []), 0, 3), (moved, 1, 2), (less, 1, 1)] {
+        let mut session = slot.take(&next, 12).unwrap().unwrap();
+        assert_eq!(awake(&mut session, &active).len(), read);
+        assert_eq!(active.receiver_count(), waits);
+        slot.put_back(session, &mut FetchResponse::default());
+    }
 }
