@@ -79,6 +79,12 @@ pub(crate) const REQUEST_BATCHES: usize = 2_048;
 /// How much longer to wait for the response than the node may take.
 pub(crate) const ANSWER_GRACE: Duration = Duration::from_secs(1);
 
+/// A node counts as busy while this many requests wait for its response.
+pub(crate) const BUSY_STREAM_REQUESTS: usize = 16;
+
+/// A batch of this size is not small: its bytes cost a node about as much as its request.
+pub(crate) const SMALL_BATCH_BYTES: usize = 64 << 10;
+
 /// Maximum number of queued requests per node.
 pub(crate) const STREAM_QUEUE: usize = 16;
 

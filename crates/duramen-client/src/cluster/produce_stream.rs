@@ -66,6 +66,11 @@ impl ProduceStream {
         self.pending.lock().ended.is_some()
     }
 
+    /// Returns whether many requests are waiting for the node.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.pending.lock().waiting.len() >= limits::BUSY_STREAM_REQUESTS
+    }
+
     /// Sends a request as soon as there is room in the queue. The receiver always gets an answer,
     /// even if the stream ends or this call is cancelled.
     pub(crate) async fn submit(

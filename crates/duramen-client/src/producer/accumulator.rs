@@ -140,8 +140,13 @@ impl Accumulator {
         self.batches + u64::from(!fits)
     }
 
-    /// Takes the oldest batch that is full or has waited for `linger`.
-    pub(super) fn take_due(&mut self, now: Instant, linger: Duration) -> NextBatch {
+    /// Takes the oldest batch that is full, or has waited for `linger` and has `bytes_min`.
+    pub(super) fn take_due(
+        &mut self,
+        now: Instant,
+        linger: Duration,
+        bytes_min: usize,
+    ) -> NextBatch {
         if let Some(full) = self.full.pop_front() {
             return NextBatch::Batch(Box::new(full));
         }
@@ -149,10 +154,12 @@ impl Accumulator {
             return NextBatch::Nothing;
         };
         let at = end_of(since, linger);
-        if at > now && self.urgent != Some(self.batches) {
+        let is_urgent = self.urgent == Some(self.batches);
+        if at > now && !is_urgent {
             return NextBatch::At(at);
         }
-        self.close_if(|_| true).map_or(NextBatch::Nothing, |open| NextBatch::Batch(Box::new(open)))
+        let due = self.close_if(|open| is_urgent || open.builder.size_bytes() >= bytes_min);
+        due.map_or(NextBatch::Nothing, |open| NextBatch::Batch(Box::new(open)))
     }
 
     /// Takes the oldest batch if it was opened before `then`.
@@ -224,7 +231,7 @@ mod tests {
     fn new_batch_starts_with_the_size_of_the_last_one() {
         type Close = fn(&mut Accumulator);
         let closings: [(&str, Close); 4] = [
-            ("ripe", |batches| drop(batches.take_due(Instant::now(), Duration::ZERO))),
+            ("ripe", |batches| drop(batches.take_due(Instant::now(), Duration::ZERO, 0))),
             ("old", |batches| drop(batches.take_older(Instant::now() + Duration::from_secs(1)))),
             ("flushed", |batches| drop(batches.take_all())),
             ("other timestamps", |batches| append(batches, 10, i64::MAX)),

@@ -167,9 +167,14 @@ impl Worker {
         if self.renew {
             return NextBatch::Nothing;
         }
-        let is_flushing = self.shared.is_flushing();
-        let linger = if is_flushing { Duration::ZERO } else { self.shared.options.linger };
-        cell.lock().take_due(Instant::now(), linger)
+        if self.shared.is_flushing() {
+            return cell.lock().take_due(Instant::now(), Duration::ZERO, 0);
+        }
+        // A small request costs a node about the same whatever its size. So if the node is busy, a
+        // small batch waits for the partition's previous request, whose response wakes the worker.
+        let waits = !self.window.is_empty() && self.stream.as_ref().is_some_and(|it| it.is_busy());
+        let bytes_min = if waits { limits::SMALL_BATCH_BYTES } else { 0 };
+        cell.lock().take_due(Instant::now(), self.shared.options.linger, bytes_min)
     }
 
     fn seal(&mut self, open: super::accumulator::Open) -> Option<Sealed> {
@@ -476,24 +481,4 @@ fn payload(batches: &[Sealed]) -> Bytes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::fake::Fake;
-    use crate::{ProducerOptions, ProducerRecord};
-
-    #[tokio::test]
-    async fn no_batch_is_sealed_with_a_discarded_producer_id() {
-        let fake = Fake::with_topic(3, 1).await;
-        let options = ProducerOptions { linger: Duration::ZERO, ..ProducerOptions::default() };
-        let producer = fake.client().await.producer("t", options).await.unwrap();
-        let cell = producer.shared.cells.get(0).unwrap();
-        // Keeps the producer from starting its own worker.
-        cell.started.store(true, std::sync::atomic::Ordering::Release);
-        let mut worker = Worker::new(Arc::clone(&producer.shared), PartitionId::new(0));
-        worker.renew = true;
-        let _delivery = producer.try_send(&ProducerRecord::new("a".to_owned())).unwrap();
-        assert!(worker.next_request(cell).0.is_empty());
-        assert!(worker.renew_identity(cell).await);
-        assert_eq!(worker.next_request(cell).0.len(), 1);
-    }
-}
+mod tests;
