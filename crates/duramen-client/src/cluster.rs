@@ -6,6 +6,7 @@ mod login;
 mod node;
 mod pool;
 mod produce_stream;
+mod route;
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -31,6 +32,7 @@ use crate::retry::Attempts;
 pub(crate) use coordinator::of_group;
 pub(crate) use node::{Named, Node};
 pub(crate) use produce_stream::{Answer, ProduceStream};
+pub(crate) use route::Route;
 
 /// A topic with the id that it had when a producer or consumer was created. All requests contain
 /// this id.
@@ -315,12 +317,7 @@ impl Cluster {
     }
 
     /// Returns the address to try for a partition after this many consecutive failures.
-    pub(crate) fn route(
-        &self,
-        topic: &PinnedTopic,
-        partition: PartitionId,
-        failures: u32,
-    ) -> Arc<str> {
+    fn route(&self, topic: &PinnedTopic, partition: PartitionId, failures: u32) -> Arc<str> {
         self.replica(&topic.name, partition, failures).unwrap_or_else(|| self.any_address())
     }
 
@@ -367,12 +364,12 @@ impl Cluster {
     ) -> Result<BTreeMap<PartitionId, PartitionOffsets>, ClientError> {
         let mut attempts = Attempts::new("list offsets", self.options.request_timeout);
         let mut found = BTreeMap::new();
-        let mut failures = 0;
+        let mut routes: BTreeMap<PartitionId, Route> = BTreeMap::new();
         let mut damaged = 0;
         loop {
             let mut by_node: BTreeMap<Arc<str>, Vec<(PartitionId, Start)>> = BTreeMap::new();
             for (partition, start) in positions.iter().filter(|(p, _)| !found.contains_key(*p)) {
-                let address = self.route(topic, *partition, failures);
+                let address = routes.entry(*partition).or_default().next(self, topic, *partition);
                 by_node.entry(address).or_default().push((*partition, *start));
             }
             if by_node.is_empty() {
@@ -398,7 +395,7 @@ impl Cluster {
             }
             attempts.again(failure, self.random()).await?;
             self.refresh(topic).await?;
-            failures += 1;
+            routes.values_mut().for_each(|route| route.failures += 1);
         }
     }
 

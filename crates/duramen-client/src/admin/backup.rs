@@ -8,7 +8,7 @@ use duramen_proto::v1::restore_partition_request::Step;
 use duramen_types::Offset;
 use tonic::{Response, Status};
 
-use crate::cluster::{Cluster, Node, PinnedTopic, attempt_until};
+use crate::cluster::{Cluster, Node, PinnedTopic, Route, attempt_until};
 use crate::retry::Attempts;
 use crate::{ClientError, NamedPartition, Start};
 
@@ -219,13 +219,13 @@ impl BackupAdmin {
         call: impl Fn(Arc<Node>, v1::BackupPartition) -> F,
     ) -> Result<T, ClientError> {
         let (cluster, partition, topic) = (&self.cluster, named.partition, pinned(named));
-        let (mut attempts, mut failures) =
-            (Attempts::new(what, cluster.options.request_timeout), 0);
+        let mut attempts = Attempts::new(what, cluster.options.request_timeout);
+        let mut route = Route::default();
         loop {
-            if failures > 0 || cluster.replica(&topic.name, partition, 0).is_none() {
+            if route.failures > 0 || cluster.replica(&topic.name, partition, 0).is_none() {
                 Box::pin(cluster.refresh(&topic)).await?;
             }
-            let node = cluster.node(&cluster.route(&topic, partition, failures));
+            let node = cluster.node(&route.next(cluster, &topic, partition));
             let place = v1::BackupPartition {
                 topic: topic.name.to_string(),
                 topic_id: topic.id_bytes(),
@@ -239,7 +239,7 @@ impl BackupAdmin {
             };
             let knows_leader =
                 failure.is_about_load() || cluster.follow_redirect(&topic, partition, &failure);
-            failures = if knows_leader { 0 } else { failures + 1 };
+            route.failures = if knows_leader { 0 } else { route.failures + 1 };
             attempts.again(failure, cluster.random()).await?;
         }
     }

@@ -5,7 +5,7 @@ use duramen_types::{NodeId, Offset, PartitionId};
 
 use super::{Admin, TopicDescription, is_in_doubt, named};
 use crate::ClientError;
-use crate::cluster::attempt_until;
+use crate::cluster::{Route, attempt_until};
 use crate::retry::Attempts;
 
 impl Admin {
@@ -87,7 +87,7 @@ impl Admin {
         let cluster = &self.cluster;
         let topic = cluster.pin_topic(topic).await?;
         let mut attempts = Attempts::new("delete records", cluster.options.request_timeout);
-        let mut failures = 0;
+        let mut route = Route::default();
         loop {
             let request = v1::DeleteRecordsRequest {
                 topic: topic.name.to_string(),
@@ -96,7 +96,7 @@ impl Admin {
                 before: before.get(),
                 metadata_index: cluster.metadata_index(),
             };
-            let node = cluster.node(&cluster.route(&topic, partition, failures));
+            let node = cluster.node(&route.next(cluster, &topic, partition));
             let call = Box::pin(async { node.admin().delete_records(request).await });
             let failure = match attempt_until(attempts.attempt_deadline(), &node, call).await {
                 Ok(answer) => {
@@ -107,7 +107,7 @@ impl Admin {
                 Err(failure) => return Err(topic.error(partition, failure)),
             };
             let is_redirected = cluster.follow_redirect(&topic, partition, &failure);
-            failures = if is_redirected { 0 } else { failures + 1 };
+            route.failures = if is_redirected { 0 } else { route.failures + 1 };
             attempts.again(failure, cluster.random()).await?;
             cluster.refresh(&topic).await?;
         }

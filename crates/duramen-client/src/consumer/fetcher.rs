@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::options::OutOfRange;
 use super::slot::{Session, Slot, Wanted};
-use crate::cluster::{Cluster, Node, PinnedTopic};
+use crate::cluster::{Cluster, Node, PinnedTopic, Route};
 use crate::failure::Failure;
 use crate::retry::Backoff;
 use crate::{ClientError, Start, limits};
@@ -98,7 +98,7 @@ struct Progress {
     next: Offset,
     /// Whether this session has queued any data.
     begun: bool,
-    failures: u32,
+    route: Route,
     /// The time of the first failure since the last successful response.
     failing_since: Option<Instant>,
     redirects: u32,
@@ -121,7 +121,7 @@ impl Fetcher {
             session,
             next: session.begin,
             begun: false,
-            failures: 0,
+            route: Route::default(),
             failing_since: None,
             redirects: 0,
             unknown_topic: 0,
@@ -167,7 +167,7 @@ impl Fetcher {
             }
         };
         let partition = self.slot.partition();
-        let address = self.cluster.route(&self.topic, partition, progress.failures);
+        let address = progress.route.next(&self.cluster, &self.topic, partition);
         let node = self.cluster.node(&address);
         if progress.failing_since.is_some_and(|since| since.elapsed() >= limits::SLOW_CALL) {
             node.warn_slow(&format!("read {}-{partition}", self.topic.name));
@@ -291,7 +291,7 @@ impl Fetcher {
                     }
                 }
                 progress.next = progress.next.max(Offset::new(answer.next_offset));
-                progress.failures = 0;
+                progress.route.failures = 0;
                 progress.redirects = 0;
                 progress.unknown_topic = 0;
                 progress.backoff.reset();
@@ -332,7 +332,7 @@ impl Fetcher {
         let redirected = self.cluster.follow_redirect(&self.topic, partition, &failure);
         if redirected && progress.redirects < limits::REDIRECTS_AT_ONCE {
             progress.redirects += 1;
-            progress.failures = 0;
+            progress.route.failures = 0;
             return Ok(());
         }
         let wait = progress.backoff.next(self.cluster.random()).max(failure.wait());
@@ -340,7 +340,7 @@ impl Fetcher {
         if failure.is_about_load() {
             return Ok(());
         }
-        progress.failures += 1;
+        progress.route.failures += 1;
         match self.cluster.refresh(&self.topic).await {
             Err(
                 error @ (ClientError::TopicRecreated { .. } | ClientError::UnknownTopic { .. }),

@@ -22,7 +22,7 @@ use super::pace::Pace;
 use super::sealed::Sealed;
 use super::settle::{Failed, Settled, Terms, settle};
 use super::{Cell, Shared, end_of};
-use crate::cluster::{Answer, ProduceStream};
+use crate::cluster::{Answer, ProduceStream, Route};
 use crate::failure::Failure;
 use crate::retry::Backoff;
 use crate::{ClientError, limits};
@@ -47,8 +47,7 @@ pub(super) struct Worker {
     stream: Option<Arc<ProduceStream>>,
     /// When the last response arrived, or the first request in flight was sent.
     heard: Instant,
-    /// The number of consecutive failures, which determines the next node to try.
-    failures: u32,
+    route: Route,
     /// The number of consecutive redirects that were followed immediately.
     redirects: u32,
     unknown_topic: u32,
@@ -74,7 +73,7 @@ impl Worker {
             requests: 0,
             stream: None,
             heard: Instant::now(),
-            failures: 0,
+            route: Route::default(),
             redirects: 0,
             unknown_topic: 0,
             backoff: Backoff::default(),
@@ -222,7 +221,7 @@ impl Worker {
             self.heard = now;
         }
         let stream = self.stream.get_or_insert_with(|| {
-            let address = cluster.route(topic, self.partition, self.failures);
+            let address = self.route.next(cluster, topic, self.partition);
             cluster.produce_stream(&address)
         });
         let submitted = tokio::time::timeout_at(expires, stream.submit(request)).await;
@@ -242,7 +241,7 @@ impl Worker {
         self.heard = Instant::now();
         match answer {
             Ok(ack) => {
-                self.failures = 0;
+                self.route.failures = 0;
                 self.redirects = 0;
                 self.unknown_topic = 0;
                 self.backoff.reset();
@@ -343,10 +342,10 @@ impl Worker {
         self.stream = None;
         if redirected && self.redirects < limits::REDIRECTS_AT_ONCE {
             self.redirects += 1;
-            self.failures = 0;
+            self.route.failures = 0;
             return;
         }
-        self.failures += 1;
+        self.route.failures += 1;
         self.pause(&first).await;
         self.refresh().await;
     }
