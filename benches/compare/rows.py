@@ -32,7 +32,7 @@ class Row:
 
 
 def keyed(partitions, rate):
-    short = f"{partitions:,} partitions at {rate:,}/s"
+    short = f"{partitions:,} partition{'s' if partitions > 1 else ''} at {rate:,}/s"
     return Row("e2e", f"Keyed records, {short}", short, size=1000, nodes=3,
                partitions=partitions, rate=rate, is_keyed=True)
 

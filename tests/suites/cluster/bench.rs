@@ -78,6 +78,7 @@ async fn bench_prints_plausible_results() {
         assert!(near(per_million, 2.0 * value(&report, "server_cpu_s_per_gb"), 0.0), "{report}");
         let in_order = ["p50_us", "p99_us", "p999_us", "max_us"].map(|field| value(&report, field));
         assert!(in_order[0] > 0.0 && in_order.is_sorted(), "{report}");
+        assert_eq!(report["ack_max_us"].as_u64().is_some_and(|it| it > 0), name == "e2e");
         match name {
             "e2e" => assert_eq!(records, 100.0),
             "consume-cold" => assert_eq!(records, 500.0),

@@ -48,6 +48,8 @@ impl Schedule {
 #[derive(Clone, Debug, Default)]
 struct Sent {
     acknowledged: u64,
+    /// The longest wait of a measured record for its acknowledgement.
+    ack_max: Duration,
     errors: u64,
     error: Option<String>,
     is_over: bool,
@@ -89,7 +91,9 @@ pub(super) async fn run(bench: &Bench, args: &E2eArgs) -> Result<Report, CliErro
     }));
     let tally = Tally { records: latencies.len(), latencies, errors: sent.errors + lost, error };
     let counted = Counted { tally, used };
-    Ok(Report::new("e2e", bench, &counted))
+    let mut report = Report::new("e2e", bench, &counted);
+    report.ack_max_us = u64::try_from(sent.ack_max.as_micros()).ok();
+    Ok(report)
 }
 
 /// Sends each record when it is due.
@@ -111,7 +115,7 @@ async fn produce(
                 .partition(PartitionId::new(partition));
             match producer.send(record).await {
                 Ok(delivery) => {
-                    if deliveries.send(delivery).await.is_err() {
+                    if deliveries.send((number, delivery)).await.is_err() {
                         break;
                     }
                 }
@@ -126,7 +130,7 @@ async fn produce(
         drop(deliveries);
         producer.flush().await;
     };
-    tokio::join!(metronome, send, tally(waiting, &sent));
+    tokio::join!(metronome, send, tally(waiting, schedule, &sent));
     sent.send_modify(|sent| sent.is_over = true);
 }
 
@@ -146,11 +150,20 @@ fn beat(schedule: &Schedule, tick: &mpsc::Sender<u64>) {
     }
 }
 
-async fn tally(mut waiting: mpsc::Receiver<Delivery>, sent: &watch::Sender<Sent>) {
-    while let Some(delivery) = waiting.recv().await {
+async fn tally(
+    mut waiting: mpsc::Receiver<(u64, Delivery)>,
+    schedule: Schedule,
+    sent: &watch::Sender<Sent>,
+) {
+    while let Some((number, delivery)) = waiting.recv().await {
         let outcome = delivery.await;
         sent.send_modify(|sent| match outcome {
-            Ok(_) => sent.acknowledged += 1,
+            Ok(_) => {
+                sent.acknowledged += 1;
+                if schedule.counts(number) {
+                    sent.ack_max = sent.ack_max.max(schedule.due(number).elapsed());
+                }
+            }
             Err(error) => {
                 sent.errors += 1;
                 sent.error.get_or_insert_with(|| error.to_string());

@@ -27,6 +27,9 @@ pub(super) struct Report {
     p99_us: u64,
     p999_us: u64,
     max_us: u64,
+    /// The longest time from when a record was due until it was acknowledged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) ack_max_us: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     handout_p50_us: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,6 +67,7 @@ impl Report {
             p99_us: latencies.value_at_quantile(0.99),
             p999_us: latencies.value_at_quantile(0.999),
             max_us: latencies.max(),
+            ack_max_us: None,
             handout_p50_us: None,
             handout_p99_us: None,
             errors: *errors,
