@@ -186,7 +186,10 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Content>, Journ
     let read_range = |first, end: u64| {
         read_sectors(&*file, first, end.min(len)).map_err(JournalError::io("read", &path))
     };
-    let heads = read_range(0, BLOCK_SECTORS)?;
+    // The head is one block, which a medium can lose at once. The next sector tells this from a
+    // disk that reads nothing.
+    let mut heads = read_range(0, BLOCK_SECTORS + 1)?;
+    heads.truncate(usize::try_from(BLOCK_SECTORS).unwrap_or(0));
     let head = heads.iter().map(|it| decode_head(it)).find(|it| *it != Err(SlotFault::Bad));
     let head = match head {
         Some(Ok(head)) => head,

@@ -261,7 +261,7 @@ fn damage_to_the_last_batch_is_not_taken_for_a_torn_write() {
 fn disk_that_cannot_be_read_for_a_while_is_not_taken_for_damage() {
     let reads = || Fault::new(DiskCall::Read).path_contains(FILE).path_lacks(HINT);
     let faults = [
-        reads().times(9),
+        reads().times(10),
         reads().error(ErrorKind::OutOfMemory).after(1).times(2),
         reads().error(ErrorKind::TimedOut).after(1).times(2),
     ];
@@ -273,6 +273,15 @@ fn disk_that_cannot_be_read_for_a_while_is_not_taken_for_damage() {
         assert!(matches!(node.open_journal(), Err(JournalError::Io { .. })));
         assert!(!node.open_journal().unwrap().is_empty());
     }
+}
+
+#[test]
+fn unreadable_head_is_damage() {
+    let node = Node::new(1, 1 << 20);
+    assert_eq!(node.write(0), Added::Taken);
+    node.cut_power(CrashMode::KeepAll);
+    (0..RING).step_by(512).for_each(|at| node.corrupt(FILE, at, Corruption::UnreadableSector));
+    assert!(node.open_journal().unwrap_err().is_loss());
 }
 
 #[test]
