@@ -428,7 +428,7 @@ impl RaftGroup {
         let closing = move || {
             let saved = replica.save_final_checkpoint();
             // The log is closed even if the checkpoint has failed.
-            replica.log.close().map_err(std::io::Error::other).and(saved)
+            replica.close_log().and(saved)
         };
         if let Err(error) = self.replica.env.tasks.blocking("group-close", closing).await {
             tracing::warn!(group = %self.id(), %error, "could not close the log cleanly");

@@ -456,6 +456,14 @@ impl Replica {
         }
     }
 
+    /// Closes the log. Stops the node if the disk fails, but not if it is only full.
+    pub(crate) fn close_log(&self) -> io::Result<()> {
+        self.log.close().map_err(|error| match &error {
+            LogError::Io { source, .. } if !is_full(source) => self.io_error(error),
+            _ => io::Error::other(error),
+        })
+    }
+
     /// Stops the node, unless the log has only been closed before the disk had room for its frames.
     pub(crate) fn sync_failed(&self, error: &io::Error) {
         let cause = error.get_ref().and_then(|cause| cause.downcast_ref());

@@ -204,6 +204,17 @@ fn replica_whose_append_waits_for_room_can_be_removed() {
 }
 
 #[test]
+fn failed_sync_of_a_closing_replica_stops_the_node() {
+    let (mut cluster, groups) = partitions(101, 1, FeatureLevel::SIX);
+    write_to_all(&mut cluster, &groups);
+    let id = groups[0];
+    let failing = Fault::new(DiskCall::Sync).times(u64::MAX).path_contains(&format!("{id}-"));
+    cluster.node(2).disk.inject(failing);
+    cluster.call(2, move |host| async move { host.close_group(id).await });
+    assert!(cluster.node(2).stop_reason().is_some());
+}
+
+#[test]
 fn exhausted_disk_gets_no_writes_for_the_journal() {
     let (mut cluster, groups) = partitions(98, 2, FeatureLevel::SEVEN);
     write_to_all(&mut cluster, &groups);
