@@ -28,7 +28,8 @@ impl RaftGroup {
     /// Asks for covers and sends heartbeats. Returns what is left to do.
     pub(super) fn lead(&self, visits: &mut Visits, round: &mut Round<'_>) -> Next {
         let (covers, vote, now) = (&self.replica.liveness.covers, self.vote(), round.now);
-        if self.is_disk_hung(visits, now) {
+        let is_other = |node| node != self.replica.node && self.links.answers(node);
+        if self.is_disk_hung(visits, now) && self.has_majority(is_other) {
             covers.retain(|_| false);
             return Next::Visit;
         }

@@ -21,20 +21,25 @@ impl RaftGroup {
     /// still answers them.
     #[must_use]
     pub fn led_ago(&self) -> Option<Duration> {
-        if self.has_applied_all() { self.lease_age() } else { self.answered_ago() }
+        if self.has_applied_all() { self.lease_age() } else { self.request_age() }
     }
 
     /// Like [`Self::led_ago`], but beats always count.
     fn lease_age(&self) -> Option<Duration> {
+        let answered = self.request_age()?;
+        let confirmed = (answered > limits::TICK).then(|| self.confirmed_ago()).flatten();
+        Some(confirmed.map_or(answered, |confirmed| confirmed.min(answered)))
+    }
+
+    /// Like [`Self::led_ago`], but beats never count.
+    fn request_age(&self) -> Option<Duration> {
         let believed = self.answered_ago()?;
         // openraft also counts a request that only names a commit, even if it was never sent.
         let members = Arc::clone(&self.watched.server.borrow_watched().membership_config);
         let voters = members.membership().get_joint_config();
         let now = Instant::now();
         let sent = self.acknowledged.answered_by_majority(voters, self.replica.id)?;
-        let answered = believed.max(now.saturating_duration_since(sent));
-        let confirmed = (answered > limits::TICK).then(|| self.confirmed_ago()).flatten();
-        Some(confirmed.map_or(answered, |confirmed| confirmed.min(answered)))
+        Some(believed.max(now.saturating_duration_since(sent)))
     }
 
     /// Time since the last beats were sent that a majority has answered for this leader.

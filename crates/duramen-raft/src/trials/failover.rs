@@ -235,7 +235,7 @@ fn leader_that_is_stuck_on_its_disk_is_replaced_although_its_node_beats() {
 
 #[test]
 fn leader_whose_disk_hangs_is_replaced_although_all_its_entries_are_committed() {
-    let (mut cluster, leader, _) = idle_group(93);
+    let (mut cluster, leader, followers) = idle_group(93);
     let group = cluster.group(leader, PARTITION);
     let log = &group.replica.log;
     log.set_options(LogOptions { inflight_bytes_max: 2_048, ..log.options() });
@@ -247,6 +247,11 @@ fn leader_whose_disk_hangs_is_replaced_although_all_its_entries_are_committed() 
     drop(group);
     cluster.pass(Duration::from_secs(2));
     assert_eq!(cluster.leader(PARTITION), leader, "a slow sync costs no election");
+    cluster.crash(followers[0], None);
+    cluster.pass(2 * limits::LEADER_DISK_PATIENCE);
+    let lease = |host: Arc<RaftHost>| async move { host.group(PARTITION).unwrap().read_lease() };
+    assert!(cluster.call(leader, lease).is_some(), "nobody can replace it, so it serves reads");
+    cluster.start(followers[0]);
     cluster.leader_but(PARTITION, leader);
     cluster.write(3);
 }
@@ -266,7 +271,10 @@ fn late_answers_do_not_extend_the_read_lease() {
         drop(syncs);
         cluster.pass(Duration::from_millis(20));
     }
+    let _unanswered = cluster.start_writing(leader, PARTITION, 1);
     cluster.pass(last_heard + limits::LEADER_LEASE - cluster.elapsed());
+    let led_ago = |host: Arc<RaftHost>| async move { host.group(PARTITION).unwrap().led_ago() };
+    assert!(cluster.call(leader, led_ago).unwrap() >= limits::LEADER_LEASE);
     let lease = |host: Arc<RaftHost>| async move { host.group(PARTITION).unwrap().read_lease() };
     assert_eq!(cluster.call(leader, lease), None);
 }
