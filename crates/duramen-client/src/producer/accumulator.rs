@@ -13,8 +13,8 @@ use super::delivery::{Completer, Delivery, Outcome};
 use super::end_of;
 use super::options::ProducerOptions;
 use super::sealed::{Permits, Taken};
-use crate::ClientError;
 use crate::monitor::Monitor;
+use crate::{ClientError, limits};
 
 /// A batch that is being filled or is full.
 #[derive(Debug)]
@@ -104,6 +104,7 @@ impl Accumulator {
         }
         let open =
             self.open.get_or_insert_with(|| Open::new(options, self.last_bytes, &self.monitor));
+        let was_small = open.builder.size_bytes() < limits::SMALL_BATCH_BYTES;
         let index = match open.builder.append(record, headers.clone()) {
             Ok(index) => index,
             // The timestamp is too far from the batch's first one, so start a new batch.
@@ -116,6 +117,8 @@ impl Accumulator {
             }
             Err(error) => return Err(error.into()),
         };
+        // The worker may have held it back.
+        wake |= was_small && open.builder.size_bytes() >= limits::SMALL_BATCH_BYTES;
         open.permits.absorb(taken);
         self.monitor.records_sent.add(1);
         let delivery = Delivery {
@@ -214,7 +217,7 @@ mod tests {
 
     use super::*;
 
-    fn append(accumulator: &mut Accumulator, len: usize, timestamp: i64) {
+    fn append(accumulator: &mut Accumulator, len: usize, timestamp: i64) -> bool {
         let value = vec![7; len];
         let timestamp = Timestamp::from_millis(timestamp);
         let record = RecordRef { key: None, value: Some(&value), timestamp };
@@ -223,8 +226,16 @@ mod tests {
         let taken = Taken::take(&room, len).now_or_never().unwrap();
         let bytes = record_bytes(record.key, record.value, headers.clone());
         let partition = PartitionId::new(0);
-        accumulator.append(partition, record, headers, (taken, bytes), &options).unwrap();
+        let append = accumulator.append(partition, record, headers, (taken, bytes), &options);
         assert_eq!(room.available_permits(), 0, "the batch holds all permits");
+        append.unwrap().wake
+    }
+
+    #[test]
+    fn worker_is_woken_for_a_new_batch_and_when_it_is_no_longer_small() {
+        let mut batches = Accumulator::default();
+        let wakes = [1, 1, limits::SMALL_BATCH_BYTES, 1].map(|len| append(&mut batches, len, 0));
+        assert_eq!(wakes, [true, false, true, false]);
     }
 
     #[test]
@@ -234,7 +245,7 @@ mod tests {
             ("ripe", |batches| drop(batches.take_due(Instant::now(), Duration::ZERO, 0))),
             ("old", |batches| drop(batches.take_older(Instant::now() + Duration::from_secs(1)))),
             ("flushed", |batches| drop(batches.take_all())),
-            ("other timestamps", |batches| append(batches, 10, i64::MAX)),
+            ("other timestamps", |batches| _ = append(batches, 10, i64::MAX)),
         ];
         for (how, close) in closings {
             let mut batches = Accumulator::default();
