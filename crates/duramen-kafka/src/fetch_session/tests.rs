@@ -40,6 +40,7 @@ fn fetch_with(
         let mut answer = FetchableTopicResponse { topic, topic_id, partitions: Vec::new() };
         for asked in partitions {
             let mut data = PartitionData { partition_index: asked.partition, ..Default::default() };
+            (data.last_stable_offset, data.log_start_offset) = (0, 0);
             change(&mut data);
             read.push(asked.partition);
             answer.partitions.push(data);
