@@ -136,6 +136,8 @@ class Browser:
     def confirm(self, label, outcome):
         """Clicks the button of a dialog, and waits for the message that confirms the change."""
         self.until(lambda: self.run("return scope.querySelector('dialog [type=submit]')?.innerText") == label)
+        # The message of an earlier change may still be there, and may have the same text.
+        self.run("document.querySelector('#toasts').replaceChildren()")
         self.click(label)
         self.until(lambda: outcome in self.run("return document.querySelector('#toasts').textContent"))
 
