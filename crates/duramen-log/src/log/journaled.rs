@@ -91,6 +91,13 @@ impl Log {
         self.state().journal_share().is_some()
     }
 
+    /// Whether some frames are durable only in the journal, so that a sync needs room for them.
+    #[must_use]
+    pub fn has_journaled_frames(&self) -> bool {
+        let state = self.state();
+        state.journaled.durable_end > state.durable_end
+    }
+
     /// Appends the records of the frames that are not durable yet to `out`, if they fit into `room`.
     /// Returns the first of their indexes and the mark after them.
     pub(crate) fn take_for_journal(

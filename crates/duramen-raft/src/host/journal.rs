@@ -156,16 +156,21 @@ impl NodeJournal {
     pub(super) fn offer(self: &Arc<Self>, log: &Arc<Log>, turn: Turn) -> Option<Turn> {
         let is_allowed =
             self.journal.get().is_some() || self.parts.level.get() >= FeatureLevel::SEVEN;
-        if !is_allowed || self.is_disk_exhausted() || !log.suits_journal() {
+        if !is_allowed || !log.suits_journal() {
+            return Some(turn);
+        }
+        // On an exhausted disk, a log takes the way that needs less room.
+        let is_exhausted = self.is_disk_exhausted();
+        if is_exhausted && !log.has_journaled_frames() {
             return Some(turn);
         }
         let replica = log.identity().replica;
         let mut queue = lock(&self.queue);
         let streak = queue.streak.filter(|(last, _)| *last == replica).map_or(0, |(_, it)| it);
-        if streak >= limits::JOURNAL_STREAK {
+        if streak >= limits::JOURNAL_STREAK && !is_exhausted {
             return Some(turn);
         }
-        queue.streak = Some((replica, streak + 1));
+        queue.streak = Some((replica, streak.saturating_add(1)));
         queue.waiting.push_back((Arc::clone(log), turn));
         if !std::mem::replace(&mut queue.is_writing, true) {
             drop(queue);

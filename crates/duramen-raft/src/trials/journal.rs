@@ -215,18 +215,22 @@ fn failed_sync_of_a_closing_replica_stops_the_node() {
 }
 
 #[test]
-fn exhausted_disk_gets_no_writes_for_the_journal() {
+fn elections_on_an_exhausted_disk_move_no_frames_to_or_from_the_journal() {
     let (mut cluster, groups) = partitions(98, 2, FeatureLevel::SEVEN);
     write_to_all(&mut cluster, &groups);
     cluster.node(2).host().unwrap().set_disk_room(DiskRoom::Exhausted);
     cluster.pass(3 * limits::JOURNAL_AGE);
+    cluster.node(3).host().unwrap().set_disk_room(DiskRoom::Exhausted);
     assert_eq!([2, 3].map(|node| unsynced_logs(&cluster, &groups, node)), [2, 0]);
-    cluster.node(2).disk.set_trace(true);
+    [2, 3].iter().for_each(|node| cluster.node(*node).disk.set_trace(true));
     cluster.crash(1, None);
     groups.iter().for_each(|id| cluster.settle(*id, &[2, 3]));
-    let calls = cluster.node(2).disk.take_trace();
-    assert!(calls.iter().any(|call| call.starts_with("Sync") && call.contains(".log")));
-    assert!(calls.iter().all(|call| !call.contains("/journal ")), "{calls:#?}");
+    let writes = |node| {
+        let calls = cluster.node(node).disk.take_trace();
+        let is_written = |file| calls.iter().any(|it| it.starts_with("Write") && it.contains(file));
+        [".log", "/journal "].map(is_written)
+    };
+    assert_eq!([2, 3].map(writes), [[false, true], [true, false]]);
     cluster.node(2).host().unwrap().set_disk_room(DiskRoom::Short);
     cluster.until("the logs are synced", |cluster| unsynced_logs(cluster, &groups, 2) == 0);
 }
