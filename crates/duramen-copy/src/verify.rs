@@ -397,8 +397,14 @@ fn print(findings: &[Finding], disagreements: &[String]) -> Result<(), CliError>
     });
     let header = ["PARTITION", "ENTRIES", "RECORDS", "END", "END OFFSET", "CHAIN", "STATE", "DIR"];
     table::print(&header, rows.collect())?;
-    for finding in findings.iter().filter(|finding| !finding.problems.is_empty()) {
-        output::line(&format!("\n{}:", finding.dir))?;
+    // A damaged journal is a problem of all partitions of its node.
+    let alike = findings.chunk_by(|one, other| one.problems == other.problems);
+    for (finding, others) in alike.filter_map(<[Finding]>::split_first) {
+        match others.len() {
+            _ if finding.problems.is_empty() => continue,
+            0 => output::line(&format!("\n{}:", finding.dir))?,
+            count => output::line(&format!("\n{} and the next {count}:", finding.dir))?,
+        }
         for problem in finding.problems.iter().take(PROBLEMS_SHOWN) {
             output::line(&format!("  {problem}"))?;
         }
