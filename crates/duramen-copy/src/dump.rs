@@ -9,7 +9,10 @@ use duramen_command::error::{CliError, full_text};
 use duramen_command::limits::OUTPUT_BYTES;
 use duramen_command::output;
 use duramen_command::render::{Shown, text_or_base64};
-use duramen_log::{FrameHeader, FrameKind, FrameSight, Journal, JournalContent, dump_file};
+use duramen_env::Disk;
+use duramen_log::{
+    FrameHeader, FrameKind, FrameSight, Journal, JournalContent, JournalError, dump_file,
+};
 use duramen_record::{Batch, BatchError, split_batches};
 use duramen_report::time;
 use duramen_types::{ReplicaId, Timestamp};
@@ -123,10 +126,7 @@ pub(crate) fn run(args: &DumpArgs, context: &Context) -> Result<(), CliError> {
         )));
     }
     if let Some(dir) = path.parent().filter(|_| path.ends_with(Journal::FILE) && path.exists()) {
-        let journal = JournalContent::read(context.env.disk.as_ref(), dir);
-        let journal = journal.map_err(|error| CliError::Failed(full_text(&error)))?;
-        journal.frames().for_each(|(replica, frame)| dump.see(Some(replica), &frame));
-        return dump.finish(path);
+        return dump.journal(context.env.disk.as_ref(), dir);
     }
     let problems = dump_file(&context.env.disk, path, &mut |frame| dump.see(None, &frame))
         .map_err(|error| {
@@ -155,6 +155,19 @@ struct Dump {
 }
 
 impl Dump {
+    /// Shows the journal in a directory. If it is damaged, shows its whole batches and then fails.
+    fn journal(mut self, disk: &dyn Disk, dir: &Path) -> Result<(), CliError> {
+        let failed = |error: JournalError| CliError::Failed(full_text(&error));
+        let (content, damage) = match JournalContent::read(disk, dir) {
+            Err(error) if error.is_loss() => (JournalContent::salvage(disk, dir), Some(error)),
+            read => (read, None),
+        };
+        let content = content.map_err(failed)?;
+        content.frames().for_each(|(replica, frame)| self.see(Some(replica), &frame));
+        self.finish(&dir.join(Journal::FILE))?;
+        damage.map_or(Ok(()), |error| Err(failed(error)))
+    }
+
     fn see(&mut self, replica: Option<ReplicaId>, frame: &FrameSight<'_>) {
         self.frames += 1;
         self.end = self.end.max(frame.position + frame.header.frame_bytes());

@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use duramen_client::{GroupOffset, NamedPartition, NewTopic, Offset, PartitionId};
-use duramen_tests::processes::{Cluster, Node, Output, eventually};
+use duramen_tests::processes::{Cluster, Node, Output, eventually, flip_bit};
 use serde_json::{Value, json};
 
 use super::{cluster_with, program};
@@ -225,5 +225,42 @@ async fn only_node_continues_with_its_segments_after_the_loss_of_its_journal() {
     start(&mut cluster, [one]).await;
     produce(&cluster, TOPIC, 20..30).await;
     check(&cluster, TOPIC, 0..30).await;
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_node_keeps_the_records_before_the_damage_in_its_journal() {
+    const OTHER: &str = "other";
+    let mut cluster = Cluster::start(&program(), 1).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    for topic in [TOPIC, OTHER] {
+        client.admin().create_topic(NewTopic::new(topic).replication_factor(1)).await.unwrap();
+    }
+    // In turns, because a log that is written alone does not use the journal.
+    for number in 0..3 {
+        produce(&cluster, OTHER, number..number + 1).await;
+        produce(&cluster, TOPIC, number..number + 1).await;
+    }
+    let one = take(&mut cluster, 1).await;
+    let (tool, journal) = (cluster.tool(), one.dir.join("journal"));
+    let dump = ["dump", "--json", journal.to_str().unwrap()];
+    let mut frames = tool.succeed(&dump).await.unwrap().json_lines().unwrap();
+    let position = |frame: &Value| frame["position"].as_u64().unwrap();
+    let data = frames.iter().filter(|frame| frame["kind"] == "data");
+    let last = data.map(position).max().unwrap();
+    flip_bit(&journal, last + 100).unwrap();
+
+    let dumped = tool.run(&dump).await.unwrap();
+    check_refused(&dumped, "is damaged at byte");
+    frames.retain(|frame| position(frame) != last);
+    assert_eq!(dumped.json_lines().unwrap(), frames);
+    let verified = tool.run(&["verify", one.dir.to_str().unwrap()]).await.unwrap();
+    assert_eq!(verified.stdout.matches("is damaged at byte").count(), 1, "{verified:?}");
+
+    let shown = report(&recover(&cluster, &[&one], &[ACCEPT]).await);
+    assert_eq!([risks(&shown, TOPIC), risks(&shown, OTHER)], [json!([[1, 2]]), json!([[1, 3]])]);
+    start(&mut cluster, [one]).await;
+    check(&cluster, TOPIC, 0..2).await;
+    check(&cluster, OTHER, 0..3).await;
     cluster.passed();
 }

@@ -67,7 +67,10 @@ pub(super) fn recover(bytes: &[u8]) -> Verdict {
             return Verdict::Broken("the simulated disk rejected a file");
         }
     }
-    let Ok(content) = JournalContent::read(disk.as_ref(), dir) else { return Verdict::Refused };
+    let read = JournalContent::read(disk.as_ref(), dir);
+    let Ok(content) = read.or_else(|_| JournalContent::salvage(disk.as_ref(), dir)) else {
+        return Verdict::Refused;
+    };
     if content.frames().any(|(_, it)| crc32fast::hash(it.payload) != it.header.stored().crc) {
         return Verdict::Broken("a frame with a wrong payload checksum was returned");
     }

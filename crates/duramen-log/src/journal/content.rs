@@ -10,7 +10,7 @@
 //! all sectors of the block after the last batch are invalid        damage
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,6 +19,7 @@ use duramen_env::{Disk, DiskFile, OpenMode};
 use duramen_types::{LogIndex, ReplicaId};
 
 use super::{Journal, JournalError, JournalOwner};
+use crate::error::LogError;
 use crate::format::journal::{
     BLOCK_SECTORS, BatchHead, Found, Head, Hint, Record, SECTOR_BYTES, decode_head, decode_hint,
     decode_records, decode_sector, put_record, record_bytes,
@@ -26,7 +27,7 @@ use crate::format::journal::{
 use crate::format::meta::SlotFault;
 use crate::frame::Frame;
 use crate::limits::{ATOMIC_BYTES, SCAN_CHUNK_BYTES};
-use crate::log::Mark;
+use crate::log::{Log, Mark};
 use crate::verify::{FrameSight, VerifyError, VerifyReport, verify_with};
 
 /// How often a journal is read if it seems damaged and has changed meanwhile.
@@ -109,7 +110,19 @@ pub(super) struct Content {
     pub(super) logs: BTreeMap<ReplicaId, LogFrames>,
 }
 
-/// The frames in a journal, for tools that write nothing.
+impl Content {
+    const fn empty(head: Head, end: u64) -> Self {
+        Self { head, end, torn: None, unproven: None, logs: BTreeMap::new() }
+    }
+
+    fn add(&mut self, sector: u64, records: Vec<Record>) {
+        for record in records {
+            self.logs.entry(record.replica).or_default().add(sector, record);
+        }
+    }
+}
+
+/// The frames in a journal, for tools that do not write to it.
 #[derive(Debug, Default)]
 pub struct JournalContent(Option<Content>);
 
@@ -128,6 +141,38 @@ impl JournalContent {
             }
         }
         read(disk, dir).map(Self)
+    }
+
+    /// Reads what a damaged journal still has: the frames of its whole batches.
+    ///
+    /// # Errors
+    /// [`JournalError`], but none for damage.
+    pub fn salvage(disk: &dyn Disk, dir: &Path) -> Result<Self, JournalError> {
+        match read_with(disk, dir, |sectors| Ok(sectors.salvage())) {
+            Err(JournalError::Damaged { .. }) => Ok(Self::default()),
+            read => read.map(Self),
+        }
+    }
+
+    /// Appends to a log that was just opened the frames that continue it, up to the first one that
+    /// is missing, and syncs them.
+    ///
+    /// # Errors
+    /// The disk's error.
+    pub fn continue_log(&self, log: &Log) -> Result<(), LogError> {
+        let own = log.end_mark();
+        let found = self.0.as_ref().and_then(|it| it.logs.get(&log.identity().replica));
+        let Some(found) = found.filter(|it| it.generation == own.generation) else { return Ok(()) };
+        for (_, (_, frame)) in found.frames.range(own.end..) {
+            if frame.header.index != log.end_index() {
+                break;
+            }
+            match log.append_canonical(std::slice::from_ref(frame)) {
+                Err(LogError::Diverged { .. }) => break,
+                appended => appended?,
+            }
+        }
+        log.sync().map(drop)
     }
 
     /// The node that the journal belongs to; `None` if there is no journal.
@@ -175,6 +220,14 @@ fn sight(position: u64, frame: &Frame) -> FrameSight<'_> {
 
 /// Reads the journal in a directory, if there is one.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Content>, JournalError> {
+    read_with(disk, dir, |sectors| sectors.judge())
+}
+
+fn read_with(
+    disk: &dyn Disk,
+    dir: &Path,
+    collect: impl FnOnce(&Sectors<'_>) -> Result<Content, JournalError>,
+) -> Result<Option<Content>, JournalError> {
     let path = super::path(dir);
     let file = match disk.open(&path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -201,9 +254,8 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Content>, Journ
         Found::Valid { number, .. } if number % head.sectors != at => Found::Damaged,
         found => found,
     });
-    Sectors { path, head, sectors: sectors.collect() }
-        .judge(hint.filter(|hint| hint.owner == head.owner))
-        .map(Some)
+    let hint = hint.filter(|hint| hint.owner == head.owner);
+    collect(&Sectors { path, head, hint, sectors: sectors.collect() }).map(Some)
 }
 
 fn read_hint(disk: &dyn Disk, dir: &Path) -> Option<Hint> {
@@ -238,6 +290,7 @@ fn read_sectors(file: &dyn DiskFile, first: u64, end: u64) -> io::Result<Vec<[u8
 struct Sectors<'a> {
     path: PathBuf,
     head: Head,
+    hint: Option<Hint>,
     sectors: Vec<Found<'a>>,
 }
 
@@ -260,20 +313,38 @@ impl Sectors<'_> {
         JournalError::Damaged { path: self.path.clone(), position: self.head.position(number) }
     }
 
-    fn judge(&self, hint: Option<Hint>) -> Result<Content, JournalError> {
-        let batches = self.sectors.iter().filter_map(|found| match found {
+    /// The batch of each valid sector.
+    fn batches(&self) -> impl Iterator<Item = &BatchHead> {
+        self.sectors.iter().filter_map(|found| match found {
             Found::Valid { batch, .. } => Some(batch),
             Found::Zeros | Found::Damaged => None,
-        });
-        let start = batches.clone().map(|it| it.start).chain(hint.map(|it| it.start)).max();
-        let proven = batches.clone().map(|it| it.first).chain(hint.map(|it| it.end)).max();
-        let (start, proven) = (start.unwrap_or(0), proven.unwrap_or(0));
-        let last = batches.clone().find(|batch| batch.first == proven);
-        let head = self.head;
-        let mut content =
-            Content { head, end: proven, torn: None, unproven: None, logs: BTreeMap::new() };
-        match last {
-            Some(last) if last.numbers().end - start > head.sectors => {
+        })
+    }
+
+    /// The first sector that is needed, and the one before which all are known to be durable.
+    fn bounds(&self) -> (u64, u64) {
+        let start = self.batches().map(|it| it.start).chain(self.hint.map(|it| it.start)).max();
+        let proven = self.batches().map(|it| it.first).chain(self.hint.map(|it| it.end)).max();
+        (start.unwrap_or(0), proven.unwrap_or(0))
+    }
+
+    fn salvage(&self) -> Content {
+        let (start, proven) = self.bounds();
+        let needed = self.batches().filter(|batch| batch.first >= start && !batch.is_void);
+        let mut content = Content::empty(self.head, proven);
+        for first in needed.map(|batch| batch.first).collect::<BTreeSet<_>>() {
+            if let Ok(Ok(records)) = self.batch(first).map(|(_, bytes)| decode_records(&bytes)) {
+                content.add(first, records);
+            }
+        }
+        content
+    }
+
+    fn judge(&self) -> Result<Content, JournalError> {
+        let (start, proven) = self.bounds();
+        let mut content = Content::empty(self.head, proven);
+        match self.batches().find(|batch| batch.first == proven) {
+            Some(last) if last.numbers().end - start > self.head.sectors => {
                 return Err(self.damaged(proven));
             }
             Some(last) if self.is_torn(last) => content.torn = Some(last.sectors),
@@ -295,9 +366,7 @@ impl Sectors<'_> {
                 true => JournalError::Newer { path: self.path.clone() },
                 false => self.damaged(first),
             })?;
-            for record in records {
-                content.logs.entry(record.replica).or_default().add(first, record);
-            }
+            content.add(first, records);
             first = batch.numbers().end;
         }
         Ok(content)

@@ -258,6 +258,29 @@ fn damage_to_the_last_batch_is_not_taken_for_a_torn_write() {
 }
 
 #[test]
+fn damaged_batch_costs_only_its_own_logs_their_frames_from_there_on() {
+    for (damaged, kept) in [(0, [0, 2]), (1, [3, 0]), (2, [1, 2]), (3, [3, 1]), (4, [2, 2])] {
+        let node = Node::new(2, 1 << 20);
+        assert_eq!([0, 1, 0, 1, 0].map(|replica| node.write(replica)), [Added::Taken; 5]);
+        let before: Vec<_> = node.logs.iter().map(|log| all(log)).collect();
+        node.cut_power(CrashMode::KeepNone);
+        node.corrupt(FILE, RING + damaged * 4096 + 100, Corruption::FlipBit(1));
+        assert!(node.open_journal().unwrap_err().is_loss());
+        let content = JournalContent::salvage(&*node.world.disk, Path::new(DIR)).unwrap();
+        assert_eq!(content.frames().count(), 4);
+        for (replica, (before, kept)) in (0..).zip(before.iter().zip(kept)) {
+            let open = || of_replica(&node.world, replica).open().0;
+            // The second time, the log has the frames already.
+            for _ in 0..2 {
+                content.continue_log(&open()).unwrap();
+                node.cut_power(CrashMode::KeepNone);
+            }
+            assert_eq!(all(&open()), before[..kept], "batch {damaged}, replica {replica}");
+        }
+    }
+}
+
+#[test]
 fn disk_that_cannot_be_read_for_a_while_is_not_taken_for_damage() {
     let reads = || Fault::new(DiskCall::Read).path_contains(FILE).path_lacks(HINT);
     let faults = [

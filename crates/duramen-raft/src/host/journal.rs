@@ -51,7 +51,8 @@ pub fn read_journal(disk: &dyn Disk, dir: &Path) -> Result<JournalContent, Journ
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JournalUse {
     Open,
-    Ignore,
+    /// The journal is damaged or missing. Logs get the frames that it still has for them.
+    Salvage,
 }
 
 /// What the journal needs from its host.
@@ -69,6 +70,7 @@ pub(super) struct JournalParts {
 pub(super) struct NodeJournal {
     parts: JournalParts,
     journal: OnceLock<Journal>,
+    salvaged: Option<JournalContent>,
     /// The size of a journal that is created.
     bytes: AtomicU64,
     /// The monotonic time from which a journal may be created. Locked while one is created or removed.
@@ -115,11 +117,15 @@ impl NodeJournal {
                 }
             }
         }
+        let salvaged =
+            (wanted == JournalUse::Salvage).then(|| JournalContent::salvage(&*env.disk, dir));
+        let salvaged = salvaged.transpose()?.filter(|content| content.owner() == Some(*owner));
         let used = Notify::new();
         used.notify_one();
         Ok(Arc::new(Self {
             parts,
             journal,
+            salvaged,
             bytes: JOURNAL_BYTES.into(),
             create_at: Mutex::default(),
             queue: Mutex::default(),
@@ -144,7 +150,10 @@ impl NodeJournal {
 
     /// See [`Journal::replay`].
     pub(super) fn replay(&self, log: &Arc<Log>) -> Result<(), LogError> {
-        self.journal.get().map_or(Ok(()), |journal| journal.replay(log))
+        match &self.salvaged {
+            Some(content) => content.continue_log(log),
+            None => self.journal.get().map_or(Ok(()), |journal| journal.replay(log)),
+        }
     }
 
     /// See [`Journal::forget`].

@@ -94,7 +94,7 @@ impl RaftHost {
     ) -> Result<(Arc<Self>, bool), HostError> {
         match Self::open(env, dir, local, fail_stop.clone()) {
             Err(HostError::Journal(error)) if error.is_loss() => {
-                Ok((Self::open_with(env, dir, local, fail_stop, JournalUse::Ignore)?, true))
+                Ok((Self::open_with(env, dir, local, fail_stop, JournalUse::Salvage)?, true))
             }
             opened => Ok((opened?, false)),
         }
