@@ -111,6 +111,19 @@ fn urgency_depends_on_the_remaining_majority() {
 }
 
 #[test]
+fn running_nodes_that_cannot_join_do_not_hide_a_lost_majority() {
+    let joining = |has_metadata_leader| {
+        found(|nodes| {
+            for node in &mut nodes[1..] {
+                (node.view, node.report, node.error) = (None, None, Some("starting".into()));
+            }
+            nodes[0].report.as_mut().unwrap().has_metadata_leader = has_metadata_leader;
+        })
+    };
+    assert_eq!([true, false].map(joining), ["unreachable", "metadata-stopped,unreachable"]);
+}
+
+#[test]
 fn old_leader_and_brief_lag_need_no_attention() {
     let (mut nodes, groups) = (healthy(1), []);
     nodes[0].report.as_mut().unwrap().topics[0].1[0].in_sync.pop();
