@@ -25,6 +25,7 @@ Examples:
   duramen cluster recover /var/lib/duramen --lost 2,3
   duramen cluster recover /var/lib/duramen --lost 2,3 --accept-loss
   duramen cluster recover /var/lib/duramen --lost 3,4,5 --plan recovery.plan
+  duramen cluster recover /var/lib/duramen     the only node, after damage to its journal
 
 This is the last resort: records that only the lost nodes had are gone afterwards. Stop all clients
 and all surviving nodes first. Without --accept-loss, the command only shows what is at risk.

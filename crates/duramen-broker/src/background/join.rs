@@ -69,8 +69,9 @@ fn waiting(local: &LocalNode, identity: &SharedIdentity, error: &BrokerError) ->
         Phase::Joining { .. } => format!(
             "this node's data directory is new, and cluster {cluster} exists: it joins as a new \
              member, which needs a majority of the cluster's metadata voters ({error}). If their \
-             data directories are lost, restore them; empty directories cannot replace them. If \
-             they are lost for good, see `duramen cluster recover --help`"
+             data directories are lost, restore them; empty directories cannot replace them. Files \
+             that a node has found damaged are in its directory `quarantine-…`. If they are lost \
+             for good, see `duramen cluster recover --help`"
         ),
         _ => format!("cluster {cluster}: {error}"),
     }

@@ -21,7 +21,11 @@ pub enum RecoveryError {
     #[error("the plan is damaged, or was written by another version of Duramen")]
     Unreadable,
     /// Every surviving copy of the metadata is damaged.
-    #[error("no survivor has readable metadata: add another survivor, or restore a backup")]
+    #[error(
+        "no survivor has readable metadata: if a node has moved its files to a directory \
+         `quarantine-…`, make that its data directory again; otherwise, add another survivor, or \
+         restore a backup"
+    )]
     NoMetadata,
     /// A directory belongs to another cluster, or was replaced.
     #[error("the directory of node {0} does not belong to a member of this cluster: leave it out")]
