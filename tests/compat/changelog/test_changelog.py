@@ -15,6 +15,7 @@ from pathlib import Path
 import confluent_kafka as ck
 import pytest
 from conftest import Cluster
+from secured import wait_for
 from test_compaction import create
 
 HERE = Path(__file__).parent
@@ -144,6 +145,7 @@ def test_changelog_stays_small_and_all_clients_read_it(readers, request, tmp_pat
 
     # Without the active segment, only the live keys remain, and the last marker is gone.
     duramen(cluster, "topic", "alter", name, "--config", "max.compaction.lag.ms=1")
+    wait_for(lambda: len(librdkafka(cluster, name)) == KEYS, patience=120)
     print(f"completely compacted: replicas have {wait_small(tmp_path / 'data', topic_id, (1 << 20) + (100 << 10))} bytes")
     records = librdkafka(cluster, name)
     assert len(records) == KEYS and {key: value for _, key, value in records} == values
