@@ -273,6 +273,29 @@ async fn versions_are_negotiated_and_other_frames_end_the_connection() {
     cluster.passed();
 }
 
+/// Without an epoch, librdkafka fetches with epoch 0, and is fenced until it asks another node.
+#[tokio::test]
+async fn node_without_a_replica_knows_the_leader_epoch() {
+    let (cluster, mut wire) = nodes(2).await;
+    let topic = CreatableTopic::default().with_name(text(TOPIC));
+    let topic = topic.with_num_partitions(2).with_replication_factor(1);
+    wire.call(CreateTopicsRequest::default().with_topics(vec![topic]), 7).await.unwrap();
+    let found = eventually("both partitions have leaders", async || {
+        let all = MetadataRequest::default().with_topics(None);
+        let found = Wire::connect(&wire.address).await?.call(all, 12).await?;
+        let partitions = found.topics.iter().flat_map(|topic| &topic.partitions);
+        let mut leaders: Vec<_> = partitions.map(|it| (it.leader_id.0, it.leader_epoch)).collect();
+        leaders.sort_unstable();
+        if let [(1, _), (2, _)] = leaders[..] {
+            Ok(leaders)
+        } else {
+            Err(format!("{found:?}").into())
+        }
+    });
+    assert_eq!(found.await.unwrap(), [(1, 1), (2, 1)]);
+    cluster.passed();
+}
+
 #[tokio::test]
 async fn unreachable_node_is_listed_for_nine_seconds() {
     async fn wait_until_two_are_listed(address: &str) {

@@ -128,7 +128,7 @@ impl Broker {
             Ok(_) => Some(local.host.identity().node),
             // Without a replica, the redirect is only a guess. Kafka clients cannot follow another.
             Err(BrokerError::NotLeader { .. }) if local.replicas.get(found.id).is_none() => {
-                bounds::find_leaders(local, [found.id]).await.remove(&found.id)
+                bounds::find_leaders(local, [found.id]).await.get(&found.id).map(|(node, _)| *node)
             }
             Err(BrokerError::NotLeader { leader: Some(node), .. }) => Some(node.id),
             Err(error) => return Err(error),

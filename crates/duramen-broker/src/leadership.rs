@@ -70,7 +70,7 @@ impl Broker {
         let preferred = found.topic.partition(partition).and_then(|it| it.replicas.first());
         let preferred = preferred.ok_or(BrokerError::NoLeader)?.node;
         let leader = find_leaders(local, [found.id]).await.remove(&found.id);
-        let leader = leader.ok_or(BrokerError::NoLeader)?;
+        let (leader, _) = leader.ok_or(BrokerError::NoLeader)?;
         if leader == preferred {
             return Ok(false);
         }

@@ -45,7 +45,7 @@ pub struct TopicRoutes {
 pub struct PartitionRoute {
     /// The partition.
     pub id: PartitionId,
-    /// The leader, if known, and its term, if this node has a replica.
+    /// The leader, if known, and its term, unless the leader has an earlier version and this node no replica.
     pub leader: Option<(NodeId, Option<Term>)>,
     /// The nodes with replicas. The first one is the preferred leader.
     pub replicas: Vec<NodeId>,
@@ -149,7 +149,7 @@ async fn wait_for_leaders(local: &Arc<LocalNode>, topic: &mut Arc<Topic>) {
 async fn find_remote_leaders(
     local: &Arc<LocalNode>,
     topics: impl Iterator<Item = &Arc<Topic>>,
-) -> BTreeMap<TopicPartition, NodeId> {
+) -> BTreeMap<TopicPartition, (NodeId, Option<Term>)> {
     let partitions = topics.flat_map(|topic| {
         topic.partitions().map(|(partition, _)| TopicPartition { topic: topic.id, partition })
     });
@@ -160,7 +160,7 @@ async fn find_remote_leaders(
 fn routes(
     local: &LocalNode,
     topic: &Arc<Topic>,
-    elsewhere: &BTreeMap<TopicPartition, NodeId>,
+    elsewhere: &BTreeMap<TopicPartition, (NodeId, Option<Term>)>,
 ) -> TopicRoutes {
     let this_node = local.host.identity().node;
     let partitions = topic.partitions().map(|(id, partition)| {
@@ -171,7 +171,7 @@ fn routes(
         let serves = || local.replicas.get(place).is_some_and(|it| it.group.has_serving_leader());
         let here = local.leader_of(&found).filter(|_| partition.formed || serves());
         let here = here.map(|(node, term)| (node, Some(term)));
-        let leader = here.or_else(|| elsewhere.get(&place).map(|node| (*node, None)));
+        let leader = here.or_else(|| elsewhere.get(&place).copied());
         let replicas: Vec<NodeId> = partition.replicas.iter().map(|replica| replica.node).collect();
         let is_up = |node: &&NodeId| **node == this_node || local.host.is_node_up(**node);
         let reachable = replicas.iter().filter(is_up).copied().collect();

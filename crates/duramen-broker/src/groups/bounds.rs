@@ -7,7 +7,7 @@ use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_service_client::PeerServiceClient;
-use duramen_types::{NodeId, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
+use duramen_types::{NodeId, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition};
 
 use crate::limits;
 use crate::local_node::LocalNode;
@@ -21,6 +21,8 @@ pub(super) struct Bounds {
     pub(super) appended_at: Option<Timestamp>,
     /// The node that leads the partition.
     pub(super) leader: NodeId,
+    /// Its term, unless it has an earlier version.
+    pub(super) term: Option<Term>,
 }
 
 /// The partitions and the next offset of the group in each of them.
@@ -66,20 +68,21 @@ pub(super) async fn ask(local: &Arc<LocalNode>, questions: &Questions) -> Answer
     found
 }
 
-/// Finds the leaders of partitions that have no replica here.
+/// Finds the leaders of partitions that have no replica here, and their terms.
 pub(crate) async fn find_leaders(
     local: &Arc<LocalNode>,
     partitions: impl IntoIterator<Item = TopicPartition>,
-) -> BTreeMap<TopicPartition, NodeId> {
+) -> BTreeMap<TopicPartition, (NodeId, Option<Term>)> {
     // There is no record at this offset, so the other nodes do not read their logs.
     let questions = partitions.into_iter().map(|id| (id, Offset::new(u64::MAX))).collect();
     let found = ask(local, &questions).await;
-    found.into_iter().map(|((id, _), bounds)| (id, bounds.leader)).collect()
+    found.into_iter().map(|((id, _), bounds)| (id, (bounds.leader, bounds.term))).collect()
 }
 
 fn from_wire(leader: NodeId, bounds: &pb::Bounds) -> Bounds {
     Bounds {
         leader,
+        term: bounds.term.map(Term::new),
         log_start: Offset::new(bounds.log_start_offset),
         high_watermark: Offset::new(bounds.high_watermark),
         appended_at: bounds.appended_at.map(Timestamp::from_millis),
@@ -104,7 +107,7 @@ pub(crate) fn likely_leader(local: &LocalNode, id: TopicPartition) -> Option<Nod
 /// Returns the offset range of a partition that this node leads.
 async fn here(local: &LocalNode, id: TopicPartition, offset: Offset) -> Option<Bounds> {
     let handle = local.replicas.get(id)?;
-    handle.group.read_lease()?;
+    let (term, _) = handle.group.read_lease()?;
     let progress = *handle.group.progress().borrow();
     let log_start = progress.log_start_offset.max(local.first_offset(id));
     let (mut high_watermark, next) = (progress.high_watermark, offset.max(log_start));
@@ -118,7 +121,7 @@ async fn here(local: &LocalNode, id: TopicPartition, offset: Offset) -> Option<B
         None
     };
     let leader = local.host.identity().node;
-    Some(Bounds { log_start, high_watermark, appended_at, leader })
+    Some(Bounds { log_start, high_watermark, appended_at, leader, term: Some(term) })
 }
 
 /// Queries a node. The responses are in the order of the questions, and may be incomplete.
@@ -168,6 +171,7 @@ async fn answer_one(local: &LocalNode, query: &pb::BoundsQuery) -> pb::Bounds {
             high_watermark: bounds.high_watermark.get(),
             appended_at: bounds.appended_at.map(Timestamp::as_millis),
             leader_node: 0,
+            term: bounds.term.map(Term::get),
         },
         None => pb::Bounds {
             leader_node: likely_leader(local, id).map_or(0, NodeId::get),

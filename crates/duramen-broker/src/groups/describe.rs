@@ -327,6 +327,7 @@ mod tests {
             high_watermark: Offset::new(10),
             appended_at: None,
             leader: NodeId::new(1),
+            term: None,
         };
         for (before, after, end) in [(8, 12, 12), (10, 12, 12), (8, 9, 10), (12, 12, 10)] {
             let answers = Answers::from([((partition, Offset::new(before)), bounds)]);

@@ -1304,6 +1304,9 @@ pub struct Bounds {
     /// 0 means unknown.
     #[prost(uint64, tag = "5")]
     pub leader_node: u64,
+    /// The term of the answering leader. Earlier versions omit it.
+    #[prost(uint64, optional, tag = "6")]
+    pub term: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportRequest {
