@@ -91,11 +91,14 @@ impl Log {
         self.state().journal_share().is_some()
     }
 
-    /// Whether some frames are durable only in the journal, so that a sync needs room for them.
+    /// Whether some frames are durable only in the journal, and all later ones are empty, like the
+    /// first of a new leader. A sync of the segment would need room for the former.
     #[must_use]
-    pub fn has_journaled_frames(&self) -> bool {
+    pub fn adds_only_empty_frames_to_journal(&self) -> bool {
         let state = self.state();
-        state.journaled.durable_end > state.durable_end
+        let end = state.journaled.durable_end;
+        let mut later = state.cache.starting_at(end).into_iter().flatten();
+        end > state.durable_end && later.all(|frame| frame.payload.is_empty())
     }
 
     /// Appends the records of the frames that are not durable yet to `out`, if they fit into `room`.

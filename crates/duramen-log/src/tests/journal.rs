@@ -13,8 +13,8 @@ use crate::format::journal::{Head, decode_head, encode_head, sealed};
 use crate::format::meta::SlotFault;
 use crate::limits::{JOURNAL_APPEND_BYTES, JOURNAL_BYTES_MAX, JOURNAL_LOG_BYTES};
 use crate::{
-    Added, FrameFault, Journal, JournalContent, JournalError, JournalOwner, Log, LogError,
-    LogOptions, NewFrame,
+    Added, FrameFault, FrameKind, Journal, JournalContent, JournalError, JournalOwner, Log,
+    LogError, LogOptions, NewFrame,
 };
 
 const DIR: &str = "/logs";
@@ -128,6 +128,20 @@ fn large_appends_and_full_segments_are_left_to_their_logs() {
     }
     log.append(&[data_of(log.end_index().get(), 1, 50_000)]).unwrap();
     assert_eq!(node.commit([2]), [Added::Refused]);
+}
+
+#[test]
+fn only_empty_frames_after_journaled_ones_need_less_room_in_the_journal() {
+    let node = Node::new(1, 1 << 20);
+    let log = &node.logs[0];
+    let after = |payload: &'static [u8]| {
+        let frame = NewFrame { payload: payload.into(), ..data(log.end_index().get(), 1) };
+        log.append(&[NewFrame { kind: FrameKind::Internal(0), records: 0, ..frame }]).unwrap();
+        log.adds_only_empty_frames_to_journal()
+    };
+    assert!(!after(b""));
+    assert_eq!(node.write(0), Added::Taken);
+    assert_eq!([after(b""), after(b"commit"), after(b"")], [true, false, false]);
 }
 
 #[test]

@@ -168,9 +168,9 @@ impl NodeJournal {
         if !is_allowed || !log.suits_journal() {
             return Some(turn);
         }
-        // On an exhausted disk, a log takes the way that needs less room.
+        // The journal must leave the spare room to retention, and so must elections.
         let is_exhausted = self.is_disk_exhausted();
-        if is_exhausted && !log.has_journaled_frames() {
+        if is_exhausted && !log.adds_only_empty_frames_to_journal() {
             return Some(turn);
         }
         let replica = log.identity().replica;
