@@ -26,7 +26,7 @@ use crate::format::journal::{
 };
 use crate::format::meta::SlotFault;
 use crate::frame::Frame;
-use crate::limits::{ATOMIC_BYTES, SCAN_CHUNK_BYTES};
+use crate::limits::{ATOMIC_BYTES, JOURNAL_BYTES, SCAN_CHUNK_BYTES};
 use crate::log::{Log, Mark};
 use crate::verify::{FrameSight, VerifyError, VerifyReport, verify_with};
 
@@ -148,7 +148,7 @@ impl JournalContent {
     /// # Errors
     /// [`JournalError`], but none for damage.
     pub fn salvage(disk: &dyn Disk, dir: &Path) -> Result<Self, JournalError> {
-        match read_with(disk, dir, |sectors| Ok(sectors.salvage())) {
+        match read_for(Purpose::Salvage, disk, dir) {
             Err(JournalError::Damaged { .. }) => Ok(Self::default()),
             read => read.map(Self),
         }
@@ -220,13 +220,21 @@ fn sight(position: u64, frame: &Frame) -> FrameSight<'_> {
 
 /// Reads the journal in a directory, if there is one.
 pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Content>, JournalError> {
-    read_with(disk, dir, |sectors| sectors.judge())
+    read_for(Purpose::Judge, disk, dir)
 }
 
-fn read_with(
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// Damage is an error.
+    Judge,
+    /// Damage is skipped.
+    Salvage,
+}
+
+fn read_for(
+    purpose: Purpose,
     disk: &dyn Disk,
     dir: &Path,
-    collect: impl FnOnce(&Sectors<'_>) -> Result<Content, JournalError>,
 ) -> Result<Option<Content>, JournalError> {
     let path = super::path(dir);
     let file = match disk.open(&path, OpenMode::Read) {
@@ -244,10 +252,14 @@ fn read_with(
     let mut heads = read_range(0, BLOCK_SECTORS + 1)?;
     heads.truncate(usize::try_from(BLOCK_SECTORS).unwrap_or(0));
     let head = heads.iter().map(|it| decode_head(it)).find(|it| *it != Err(SlotFault::Bad));
-    let head = match head {
-        Some(Ok(head)) => head,
-        Some(Err(_)) => return Err(JournalError::Newer { path }),
-        None => return Err(JournalError::Damaged { path, position: 0 }),
+    let head = match (head, hint) {
+        (Some(Ok(head)), _) => head,
+        (Some(Err(_)), _) => return Err(JournalError::Newer { path }),
+        // If the size is wrong, the sectors of later laps are misplaced, and so count as damaged.
+        (None, Some(Hint { owner, .. })) if purpose == Purpose::Salvage => {
+            Head { owner, sectors: JOURNAL_BYTES / SECTOR_BYTES }
+        }
+        (None, _) => return Err(JournalError::Damaged { path, position: 0 }),
     };
     let bytes = read_range(BLOCK_SECTORS, BLOCK_SECTORS + head.sectors)?;
     let sectors = (0..).zip(&bytes).map(|(at, sector)| match decode_sector(sector) {
@@ -255,7 +267,11 @@ fn read_with(
         found => found,
     });
     let hint = hint.filter(|hint| hint.owner == head.owner);
-    collect(&Sectors { path, head, hint, sectors: sectors.collect() }).map(Some)
+    let sectors = Sectors { path, head, hint, sectors: sectors.collect() };
+    match purpose {
+        Purpose::Judge => sectors.judge().map(Some),
+        Purpose::Salvage => sectors.salvage().map(Some),
+    }
 }
 
 fn read_hint(disk: &dyn Disk, dir: &Path) -> Option<Hint> {
@@ -328,16 +344,17 @@ impl Sectors<'_> {
         (start.unwrap_or(0), proven.unwrap_or(0))
     }
 
-    fn salvage(&self) -> Content {
+    fn salvage(&self) -> Result<Content, JournalError> {
         let (start, proven) = self.bounds();
         let needed = self.batches().filter(|batch| batch.first >= start && !batch.is_void);
         let mut content = Content::empty(self.head, proven);
         for first in needed.map(|batch| batch.first).collect::<BTreeSet<_>>() {
-            if let Ok(Ok(records)) = self.batch(first).map(|(_, bytes)| decode_records(&bytes)) {
-                content.add(first, records);
+            match self.records(first) {
+                Err(JournalError::Damaged { .. }) => {}
+                read => content.add(first, read?.1),
             }
         }
-        content
+        Ok(content)
     }
 
     fn judge(&self) -> Result<Content, JournalError> {
@@ -361,11 +378,7 @@ impl Sectors<'_> {
         }
         let mut first = start;
         while first < content.end {
-            let (batch, bytes) = self.batch(first)?;
-            let records = decode_records(&bytes).map_err(|fault| match fault.is_newer() {
-                true => JournalError::Newer { path: self.path.clone() },
-                false => self.damaged(first),
-            })?;
+            let (batch, records) = self.records(first)?;
             content.add(first, records);
             first = batch.numbers().end;
         }
@@ -378,6 +391,16 @@ impl Sectors<'_> {
             Some((found, _)) => found.is_void,
             None => self.at(number) != Found::Damaged,
         })
+    }
+
+    /// Returns the batch that starts at a sector, and its records.
+    fn records(&self, first: u64) -> Result<(BatchHead, Vec<Record>), JournalError> {
+        let (batch, bytes) = self.batch(first)?;
+        let records = decode_records(&bytes).map_err(|fault| match fault.is_newer() {
+            true => JournalError::Newer { path: self.path.clone() },
+            false => self.damaged(first),
+        })?;
+        Ok((batch, records))
     }
 
     /// Returns the batch that starts at a sector, and its joined bodies.

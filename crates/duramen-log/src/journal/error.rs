@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use super::JournalOwner;
 
-const ADVICE: &str = "a node of a larger cluster gets new replicas when it starts, and a single \
-    node needs `duramen cluster recover DIR`";
+const ADVICE: &str = "if other nodes have the records, this one copies them when it starts; if \
+    not, run `duramen cluster recover DIR`";
 
 /// Why a journal could not be read.
 #[derive(Debug, thiserror::Error)]
@@ -14,7 +14,7 @@ pub enum JournalError {
     /// The journal was in use, but does not exist.
     #[error(
         "could not find the journal {path}, so any replica of this node may lack acknowledged \
-         records: if you have moved it, put it back, but never an older copy; otherwise, {ADVICE}"
+         records: if you have moved it, put it back, but never an older copy. Otherwise, {ADVICE}"
     )]
     Missing {
         /// The file.

@@ -313,12 +313,14 @@ fn disk_that_cannot_be_read_for_a_while_is_not_taken_for_damage() {
 }
 
 #[test]
-fn unreadable_head_is_damage() {
+fn unreadable_head_is_damage_that_costs_no_frame() {
     let node = Node::new(1, 1 << 20);
     assert_eq!(node.write(0), Added::Taken);
     node.cut_power(CrashMode::KeepAll);
     (0..RING).step_by(512).for_each(|at| node.corrupt(FILE, at, Corruption::UnreadableSector));
     assert!(node.open_journal().unwrap_err().is_loss());
+    let content = JournalContent::salvage(&*node.world.disk, Path::new(DIR)).unwrap();
+    assert_eq!((content.owner(), content.frames().count()), (Some(owner()), 1));
 }
 
 #[test]
