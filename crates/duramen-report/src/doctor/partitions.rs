@@ -93,8 +93,8 @@ fn check_metadata(nodes: &[SurveyedNode], racks: &Racks<'_>, findings: &mut Find
     let may_have_leader = nodes.iter().any(|node| match (&node.report, &node.view) {
         (Some(report), _) => report.has_metadata_leader,
         (None, Some(view)) => view.controller.is_some(),
-        // If a node is connected to the leader, it knows of it.
-        (None, None) => false,
+        // If this node led, the nodes that answer would know.
+        (None, None) => nodes.iter().all(|other| other.view.is_none()),
     });
     let text = format!("metadata: voters on nodes {}; {running} running", list(&voters));
     if running < majority || !may_have_leader {

@@ -35,8 +35,12 @@ fn healthy(partitions: u32) -> Vec<SurveyedNode> {
     (1..=4).map(node).collect()
 }
 
-fn stop(node: &mut SurveyedNode) {
+fn silence(node: &mut SurveyedNode) {
     (node.view, node.report, node.error) = (None, None, Some("refused".into()));
+}
+
+fn stop(node: &mut SurveyedNode) {
+    silence(node);
     (node.listed.alive, node.listed.level) = (false, None);
 }
 
@@ -114,13 +118,12 @@ fn urgency_depends_on_the_remaining_majority() {
 fn running_nodes_that_cannot_join_do_not_hide_a_lost_majority() {
     let joining = |has_metadata_leader| {
         found(|nodes| {
-            for node in &mut nodes[1..] {
-                (node.view, node.report, node.error) = (None, None, Some("starting".into()));
-            }
+            nodes[1..].iter_mut().for_each(silence);
             nodes[0].report.as_mut().unwrap().has_metadata_leader = has_metadata_leader;
         })
     };
     assert_eq!([true, false].map(joining), ["unreachable", "metadata-stopped,unreachable"]);
+    assert_eq!(found(|nodes| nodes.iter_mut().for_each(silence)), "unreachable");
 }
 
 #[test]
