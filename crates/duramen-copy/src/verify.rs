@@ -399,9 +399,9 @@ fn print(findings: &[Finding], disagreements: &[String]) -> Result<(), CliError>
     table::print(&header, rows.collect())?;
     // A damaged journal is a problem of all partitions of its node.
     let alike = findings.chunk_by(|one, other| one.problems == other.problems);
-    for (finding, others) in alike.filter_map(<[Finding]>::split_first) {
+    let alike = alike.filter_map(<[Finding]>::split_first);
+    for (finding, others) in alike.filter(|(finding, _)| !finding.problems.is_empty()) {
         match others.len() {
-            _ if finding.problems.is_empty() => continue,
             0 => output::line(&format!("\n{}:", finding.dir))?,
             count => output::line(&format!("\n{} and the next {count}:", finding.dir))?,
         }
