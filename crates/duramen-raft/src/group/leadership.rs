@@ -24,14 +24,14 @@ impl RaftGroup {
         if self.has_applied_all() { self.lease_age() } else { self.request_age() }
     }
 
-    /// Like [`Self::led_ago`], but beats always count.
+    /// Time since the last request or beats were sent that a majority has answered.
     fn lease_age(&self) -> Option<Duration> {
         let answered = self.request_age()?;
         let confirmed = (answered > limits::TICK).then(|| self.confirmed_ago()).flatten();
         Some(confirmed.map_or(answered, |confirmed| confirmed.min(answered)))
     }
 
-    /// Like [`Self::led_ago`], but beats never count.
+    /// Time since the last request was sent that a majority has answered.
     fn request_age(&self) -> Option<Duration> {
         let believed = self.answered_ago()?;
         // openraft also counts a request that only names a commit, even if it was never sent.
