@@ -45,7 +45,7 @@ pub struct TopicRoutes {
 pub struct PartitionRoute {
     /// The partition.
     pub id: PartitionId,
-    /// The leader, if known, and its term, unless the leader has an earlier version and this node no replica.
+    /// The leader, if known, and its term. Earlier versions tell it only to nodes with a replica.
     pub leader: Option<(NodeId, Option<Term>)>,
     /// The nodes with replicas. The first one is the preferred leader.
     pub replicas: Vec<NodeId>,
