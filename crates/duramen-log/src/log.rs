@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use duramen_env::panics::poisoned;
 use duramen_env::{Disk, Random};
@@ -56,7 +56,16 @@ pub struct Log {
     segment_writer: Mutex<SegmentWriter>,
     state: Mutex<State>,
     poisoned: AtomicBool,
+    on_failure: OnceLock<FailureHook>,
     closed: AtomicBool,
+}
+
+struct FailureHook(Box<dyn Fn(&LogError) + Send + Sync>);
+
+impl std::fmt::Debug for FailureHook {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("FailureHook")
+    }
 }
 
 /// The state that readers see.
@@ -128,8 +137,17 @@ impl Log {
         move |source| {
             self.poisoned.store(true, Ordering::Release);
             tracing::error!(dir = %self.dir.display(), error = %source, "could not {action}");
-            LogError::Io { action, source }
+            let hook = self.on_failure.get().filter(|_| !crate::error::is_full(&source));
+            let error = LogError::Io { action, source };
+            hook.inspect(|FailureHook(hook)| hook(&error));
+            error
         }
+    }
+
+    /// Sets the function to call when a write or sync fails for another reason than a full disk,
+    /// whichever caller gets the error. It must not use the log. Only the first one counts.
+    pub fn on_failure(&self, hook: impl Fn(&LogError) + Send + Sync + 'static) {
+        self.on_failure.get_or_init(|| FailureHook(Box::new(hook)));
     }
 
     /// Whether the log is open and has had no fatal failure.

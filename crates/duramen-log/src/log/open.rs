@@ -171,6 +171,7 @@ impl Place<'_> {
             segment_writer: Mutex::new(SegmentWriter::default()),
             state: Mutex::new(state),
             poisoned: AtomicBool::new(false),
+            on_failure: std::sync::OnceLock::new(),
             closed: AtomicBool::new(false),
         })
     }

@@ -183,6 +183,10 @@ impl RaftHost {
         if let Some(torn) = &recovery.torn {
             tracing::info!(%group, ?torn, "truncated a torn write at the end of the log");
         }
+        let fail_stop = self.fail_stop.clone();
+        log.on_failure(move |error| {
+            fail_stop.fail(format!("the log of {group} cannot be written: {error}"));
+        });
         let (journal, replaying) = (Arc::clone(&self.journal), Arc::clone(&log));
         match self.env.tasks.blocking("log-replay", move || journal.replay(&replaying)).await {
             Ok(()) => Ok(log),

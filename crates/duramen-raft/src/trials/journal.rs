@@ -144,6 +144,17 @@ fn failed_sync_of_the_journal_stops_the_node_and_a_full_disk_does_not() {
     assert!(cluster.node(3).stop_reason().unwrap().contains("journal"));
 }
 
+/// Compaction syncs a log like this, and only logs an error.
+#[test]
+fn failed_sync_of_journaled_frames_stops_the_node_whoever_has_asked_for_it() {
+    let (mut cluster, groups) = partitions(100, 2, FeatureLevel::SEVEN);
+    write_to_all(&mut cluster, &groups);
+    cluster.node(2).disk.inject(Fault::new(DiskCall::Sync).path_contains(".log").lying());
+    assert_eq!(cluster.node(2).stop_reason(), None);
+    assert!(cluster.group(2, groups[0]).replica.log.sync().is_err());
+    assert!(cluster.node(2).stop_reason().unwrap().contains("could not sync a segment"));
+}
+
 #[test]
 fn log_of_a_failed_open_is_closed_before_the_next_attempt() {
     let (mut cluster, groups) = partitions(96, 2, FeatureLevel::SEVEN);
