@@ -15,12 +15,14 @@ from conftest import Cluster
 KILLS = int(os.environ.get("KILLS", "5"))
 PARTITIONS = 3
 
-PLAN = """
+# The kills end, because a client that backs off may never meet a leader that lives for a second.
+PLAN = f"""
 [[fault]]
 kind = "kill"
 target = "leader of elms/0"
 start = "1s"
 every = "2s"
+times = {4 * KILLS}
 
 [[fault]]
 kind = "lost_ack"
