@@ -14,7 +14,8 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -23,6 +24,7 @@ SURVIVORS = (1, 2)
 LOADED = 100
 TOPIC_PARTITIONS = 1000
 PATIENCE_SECONDS = 300
+FILLED, FILLED_MIB = 300, 10
 
 
 class Cluster:
@@ -120,6 +122,24 @@ def create(cluster: Cluster, count: int) -> None:
     report("KiB of disk per replica", cluster.disk_kib() // count)
 
 
+def fill(cluster: Cluster) -> None:
+    line = f"bench consume --partitions {FILLED} --preload-mb {FILLED * FILLED_MIB} --seconds 1 --keep"
+    subprocess.run(cluster.command(line), check=True, stdout=subprocess.DEVNULL)
+
+
+@contextmanager
+def busy_cores(count: int) -> Iterator[None]:
+    """Keeps cores busy with processes that end by themselves if this program is killed."""
+    spin = f"import time\nend = time.time() + {2 * PATIENCE_SECONDS}\nwhile time.time() < end: pass"
+    processes = [subprocess.Popen([sys.executable, "-c", spin]) for _ in range(count)]
+    try:
+        yield
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
+
+
 def fail_over(cluster: Cluster, failure: signal.Signals) -> None:
     count = cluster.leaders(NODES) + LOADED
     line = f"bench e2e --partitions {LOADED} --rate 500 --size 1000 --linger-ms 5 --seconds 30"
@@ -146,19 +166,26 @@ def main() -> None:
     parser.add_argument("--partitions", type=int, default=20_000, help="(default: 20000)")
     parser.add_argument("--files", type=int, default=4096, help="of each node (default: 4096)")
     parser.add_argument("--freeze", action="store_true", help="send SIGSTOP instead of SIGKILL")
+    filled = f"write {FILLED_MIB} MiB to each of {FILLED} partitions first"
+    parser.add_argument("--fill", action="store_true", help=filled)
+    parser.add_argument("--busy", action="store_true", help="keep all cores busy during the failover")
     args = parser.parse_args()
     if not args.duramen.is_file():
         sys.exit(f"error: {args.duramen} does not exist: run cargo build --release")
-    if not LOADED < args.partitions <= 100_000:
-        sys.exit(f"error: --partitions must be above {LOADED}, and at most 100000")
+    used = LOADED + (FILLED if args.fill else 0)
+    if not used < args.partitions <= 100_000:
+        sys.exit(f"error: --partitions must be above {used}, and at most 100000")
     with tempfile.TemporaryDirectory(prefix="partitions-", dir=args.dir) as data:
         cluster = Cluster(args.duramen, Path(data), args.port, args.files)
         try:
             for node in NODES:
                 cluster.start(node)
             seconds_until(cluster.is_ready, "cluster", time.monotonic())
-            create(cluster, args.partitions - LOADED)
-            fail_over(cluster, signal.SIGSTOP if args.freeze else signal.SIGKILL)
+            create(cluster, args.partitions - used)
+            if args.fill:
+                fill(cluster)
+            with busy_cores(len(os.sched_getaffinity(0)) if args.busy else 0):
+                fail_over(cluster, signal.SIGSTOP if args.freeze else signal.SIGKILL)
             cluster.kill(3)
             cluster.start(3)
             took = seconds_until(cluster.is_ready, "restart", time.monotonic())
