@@ -22,7 +22,7 @@ use crate::producers::{BatchId, Check};
 use crate::tracker::{Checkpoint, Tracker};
 use crate::types::{GroupId, LogId, Membership, SnapshotFile, StoredMembership, Vote};
 use crate::version::is_newer;
-use crate::{checkpoint, entry, wire};
+use crate::{checkpoint, kinds, wire};
 
 /// All files that a replica reads, and all messages of its peers.
 pub const DECODERS: &[Decoder] = &[
@@ -78,9 +78,9 @@ pub const DECODERS: &[Decoder] = &[
     Decoder {
         name: "raft-log-start",
         run: |bytes| {
-            round_trip(bytes, entry::decode_log_start, |index| entry::encode_log_start(*index))
+            round_trip(bytes, kinds::decode_log_start, |index| kinds::encode_log_start(*index))
         },
-        seeds: || vec![entry::encode_log_start(LogIndex::new(9)).to_vec()],
+        seeds: || vec![kinds::encode_log_start(LogIndex::new(9)).to_vec()],
         seal: None,
         memory: MemoryLimit::FIELDS,
     },

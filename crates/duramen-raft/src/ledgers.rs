@@ -5,9 +5,9 @@ use duramen_log::{FrameKind, LogError, SegmentInfo};
 use duramen_queue::{Carry, Ledgers, Needed, StoredBatches};
 use duramen_types::{LedgerEntry, LogIndex, Offset, Term, Timestamp};
 
-use crate::entry;
 use crate::group::{ProposeError, RaftGroup};
-use crate::partition::TrimTarget;
+use crate::kinds;
+use crate::partition::{TrimTarget, batches_of};
 use crate::proposal::Proposal;
 use crate::replica::Progress;
 use crate::transactions::{before, hide_aborted};
@@ -82,7 +82,7 @@ impl RaftGroup {
             let aborted = self.read_aborted(start..end.min(last_stable_offset))?;
             let stored = frames.into_iter().map(|frame| {
                 let append_time = frame.header.append_time;
-                let mut batches = before(entry::batches_of(frame), last_stable_offset);
+                let mut batches = before(batches_of(frame), last_stable_offset);
                 if self.has_transactions() {
                     batches = hide_aborted(batches, &aborted);
                 }
@@ -135,7 +135,7 @@ impl RaftGroup {
             let headers = unless_trimmed(log.read_headers(next, end, 1_024))?;
             let Some(last) = headers.last() else { return Ok(()) };
             next = last.end_index();
-            for header in headers.iter().filter(|it| it.kind == FrameKind::Internal(entry::LEDGER))
+            for header in headers.iter().filter(|it| it.kind == FrameKind::Internal(kinds::LEDGER))
             {
                 let payload = self.read_ledger_entry(LedgerEntry::new(header.index.get()))?;
                 visit(&payload.unwrap_or_default(), header.append_time);

@@ -25,6 +25,7 @@ mod group;
 mod group_commit;
 mod hard_state;
 mod host;
+pub mod kinds;
 mod ledgers;
 mod level;
 pub mod limits;

@@ -15,6 +15,7 @@ use futures::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use crate::entry;
+use crate::kinds;
 use crate::limits;
 use crate::liveness::Mark;
 use crate::replica::Replica;
@@ -94,7 +95,7 @@ impl Machine {
     }
 
     fn move_log_start(&self, frame: &Frame) {
-        if let Some(target) = entry::decode_log_start(&frame.payload)
+        if let Some(target) = kinds::decode_log_start(&frame.payload)
             && target > self.replica.log.start().first_index
             && target <= frame.header.index
         {

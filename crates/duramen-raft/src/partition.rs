@@ -6,11 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, FrameHeader, LogError, LogOptions, SegmentInfo};
+use duramen_record::empty_batch;
 use duramen_transaction::AbortedRanges;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::entry;
 use crate::group::RaftGroup;
 use crate::liveness::Mark;
 use crate::producers::{BatchId, Check};
@@ -308,8 +308,17 @@ impl RaftGroup {
 
 pub(crate) fn fetched(offset: Offset, frames: Vec<Frame>) -> FetchedBatches {
     let next_offset = frames.last().map_or(offset, |frame| FrameHeader::end_offset(&frame.header));
-    let batches = frames.into_iter().map(entry::batches_of).collect();
+    let batches = frames.into_iter().map(batches_of).collect();
     FetchedBatches { batches, next_offset, aborted: AbortedRanges::default() }
+}
+
+/// Returns the batches of a data frame. A gap appears as one batch without records.
+pub(crate) fn batches_of(Frame { header, payload }: Frame) -> Bytes {
+    if !header.is_gap() {
+        return payload;
+    }
+    // The log limits the offsets of a gap, and its term has fitted into the removed batches.
+    empty_batch(header.base_offset, header.records, header.term).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use futures::{Stream, StreamExt as _};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use crate::entry;
+use crate::kinds;
 use crate::limits;
 use crate::liveness::Mark;
 use crate::metrics;
@@ -102,7 +103,7 @@ impl LogStore {
             LogPayload::Proposed(Proposal::Command(command)) => (entry::COMMAND, command),
             LogPayload::Proposed(Proposal::Ledger(changes)) => (entry::LEDGER, changes),
             LogPayload::Proposed(Proposal::LogStart(index)) => {
-                (entry::LOG_START, entry::encode_log_start(index))
+                (entry::LOG_START, kinds::encode_log_start(index))
             }
             LogPayload::Proposed(Proposal::Transaction(step)) => {
                 return self.append_step(entry.log_id, &step);

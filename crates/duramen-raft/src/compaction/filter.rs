@@ -23,7 +23,7 @@ use duramen_types::{LogIndex, Offset};
 
 use super::CompactionError;
 use super::keys::LastOffsets;
-use crate::{entry, limits};
+use crate::{kinds, limits};
 
 /// Offsets whose aborted transactions are in memory at a time.
 const ABORTED_OFFSETS: u64 = 1 << 16;
@@ -125,7 +125,7 @@ impl Filter {
         // A data frame without a payload marks the offsets that a restore has skipped.
         let keeps_headers = header.index >= self.replay
             || (header.is_data() && frame.payload.is_empty())
-            || (header.kind == FrameKind::Internal(entry::LEDGER)
+            || (header.kind == FrameKind::Internal(kinds::LEDGER)
                 && is_planted(Planted::KeepLedgerEntries));
         if keeps_headers {
             return Ok(retained.map_or(Fate::Keep, Fate::Replace));

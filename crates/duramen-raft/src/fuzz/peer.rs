@@ -15,6 +15,7 @@ use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use prost::Message as _;
 
 use super::{membership, partition, snapshot_file, stored_membership, vote};
+use crate::kinds;
 use crate::liveness::call_from_wire;
 use crate::log_transfer::LogPart;
 use crate::network::receiver::append_request;
@@ -239,7 +240,7 @@ fn entries() -> Vec<pb::LogEntry> {
         (FrameKind::Internal(entry::MEMBERSHIP), wire::encode_membership(&membership())),
         (FrameKind::Data, batch()),
         (FrameKind::Internal(entry::COMMAND), Bytes::from_static(b"command")),
-        (FrameKind::Internal(entry::LOG_START), entry::encode_log_start(LogIndex::new(3))),
+        (FrameKind::Internal(entry::LOG_START), kinds::encode_log_start(LogIndex::new(3))),
     ];
     let entry = |(index, (kind, payload)): (u64, (FrameKind, Bytes))| {
         let header = FrameHeader {
