@@ -48,7 +48,7 @@ impl RaftGroup {
     pub fn compaction_plan(&self) -> Option<CompactionPlan> {
         // In this order: an entry that was not applied yet can be replaced by another one.
         let applied_end = self.progress().borrow().applied_end;
-        match self.replica.lock_tracker(|tracker| tracker.compaction) {
+        match self.replica.lock_tracker(|tracker| tracker.partition.compaction) {
             Some((plan, index)) => (index < applied_end).then_some(plan),
             None => Some(CompactionPlan::default()),
         }
@@ -57,7 +57,7 @@ impl RaftGroup {
     /// Compaction may have removed records before this offset, but no others.
     #[must_use]
     pub fn compacted_offset(&self) -> Offset {
-        let last = self.replica.lock_tracker(|tracker| tracker.compaction);
+        let last = self.replica.lock_tracker(|tracker| tracker.partition.compaction);
         last.map_or(Offset::ZERO, |(plan, _)| plan.end)
     }
 

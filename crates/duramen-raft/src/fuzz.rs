@@ -19,6 +19,7 @@ use crate::compaction::{Compacted, CompactionPlan, ReplayStart};
 use crate::hard_state::format::{Head, Owner, Record};
 use crate::hard_state::{recover, scan};
 use crate::producers::{BatchId, Check};
+use crate::state::PartitionState;
 use crate::tracker::{Checkpoint, Tracker};
 use crate::types::{GroupId, LogId, Membership, SnapshotFile, StoredMembership, Vote};
 use crate::version::is_newer;
@@ -154,7 +155,8 @@ fn plan() -> CompactionPlan {
 
 fn tracker() -> Tracker {
     let compaction = Some((plan(), LogIndex::new(30)));
-    let mut tracker = Tracker { membership: stored_membership(), compaction, ..Tracker::default() };
+    let partition = PartitionState { compaction, ..PartitionState::default() };
+    let mut tracker = Tracker { membership: stored_membership(), partition };
     for batch in 0..7_u32 {
         let id = BatchId {
             producer: ProducerId::new(u64::from(batch % 2) + 1),
@@ -163,7 +165,7 @@ fn tracker() -> Tracker {
             records: 10,
         };
         let offset = Offset::new(u64::from(batch) * 10);
-        tracker.producers.appended(&id, offset, Timestamp::from_millis(batch.into()));
+        tracker.partition.producers.appended(&id, offset, Timestamp::from_millis(batch.into()));
     }
     tracker
 }
@@ -270,10 +272,12 @@ fn replica_state(bytes: &[u8]) -> Verdict {
                 base_sequence: Sequence::new(40),
                 records: 5,
             };
-            if tracker.producers.check(&batch, 0, Timestamp::EPOCH) == Check::UnknownProducer {
+            if tracker.partition.producers.check(&batch, 0, Timestamp::EPOCH)
+                == Check::UnknownProducer
+            {
                 continue;
             }
-            tracker.producers.appended(&batch, Offset::new(7), Timestamp::EPOCH);
+            tracker.partition.producers.appended(&batch, Offset::new(7), Timestamp::EPOCH);
         }
     }
     round_trip(bytes, decode, Tracker::encode)

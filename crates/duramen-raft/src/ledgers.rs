@@ -43,7 +43,7 @@ pub struct Hold {
 impl RaftGroup {
     /// Reads the ledgers after the last appended entry. Appends wait meanwhile.
     pub fn with_ledgers<R>(&self, read: impl FnOnce(&Ledgers) -> R) -> R {
-        self.replica.lock_tracker(|tracker| read(&tracker.ledgers))
+        self.replica.lock_tracker(|tracker| read(&tracker.partition.ledgers))
     }
 
     /// The append time that the next entry would get.

@@ -108,7 +108,7 @@ impl Machine {
         if let Some(machine) = &self.replica.machine {
             lock(machine).advanced(MetadataIndex::new(header.index.get()));
         }
-        let stable = self.replica.lock_tracker(|it| it.transactions.advance(header.end_offset()));
+        let stable = self.replica.lock_tracker(|it| it.partition.advance(header.end_offset()));
         let stable =
             if is_planted(Planted::IgnoreOpenTransactions) { header.end_offset() } else { stable };
         self.replica.progress.send_modify(|progress| {
@@ -238,7 +238,7 @@ fn install(replica: &Replica, snapshot: &SnapshotFile) -> io::Result<()> {
         replica.log.sync().map_err(|error| replica.io_error(error))?;
     }
     // The log keeps its entries beyond the snapshot. openraft purges the others.
-    let stable = replica.lock_tracker(|it| it.transactions.advance(snapshot.next_offset));
+    let stable = replica.lock_tracker(|it| it.partition.advance(snapshot.next_offset));
     replica.progress.send_modify(|progress| {
         progress.high_watermark = progress.high_watermark.max(snapshot.next_offset);
         progress.last_stable_offset = progress.last_stable_offset.max(stable);

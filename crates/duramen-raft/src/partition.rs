@@ -139,7 +139,8 @@ impl RaftGroup {
     #[must_use]
     pub fn check_producer(&self, batch: &BatchId, in_flight: usize) -> Check {
         let now = self.replica.time.now();
-        self.replica.lock_tracker(|tracker| tracker.producers.check(batch, in_flight, now))
+        self.replica
+            .lock_tracker(|tracker| tracker.partition.producers.check(batch, in_flight, now))
     }
 
     /// Changes the options of the log.

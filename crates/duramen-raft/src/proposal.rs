@@ -135,7 +135,7 @@ impl BatchSummary {
 
 /// Consecutive batches of one idempotent producer within an entry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ProducerRun {
+pub struct ProducerRun {
     pub(crate) id: BatchId,
     /// Number of records in the entry before this run.
     pub(crate) offset_delta: u64,

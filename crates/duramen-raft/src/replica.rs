@@ -114,7 +114,7 @@ impl State {
     /// Counts a new segment. Large ledgers are not saved for every small segment.
     const fn is_checkpoint_due(&mut self, segment_bytes: u64) -> bool {
         let bytes = self.bytes_since_checkpoint.saturating_add(segment_bytes);
-        let is_due = bytes >= 64 * self.tracker.ledgers.open_messages() as u64;
+        let is_due = bytes >= 64 * self.tracker.partition.ledgers().open_messages() as u64;
         self.bytes_since_checkpoint = if is_due { 0 } else { bytes };
         is_due
     }
@@ -181,8 +181,8 @@ impl Replica {
             replica.open_partition()?
         };
         let mut tracker = replica.tracker_before(replica.log.end_index())?;
-        let stable = tracker.transactions.advance(applied.next_offset);
-        if tracker.compaction.is_some() {
+        let stable = tracker.partition.advance(applied.next_offset);
+        if tracker.partition.has_compaction_plan() {
             *lock(&replica.compacted) = Compacted::load(&replica);
         }
         replica.lock().tracker = tracker;

@@ -142,7 +142,7 @@ impl LogStore {
     fn append_batches(&self, id: LogId, batches: Batches) -> io::Result<()> {
         let runs = batches.producer_runs();
 
-        if !self.replica.lock_tracker(|tracker| tracker.accepts(&runs)) {
+        if !self.replica.lock_tracker(|tracker| tracker.partition.accepts(&runs)) {
             return self.append_internal(id, entry::REJECTED, Bytes::new());
         }
         self.append_data(id, batches, &runs)
@@ -151,7 +151,8 @@ impl LogStore {
     /// Appends a step of a transaction. This decides on the marker, because only here no other entry
     /// can come between the check and the append.
     fn append_step(&self, id: LogId, step: &Step) -> io::Result<()> {
-        let needs_marker = self.replica.lock_tracker(|it| it.transactions.needs_marker(step));
+        let needs_marker =
+            self.replica.lock_tracker(|it| it.partition.transactions.needs_marker(step));
         let (Step::End(transaction, verdict), true) = (step, needs_marker) else {
             return self.append_internal(id, entry::TRANSACTION, format::encode(step).into());
         };
@@ -171,7 +172,7 @@ impl LogStore {
         let payload = batches.stamped(self.replica.log.end_offset(), term_of(&id));
         let frame = self.new_frame(id, FrameKind::Data, payload.map_err(io::Error::other)?);
         let header = self.append_frame(NewFrame { records, max_timestamp, ..frame })?;
-        self.replica.lock_tracker(|tracker| tracker.appended_runs(&header, runs));
+        self.replica.lock_tracker(|tracker| tracker.partition.appended_runs(&header, runs));
         Ok(())
     }
 
@@ -210,7 +211,7 @@ impl LogStore {
         }
         self.replica.lock_tracker(|tracker| tracker.appended(frame)).map_err(io::Error::other)?;
         if is_ledger && has_witness() {
-            let ledgers = self.replica.lock_tracker(|tracker| tracker.ledgers.encode());
+            let ledgers = self.replica.lock_tracker(|tracker| tracker.partition.ledgers().encode());
             let digest = crc32fast::hash(&ledgers).into();
             self.replica.report(ReplicaEvent::LedgersChanged { index, term, digest });
         }

@@ -1,23 +1,16 @@
-//! The state that is derived from the appended log: the voters, the sequence numbers of producers
-//! and their transactions, the ledgers of queues, and the plan of compaction.
+//! The state that is derived from the appended log: the voters and the state of the partition.
 //!
 //! It is updated by appends and rebuilt by truncations. Checkpoints are saved at segment boundaries
 //! and at shutdown, so that a restart reads at most about one segment.
 
 use bytes::Bytes;
-use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, FrameHeader, FrameKind};
 use duramen_proto::internal as pb;
-use duramen_queue::{DecodeError, Ledgers};
-use duramen_record::{BatchError, Marker};
-use duramen_transaction::{PartitionTransactions, Verdict, format};
-use duramen_types::{LedgerEntry, LogIndex, Offset};
+use duramen_types::{LogIndex, Offset};
 use prost::Message as _;
 
-use crate::compaction::CompactionPlan;
 use crate::entry;
-use crate::producers::Producers;
-use crate::proposal::{Batches, ProducerRun};
+use crate::state::{FrameError, PartitionState};
 use crate::types::{LogId, StoredMembership, log_id};
 use crate::wire::{self, WireError};
 
@@ -25,41 +18,21 @@ use crate::wire::{self, WireError};
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Tracker {
     pub(crate) membership: StoredMembership,
-    pub(crate) producers: Producers,
-    pub(crate) ledgers: Ledgers,
-    pub(crate) transactions: PartitionTransactions,
-    /// The plan, and the index of the last entry that has changed it.
-    pub(crate) compaction: Option<(CompactionPlan, LogIndex)>,
+    pub(crate) partition: PartitionState,
 }
 
 /// Why an entry could not be processed. The log has verified its checksum, so the entry was written
 /// incorrectly.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TrackError {
-    #[error("could not read the batches of log index {index}")]
-    Batch {
-        index: LogIndex,
-        #[source]
-        source: BatchError,
-    },
+    #[error(transparent)]
+    Partition(#[from] FrameError),
     #[error("could not read the membership of log index {index}")]
     Membership {
         index: LogIndex,
         #[source]
         source: WireError,
     },
-    #[error("could not read the ledger entry of log index {index}")]
-    Ledger {
-        index: LogIndex,
-        #[source]
-        source: DecodeError,
-    },
-    #[error("could not read the transaction of log index {index}")]
-    Transaction { index: LogIndex },
-    #[error("could not read the compaction plan of log index {index}")]
-    Compaction { index: LogIndex },
-    #[error("log index {index} was removed, but no saved state includes it")]
-    Gap { index: LogIndex },
     #[error("could not read the saved state of a replica")]
     State,
 }
@@ -67,93 +40,20 @@ pub(crate) enum TrackError {
 impl Tracker {
     /// Processes the next frame of the log.
     pub(crate) fn appended(&mut self, frame: &Frame) -> Result<(), TrackError> {
-        let header = &frame.header;
-        let index = header.index;
-        match header.kind {
-            FrameKind::Data => {
-                if let Some(Marker { producer, is_commit, .. }) = Marker::read(&frame.payload) {
-                    let verdict = if is_commit { Verdict::Commit } else { Verdict::Abort };
-                    self.transactions.add_marker(producer, verdict, header.base_offset);
-                    return Ok(());
-                }
-                let batches = Batches::parse(frame.payload.clone())
-                    .map_err(|source| TrackError::Batch { index, source })?;
-                self.appended_runs(header, &batches.producer_runs());
-                Ok(())
-            }
-            FrameKind::Internal(entry::MEMBERSHIP) => {
-                let membership = wire::decode_membership(&frame.payload)
-                    .map_err(|source| TrackError::Membership { index, source })?;
-                let id = log_id(header.term, index);
-                self.membership = StoredMembership::new(Some(id), membership);
-                Ok(())
-            }
-            FrameKind::Internal(entry::LEDGER) => {
-                let applied = self.ledgers.apply(LedgerEntry::new(index.get()), &frame.payload);
-                applied.map_err(|source| TrackError::Ledger { index, source })
-            }
-            FrameKind::Internal(entry::TRANSACTION) => {
-                let step =
-                    format::decode(&frame.payload).ok_or(TrackError::Transaction { index })?;
-                self.transactions.apply(&step);
-                Ok(())
-            }
-            FrameKind::Internal(entry::RESTORED) => {
-                self.producers = Producers::default();
-                Ok(())
-            }
-            FrameKind::Internal(entry::COMPACT) => {
-                let plan = CompactionPlan::decode(&frame.payload);
-                let plan =
-                    plan.filter(|it| it.end <= header.base_offset && it.replay.index <= index);
-                let plan = plan.ok_or(TrackError::Compaction { index })?;
-                let plan = self.compaction.map_or(plan, |(before, _)| before.followed_by(plan));
-                self.compaction = Some((plan, index));
-                self.transactions.forget_aborted(plan.replay.offset);
-                Ok(())
-            }
-            FrameKind::Internal(_) => Ok(()),
-            FrameKind::Gap { .. } => Err(TrackError::Gap { index }),
+        let FrameHeader { kind, term, index, .. } = frame.header;
+        if kind != FrameKind::Internal(entry::MEMBERSHIP) {
+            return Ok(self.partition.appended(frame)?);
         }
-    }
-
-    /// Processes the next frame of the log, whose batches are already parsed.
-    pub(crate) fn appended_runs(&mut self, header: &FrameHeader, runs: &[ProducerRun]) {
-        for run in runs {
-            let base_offset = header.base_offset.saturating_add(run.offset_delta);
-            self.producers.appended(&run.id, base_offset, header.append_time);
-            if run.is_transactional {
-                self.transactions.add_batch(run.id.producer, base_offset);
-            }
-        }
-    }
-
-    /// Whether runs continue the sequences of their producers, and their transactions are open.
-    pub(crate) fn accepts(&self, runs: &[ProducerRun]) -> bool {
-        let is_open = |run: &ProducerRun| {
-            let open = self.transactions.open_of(run.id.producer);
-            open.is_some_and(|open| open.producer.epoch == run.id.epoch)
-        };
-        let ids: Vec<_> = runs.iter().map(|run| run.id).collect();
-        runs.iter().filter(|run| run.is_transactional).all(is_open) && self.producers.accepts(&ids)
+        let membership = wire::decode_membership(&frame.payload)
+            .map_err(|source| TrackError::Membership { index, source })?;
+        self.membership = StoredMembership::new(Some(log_id(term, index)), membership);
+        Ok(())
     }
 
     /// Encodes the state.
     pub(crate) fn encode(&self) -> Bytes {
-        let state = pb::ReplicaState {
-            membership: Some(wire::membership_to_wire(&self.membership)),
-            producers: self.producers.to_wire(),
-            ledgers: self.ledgers.encode().into(),
-            transactions: match self.transactions.is_unused()
-                || is_planted(Planted::CheckpointWithoutTransactions)
-            {
-                true => Bytes::new(),
-                false => format::encode(&self.transactions).into(),
-            },
-            compaction: self.compaction.map(|(plan, _)| plan.to_wire()),
-            compaction_index: self.compaction.map_or(0, |(_, index)| index.get()),
-        };
-        state.encode_to_vec().into()
+        let membership = Some(wire::membership_to_wire(&self.membership));
+        pb::ReplicaState { membership, ..self.partition.to_wire() }.encode_to_vec().into()
     }
 
     /// Decodes the state. Empty input is the state of an empty log.
@@ -165,19 +65,11 @@ impl Tracker {
         Self::from_wire(state)
     }
 
-    fn from_wire(state: pb::ReplicaState) -> Result<Self, TrackError> {
-        let membership = state.membership.unwrap_or_default();
+    fn from_wire(mut state: pb::ReplicaState) -> Result<Self, TrackError> {
+        let membership = state.membership.take().unwrap_or_default();
         let membership = wire::membership_from_wire(membership).map_err(|_| TrackError::State)?;
-        let producers = Producers::from_wire(state.producers).ok_or(TrackError::State)?;
-        let ledgers = Ledgers::decode(&state.ledgers).map_err(|_| TrackError::State)?;
-        let transactions = match &state.transactions[..] {
-            [] => PartitionTransactions::default(),
-            bytes => format::decode(bytes).ok_or(TrackError::State)?,
-        };
-        let plan =
-            state.compaction.map(|it| CompactionPlan::from_wire(it).ok_or(TrackError::State));
-        let compaction = plan.transpose()?.map(|it| (it, LogIndex::new(state.compaction_index)));
-        Ok(Self { membership, producers, ledgers, transactions, compaction })
+        let partition = PartitionState::from_wire(state).ok_or(TrackError::State)?;
+        Ok(Self { membership, partition })
     }
 }
 

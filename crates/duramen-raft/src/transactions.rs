@@ -38,7 +38,7 @@ pub struct ProducerState {
 impl RaftGroup {
     /// Reads the state of transactions after the last appended entry. Appends wait meanwhile.
     pub fn with_transactions<R>(&self, read: impl FnOnce(&PartitionTransactions) -> R) -> R {
-        self.replica.lock_tracker(|tracker| read(&tracker.transactions))
+        self.replica.lock_tracker(|tracker| read(&tracker.partition.transactions))
     }
 
     /// Whether a transaction has ever included the partition.
@@ -67,7 +67,7 @@ impl RaftGroup {
     /// Aborted transactions before this offset are forgotten, because no replica has their records.
     /// If it changes while batches are read, they may be older than that, and must be read again.
     pub(crate) fn aborted_known_from(&self) -> Offset {
-        let plan = self.replica.lock_tracker(|tracker| tracker.compaction);
+        let plan = self.replica.lock_tracker(|tracker| tracker.partition.compaction);
         plan.map_or(Offset::ZERO, |(plan, _)| plan.replay.offset)
     }
 
@@ -171,9 +171,10 @@ impl RaftGroup {
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerState> {
         self.replica.lock_tracker(|tracker| {
-            let open = tracker.transactions.open().map(|(it, first)| (it.producer.id, first));
+            let open =
+                tracker.partition.transactions.open().map(|(it, first)| (it.producer.id, first));
             let open: BTreeMap<_, _> = open.collect();
-            let states = tracker.producers.states().map(|state| ProducerState {
+            let states = tracker.partition.producers.states().map(|state| ProducerState {
                 transaction_offset: open.get(&state.id).copied().flatten(),
                 ..state
             });

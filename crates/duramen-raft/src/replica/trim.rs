@@ -127,7 +127,7 @@ impl Replica {
             return Ok(start);
         }
         let mut tracker = Tracker::decode(&start.state).map_err(io::Error::other)?;
-        tracker.transactions.forget_aborted(start.base_offset);
+        tracker.partition.forget_aborted(start.base_offset);
         Ok(LogStart { state: tracker.encode(), ..start })
     }
 
