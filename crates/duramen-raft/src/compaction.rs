@@ -25,30 +25,28 @@ mod round;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::LogError;
-use duramen_types::{FeatureLevel, LogIndex, Offset, ReplicaId, Term, Timestamp};
+use duramen_types::{LogIndex, Offset, Timestamp};
 
 pub use self::plan::{CompactionPlan, CompactionRules, ReplayStart};
-pub(crate) use self::progress::Compacted;
+pub use self::progress::Compacted;
 use self::round::Task;
 pub use self::round::{CompactionError, CompactionRound, StepDone};
-use crate::group::{ProposeError, RaftGroup};
 use crate::limits;
-use crate::proposal::Proposal;
+use crate::seam::{Partition, ReplicatedLog};
 
-impl RaftGroup {
+impl<R: ReplicatedLog> Partition<'_, R> {
     /// Returns the last plan, or `None` while it is not known to be committed.
     #[must_use]
     pub fn compaction_plan(&self) -> Option<CompactionPlan> {
         // In this order: an entry that was not applied yet can be replaced by another one.
-        let applied_end = self.progress().borrow().applied_end;
-        match self.replica.lock_tracker(|tracker| tracker.partition.compaction) {
+        let applied_end = self.replica.progress().applied_end;
+        match self.replica.with_state(|state| state.compaction) {
             Some((plan, index)) => (index < applied_end).then_some(plan),
             None => Some(CompactionPlan::default()),
         }
@@ -57,22 +55,8 @@ impl RaftGroup {
     /// Compaction may have removed records before this offset, but no others.
     #[must_use]
     pub fn compacted_offset(&self) -> Offset {
-        let last = self.replica.lock_tracker(|tracker| tracker.partition.compaction);
+        let last = self.replica.with_state(|state| state.compaction);
         last.map_or(Offset::ZERO, |(plan, _)| plan.end)
-    }
-
-    /// This replica has durably compacted its log up to this offset.
-    #[must_use]
-    pub fn clean_offset(&self) -> Offset {
-        lock(&self.replica.compacted).clean
-    }
-
-    /// The voters and learners after the last appended entry.
-    #[must_use]
-    pub fn appended_members(&self) -> BTreeSet<ReplicaId> {
-        self.replica.lock_tracker(|tracker| {
-            tracker.membership.membership().nodes().map(|(id, ())| ReplicaId::new(*id)).collect()
-        })
     }
 
     /// Returns the end for the next plan, if a compaction is due. Seals the active segment if its
@@ -85,15 +69,19 @@ impl RaftGroup {
         rules: &CompactionRules,
         now: Timestamp,
     ) -> Result<Option<Offset>, LogError> {
-        if self.segments().last().is_some_and(|active| rules.must_seal(active, now)) {
-            self.replica.log.roll()?;
+        if self.replica.log().segments().last().is_some_and(|active| rules.must_seal(active, now)) {
+            self.replica.log().roll()?;
         }
-        Ok(rules.next_end(&self.segments(), self.compacted_offset()..self.compactable_end(), now))
+        Ok(rules.next_end(
+            &self.replica.log().segments(),
+            self.compacted_offset()..self.compactable_end(),
+            now,
+        ))
     }
 
     /// The offset from which every record must stay, for an open transaction or for a queue.
     fn compactable_end(&self) -> Offset {
-        let progress = *self.progress().borrow();
+        let progress = self.replica.progress();
         if is_planted(Planted::CompactOpenTransactions) {
             return progress.high_watermark;
         }
@@ -109,72 +97,47 @@ impl RaftGroup {
         if needed >= plan.clean {
             return needed;
         }
-        let ends = self.segments().into_iter().map(|segment| segment.end_offset);
+        let ends = self.replica.log().segments().into_iter().map(|segment| segment.end_offset);
         ends.take_while(|end| *end <= needed).last().unwrap_or_default()
     }
 
     /// Returns a later replay start than that of a plan, if all members have compacted their logs up
-    /// to `clean`. It stops at the first entry that a queue needs, and at the first one that a member
-    /// lacks, which would then have to copy the whole log. `None` on a follower.
+    /// to `clean`. It stops at the first entry that a queue needs, and at `replicated_end`, the first
+    /// one that a member lacks, which would then have to copy the whole log.
     #[must_use]
-    pub fn next_replay_start(&self, plan: &CompactionPlan, clean: Offset) -> Option<ReplayStart> {
-        if self.cluster_level() < FeatureLevel::SEVEN {
-            return None;
-        }
-        let replicated_end = self.replication()?.values().map(|it| it.matched).min()??.next();
+    pub fn next_replay_start(
+        &self,
+        plan: &CompactionPlan,
+        clean: Offset,
+        replicated_end: LogIndex,
+    ) -> Option<ReplayStart> {
         let needed = self.with_ledgers(|ledgers| ledgers.needed(Offset::ZERO));
         let entries = needed.attachment.into_iter().chain(needed.output);
         let index = entries.map(|it| LogIndex::new(it.get())).fold(replicated_end, LogIndex::min);
         let limit = ReplayStart { index, offset: clean.min(plan.end) };
-        plan.replay.advance(&self.segments(), limit)
+        plan.replay.advance(&self.replica.log().segments(), limit)
     }
 
-    /// Proposes a plan and waits until it is committed.
-    ///
-    /// # Errors
-    /// [`ProposeError`].
-    pub async fn commit_compaction(
-        &self,
-        plan: CompactionPlan,
-        term: Term,
-    ) -> Result<(), ProposeError> {
-        assert!(plan.is_valid(), "no replica could read {plan:?}");
-        self.propose(Proposal::Compact(plan), term).await?.outcome().await.map(drop)
-    }
-
-    /// Whether a committed plan is not executed completely on this replica.
-    #[must_use]
-    pub fn has_compaction_work(&self) -> bool {
-        self.compaction_plan().is_some_and(|plan| !lock(&self.replica.compacted).covers(&plan))
-    }
-
-    /// Starts the next round. Returns `None` if there is nothing to do, or if the segments are not
-    /// completely committed yet. A replica must have one round at a time. Merged segments
-    /// are as young as their last record, so `may_merge` delays retention by time. Blocks.
+    /// Starts the next round of a committed plan. Returns `None` if there is nothing to do, or if
+    /// the segments are not completely committed yet. `save` must store the progress durably.
+    /// Blocks.
     ///
     /// # Errors
     /// [`CompactionError`].
     pub fn begin_compaction(
-        self: &Arc<Self>,
+        &self,
+        plan: CompactionPlan,
+        done: Compacted,
         may_merge: bool,
+        save: impl Fn(Compacted) -> io::Result<()> + Send + 'static,
     ) -> Result<Option<CompactionRound>, CompactionError> {
-        let Some(plan) = self.compaction_plan() else { return Ok(None) };
-        let (replica, done) = (Arc::clone(&self.replica), *lock(&self.replica.compacted));
-        if let Some(last) = LogIndex::prev(self.progress().borrow().applied_end) {
-            // After a restart, the log may know less than the checkpoint.
-            replica.log.set_committed(last);
-        }
-        if plan.replay.index > replica.log.replay_start().first_index {
-            // A later round removes the entries, after Raft has purged them.
-            replica.set_replay_target(plan.replay.index);
-        }
         let mut secret = [0; 16];
-        replica.env.random.fill(&mut secret);
-        let group = Arc::clone(self);
+        self.replica.env().random.fill(&mut secret);
+        let replica = Arc::clone(self.replica);
         let read_aborted = Box::new(move |offsets: Range<Offset>| {
             // The first segment may have batches before the log start, which are never returned.
-            let start = offsets.start.max(group.replica.log.start().base_offset);
-            group.read_aborted(start..offsets.end)
+            let start = offsets.start.max(replica.log().start().base_offset);
+            Partition::new(&replica).read_aborted(start..offsets.end)
         });
         let task = Task {
             plan,
@@ -184,7 +147,6 @@ impl RaftGroup {
             may_merge,
             read_aborted,
         };
-        let log = Arc::clone(&replica.log);
-        CompactionRound::begin(log, task, Box::new(move |done| done.save(&replica)))
+        CompactionRound::begin(Arc::clone(self.replica.log()), task, Box::new(save))
     }
 }

@@ -4,7 +4,9 @@ mod candidacy;
 mod clock;
 mod heartbeats;
 mod leadership;
+mod log;
 mod maintenance;
+mod partition;
 mod visit;
 
 use std::sync::Arc;
@@ -37,8 +39,9 @@ use crate::limits;
 use crate::machine::Machine;
 use crate::metrics;
 use crate::network::{Acknowledged, Links, Loss, Members};
+use crate::progress::Progress;
 use crate::proposal::Proposal;
-use crate::replica::{Progress, Replica};
+use crate::replica::Replica;
 use crate::time::ClusterTime;
 use crate::types::{Applied, GroupId, LogId, TypeConfig, Vote, term_of};
 

@@ -3,13 +3,12 @@
 use bytes::Bytes;
 use duramen_log::{FrameKind, LogError, SegmentInfo};
 use duramen_queue::{Carry, Ledgers, Needed, StoredBatches};
-use duramen_types::{LedgerEntry, LogIndex, Offset, Term, Timestamp};
+use duramen_types::{LedgerEntry, LogIndex, Offset, Timestamp};
 
-use crate::group::{ProposeError, RaftGroup};
 use crate::kinds;
 use crate::partition::{TrimTarget, batches_of};
-use crate::proposal::Proposal;
-use crate::replica::Progress;
+use crate::progress::Progress;
+use crate::seam::{Partition, ReplicatedLog};
 use crate::transactions::{before, hide_aborted};
 
 /// Bytes of records that a queue reads at a time. A larger entry is read alone.
@@ -40,29 +39,10 @@ pub struct Hold {
     pub may_copy: bool,
 }
 
-impl RaftGroup {
+impl<R: ReplicatedLog> Partition<'_, R> {
     /// Reads the ledgers after the last appended entry. Appends wait meanwhile.
-    pub fn with_ledgers<R>(&self, read: impl FnOnce(&Ledgers) -> R) -> R {
-        self.replica.lock_tracker(|tracker| read(&tracker.partition.ledgers))
-    }
-
-    /// The append time that the next entry would get.
-    #[must_use]
-    pub fn next_append_time(&self) -> Timestamp {
-        self.replica.append_time()
-    }
-
-    /// Proposes a ledger entry and waits until it is committed.
-    ///
-    /// # Errors
-    /// [`ProposeError`].
-    pub async fn commit_ledger(
-        &self,
-        changes: Bytes,
-        term: Term,
-    ) -> Result<LedgerEntry, ProposeError> {
-        let applied = self.propose(Proposal::Ledger(changes), term).await?.outcome().await?;
-        Ok(LedgerEntry::new(applied.index.get()))
+    pub fn with_ledgers<T>(&self, read: impl FnOnce(&Ledgers) -> T) -> T {
+        self.replica.with_state(|state| read(&state.ledgers))
     }
 
     /// Reads stable batches, starting with the entry that contains an offset. Markers and aborted
@@ -73,10 +53,9 @@ impl RaftGroup {
     pub fn read_for_queue(&self, offset: Offset) -> Result<Vec<StoredBatches>, LogError> {
         loop {
             let known_from = self.aborted_known_from();
-            let Progress { applied_end: below, last_stable_offset, .. } =
-                *self.replica.progress.borrow();
+            let Progress { applied_end: below, last_stable_offset, .. } = self.replica.progress();
             let frames =
-                unless_trimmed(self.replica.log.read_at_offset(offset, below, READ_BYTES, None))?;
+                unless_trimmed(self.replica.log().read_at_offset(offset, below, READ_BYTES, None))?;
             let start = frames.first().map_or(offset, |frame| frame.header.base_offset);
             let end = frames.last().map_or(offset, |frame| frame.header.end_offset());
             let aborted = self.read_aborted(start..end.min(last_stable_offset))?;
@@ -99,7 +78,7 @@ impl RaftGroup {
     /// # Errors
     /// [`LogError`].
     pub fn read_append_time(&self, offset: Offset) -> Result<Option<Timestamp>, LogError> {
-        let header = unless_trimmed(self.replica.log.frame_for_offset(offset))?;
+        let header = unless_trimmed(self.replica.log().frame_for_offset(offset))?;
         Ok(header.map(|header| header.append_time))
     }
 
@@ -109,7 +88,8 @@ impl RaftGroup {
     /// [`LogError`].
     pub fn read_ledger_entry(&self, entry: LedgerEntry) -> Result<Option<Bytes>, LogError> {
         let index = LogIndex::new(entry.get());
-        let mut frames = unless_trimmed(self.replica.log.read(index, index.saturating_add(1), 0))?;
+        let mut frames =
+            unless_trimmed(self.replica.log().read(index, index.saturating_add(1), 0))?;
         Ok(frames.pop().filter(|frame| !frame.header.is_gap()).map(|frame| frame.payload))
     }
 
@@ -123,8 +103,8 @@ impl RaftGroup {
         after: Offset,
         mut visit: impl FnMut(&[u8], Timestamp),
     ) -> Result<(), LogError> {
-        let log = &self.replica.log;
-        let progress = *self.replica.progress.borrow();
+        let log = self.replica.log();
+        let progress = self.replica.progress();
         if after >= progress.high_watermark {
             return Ok(());
         }
@@ -143,22 +123,21 @@ impl RaftGroup {
         }
     }
 
-    /// Reads the first offset that remains after the trim in progress, if there is one. Blocks.
+    /// Reads the first offset that remains after a trim up to an index. Blocks.
     ///
     /// # Errors
     /// [`LogError`].
-    pub fn read_next_start_offset(&self) -> Result<Option<Offset>, LogError> {
-        let Some(target) = self.replica.log_start_target() else { return Ok(None) };
-        unless_trimmed(self.replica.log.log_start_at(target).map(|start| Some(start.base_offset)))
+    pub fn read_start_offset(&self, target: LogIndex) -> Result<Option<Offset>, LogError> {
+        unless_trimmed(self.replica.log().log_start_at(target).map(|start| Some(start.base_offset)))
     }
 
     /// Shortens a trim for the sake of queues. Returns `None` if no segment can be trimmed.
     #[must_use]
     pub fn limit_trim(&self, target: TrimTarget, hold: Hold) -> Option<QueueTrim> {
-        let log_start = self.replica.log.start().base_offset;
-        let stable = self.replica.progress.borrow().last_stable_offset;
+        let log_start = self.replica.log().start().base_offset;
+        let stable = self.replica.progress().last_stable_offset;
         let (needed, open) = self.with_ledgers(|it| (it.needed(log_start), it.open_messages()));
-        let mut segments = self.segments();
+        let mut segments = self.replica.log().segments();
         // A queue can neither examine nor copy the records of an open transaction.
         segments.retain(|segment| needed.record.is_none() || segment.end_offset <= stable);
         let trim = limit_trim(&segments, target, needed, hold)?;

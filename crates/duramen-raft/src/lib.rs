@@ -37,10 +37,12 @@ pub mod metrics;
 mod network;
 mod partition;
 mod producers;
+mod progress;
 mod proposal;
 mod registry;
 mod replica;
 mod runtime;
+mod seam;
 mod snapshot;
 mod state;
 mod state_machine;
@@ -57,7 +59,8 @@ mod version;
 mod wire;
 
 pub use compaction::{
-    CompactionError, CompactionPlan, CompactionRound, CompactionRules, ReplayStart, StepDone,
+    Compacted, CompactionError, CompactionPlan, CompactionRound, CompactionRules, ReplayStart,
+    StepDone,
 };
 pub use disk_room::{DiskRoom, keep_spare, release_spare};
 pub use fail_stop::FailStop;
@@ -74,9 +77,10 @@ pub use network::service::PeerHandler;
 pub use network::{Loss, NodeIdentity};
 pub use partition::{Checksums, Expiry, FetchedBatches, TrimTarget};
 pub use producers::{BatchId, Check};
+pub use progress::Progress;
 pub use proposal::{BatchSummary, Batches, ProducerRun, Proposal, Restored};
-pub use replica::Progress;
 pub use runtime::seed_elections;
+pub use seam::{Partition, ReplicatedLog};
 pub use state::{FrameError, PartitionState};
 pub use state_machine::{RestoreError, StateImage, StateMachine};
 pub use time::{ClockState, Clocks, ClusterTime};

@@ -127,6 +127,24 @@ type Answer =
     Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
 impl RaftGroup {
+    /// Returns how many voters are certain to have a committed entry on disk, and how many voters
+    /// there are.
+    #[must_use]
+    pub fn quorum(&self) -> (u32, u32) {
+        let metrics = self.server().borrow_watched();
+        let voters = metrics.membership_config.membership().voter_ids().count();
+        let voters = u32::try_from(voters).unwrap_or(u32::MAX);
+        (voters / 2 + 1, voters)
+    }
+
+    /// The voters and learners after the last appended entry.
+    #[must_use]
+    pub fn appended_members(&self) -> BTreeSet<ReplicaId> {
+        self.replica.lock_tracker(|tracker| {
+            tracker.membership.membership().nodes().map(|(id, ())| ReplicaId::new(*id)).collect()
+        })
+    }
+
     /// The members according to the last membership entry in this replica's log, committed or not.
     /// While the voters change, contains both the old and the new voters.
     #[must_use]

@@ -5,15 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
-use duramen_log::{Frame, FrameHeader, LogError, LogOptions, SegmentInfo};
+use duramen_log::{Frame, FrameHeader, LogError, SegmentInfo};
 use duramen_record::empty_batch;
 use duramen_transaction::AbortedRanges;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
-use openraft::async_runtime::watch::WatchReceiver as _;
 
-use crate::group::RaftGroup;
-use crate::liveness::Mark;
 use crate::producers::{BatchId, Check};
+use crate::seam::{Partition, ReplicatedLog};
 
 /// Stored batches of a partition.
 #[derive(Clone, Debug, Default)]
@@ -23,7 +21,7 @@ pub struct FetchedBatches {
     pub batches: Vec<Bytes>,
     /// One past the last record in the batches.
     pub next_offset: Offset,
-    /// The aborted transactions among the batches. Only [`RaftGroup::read_stable`] sets them.
+    /// The aborted transactions among the batches. Only [`Partition::read_stable`] sets them.
     pub aborted: AbortedRanges,
 }
 
@@ -65,7 +63,7 @@ impl Expiry {
     }
 }
 
-impl RaftGroup {
+impl<R: ReplicatedLog> Partition<'_, R> {
     /// Reads committed batches, starting with the one that contains `offset`. Returns at least one
     /// batch if there is any, and otherwise at most `bytes_max` bytes. May read the disk.
     ///
@@ -81,25 +79,25 @@ impl RaftGroup {
         bytes_max: u64,
         checksums: Checksums,
     ) -> Result<FetchedBatches, LogError> {
-        let mut progress = *self.progress().borrow();
+        let mut progress = self.replica.progress();
         if is_planted(Planted::ServeAboveHighWatermark) {
-            progress.high_watermark = self.replica.log.end_offset();
-            progress.applied_end = self.replica.log.end_index();
+            progress.high_watermark = self.replica.log().end_offset();
+            progress.applied_end = self.replica.log().end_index();
         }
         if offset >= progress.high_watermark {
             return Ok(fetched(offset, Vec::new()));
         }
         let below = progress.applied_end;
-        let replica = Arc::clone(&self.replica);
-        let now = (checksums == Checksums::Client).then(|| replica.env.clock.monotonic());
-        let log = &replica.log;
+        let replica = Arc::clone(self.replica);
+        let now = (checksums == Checksums::Client).then(|| replica.env().clock.monotonic());
+        let log = replica.log();
         let frames = if log.is_offset_cached(offset)
             || now.is_some_and(|now| log.is_offset_warm(offset, now))
         {
             log.read_at_offset(offset, below, bytes_max, now)
         } else {
-            let reading = move || replica.log.read_at_offset(offset, below, bytes_max, now);
-            self.replica.env.tasks.blocking("fetch-read", reading).await
+            let reading = move || replica.log().read_at_offset(offset, below, bytes_max, now);
+            self.replica.env().tasks.blocking("fetch-read", reading).await
         }?;
         Ok(fetched(offset, frames))
     }
@@ -114,22 +112,22 @@ impl RaftGroup {
         time: Timestamp,
         from: LogIndex,
     ) -> Result<Option<Frame>, LogError> {
-        let below = self.progress().borrow().applied_end;
-        let Some(header) = self.replica.log.find_timestamp_from(time, from, below)? else {
+        let below = self.replica.progress().applied_end;
+        let Some(header) = self.replica.log().find_timestamp_from(time, from, below)? else {
             return Ok(None);
         };
-        Ok(self.replica.log.read(header.index, header.index.next(), 0)?.pop())
+        Ok(self.replica.log().read(header.index, header.index.next(), 0)?.pop())
     }
 
     /// Returns the term and the append time of the record at an offset, if it is still stored. May
     /// read the disk.
     pub async fn appended_at(&self, offset: Offset) -> Option<(Term, Timestamp)> {
-        let replica = Arc::clone(&self.replica);
-        let finding = move || replica.log.frame_for_offset(offset);
-        let header = if self.replica.log.is_offset_cached(offset) {
+        let replica = Arc::clone(self.replica);
+        let finding = move || replica.log().frame_for_offset(offset);
+        let header = if self.replica.log().is_offset_cached(offset) {
             finding()
         } else {
-            self.replica.env.tasks.blocking("find-offset", finding).await
+            self.replica.env().tasks.blocking("find-offset", finding).await
         };
         header.ok().flatten().map(|header| (header.term, header.append_time))
     }
@@ -137,15 +135,8 @@ impl RaftGroup {
     /// Compares a batch with those that its producer has appended. `in_flight` is the number of
     /// producers whose batches are proposed but may not be appended yet.
     #[must_use]
-    pub fn check_producer(&self, batch: &BatchId, in_flight: usize) -> Check {
-        let now = self.replica.time.now();
-        self.replica
-            .lock_tracker(|tracker| tracker.partition.producers.check(batch, in_flight, now))
-    }
-
-    /// Changes the options of the log.
-    pub fn set_log_options(&self, options: LogOptions) {
-        self.replica.log.set_options(options);
+    pub fn check_producer(&self, batch: &BatchId, in_flight: usize, now: Timestamp) -> Check {
+        self.replica.with_state(|state| state.producers.check(batch, in_flight, now))
     }
 
     /// Seals the active segment if its last entry is older than a time, so that retention by time
@@ -154,29 +145,22 @@ impl RaftGroup {
     /// # Errors
     /// [`LogError`].
     pub fn roll_if_older(&self, time: Timestamp) -> Result<(), LogError> {
-        let segments = self.replica.log.segments();
+        let segments = self.replica.log().segments();
         match segments.last() {
             Some(active) if !active.sealed && active.end_offset > active.base_offset => {
-                if active.last_append_time < time { self.replica.log.roll() } else { Ok(()) }
+                if active.last_append_time < time { self.replica.log().roll() } else { Ok(()) }
             }
             _ => Ok(()),
         }
-    }
-
-    /// Whether the append time of the last entry lies in the far future, and the next entry will
-    /// correct it. Until then, the active segment gets no older.
-    #[must_use]
-    pub fn is_ahead_of_time(&self) -> bool {
-        self.replica.append_time() < self.replica.log.last_append_time()
     }
 
     /// Returns the log start that retention by time and size allows, or `None` if nothing can be
     /// trimmed. Trims only whole sealed segments whose entries are committed and locally durable.
     #[must_use]
     pub fn trim_target(&self, expiry: Option<Expiry>, bytes: Option<u64>) -> Option<TrimTarget> {
-        let log = &self.replica.log;
+        let log = self.replica.log();
         let durable_end = log.durable_index().map_or(LogIndex::ZERO, LogIndex::next);
-        let committed_end = self.progress().borrow().applied_end.min(durable_end);
+        let committed_end = self.replica.progress().applied_end.min(durable_end);
         let segments = log.segments();
         let total: u64 = segments.iter().map(|segment| segment.bytes).sum();
         let mut trimmed = 0;
@@ -196,114 +180,19 @@ impl RaftGroup {
         target
     }
 
-    /// Drops the entries before a target on this replica only. The log is trimmed in the
-    /// background.
-    pub fn trim_locally(&self, target: TrimTarget) {
-        self.replica.set_log_start_target(target.index);
-    }
-
     /// Trims the offsets that a restore has skipped, if the node stopped before it did so. The entry
     /// with the new log start is not applied again if it lies before a checkpoint. Blocks.
-    pub fn trim_skipped(&self) {
-        let applied_end = self.progress().borrow().applied_end;
-        let mut offset = self.replica.log.start().base_offset;
-        while let Ok(Some(header)) = self.replica.log.frame_for_offset(offset)
+    pub fn trim_skipped(&self, trim_before: impl Fn(LogIndex)) {
+        let applied_end = self.replica.progress().applied_end;
+        let mut offset = self.replica.log().start().base_offset;
+        while let Ok(Some(header)) = self.replica.log().frame_for_offset(offset)
             && header.payload_len == 0
             && !header.is_gap()
             && header.index.next() < applied_end
         {
-            self.replica.set_log_start_target(header.index.next());
+            trim_before(header.index.next());
             offset = header.end_offset();
         }
-    }
-
-    /// Whether so many bytes are waiting for a sync that nothing more should be proposed. The
-    /// followers of a leader can commit entries that the leader itself has not synced.
-    #[must_use]
-    pub fn is_disk_behind(&self) -> bool {
-        let log = &self.replica.log;
-        log.unsynced_bytes() > log.options().inflight_bytes_max / 2
-    }
-
-    /// The segments of the log, oldest first.
-    #[must_use]
-    pub fn segments(&self) -> Vec<SegmentInfo> {
-        self.replica.log.segments()
-    }
-
-    /// Bytes of the log's segments.
-    #[must_use]
-    pub fn log_bytes(&self) -> u64 {
-        self.segments().iter().map(|segment| segment.bytes).sum()
-    }
-
-    /// The first index in the log.
-    #[must_use]
-    pub fn log_start(&self) -> LogIndex {
-        self.replica.log.start().first_index
-    }
-
-    /// The first index from which the log has all entries, and not only those with records.
-    #[must_use]
-    pub fn replay_start(&self) -> LogIndex {
-        self.replica.log.replay_start().first_index
-    }
-
-    /// One past the last index in the log.
-    #[must_use]
-    pub fn log_end(&self) -> LogIndex {
-        self.replica.log.end_index()
-    }
-
-    /// Reads and checks committed entries from `from` (or the log start) up to `end`. Returns where
-    /// to continue, or `None` at the end. Returns `from` itself while the next entry is not
-    /// committed. Reads the disk.
-    ///
-    /// # Errors
-    /// [`LogError`]; of kind `Corrupt` if the log is damaged.
-    pub async fn scrub(
-        &self,
-        from: LogIndex,
-        end: LogIndex,
-        bytes_max: u64,
-    ) -> Result<Option<LogIndex>, LogError> {
-        let committed = self.progress().borrow().applied_end;
-        let replica = Arc::clone(&self.replica);
-        let reading = move || {
-            let from = from.max(replica.log.start().first_index);
-            // The log may have been truncated in the meantime.
-            let end = end.min(replica.log.end_index());
-            if from >= end {
-                return Ok(None);
-            }
-            if from >= committed {
-                return Ok(Some(from));
-            }
-            let frames = replica.log.read(from, end.min(committed), bytes_max)?;
-            Ok(frames.last().map(|frame| frame.header.end_index()))
-        };
-        let next = self.replica.env.tasks.blocking("scrub", reading).await;
-        // An idle log releases the mapping again, because Linux limits their number.
-        self.replica.liveness.attention.mark(Mark::Changed);
-        next
-    }
-
-    /// Returns how many voters are certain to have a committed entry on disk, and how many voters
-    /// there are.
-    #[must_use]
-    pub fn quorum(&self) -> (u32, u32) {
-        let metrics = self.server().borrow_watched();
-        let voters = metrics.membership_config.membership().voter_ids().count();
-        let voters = u32::try_from(voters).unwrap_or(u32::MAX);
-        (voters / 2 + 1, voters)
-    }
-
-    /// Returns index and chain hash of the log's last entry. Two replicas with the same pair have
-    /// the same history.
-    #[must_use]
-    pub fn log_tip(&self) -> (LogIndex, u64) {
-        let log = &self.replica.log;
-        (log.end_index().prev().unwrap_or_default(), log.chain_at_end())
     }
 }
 

@@ -9,7 +9,8 @@
 //! After a restart, applied entries start at the checkpoint. So the high watermark may be lower
 //! than before until the leader reports what is committed. It never exceeds the durable log end.
 
-mod progress;
+mod compacted;
+mod partition;
 mod snapshots;
 mod trim;
 
@@ -26,7 +27,6 @@ use duramen_log::{Log, LogError, LogStart};
 use duramen_types::{ErrorKind, FeatureLevel, LogIndex, NodeId, ReplicaId, Term, Timestamp};
 use tokio::sync::{Notify, watch};
 
-pub use self::progress::Progress;
 use self::snapshots::MappedSnapshot;
 use crate::checkpoints;
 use crate::compaction::Compacted;
@@ -38,6 +38,7 @@ use crate::level::ClusterLevel;
 use crate::limits;
 use crate::liveness::{Liveness, WakeList};
 use crate::log_transfer::LogInbox;
+use crate::progress::Progress;
 use crate::state_machine::StateMachine;
 use crate::state_transfer::StateInbox;
 use crate::time::ClusterTime;
@@ -183,7 +184,7 @@ impl Replica {
         let mut tracker = replica.tracker_before(replica.log.end_index())?;
         let stable = tracker.partition.advance(applied.next_offset);
         if tracker.partition.has_compaction_plan() {
-            *lock(&replica.compacted) = Compacted::load(&replica);
+            *lock(&replica.compacted) = replica.load_compacted();
         }
         replica.lock().tracker = tracker;
         replica.tell_opened();

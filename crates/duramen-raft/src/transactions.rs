@@ -13,9 +13,8 @@ use duramen_record::{BatchHeader, Marker, split_batches};
 use duramen_transaction::{AbortedRange, AbortedRanges, PartitionTransactions};
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-use crate::group::RaftGroup;
 use crate::partition::{Checksums, FetchedBatches, fetched};
-use crate::replica::Replica;
+use crate::seam::{Partition, ReplicatedLog};
 
 /// Bytes that the search for markers reads at a time.
 const SEARCH_BYTES: u64 = 1 << 20;
@@ -35,10 +34,10 @@ pub struct ProducerState {
     pub transaction_offset: Option<Offset>,
 }
 
-impl RaftGroup {
+impl<R: ReplicatedLog> Partition<'_, R> {
     /// Reads the state of transactions after the last appended entry. Appends wait meanwhile.
-    pub fn with_transactions<R>(&self, read: impl FnOnce(&PartitionTransactions) -> R) -> R {
-        self.replica.lock_tracker(|tracker| read(&tracker.partition.transactions))
+    pub fn with_transactions<T>(&self, read: impl FnOnce(&PartitionTransactions) -> T) -> T {
+        self.replica.with_state(|state| read(&state.transactions))
     }
 
     /// Whether a transaction has ever included the partition.
@@ -50,7 +49,7 @@ impl RaftGroup {
     /// Returns the offset below which all transactions have a committed marker.
     #[must_use]
     pub fn last_stable_offset(&self) -> Offset {
-        self.replica.progress.borrow().last_stable_offset
+        self.replica.progress().last_stable_offset
     }
 
     /// Returns the aborted transactions with batches at these offsets, which must be stable. The
@@ -60,14 +59,14 @@ impl RaftGroup {
     /// [`LogError`].
     pub fn read_aborted(&self, offsets: Range<Offset>) -> Result<AbortedRanges, LogError> {
         let (mut aborted, unindexed) = self.indexed(&offsets);
-        search(&self.replica, unindexed, offsets.end, &mut aborted)?;
+        search(&**self.replica, unindexed, offsets.end, &mut aborted)?;
         Ok(aborted)
     }
 
     /// Aborted transactions before this offset are forgotten, because no replica has their records.
     /// If it changes while batches are read, they may be older than that, and must be read again.
     pub(crate) fn aborted_known_from(&self) -> Offset {
-        let plan = self.replica.lock_tracker(|tracker| tracker.partition.compaction);
+        let plan = self.replica.with_state(|state| state.compaction);
         plan.map_or(Offset::ZERO, |(plan, _)| plan.replay.offset)
     }
 
@@ -75,7 +74,7 @@ impl RaftGroup {
     fn indexed(&self, offsets: &Range<Offset>) -> (AbortedRanges, Range<Offset>) {
         let (aborted, all) = self.with_transactions(|it| (it.aborted(offsets), it.unindexed()));
         // Earlier batches are committed. Their markers may be gone, and a later one is not theirs.
-        let replay = self.replica.log.replay_start().base_offset.max(self.aborted_known_from());
+        let replay = self.replica.log().replay_start().base_offset.max(self.aborted_known_from());
         (aborted, all.start.max(offsets.start).max(replay)..all.end)
     }
 
@@ -127,10 +126,10 @@ impl RaftGroup {
         let end = read.next_offset;
         let (mut aborted, unindexed) = self.indexed(&(first.base_offset..end));
         if !unindexed.is_empty() {
-            let replica = Arc::clone(&self.replica);
+            let replica = Arc::clone(self.replica);
             let searching =
-                move || search(&replica, unindexed, end, &mut aborted).map(|()| aborted);
-            aborted = self.replica.env.tasks.blocking("find-markers", searching).await?;
+                move || search(&*replica, unindexed, end, &mut aborted).map(|()| aborted);
+            aborted = self.replica.env().tasks.blocking("find-markers", searching).await?;
         }
         Ok(FetchedBatches { aborted, ..read })
     }
@@ -170,13 +169,12 @@ impl RaftGroup {
     /// Describes the producers that the partition remembers.
     #[must_use]
     pub fn producers(&self) -> Vec<ProducerState> {
-        self.replica.lock_tracker(|tracker| {
-            let open =
-                tracker.partition.transactions.open().map(|(it, first)| (it.producer.id, first));
+        self.replica.with_state(|state| {
+            let open = state.transactions.open().map(|(it, first)| (it.producer.id, first));
             let open: BTreeMap<_, _> = open.collect();
-            let states = tracker.partition.producers.states().map(|state| ProducerState {
-                transaction_offset: open.get(&state.id).copied().flatten(),
-                ..state
+            let states = state.producers.states().map(|producer| ProducerState {
+                transaction_offset: open.get(&producer.id).copied().flatten(),
+                ..producer
             });
             states.collect()
         })
@@ -186,14 +184,14 @@ impl RaftGroup {
 /// Finds the aborted transactions with a batch before `end` and a marker in `offsets`. The next
 /// marker of a batch's producer holds the verdict, so the search ends with the longest transaction.
 fn search(
-    replica: &Replica,
+    replica: &impl ReplicatedLog,
     offsets: Range<Offset>,
     end: Offset,
     aborted: &mut AbortedRanges,
 ) -> Result<(), LogError> {
     let read = |offset| {
-        let below = replica.progress.borrow().applied_end;
-        let frames = replica.log.read_at_offset(offset, below, SEARCH_BYTES, None)?;
+        let below = replica.progress().applied_end;
+        let frames = replica.log().read_at_offset(offset, below, SEARCH_BYTES, None)?;
         Ok(fetched(offset, frames))
     };
     search_with(read, offsets, end, aborted)

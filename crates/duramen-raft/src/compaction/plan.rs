@@ -53,7 +53,9 @@ impl ReplayStart {
 }
 
 impl CompactionPlan {
-    pub(super) fn is_valid(&self) -> bool {
+    /// Whether the offsets are in the order that every replica requires.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
         self.tombstones <= self.clean && self.clean.max(self.replay.offset) <= self.end
     }
 
