@@ -10,6 +10,7 @@
 //! after a restart; the applied and committed indexes never exceed the durable log end; an append
 //! stream ends itself when responses stop.
 
+mod append;
 mod checkpoint;
 mod checkpoints;
 mod compaction;
@@ -58,6 +59,7 @@ mod types;
 mod version;
 mod wire;
 
+pub use append::{NewEntry, Tracking};
 pub use compaction::{
     Compacted, CompactionError, CompactionPlan, CompactionRound, CompactionRules, ReplayStart,
     StepDone,

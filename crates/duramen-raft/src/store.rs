@@ -1,8 +1,7 @@
 //! openraft's log storage on top of the segment log.
 //!
 //! An append returns once the entries are in the log's memory. It is reported as complete when a
-//! sync has covered them and everything before them. Offsets and leader epochs are set here, and
-//! depend only on the log before the entry.
+//! sync has covered them and everything before them.
 
 use std::fmt::Debug;
 use std::io;
@@ -13,19 +12,17 @@ use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_env::witness::{ReplicaEvent, has_witness};
 use duramen_log::{Frame, FrameHeader, FrameKind, NewFrame};
-use duramen_record::{Marker, stamp};
-use duramen_transaction::{Step, Verdict, format};
 use duramen_types::{LogIndex, ReplicaId, Term, Timestamp};
 use futures::{Stream, StreamExt as _};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
+use crate::append::{NewEntry, Tracking};
 use crate::entry;
-use crate::kinds;
 use crate::limits;
 use crate::liveness::Mark;
 use crate::metrics;
-use crate::proposal::{Batches, ProducerRun, Proposal, Restored};
 use crate::replica::Replica;
+use crate::seam::Partition;
 use crate::tracker::Tracker;
 use crate::types::{
     Entry, LogId, LogPayload, SnapshotFile, TypeConfig, Vote, log_id, log_id_before, term_of,
@@ -92,88 +89,38 @@ impl LogStore {
 
     /// Appends an entry of this leader.
     fn append_own(&self, entry: Entry) -> io::Result<()> {
-        let (kind, payload) = match entry.payload {
+        let id = entry.log_id;
+        let new = match entry.payload {
             LogPayload::Blank => {
-                self.replica.report(ReplicaEvent::Led { term: term_of(&entry.log_id) });
-                (entry::BLANK, Bytes::new())
+                self.replica.report(ReplicaEvent::Led { term: term_of(&id) });
+                NewEntry::internal(entry::BLANK, Bytes::new())
             }
             LogPayload::Membership(membership) => {
-                (entry::MEMBERSHIP, wire::encode_membership(&membership))
+                NewEntry::internal(entry::MEMBERSHIP, wire::encode_membership(&membership))
             }
-            LogPayload::Proposed(Proposal::Command(command)) => (entry::COMMAND, command),
-            LogPayload::Proposed(Proposal::Ledger(changes)) => (entry::LEDGER, changes),
-            LogPayload::Proposed(Proposal::LogStart(index)) => {
-                (entry::LOG_START, kinds::encode_log_start(index))
+            LogPayload::Proposed(proposal) => {
+                let (term, index) = (term_of(&id), LogIndex::new(id.index));
+                Partition::new(&self.replica).entry_for(proposal, term, index)?
             }
-            LogPayload::Proposed(Proposal::Transaction(step)) => {
-                return self.append_step(entry.log_id, &step);
-            }
-            LogPayload::Proposed(Proposal::Compact(plan)) => (entry::COMPACT, plan.encode()),
-            LogPayload::Proposed(Proposal::Batches(batches)) => {
-                return self.append_batches(entry.log_id, batches);
-            }
-            LogPayload::Proposed(Proposal::Restore(index, restored)) => match *restored {
-                _ if index.get() != entry.log_id.index => (entry::REJECTED, Bytes::new()),
-                Restored::Skip(records) => {
-                    let frame = self.new_frame(entry.log_id, FrameKind::Data, Bytes::new());
-                    return self.append_frame(NewFrame { records, ..frame }).map(drop);
-                }
-                Restored::Batches(batches) => {
-                    let runs = batches.producer_runs();
-                    return self.append_data(entry.log_id, batches, &runs);
-                }
-                Restored::Ledger(changes) => (entry::LEDGER, changes),
-                Restored::End => (entry::RESTORED, Bytes::new()),
-            },
             LogPayload::Stored => return Err(io::Error::other("a stored entry was proposed")),
         };
-        self.append_internal(entry.log_id, kind, payload)
-    }
-
-    fn append_internal(&self, id: LogId, kind: u8, payload: Bytes) -> io::Result<()> {
-        let frame = self.new_frame(id, FrameKind::Internal(kind), payload.clone());
-        let header = self.append_frame(frame)?;
-        self.track(&Frame { header, payload })
-    }
-
-    /// Appends batches, or an empty entry if they would leave a gap in a producer's sequence. A gap
-    /// is possible because openraft rejects proposals while the leader's lease has expired. The same
-    /// applies to the batches of a transaction that has ended meanwhile.
-    fn append_batches(&self, id: LogId, batches: Batches) -> io::Result<()> {
-        let runs = batches.producer_runs();
-
-        if !self.replica.lock_tracker(|tracker| tracker.partition.accepts(&runs)) {
-            return self.append_internal(id, entry::REJECTED, Bytes::new());
-        }
-        self.append_data(id, batches, &runs)
-    }
-
-    /// Appends a step of a transaction. This decides on the marker, because only here no other entry
-    /// can come between the check and the append.
-    fn append_step(&self, id: LogId, step: &Step) -> io::Result<()> {
-        let needs_marker =
-            self.replica.lock_tracker(|it| it.partition.transactions.needs_marker(step));
-        let (Step::End(transaction, verdict), true) = (step, needs_marker) else {
-            return self.append_internal(id, entry::TRANSACTION, format::encode(step).into());
+        let NewEntry { kind, payload, records, max_timestamp, tracking } = new;
+        let append = |payload| {
+            let frame = self.new_frame(id, kind, payload);
+            self.append_frame(NewFrame { records, max_timestamp, ..frame })
         };
-        let (producer, epoch) = (transaction.producer.id, transaction.producer.epoch);
-        let marker = Marker { producer, epoch, is_commit: *verdict == Verdict::Commit };
-        let mut batch =
-            marker.build(self.replica.append_time()).map_err(io::Error::other)?.to_vec();
-        stamp(&mut batch, self.replica.log.end_offset(), term_of(&id)).map_err(io::Error::other)?;
-        let payload = Bytes::from(batch);
-        let frame = self.new_frame(id, FrameKind::Data, payload.clone());
-        let header = self.append_frame(NewFrame { records: 1, ..frame })?;
-        self.track(&Frame { header, payload })
-    }
-
-    fn append_data(&self, id: LogId, batches: Batches, runs: &[ProducerRun]) -> io::Result<()> {
-        let Batches { records, max_timestamp, .. } = batches;
-        let payload = batches.stamped(self.replica.log.end_offset(), term_of(&id));
-        let frame = self.new_frame(id, FrameKind::Data, payload.map_err(io::Error::other)?);
-        let header = self.append_frame(NewFrame { records, max_timestamp, ..frame })?;
-        self.replica.lock_tracker(|tracker| tracker.partition.appended_runs(&header, runs));
-        Ok(())
+        match tracking {
+            Tracking::Frame => {
+                let header = append(payload.clone())?;
+                self.track(&Frame { header, payload })
+            }
+            Tracking::Runs(runs) => {
+                let header = append(payload)?;
+                self.replica.lock_tracker(|it| it.partition.appended_runs(&header, &runs));
+                Ok(())
+            }
+            Tracking::Nothing => append(payload).map(drop),
+        }
     }
 
     /// Creates a frame of this leader with a record count of zero.
