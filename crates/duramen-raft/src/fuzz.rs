@@ -1,5 +1,6 @@
 //! The decoders for a replica's small files and for the messages of its peers, for the fuzzer.
 
+pub mod partition;
 mod peer;
 
 use std::collections::BTreeSet;
@@ -10,16 +11,12 @@ use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
 use duramen_env::{Disk, OpenMode, SimDisk};
 use duramen_log::LogIdentity;
 use duramen_types::{
-    ClusterId, LogIndex, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, ReplicaId,
-    Sequence, Timestamp, TopicId, TopicPartition,
+    ClusterId, LogIndex, NodeId, Offset, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition,
 };
 use openraft::vote::leader_id_std::LeaderId;
 
-use crate::compaction::{Compacted, CompactionPlan, ReplayStart};
 use crate::hard_state::format::{Head, Owner, Record};
 use crate::hard_state::{recover, scan};
-use crate::producers::{BatchId, Check};
-use crate::state::PartitionState;
 use crate::tracker::{Checkpoint, Tracker};
 use crate::types::{GroupId, LogId, Membership, SnapshotFile, StoredMembership, Vote};
 use crate::version::is_newer;
@@ -85,29 +82,8 @@ pub const DECODERS: &[Decoder] = &[
         seal: None,
         memory: MemoryLimit::FIELDS,
     },
-    Decoder {
-        name: "raft-compaction-plan",
-        run: |bytes| round_trip(bytes, CompactionPlan::decode, |plan| plan.encode()),
-        seeds: || vec![plan().encode().to_vec()],
-        seal: None,
-        memory: MemoryLimit::FIELDS,
-    },
-    Decoder {
-        name: "raft-compaction-progress",
-        run: |bytes| round_trip(bytes, Compacted::decode, Compacted::encode),
-        seeds: || {
-            vec![
-                Compacted {
-                    clean: plan().end,
-                    tombstones: plan().tombstones,
-                    replay: LogIndex::new(25),
-                }
-                .encode(),
-            ]
-        },
-        seal: None,
-        memory: MemoryLimit::FIELDS,
-    },
+    partition::COMPACTION_PLAN,
+    partition::COMPACTION_PROGRESS,
     Decoder {
         name: "raft-snapshot",
         run: snapshot,
@@ -147,27 +123,8 @@ fn stored_membership() -> StoredMembership {
     StoredMembership::new(Some(LogId::new_term_index(2, 7)), membership())
 }
 
-fn plan() -> CompactionPlan {
-    let [tombstones, clean, end] = [20, 40, 60].map(Offset::new);
-    let replay = ReplayStart { index: LogIndex::new(25), offset: clean };
-    CompactionPlan { end, clean, clean_at: Timestamp::from_millis(1_000), tombstones, replay }
-}
-
 fn tracker() -> Tracker {
-    let compaction = Some((plan(), LogIndex::new(30)));
-    let partition = PartitionState { compaction, ..PartitionState::default() };
-    let mut tracker = Tracker { membership: stored_membership(), partition };
-    for batch in 0..7_u32 {
-        let id = BatchId {
-            producer: ProducerId::new(u64::from(batch % 2) + 1),
-            epoch: ProducerEpoch::new(0),
-            base_sequence: Sequence::new(batch / 2 * 10),
-            records: 10,
-        };
-        let offset = Offset::new(u64::from(batch) * 10);
-        tracker.partition.producers.appended(&id, offset, Timestamp::from_millis(batch.into()));
-    }
-    tracker
+    Tracker { membership: stored_membership(), partition: partition::state() }
 }
 
 fn saved() -> Checkpoint {
@@ -265,20 +222,7 @@ fn vote_file(bytes: &[u8]) -> Verdict {
 fn replica_state(bytes: &[u8]) -> Verdict {
     let decode = |bytes: &[u8]| Tracker::decode(bytes).ok();
     if let Some(mut tracker) = decode(bytes) {
-        for producer in 0..4 {
-            let batch = BatchId {
-                producer: ProducerId::new(producer),
-                epoch: ProducerEpoch::new(0),
-                base_sequence: Sequence::new(40),
-                records: 5,
-            };
-            if tracker.partition.producers.check(&batch, 0, Timestamp::EPOCH)
-                == Check::UnknownProducer
-            {
-                continue;
-            }
-            tracker.partition.producers.appended(&batch, Offset::new(7), Timestamp::EPOCH);
-        }
+        partition::append_batches(&mut tracker.partition);
     }
     round_trip(bytes, decode, Tracker::encode)
 }

@@ -48,7 +48,10 @@ pub enum Restored {
 }
 
 impl Proposal {
-    pub(crate) const fn payload_bytes(&self) -> usize {
+    /// Bytes of the payload, or an estimate if it is not encoded yet.
+    #[inline]
+    #[must_use]
+    pub const fn payload_bytes(&self) -> usize {
         match self {
             Self::Batches(Batches { payload, .. })
             | Self::Command(payload)

@@ -68,7 +68,7 @@ fn is_close(ahead_ms: i64) -> bool {
     u128::from(ahead_ms.unsigned_abs()) <= limits::CLOCK_TOLERANCE.as_millis()
 }
 
-pub(crate) fn millis(duration: Duration) -> i64 {
+fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }
 
@@ -112,7 +112,8 @@ impl ClusterTime {
     /// Append times normally do not decrease. If `may_decrease` is set, a time far in the future is
     /// corrected once the cluster's time is known. Until then, the clock that is furthest ahead is
     /// used: a late append time only delays retention, but an early one deletes records too soon.
-    pub(crate) fn append_time(&self, last: Timestamp, may_decrease: bool) -> Timestamp {
+    #[must_use]
+    pub fn append_time(&self, last: Timestamp, may_decrease: bool) -> Timestamp {
         let (known, now) = (self.known(), self.now());
         let is_far_ahead = last > now.saturating_add_millis(millis(limits::APPEND_TIME_AHEAD_MAX));
         match (known.origin, known.latest_origin) {
@@ -123,14 +124,15 @@ impl ClusterTime {
     }
 
     /// Returns the time that this node's clock would have shown when its monotonic clock started.
-    pub(crate) fn own_origin(&self) -> Timestamp {
+    #[must_use]
+    pub fn own_origin(&self) -> Timestamp {
         self.clock.now().saturating_add_millis(-millis(self.clock.monotonic()))
     }
 
     /// Compares this node's clock with those of others. `clocks` contains the time that each of
     /// them showed when this node's monotonic clock started; `nodes` is the number of nodes in the
     /// cluster, or 0 if it is not known yet.
-    pub(crate) fn compare(
+    pub fn compare(
         &self,
         own: NodeId,
         mut clocks: BTreeMap<NodeId, Timestamp>,

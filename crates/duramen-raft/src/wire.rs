@@ -256,6 +256,8 @@ pub(crate) fn append_result_from_wire(
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use duramen_log::FrameKind;
     use duramen_proto::internal as pb;
 
     use super::*;
@@ -263,6 +265,31 @@ mod tests {
     use crate::types::SnapshotFile;
 
     const LARGEST: pb::LogId = pb::LogId { term: 1, index: u64::MAX };
+
+    #[test]
+    fn compacted_frames_and_gaps_are_sent_unchanged() {
+        let header = FrameHeader {
+            kind: FrameKind::Data,
+            term: Term::new(2),
+            leader: NodeId::new(3),
+            index: LogIndex::new(4),
+            base_offset: Offset::new(5),
+            records: 6,
+            append_time: Timestamp::from_millis(7),
+            max_timestamp: Timestamp::from_millis(8),
+            payload_len: 90,
+            payload_crc: 10,
+            chain: 11,
+            compacted: Some(PayloadSum { len: 4, crc: 12 }),
+        };
+        let compacted = Frame { header, payload: Bytes::from_static(b"rest") };
+        assert_eq!(entry_from_wire(frame_to_wire(&compacted)).unwrap().frame, Some(compacted));
+
+        let kind = FrameKind::Gap { end: LogIndex::new(20) };
+        let header = FrameHeader { kind, payload_len: 0, compacted: None, ..header };
+        let gap = Frame { header, payload: Bytes::new() };
+        assert_eq!(frame_from_wire(frame_to_wire(&gap)), Ok(gap));
+    }
 
     #[test]
     fn largest_log_index_is_rejected_in_all_messages() {

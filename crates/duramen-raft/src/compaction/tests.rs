@@ -9,18 +9,19 @@ use bytes::Bytes;
 use duramen_env::panics::lock;
 use duramen_env::{CrashMode, Disk, Random, SeededRandom, SimDisk};
 use duramen_log::{Frame, FrameKind, Log, LogIdentity, LogOptions, LogStart, NewFrame};
+use duramen_proto::internal as pb;
 use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef, split_batches};
 use duramen_transaction::{AbortedRange, AbortedRanges};
 use duramen_types::{
     ClusterId, LogIndex, NodeId, Offset, ProducerEpoch, ProducerId, ReplicaId, Sequence, Term,
     Timestamp,
 };
+use prost::Message as _;
 
 use super::round::Task;
 use super::{Compacted, CompactionError, CompactionPlan, CompactionRound, ReplayStart};
 use crate::proposal::Batches;
-use crate::tracker::Tracker;
-use crate::wire;
+use crate::state::PartitionState;
 
 const DIR: &str = "/log";
 const IDENTITY: LogIdentity = LogIdentity { cluster: ClusterId::NIL, replica: ReplicaId::new(1) };
@@ -62,21 +63,20 @@ impl Member {
         self.frames().into_iter().filter(|frame| !frame.header.is_gap()).collect()
     }
 
-    fn tracker_before(&self, end: LogIndex) -> Result<Tracker, CompactionError> {
+    fn tracker_before(&self, end: LogIndex) -> Result<PartitionState, CompactionError> {
         let start = self.log.replay_start();
         let frames = self.log.read(start.first_index, end, u64::MAX)?;
-        Ok(tracked(Tracker::decode(&start.state).unwrap(), &frames))
+        let saved = pb::ReplicaState::decode(start.state).unwrap();
+        Ok(tracked(PartitionState::from_wire(saved).unwrap(), &frames))
     }
 
-    /// Receives up to `count` frames from another replica, in the form of the peer protocol.
+    /// Receives up to `count` frames from another replica.
     fn copy(&self, from: &Self, count: u64) {
         let replay = from.log.replay_start();
         if self.log.end_index() < replay.first_index {
             let mut import = self.log.import(&from.log.start()).unwrap();
             for frame in from.log.read(LogIndex::ZERO, replay.first_index, u64::MAX).unwrap() {
-                import
-                    .append(&wire::frame_from_wire(wire::frame_to_wire(&frame)).unwrap())
-                    .unwrap();
+                import.append(&frame).unwrap();
             }
             import.seal().unwrap();
             import.install(replay.state).unwrap();
@@ -84,8 +84,7 @@ impl Member {
         let start = self.log.end_index();
         let end = from.log.end_index().min(start.saturating_add(count));
         for frame in from.log.read(start, end, u64::MAX).unwrap() {
-            let received = wire::entry_from_wire(wire::frame_to_wire(&frame)).unwrap().frame;
-            self.log.append_canonical(&[received.unwrap()]).unwrap();
+            self.log.append_canonical(&[frame]).unwrap();
         }
         self.log.sync().unwrap();
     }
@@ -94,7 +93,7 @@ impl Member {
     fn compact(&self, plan: CompactionPlan, keys_max: usize) -> Result<bool, CompactionError> {
         self.log.set_committed(self.log.end_index());
         if plan.replay.index > self.log.replay_start().first_index {
-            let state = self.tracker_before(plan.replay.index)?.encode();
+            let state = self.tracker_before(plan.replay.index)?.to_wire().encode_to_vec().into();
             let replay = LogStart { state, ..self.log.log_start_at(plan.replay.index)? };
             self.log.trim_keeping(self.log.start(), replay)?;
         }
@@ -291,7 +290,7 @@ fn expected(mut all: Records, plan: CompactionPlan) -> Records {
     all
 }
 
-fn tracked(mut tracker: Tracker, frames: &[Frame]) -> Tracker {
+fn tracked(mut tracker: PartitionState, frames: &[Frame]) -> PartitionState {
     frames.iter().for_each(|frame| tracker.appended(frame).unwrap());
     tracker
 }
@@ -318,7 +317,11 @@ fn replicas_end_with_the_same_frames_and_never_lose_a_last_value() {
         removed += world.originals.len() - frames.len();
         for member in &world.members {
             let tracker = member.tracker_before(member.log.end_index()).unwrap();
-            assert_eq!(tracker, tracked(Tracker::default(), &world.originals), "seed {seed}");
+            assert_eq!(
+                tracker,
+                tracked(PartitionState::default(), &world.originals),
+                "seed {seed}"
+            );
         }
     }
     assert!(removed > 300, "few entries were removed: {removed}");

@@ -21,7 +21,6 @@ use tokio::time::Instant;
 
 use super::handshake::{LINK_PATH, NodeIdentity};
 use crate::limits;
-use crate::time::millis;
 
 /// Why a request has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -208,7 +207,8 @@ impl Link {
         let now = tokio::time::timeout(limits::CLOCK_ANSWER_MAX, answer).await.ok()?.ok()?;
         // The clock was read about halfway between the call and the reply.
         let read = (asked + clock.monotonic()) / 2;
-        Some(now.saturating_add_millis(-millis(read)))
+        let read_ms = i64::try_from(read.as_millis()).unwrap_or(i64::MAX);
+        Some(now.saturating_add_millis(-read_ms))
     }
 
     /// Opens a stream of appends; the receiver yields the responses and is closed when the link is
