@@ -1,11 +1,11 @@
 //! Converts between log frames and Raft entries.
 
 use duramen_log::{Frame, FrameKind};
-use duramen_types::LogIndex;
-
-pub(crate) use crate::kinds::{
+pub(crate) use duramen_partition::kinds::{
     BLANK, COMMAND, COMPACT, LEDGER, LOG_START, MEMBERSHIP, REJECTED, RESTORED, TRANSACTION,
 };
+use duramen_types::LogIndex;
+
 use crate::types::{Entry, LogPayload, log_id};
 use crate::version::NewerVersion;
 use crate::wire::{self, WireError};

@@ -1,6 +1,5 @@
 //! The decoders for a replica's small files and for the messages of its peers, for the fuzzer.
 
-pub mod partition;
 mod peer;
 
 use std::collections::BTreeSet;
@@ -10,6 +9,7 @@ use bytes::Bytes;
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
 use duramen_env::{Disk, OpenMode, SimDisk};
 use duramen_log::LogIdentity;
+use duramen_partition::{fuzz as partition, kinds};
 use duramen_types::{
     ClusterId, LogIndex, NodeId, Offset, PartitionId, ReplicaId, Timestamp, TopicId, TopicPartition,
 };
@@ -20,7 +20,7 @@ use crate::hard_state::{recover, scan};
 use crate::tracker::{Checkpoint, Tracker};
 use crate::types::{GroupId, LogId, Membership, SnapshotFile, StoredMembership, Vote};
 use crate::version::is_newer;
-use crate::{checkpoint, kinds, wire};
+use crate::{checkpoint, wire};
 
 /// All files that a replica reads, and all messages of its peers.
 pub const DECODERS: &[Decoder] = &[

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
+use duramen_partition::{ClusterTime, Progress, Proposal};
 use duramen_types::{FeatureLevel, LogIndex, ReplicaId, Term};
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, ForwardToLeader};
@@ -39,10 +40,7 @@ use crate::limits;
 use crate::machine::Machine;
 use crate::metrics;
 use crate::network::{Acknowledged, Links, Loss, Members};
-use crate::progress::Progress;
-use crate::proposal::Proposal;
 use crate::replica::Replica;
-use crate::time::ClusterTime;
 use crate::types::{Applied, GroupId, LogId, TypeConfig, Vote, term_of};
 
 pub(crate) type RaftHandle = Raft<TypeConfig, Machine>;

@@ -17,6 +17,7 @@ use std::time::Duration;
 use duramen_env::panics::{lock, poisoned};
 use duramen_env::{Env, TaskHandle};
 use duramen_log::LogOptions;
+use duramen_partition::{Clocks, ClusterTime};
 use duramen_types::{FeatureLevel, NodeId, ReplicaId};
 use futures::StreamExt as _;
 use openraft::Config;
@@ -41,7 +42,6 @@ use crate::network::Links;
 use crate::network::service::{PeerHandler, PeerServer};
 use crate::registry::RaftGroups;
 use crate::state_machine::StateMachine;
-use crate::time::{Clocks, ClusterTime};
 use crate::types::GroupId;
 use crate::{DiskRoom, NodeIdentity, config, limits, ticker};
 

@@ -2,7 +2,8 @@
 //! network. The only crate that names openraft.
 //!
 //! - [`RaftHost`] holds all groups of a node; [`RaftGroup`] is one replica of one of them.
-//! - A partition's Raft log *is* its data: there is no second write.
+//! - A partition's Raft log *is* its data: there is no second write. [`duramen_partition`] knows
+//!   what the entries mean, and describes how a replica calls it.
 //! - A replica acknowledges an entry once the entry and everything before it are on its disk. An
 //!   entry is committed once a majority has acknowledged it.
 //!
@@ -10,10 +11,8 @@
 //! after a restart; the applied and committed indexes never exceed the durable log end; an append
 //! stream ends itself when responses stop.
 
-mod append;
 mod checkpoint;
 mod checkpoints;
-mod compaction;
 mod condition;
 mod config;
 mod disk_room;
@@ -26,8 +25,6 @@ mod group;
 mod group_commit;
 mod hard_state;
 mod host;
-pub mod kinds;
-mod ledgers;
 mod level;
 pub mod limits;
 mod liveness;
@@ -36,35 +33,28 @@ mod machine;
 mod membership;
 pub mod metrics;
 mod network;
-mod partition;
-mod producers;
-mod progress;
-mod proposal;
 mod registry;
 mod replica;
 mod runtime;
-mod seam;
 mod snapshot;
-mod state;
 mod state_machine;
 mod state_transfer;
 mod store;
 mod ticker;
-mod time;
 mod tracker;
-mod transactions;
 #[cfg(test)]
 mod trials;
 mod types;
 mod version;
 mod wire;
 
-pub use append::{NewEntry, Tracking};
-pub use compaction::{
-    Compacted, CompactionError, CompactionPlan, CompactionRound, CompactionRules, ReplayStart,
-    StepDone,
-};
 pub use disk_room::{DiskRoom, keep_spare, release_spare};
+pub use duramen_partition::{
+    BatchId, BatchSummary, Batches, Check, Checksums, ClockState, Clocks, ClusterTime,
+    CompactionError, CompactionPlan, CompactionRound, CompactionRules, Expiry, FetchedBatches,
+    Hold, ProducerState, Progress, Proposal, QueueTrim, ReplayStart, Restored, StepDone,
+    TrimTarget,
+};
 pub use fail_stop::FailStop;
 pub use group::{GroupStatus, ProposeError, Proposed, RaftGroup, check_entry_bytes};
 pub use hard_state::{HardStateError, SavedVote, VoteStore};
@@ -72,19 +62,10 @@ pub use host::{
     GroupOpenError, GroupSpec, HostError, LogEnd, OfflineReplica, RaftHost, SeenChanges,
     read_journal,
 };
-pub use ledgers::{Hold, QueueTrim};
 pub use level::ClusterLevel;
 pub use membership::{ChangeError, GroupMembers, ReplicaLag, TransferError};
 pub use network::service::PeerHandler;
 pub use network::{Loss, NodeIdentity};
-pub use partition::{Checksums, Expiry, FetchedBatches, TrimTarget};
-pub use producers::{BatchId, Check};
-pub use progress::Progress;
-pub use proposal::{BatchSummary, Batches, ProducerRun, Proposal, Restored};
 pub use runtime::seed_elections;
-pub use seam::{Partition, ReplicatedLog};
-pub use state::{FrameError, PartitionState};
 pub use state_machine::{RestoreError, StateImage, StateMachine};
-pub use time::{ClockState, Clocks, ClusterTime};
-pub use transactions::ProducerState;
 pub use types::{Applied, GroupId};

@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+pub use duramen_partition::limits::{
+    APPEND_TIME_AHEAD_MAX, CLOCK_TOLERANCE, COMPACTION_BATCH_BYTES_MAX, COMPACTION_IDLE_BYTES,
+    COMPACTION_KEYS_MAX, COMPACTION_STEP_BYTES, ENTRY_BYTES_MAX, PRODUCER_KEPT, PRODUCER_RUNS,
+    PRODUCERS_MAX,
+};
+
 /// Interval of beats between nodes, and of heartbeats to followers that beats do not cover.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(150);
 
@@ -152,14 +158,6 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a request for another node's time. The comparison is wrong by at most half of this.
 pub const CLOCK_ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Maximum difference between clocks that count as agreeing: far above the error of NTP, and
-/// negligible for retention.
-pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
-
-/// If the last append time is further ahead than this, the next entry uses the current time. A
-/// smaller error only delays retention.
-pub const APPEND_TIME_AHEAD_MAX: Duration = Duration::from_secs(60 * 60);
-
 /// How long a chosen voter may take to take over from its leader; nothing is written meanwhile.
 pub const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -203,18 +201,6 @@ pub const SNAPSHOT_AFTER_ENTRIES: u64 = 5_000;
 /// Entries of a state machine that are kept below a snapshot, for followers that lag a little.
 pub const ENTRIES_KEPT_BEHIND_SNAPSHOT: u64 = 1_000;
 
-/// Producers remembered per partition: some megabytes at most.
-pub const PRODUCERS_MAX: usize = 10_000;
-
-/// Runs of batches remembered per producer: the most requests that a producer may have in flight
-/// (Kafka's rule, where a request has one batch).
-pub const PRODUCER_RUNS: usize = 5;
-
-/// A producer that appended within this time is not evicted for a new one. This is longer than
-/// producers retry by default (two minutes), and short enough for 10,000 slots to serve 33 new
-/// producers a second.
-pub const PRODUCER_KEPT: Duration = Duration::from_secs(5 * 60);
-
 /// Commands up to this size are applied on the async thread that received them: it takes less than
 /// a millisecond.
 pub const APPLIED_IN_PLACE_BYTES: usize = 64 << 10;
@@ -243,19 +229,5 @@ pub const SNAPSHOT_STATE_BYTES_MAX: u64 = (4 << 30) - (1 << 20);
 /// depends on it.
 pub const SNAPSHOT_INSTALL_RATE: u64 = 4 << 20;
 
-/// The largest payload of a log entry: the largest message that a follower accepts, less room for
-/// the rest of that message.
-pub const ENTRY_BYTES_MAX: usize = duramen_net::limits::MESSAGE_BYTES_MAX - (64 << 10);
-
-/// Keys that one round of compaction remembers, in 120 MiB. More keys take more rounds.
-pub const COMPACTION_KEYS_MAX: usize = 4 << 20;
-
-/// Bytes that compaction reads or decompresses before it pauses for its rate limit.
-pub const COMPACTION_STEP_BYTES: u64 = 1 << 20;
-
-/// Segments without records are sealed and compacted only above this size. It is more than the
-/// plans that follow one compaction, which would otherwise cause the next one.
-pub const COMPACTION_IDLE_BYTES: u64 = 1 << 10;
-
-/// Decompressed bytes of a batch that compaction opens. Larger batches are never stored.
-pub const COMPACTION_BATCH_BYTES_MAX: usize = 128 << 20;
+// A follower must accept the largest entry, with room for the rest of its message.
+const _: () = assert!(ENTRY_BYTES_MAX + (64 << 10) <= duramen_net::limits::MESSAGE_BYTES_MAX);

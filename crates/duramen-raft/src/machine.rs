@@ -10,12 +10,12 @@ use bytes::Bytes;
 use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::{Frame, FrameKind};
+use duramen_partition::kinds;
 use duramen_types::MetadataIndex;
 use futures::{Stream, StreamExt as _};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use crate::entry;
-use crate::kinds;
 use crate::limits;
 use crate::liveness::Mark;
 use crate::replica::Replica;

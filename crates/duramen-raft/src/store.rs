@@ -12,17 +12,16 @@ use bytes::Bytes;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_env::witness::{ReplicaEvent, has_witness};
 use duramen_log::{Frame, FrameHeader, FrameKind, NewFrame};
+use duramen_partition::{NewEntry, Partition, Tracking};
 use duramen_types::{LogIndex, ReplicaId, Term, Timestamp};
 use futures::{Stream, StreamExt as _};
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
-use crate::append::{NewEntry, Tracking};
 use crate::entry;
 use crate::limits;
 use crate::liveness::Mark;
 use crate::metrics;
 use crate::replica::Replica;
-use crate::seam::Partition;
 use crate::tracker::Tracker;
 use crate::types::{
     Entry, LogId, LogPayload, SnapshotFile, TypeConfig, Vote, log_id, log_id_before, term_of,

@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 use duramen_log::{Frame, FrameHeader, FrameKind};
+use duramen_partition::{FrameError, PartitionState};
 use duramen_proto::internal as pb;
 use duramen_types::{LogIndex, Offset};
 use prost::Message as _;
 
 use crate::entry;
-use crate::state::{FrameError, PartitionState};
 use crate::types::{LogId, StoredMembership, log_id};
 use crate::wire::{self, WireError};
 

@@ -4,12 +4,12 @@ use std::fmt;
 
 use bytes::Bytes;
 use duramen_log::{Frame, LogStart};
+use duramen_partition::Proposal;
 use duramen_types::{LogIndex, MetadataIndex, Offset, Term, Timestamp, TopicPartition};
 use openraft::entry::{RaftEntry, RaftPayload};
 use openraft::impls::OneshotResponder;
 use openraft::vote::leader_id_std;
 
-use crate::proposal::Proposal;
 use crate::runtime::EnvRuntime;
 
 /// openraft's node id: the incarnation of a replica.

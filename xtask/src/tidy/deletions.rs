@@ -5,8 +5,8 @@ use super::{File, Finding};
 /// The page that explains each entry of [`CALLS`].
 const PAGE: &str = "docs/internals/design/deletion.md";
 
-/// The crate that implements the calls.
-const OWNER: &str = "crates/duramen-raft/";
+/// The crates that implement the calls.
+const OWNERS: [&str; 2] = ["crates/duramen-partition/", "crates/duramen-raft/"];
 
 const CONFIRMED: &str = "duramen-broker/src/deletion/records.rs";
 
@@ -35,7 +35,8 @@ const CALLS: [(&str, &[&str]); 10] = [
 
 /// Checks a Rust file.
 pub(super) fn check(file: &File) -> Vec<Finding> {
-    let path = file.path.strip_prefix("crates/").filter(|_| !file.path.starts_with(OWNER));
+    let is_owner = OWNERS.iter().any(|owner| file.path.starts_with(owner));
+    let path = file.path.strip_prefix("crates/").filter(|_| !is_owner);
     let Some(path) = path else { return Vec::new() };
     let lines = (1..).zip(file.text.lines());
     let mut findings = Vec::new();

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use duramen_env::fuzz::Verdict;
 use duramen_log::{Frame as LogFrame, FrameHeader, FrameKind};
+use duramen_partition::kinds;
 use duramen_proto::internal::peer_frame::Frame;
 use duramen_proto::internal::raft_call::Call;
 use duramen_proto::internal::raft_reply::Reply;
@@ -15,7 +16,6 @@ use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
 use prost::Message as _;
 
 use super::{membership, partition, snapshot_file, stored_membership, vote};
-use crate::kinds;
 use crate::liveness::call_from_wire;
 use crate::log_transfer::LogPart;
 use crate::network::receiver::append_request;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use duramen_log::{LogError, LogOptions, SegmentInfo};
+use duramen_partition::TrimTarget;
 use duramen_types::{LogIndex, Timestamp};
 
 use super::RaftGroup;
 use crate::liveness::Mark;
-use crate::partition::TrimTarget;
 
 impl RaftGroup {
     /// The append time that the next entry would get.

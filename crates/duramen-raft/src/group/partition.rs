@@ -7,21 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_env::panics::lock;
 use duramen_log::{Frame, LogError};
-use duramen_queue::{Ledgers, StoredBatches};
-use duramen_transaction::{AbortedRanges, PartitionTransactions};
+use duramen_partition::{
+    AbortedRanges, BatchId, Check, Checksums, CompactionError, CompactionPlan, CompactionRound,
+    CompactionRules, Expiry, FetchedBatches, Hold, Ledgers, Partition, PartitionTransactions,
+    ProducerState, Proposal, QueueTrim, ReplayStart, StoredBatches, TrimTarget,
+};
 use duramen_types::{FeatureLevel, LedgerEntry, LogIndex, Offset, Term, Timestamp};
 
 use super::{ProposeError, RaftGroup};
-use crate::compaction::{
-    CompactionError, CompactionPlan, CompactionRound, CompactionRules, ReplayStart,
-};
-use crate::ledgers::{Hold, QueueTrim};
-use crate::partition::{Checksums, Expiry, FetchedBatches, TrimTarget};
-use crate::producers::{BatchId, Check};
-use crate::proposal::Proposal;
 use crate::replica::Replica;
-use crate::seam::Partition;
-use crate::transactions::ProducerState;
 
 /// Records and retention.
 impl RaftGroup {

@@ -3,10 +3,10 @@
 use std::io;
 
 use duramen_env::panics::lock;
+use duramen_partition::Compacted;
 
 use super::Replica;
 use crate::checkpoint;
-use crate::compaction::Compacted;
 
 const FILE: &str = "compacted";
 

@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use duramen_env::Env;
 use duramen_log::Log;
+use duramen_partition::{PartitionState, Progress, ReplicatedLog};
 use duramen_types::Timestamp;
 
 use super::Replica;
-use crate::progress::Progress;
-use crate::seam::ReplicatedLog;
-use crate::state::PartitionState;
 
 impl ReplicatedLog for Replica {
     #[inline]

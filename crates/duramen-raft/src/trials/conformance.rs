@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use duramen_env::{Env, SimClock, SimDisk};
 use duramen_log::{Log, LogIdentity, LogOptions};
+use duramen_partition::ClusterTime;
 use duramen_types::{ClusterId, NodeId, ReplicaId, Timestamp};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -24,7 +25,6 @@ use crate::level::ClusterLevel;
 use crate::machine::Machine;
 use crate::replica::{Replica, ReplicaParts};
 use crate::store::LogStore;
-use crate::time::ClusterTime;
 use crate::types::TypeConfig;
 
 struct Stores(LogOptions);

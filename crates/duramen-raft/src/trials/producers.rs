@@ -1,12 +1,12 @@
 //! Idempotent producers: no log has gaps in their sequences, and every replica knows them.
 
 use duramen_env::CrashMode;
+use duramen_partition::Batches;
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence};
 
 use super::cluster::{Cluster, PARTITION};
 use super::content::stamped;
 use super::node::replica;
-use crate::proposal::Batches;
 use crate::types::Applied;
 use crate::{BatchId, Check, Proposal, limits};
 
