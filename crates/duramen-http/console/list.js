@@ -4,6 +4,7 @@ import { html } from "./html.js";
 import { api } from "./page.js";
 import { badge, button, bytes, count, duration, empty, notice, route, table } from "./view.js";
 
+/** @import { Address, Answer, ListRoute, Noun, RowOf } from "./types" */
 /** @typedef {import("./html.js").Content} Content */
 
 export const PAGE_ROWS = 100;
@@ -48,10 +49,10 @@ export class Pager {
 }
 
 /**
- * @template Row
+ * @template {Noun} N
  * @typedef {object} List
- * @property {string} noun The field of the response that has the rows.
- * @property {import("./view.js").Column<Row>[]} columns
+ * @property {N} noun The field of the response that has the rows.
+ * @property {import("./view.js").Column<RowOf<N>>[]} columns
  * @property {() => Content} whenEmpty
  * @property {() => Content} [whenNoMatch]
  * @property {string} [label]
@@ -62,7 +63,12 @@ export class Pager {
  * @property {number} [pauseMs]
  */
 
-/** Adds a list that the node searches and divides into pages. Returns a function for its current address. @template Row @param {import("./page.js").Page} page @param {List<Row>} list */
+/**
+ * Adds a list that the node searches and divides into pages. Returns a function for its current address.
+ * @template {Noun} N
+ * @param {import("./page.js").Page} page
+ * @param {List<N>} list
+ */
 export function addList(page, list) {
   const { noun, columns, whenEmpty, label = noun, names = [noun], parameters, tools, pauseMs = REFRESH_MS } = list;
   const {
@@ -73,6 +79,7 @@ export function addList(page, list) {
   let trail = [];
   let timer = 0;
   const text = () => page.query[search.parameter] ?? "";
+  /** @returns {string} */
   const path = () => api(names, { ...parameters, [search.parameter]: text(), after: trail.at(-1)?.after });
   const turn = (/** @type {typeof trail} */ next) => {
     trail = next;
@@ -88,16 +95,18 @@ export function addList(page, list) {
   page.add(html`<div class="row"><input type="search" class="grow" aria-label=${search.label} placeholder=${search.label} value=${text()}
     autocomplete="off" spellcheck="false" @input=${type} @change=${search.onEnter ? type : null}>${tools}</div>`);
   const live = page.live(
-    () => page.get(path()),
+    () => page.get(/** @type {Address<ListRoute<Noun>>} */ (path())),
     (answer) => {
-      const rows = answer[noun];
+      const rows = /** @type {RowOf<N>[]} */ (Reflect.get(answer, noun));
+      const total = "total" in answer ? answer.total : undefined;
+      const after = answer.next;
       const first = trail.at(-1)?.first ?? 0;
       const previous = trail.length > 0 && (() => turn(trail.slice(0, -1)));
-      const next = answer.next != null && (() => turn([...trail, { after: answer.next, first: first + rows.length }]));
+      const next = after != null && (() => turn([...trail, { after, first: first + rows.length }]));
       const nothing = () => (previous || next ? empty("This page has no rows") : text() ? whenNoMatch() : whenEmpty());
       return html`<div class="region">${missing(answer)}</div>${rows.length ? table(label, rows, columns) : nothing()}${
         (rows.length > 0 || previous || next) &&
-        footer(rows.length ? range(first, rows.length, answer.total) : "", previous, next)
+        footer(rows.length ? range(first, rows.length, total) : "", previous, next)
       }`;
     },
     pauseMs,
@@ -105,7 +114,7 @@ export function addList(page, list) {
   return path;
 }
 
-/** Says that a list may be incomplete. @param {{nodes_missing?: number[], is_complete?: boolean}} answer */
+/** Says that a list may be incomplete. @param {Partial<Omit<Answer<"GET", "/v1/groups">, "groups">>} answer */
 function missing({ nodes_missing: nodes = [], is_complete: isComplete = true }) {
   if (nodes.length === 0 && isComplete) return null;
   const title = nodes.length ? `No answer from node ${nodes.join(", ")}` : "Some nodes did not answer";
@@ -159,12 +168,9 @@ export function suggestNames(page, kind) {
   let timer = 0;
   const load = async (/** @type {string} */ search) => {
     // The field works without suggestions, so a failure is not shown.
-    const answer = await page.get(api([kind], { search, limit: 20 })).catch(() => ({ [kind]: [] }));
-    list.replaceChildren(
-      ...answer[kind].map(
-        (/** @type {{name?: string, group?: string}} */ { name, group }) => new Option("", name ?? group),
-      ),
-    );
+    const answer = await page.get(api([kind], { search, limit: 20 })).catch(() => ({ topics: [] }));
+    const names = "topics" in answer ? answer.topics.map(({ name }) => name) : answer.groups.map(({ group }) => group);
+    list.replaceChildren(...names.map((name) => new Option("", name)));
   };
   page.root.addEventListener("input", ({ target }) => {
     if (!(target instanceof HTMLInputElement) || target.list !== list) return;

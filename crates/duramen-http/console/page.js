@@ -3,6 +3,7 @@
 import { find, html, render } from "./html.js";
 import { address, button, failure, loading, notice, time } from "./view.js";
 
+/** @import { Address, AddressOf, Answer, Body, Failure, Method, Route } from "./types" */
 /** @typedef {import("./html.js").Content} Content */
 /** @typedef {import("./dialog.js").Word} Word */
 /** @typedef {{path: string, method?: string, body?: object}} Request */
@@ -15,7 +16,7 @@ const REFRESH_TIMEOUT_MS = 15_000;
 
 /** An error of the API, or a lost connection. */
 export class ApiError extends Error {
-  /** @param {{error: string, text: string, hint?: string | null}} body */
+  /** @param {Omit<Failure, "hint"> & Partial<Failure>} body */
   constructor({ error, text, hint }) {
     super(text);
     this.code = error;
@@ -26,8 +27,13 @@ export class ApiError extends Error {
 /** @param {unknown} error @param {string} code */
 export const hasCode = (error, code) => error instanceof ApiError && error.code === code;
 
-/** Returns an address of the API. It is relative, so that a proxy may add any prefix. @type {typeof address} */
-export const api = (names, parameters) => `v1/${address(names, parameters)}`;
+/**
+ * Returns an address of the API. It is relative, so that a proxy may add any prefix.
+ * @template {(string | number)[]} const Names
+ * @param {Names} names
+ * @param {import("./view.js").Parameters} [parameters]
+ */
+export const api = (names, parameters) => /** @type {AddressOf<Names>} */ (`v1/${address(names, parameters)}`);
 
 /** Sends a request, and throws unless it succeeds. @param {Request} request @param {AbortSignal} [signal] */
 export async function respond({ path, method, body }, signal) {
@@ -47,7 +53,15 @@ export async function respond({ path, method, body }, signal) {
   );
 }
 
-/** Sends a request and returns its JSON. @param {string} method @param {string} path @param {object} [body] */
+/**
+ * Sends a request and returns its JSON.
+ * @template {Method} M
+ * @template {Route<M>} R
+ * @param {M} method
+ * @param {Address<R>} path
+ * @param {Body<M, R> & object} [body]
+ * @returns {Promise<Answer<M, R>>}
+ */
 export const send = async (method, path, body) => (await respond({ method, path, body })).json();
 
 /** The page that is shown. Its requests and timers end when the user leaves it. */
@@ -63,12 +77,21 @@ export class Page {
     this.signal = signal;
   }
 
-  /** Returns the JSON at an address. @param {string} path */
+  /**
+   * Returns the JSON at an address.
+   * @template {Route<"GET">} R
+   * @param {Address<R>} path
+   * @returns {Promise<Answer<"GET", R>>}
+   */
   async get(path) {
     return (await respond({ path }, AbortSignal.any([this.signal, AbortSignal.timeout(REFRESH_TIMEOUT_MS)]))).json();
   }
 
-  /** Like `get`, for data without which the rest of the page cannot be built. @param {string} path */
+  /**
+   * Like `get`, for data without which the rest of the page cannot be built.
+   * @template {Route<"GET">} R
+   * @param {Address<R>} path
+   */
   getFirst(path) {
     const region = this.region();
     render(region, loading());

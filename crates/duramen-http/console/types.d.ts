@@ -1,291 +1,89 @@
-// The objects of the JSON API that the console reads. Only the type check uses this file.
+// The types of the JSON API. Only the type check uses this file, and it first generates the import from
+// docs/openapi.json.
 
-type Figure = number | null;
-type Samples = Figure[];
+import type { components, paths } from "../../../tests/compat/console/generated/openapi";
 
-export interface Session {
-  security: string;
-  user: string | null;
-  admin: boolean;
-  needs_login: boolean;
-  node: number;
-  version: string;
-}
+type Schemas = components["schemas"];
 
-export interface Subject {
-  node?: number;
-  topic?: string;
-  partition?: number;
-  group?: string;
-  queue?: string;
-}
-export interface Finding {
-  severity: "critical" | "warning" | "note";
-  check: string;
-  problem: string;
-  advice: string;
-  affected: string[];
-  subjects: Subject[];
-  omitted: number;
-}
+export type Acl = Schemas["AclJson"];
+export type Cluster = Schemas["NodeList"];
+export type ClusterHistory = Schemas["ClusterHistory"];
+export type ClusterNode = Schemas["NodeRow"];
+export type Explanation = Schemas["ExplanationJson"];
+export type Failure = Schemas["ErrorJson"];
+export type Finding = Schemas["FindingJson"];
+export type Group = Schemas["GroupJson"];
+export type GroupHistory = Schemas["GroupHistory"];
+export type GroupPartition = Schemas["GroupPartitionJson"];
+export type GroupRow = Schemas["GroupRow"];
+export type LogRecord = Schemas["RecordJson"];
+export type Message = Schemas["MessageJson"];
+export type NamedPartition = Schemas["PlaceJson"];
+export type NewRecord = Schemas["InputNewRecord"];
+export type Partition = Schemas["PartitionRow"];
+export type Place = Schemas["StoredRecord"];
+export type Plan = Schemas["Plan"];
+export type QueueExplanation = Schemas["MessageExplanation"];
+export type Replacement = Schemas["ReplacementJson"];
+export type Replica = Schemas["ReplicaRow"];
+export type Session = Schemas["Session"];
+export type ResetTarget = Schemas["InputTarget"];
+export type Setting = Schemas["ConfigJson"];
+export type State = Schemas["State"];
+export type Subject = Schemas["Subject"];
+export type Topic = Schemas["TopicJson"];
+export type TopicHistory = Schemas["TopicHistory"];
+export type TopicRow = Schemas["TopicRow"];
+export type User = Schemas["UserRow"];
 
-export interface History {
-  start: number;
-  step_ms: number;
-  nodes_missing: number[];
-}
-export type Measure =
-  | "records_per_second"
-  | "bytes_per_second"
-  | "read_bytes_per_second"
-  | "produce_p99_ms"
-  | "sync_p99_ms"
-  | "disk_free_bytes";
-export interface ClusterHistory extends History {
-  nodes: ({ node: number } & Record<Measure, Samples>)[];
-}
-export interface TopicHistory extends History {
-  records_per_second: Samples;
-  bytes_per_second: Samples;
-}
-export interface GroupHistory extends History {
-  lag_records: Samples;
-  lag_seconds: Samples;
-}
+export type History = ClusterHistory | GroupHistory | TopicHistory;
+export type Measure = Exclude<keyof Schemas["NodeHistory"], "node">;
+export type Line = LogRecord | Schemas["Status"];
 
-export interface ClusterNode {
-  node: number;
-  grpc: string;
-  http: string;
-  rack: string;
-  version: string;
-  alive: boolean;
-  metadata_voter: boolean;
-  leaders: Figure;
-  replicas: Figure;
-  leaving: boolean;
-  disk_full: boolean;
-  report?: {
-    reaches: number[];
-    bytes: Figure;
-    free_bytes: Figure;
-    sync_p99_ms: Figure;
-    records_per_second: Figure;
-  } | null;
-}
-export interface Cluster {
-  this_node: number;
-  controller: Figure;
-  nodes: ClusterNode[];
-}
+/** A partition of a queue has either counts or an error. */
+type Counted = Exclude<Schemas["QueuePartition"], { error: string }>;
+type Failed = Extract<Schemas["QueuePartition"], { error: string }>;
+export type Queue = Omit<Schemas["QueueJson"], "partitions"> & {
+  partitions: (Schemas["QueuePartition"] & Partial<Counted & Failed>)[];
+};
 
-export interface Setting {
-  name: string;
-  value: string;
-  explicit: boolean;
-  documentation: string;
-}
-export interface Replacement {
-  from: number;
-  to: number;
-  state: string;
-}
-export interface TopicRow {
-  name: string;
-  partitions: number;
-  replication_factor: number;
-  records: Figure;
-  bytes: Figure;
-  records_per_second: Figure;
-  bytes_per_second: Figure;
-  in_sync_min: Figure;
-  under_replicated: number;
-  leaderless: number;
-}
-export interface Topic {
-  name: string;
-  replication_factor: number;
-  config: Setting[];
-  partitions: {
-    partition: number;
-    leader: Figure;
-    leader_epoch: Figure;
-    replicas: number[];
-    in_sync: number[];
-    log_start_offset: Figure;
-    high_watermark: Figure;
-  }[];
-}
-export interface Replica {
-  node: number;
-  role: string | null;
-  in_sync: boolean | null;
-  term: Figure;
-  last_entry: Figure;
-  lag_entries: Figure;
-  synced_ago_ms: Figure;
-  bytes: Figure;
-  problem: string | null;
-}
-export interface Partition {
-  topic: string;
-  partition: number;
-  leader: Figure;
-  term: Figure;
-  log_start_offset: Figure;
-  high_watermark: Figure;
-  bytes: Figure;
-  healthy: boolean;
-  replacement: Replacement | null;
-  replicas: Replica[];
-}
+/** Removes the names of the variables from a path: "/v1/topics/{topic}" becomes "/v1/topics/{}". */
+type Unnamed<Path> = Path extends `${infer Start}{${string}}${infer Rest}` ? `${Start}{}${Unnamed<Rest>}` : Path;
 
-export interface Place {
-  topic: string;
-  partition: number;
-  offset: number;
-}
-export interface LogRecord extends Place {
-  timestamp: number;
-  key: string | null;
-  key_encoding?: string;
-  value: string | null;
-  value_encoding?: string;
-  headers: [string, string | null, string?][];
-  value_bytes: Figure;
-  truncated: boolean;
-  decoded?: { schema_id: number; format: string; text: string };
-}
-export interface Progress {
-  examined: number;
-  matched: number;
-  skipped: number;
-  remaining: number;
-  position: string;
-}
-export interface End extends Progress {
-  reason: string;
-  error: { error: string; text: string; hint: string | null } | null;
-}
-export type Line = LogRecord | { progress: Progress } | { end: End };
+/** Joins the names of an address in the same form. Each name that is not a literal is a variable. */
+type Joined<Names> = Names extends readonly [infer Name, ...infer Rest]
+  ? `/${string extends Name ? "{}" : Name extends string ? Name : "{}"}${Joined<Rest>}`
+  : "";
 
-export interface Reason {
-  code: string;
-  text: string;
-}
-export interface NamedPartition {
-  topic: string;
-  partition: number;
-}
-export interface GroupRow {
-  group: string;
-  phase: string;
-  members: number;
-  offsets: number;
-  lag_records: Figure;
-  lag_ms_max: Figure;
-  problem: Reason | null;
-}
-export interface Member {
-  member: string;
-  instance: string | null;
-  client: string;
-  away: boolean;
-  reads: NamedPartition[];
-  gives_back: NamedPartition[];
-  heard_ago_ms: Figure;
-}
-export interface GroupPartition extends NamedPartition {
-  member: string | null;
-  committed: Figure;
-  committed_at: Figure;
-  high_watermark: Figure;
-  lag_records: Figure;
-  lag_ms: Figure;
-  reason: Reason | null;
-}
-export interface Group {
-  group: string;
-  phase: string;
-  coordinator: Figure;
-  lag_records: Figure;
-  lag_ms_max: Figure;
-  reasons: Reason[];
-  members: Member[];
-  partitions: GroupPartition[];
-}
-export interface Plan {
-  members: number;
-  members_must_stop: boolean;
-  skipped: (NamedPartition & { reason: string })[];
-  partitions: (NamedPartition & {
-    now: Figure;
-    then: number;
-    asked_for: Figure;
-    log_start_offset: number;
-    high_watermark: number;
-  })[];
-}
+type Routes = { [Path in keyof paths as Unnamed<Path>]: paths[Path] };
+type Json<Content> = { content: { "application/json": Content } };
 
-export type State = "ready" | "leased" | "waiting" | "dead" | "parked";
-export type Counts = Record<State | "backlog", number | undefined> & { oldest: Figure };
-export interface QueueRow extends Counts {
-  name: string;
-  topics: { topic: string }[];
-  workers: number;
-  is_complete: boolean;
-}
-export interface Job {
-  action: string;
-  state: string;
-  processed: number;
-  total: number;
-}
-export interface Queue {
-  name: string;
-  topics: { topic: string }[];
-  settings: Setting[];
-  job: Job | null;
-  partitions: (NamedPartition & Counts & { workers?: string[]; error?: string })[];
-}
-export interface Message extends LogRecord {
-  state: State;
-  deliveries: number;
-  failures: number;
-  redrives: number;
-  time: Figure;
-  worker: string | null;
-  cause: string | null;
-  error: string | null;
-}
-export interface QueueExplanation extends NamedPartition {
-  reason: string;
-  text: string;
-  history: { time: number; text: string }[];
-}
+export type Method = "GET" | "POST" | "PUT" | "PATCH" | "DELETE";
 
-export interface Explanation {
-  reason: string;
-  answer: string;
-  advice: string | null;
-  command: string | null;
-  record: (Place & { timestamp: Figure }) | null;
-  checks: { question: string; result: "ok" | "problem" | "unknown" | "skipped"; evidence: string }[];
-}
+/** The routes that have a method. */
+export type Route<M extends Method> = {
+  [R in keyof Routes]: Routes[R][Lowercase<M>] extends object ? R : never;
+}[keyof Routes];
 
-export interface User {
-  user: string;
-  admin: boolean;
-  has_password: boolean;
-  created_at: string;
-  keys: { id: string; created_at: string }[];
+/** An address whose type remembers its route. The field does not exist at run time. */
+export type Address<R> = string & { route: R };
+export type AddressOf<Names> = Address<`/v1${Joined<Names>}`>;
+
+/** The JSON that a route accepts. */
+export type Body<M extends Method, R extends keyof Routes> = Routes[R][Lowercase<M>] extends {
+  requestBody?: Json<infer Content>;
 }
-export interface Acl {
-  user: string;
-  permission: string;
-  operation: string;
-  kind: string;
-  name: string;
-  pattern: string;
-  host: string;
+  ? Content
+  : never;
+
+/** The JSON that a route returns. */
+export type Answer<M extends Method, R extends keyof Routes> = Routes[R][Lowercase<M>] extends {
+  responses: { 200: Json<infer Content> };
 }
+  ? Content
+  : never;
+
+/** The name of a list, which is also the field that has its rows. */
+export type Noun = "acls" | "groups" | "messages" | "partitions" | "queues" | "topics" | "users";
+export type ListRoute<N extends Noun> = N extends "messages" ? "/v1/queues/{}/messages" : `/v1/${N}`;
+export type RowOf<N extends Noun> = Answer<"GET", ListRoute<N>> extends Record<N, (infer Row)[]> ? Row : never;

@@ -67,7 +67,7 @@ export function show(page, name) {
   });
   const pagers = [new Pager(() => live.redraw()), new Pager(() => live.redraw())];
   const live = page.live(
-    () => Promise.all([page.get(path), page.get(`${path}/history`)]),
+    () => Promise.all([page.get(path), page.get(api(["groups", name, "history"]))]),
     ([group, history]) => draw(group, history, pagers),
     2000,
   );

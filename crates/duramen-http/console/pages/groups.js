@@ -17,7 +17,7 @@ export function show(page) {
         "A group appears when its first consumer joins.",
         snippet("duramen consume TOPIC --group GROUP"),
       ),
-    columns: /** @type {import("../view.js").Column<GroupRow>[]} */ ([
+    columns: [
       ["Group", ({ group }) => rowLink(route(["groups", group]), group)],
       ["State", stateOf],
       ["Members", ({ members }) => count(members), "number minor"],
@@ -28,7 +28,7 @@ export function show(page) {
         ({ problem, phase }) => prose(problem?.text ?? (phase === "empty" ? "no consumer is running" : "–")),
         "wrap minor",
       ],
-    ]),
+    ],
   });
   page.equivalent = () => ({ commands: [["group", "list"]], requests: [{ path: path() }] });
 }

@@ -78,10 +78,10 @@ function chooseTopic(page) {
     noun: "topics",
     whenNoMatch: noSuchTopic,
     whenEmpty: () => empty("There are no topics yet", null, linkButton("Go to the topics", "#/topics")),
-    columns: /** @type {import("../view.js").Column<import("../types").TopicRow>[]} */ ([
+    columns: [
       ["Topic", ({ name }) => rowLink(route(["messages"], { topic: name }), name)],
       ["Records", ({ records }) => count(records), "number"],
-    ]),
+    ],
   });
   page.equivalent = () => ({ commands: [["topic", "list"]], requests: [{ path: path() }] });
 }

@@ -21,7 +21,7 @@ export function show(page) {
   page.live(() => page.get(api(["nodes"])), draw);
   page.live(
     () => page.get(api(["problems"])),
-    (/** @type {{findings: import("../types").Finding[]}} */ { findings }) => {
+    ({ findings }) => {
       // Problems of partitions show what a failed node affects.
       const ofNodes = findings.filter(({ subjects }) =>
         subjects.some(({ node, partition }) => node != null || partition != null),

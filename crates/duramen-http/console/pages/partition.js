@@ -86,7 +86,7 @@ function describeMove({ from, to }) {
   return to ? `A replica is being added on node ${to}` : `The replica on node ${from} is being removed`;
 }
 
-/** @param {Partition} partition @param {string} action */
+/** @template {"leader" | "move"} Action @param {Partition} partition @param {Action} action */
 const pathOf = ({ topic, partition }, action) => api(["topics", topic, "partitions", partition, action]);
 
 /** @param {Partition} partition @param {number} to */
@@ -101,7 +101,7 @@ function lead(partition, to) {
 
 /** @param {import("../page.js").Page} page @param {Partition} partition @param {number} from */
 async function move(page, partition, from) {
-  const { nodes } = /** @type {import("../types").Cluster} */ (await page.get(api(["cluster"])));
+  const { nodes } = await page.get(api(["cluster"]));
   const targets = nodes.filter(
     ({ node, alive, leaving }) => alive && !leaving && !partition.replicas.some((replica) => replica.node === node),
   );

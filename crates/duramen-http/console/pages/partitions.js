@@ -23,7 +23,7 @@ export function show(page) {
       unhealthy
         ? empty("No partition has a problem", "Each has a leader, and all replicas are in sync.")
         : empty("There are no partitions"),
-    columns: /** @type {import("../view.js").Column<Partition>[]} */ ([
+    columns: [
       [
         "Partition",
         ({ topic, partition }) => rowLink(route(["partitions", topic, partition]), `${topic}/${partition}`),
@@ -34,7 +34,7 @@ export function show(page) {
       ["Replicas", ({ replicas }) => replicaChips(replicas)],
       ["End offset", (one) => count(one.high_watermark), "number minor"],
       ["Size", (one) => bytes(one.bytes), "number minor"],
-    ]),
+    ],
   });
   page.equivalent = () => ({ commands: [["topic", "list", "--json"]], requests: [{ path: path() }] });
 }

@@ -64,7 +64,6 @@ export async function show(page, name, chosen) {
     ],
     requests: [{ path }, { path: `${path}/explain` }],
   });
-  /** @type {Queue} */
   const queue = await page.getFirst(path);
   const tab = chosen ?? (total(queue, "dead") ? "dead" : "partitions");
   page.live(() => page.get(path), drawCounts, 2000);
@@ -85,7 +84,7 @@ export async function show(page, name, chosen) {
   let mayExplain = true;
   const explain = () =>
     mayExplain &&
-    page.get(`${path}/explain`).then(
+    page.get(api(["queues", name, "explain"])).then(
       (answer) => answer.explanations,
       (error) => void (mayExplain = error.code !== "DENIED"),
     );
@@ -150,7 +149,7 @@ function drawPartitions({ partitions }, explanations, pager) {
 function addMessages(page, queue, state) {
   const [title, timeHeading, meaning] = STATES[state];
   const isDead = state === "dead";
-  const forAll = (/** @type {string} */ action) => () =>
+  const forAll = (/** @type {"redrive" | "drop"} */ action) => () =>
     changeDead(queue, action, { filter: page.query.filter || undefined });
   /** @type {import("../view.js").Column<Message>[]} */
   const columns = [
@@ -202,7 +201,6 @@ async function openMessage(page, queue, listed) {
   const dialog = openDialog(`Message ${idOf(listed)}`, loading(), "drawer");
   const body = find(dialog, ".dialog-body");
   try {
-    /** @type {[Message, {explanations: QueueExplanation[]}]} */
     const [
       message,
       {
@@ -231,7 +229,10 @@ async function openMessage(page, queue, listed) {
 
 /**
  * Counts the selected dead letters, asks, and then redrives or drops them.
- * @param {string} queue @param {string} action @param {{message?: string, filter?: string}} selection @param {() => void} [done]
+ * @param {string} queue
+ * @param {"redrive" | "drop"} action
+ * @param {{message?: string, filter?: string}} selection
+ * @param {() => void} [done]
  */
 async function changeDead(queue, action, selection, done) {
   const counts = await send("POST", api(["queues", queue, action], { dry_run: true }), selection).catch((error) =>
@@ -256,15 +257,14 @@ async function changeDead(queue, action, selection, done) {
     body: html`${selection.filter && html`<p>Only dead letters that match <code>${selection.filter}</code> are affected.</p>`}
       <p>${isDrop ? "A dropped message is never delivered again. Its record remains in the topic." : "A redriven message is ready for the workers again, with no failures."}</p>${!isDrop && options}`,
     async run({ rate, to, force }) {
-      const body = {
+      const started = await send("POST", api(["queues", queue, action]), {
         ...selection,
         rate: rate ? Number(rate) : undefined,
         to_topic: to || undefined,
         force: force ? true : undefined,
         // More messages may fail while the dialog is open.
         max_messages: selected + (force ? needForce : 0) || undefined,
-      };
-      const started = await send("POST", api(["queues", queue, action]), body);
+      });
       done?.();
       return `${isDrop ? "Dropping" : "Redriving"} ${counted(started.total, "dead letter")}.`;
     },

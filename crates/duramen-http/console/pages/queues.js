@@ -16,7 +16,7 @@ export function show(page) {
         "A queue shares the records of topics among workers, with retries and dead letters.",
         snippet("duramen queue create NAME"),
       ),
-    columns: /** @type {import("../view.js").Column<import("../types").QueueRow>[]} */ ([
+    columns: [
       [
         "Queue",
         (queue) =>
@@ -30,7 +30,7 @@ export function show(page) {
       ["Waiting", ({ waiting }) => count(waiting), "number minor"],
       ["Dead letters", ({ dead }) => (dead ? badge("critical", count(dead)) : count(dead)), "number"],
       ["Oldest", ({ oldest }) => age(oldest), "number minor"],
-    ]),
+    ],
   });
   page.equivalent = () => ({ commands: [["queue", "list"]], requests: [{ path: path() }] });
 }

@@ -90,7 +90,7 @@ function valueViewer({ topic, partition, offset, value, value_encoding: encoding
   return root;
 }
 
-/** @param {string} topic @param {object} record */
+/** @param {string} topic @param {import("../types").NewRecord} record */
 async function produce(topic, record) {
   const [{ partition, offset }] = (await send("POST", api(["topics", topic, "produce"]), { records: [record] }))
     .records;

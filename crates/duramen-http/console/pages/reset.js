@@ -98,7 +98,7 @@ export function resetOffsets({ group, partitions }) {
     const terminal = html`<details><summary>As command / curl</summary><div class="stack">${equivalents({ commands: [command], requests: [request] })}</div></details>`;
     timer = setTimeout(
       () =>
-        send(request.method, request.path, request.body).then(
+        send("POST", request.path, request.body).then(
           (answer) =>
             started === round && offer(answer, [answer.members_must_stop && blocked(), drawPlan(answer), terminal]),
           (error) => started === round && offer(null, failure(error, button("Preview again", preview))),
@@ -131,7 +131,7 @@ function describe(group, { to, time, offset, shift, topic, partition }) {
           ? Number(shift)
           : null;
   const body = {
-    to: value == null ? to : { [to]: value },
+    to: /** @type {import("../types").ResetTarget} */ (value == null ? to : { [to]: value }),
     topic: topic || undefined,
     partition: partition ? Number(partition) : undefined,
   };

@@ -42,7 +42,7 @@ export function show(page, name, tab) {
   if (isSettings) return void page.live(() => page.get(path), drawSettings, 5000);
   const pager = new Pager(() => live.redraw());
   const live = page.live(
-    () => Promise.all([page.get(path), page.get(`${path}/history`)]),
+    () => Promise.all([page.get(path), page.get(api(["topics", name, "history"]))]),
     ([topic, history]) => draw(topic, history, pager),
     2000,
   );

@@ -20,7 +20,7 @@ export function show(page) {
         "A topic stores records in order. Create one, and then produce a record to it.",
         button("Create the first topic", createTopic),
       ),
-    columns: /** @type {import("../view.js").Column<TopicRow>[]} */ ([
+    columns: [
       ["Topic", ({ name }) => rowLink(route(["topics", name]), name)],
       ["Replicas in sync", health],
       ["Partitions", (topic) => count(topic.partitions), "number minor"],
@@ -28,7 +28,7 @@ export function show(page) {
       ["Size", (topic) => bytes(topic.bytes), "number minor"],
       ["Records/s", (topic) => rate(topic.records_per_second), "number minor"],
       ["Actions", ({ name }) => linkButton("Messages", route(["messages"], { topic: name }), "small"), "actions minor"],
-    ]),
+    ],
   });
   page.equivalent = () => ({ commands: [["topic", "list"]], requests: [{ path: path() }] });
 }

@@ -52,7 +52,7 @@ export function show(page) {
   addList(page, {
     noun: "users",
     whenEmpty: () => empty("There are no users yet"),
-    columns: /** @type {import("../view.js").Column<User>[]} */ ([
+    columns: [
       [
         "User",
         ({ user, admin }) =>
@@ -70,7 +70,7 @@ export function show(page) {
         ],
         "actions",
       ],
-    ]),
+    ],
   });
 }
 
@@ -96,14 +96,14 @@ function addPermissions(page) {
         `No permission applies to ${page.query.user}`,
         "Administrators may do everything. Other users may do nothing until a permission allows it.",
       ),
-    columns: /** @type {import("../view.js").Column<Acl>[]} */ ([
+    columns: [
       ["User", ({ user }) => (user === "*" ? "All users" : user)],
       ["Effect", ({ permission }) => badge(permission === "allow" ? "good" : "critical", permission)],
       ["Operation", ({ operation }) => operation],
       ["Resource", resourceOf],
       ["From", ({ host }) => (host === "*" ? "any address" : host), "minor"],
       ["Actions", (acl) => button("Remove", () => removeAcl(acl), "small destructive"), "actions"],
-    ]),
+    ],
   });
 }
 
