@@ -203,3 +203,7 @@ def test_killed_node_is_shown_and_explained(servers, admin):
     assert {"topic": "single", "partition": 0} in findings["partition-stopped"]["subjects"]
     assert admin.get("/v1/topics")["nodes_missing"] == [3]
     assert admin.get("/v1/explain", topic="single", group="g", offset=0)["reason"] == "no-leader"
+    # Like the command, a reset needs no leader for a partition that it skips.
+    shift = {"to": {"shift": 1}, "topic": "single"}
+    plan = admin.post("/v1/groups/unread/reset", shift, dry_run="true")
+    assert (plan["partitions"], [it["reason"] for it in plan["skipped"]]) == ([], ["there is no committed offset to move"])

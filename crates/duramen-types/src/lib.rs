@@ -12,6 +12,7 @@ pub mod label;
 mod level;
 mod name_kind;
 mod number;
+pub mod reset;
 mod timestamp;
 
 #[cfg(feature = "durations")]

@@ -20,7 +20,8 @@ use crate::retry::{Attempts, Backoff};
 pub use describe::{
     CommittedOffset, GroupDescription, GroupMember, GroupPartition, GroupReason, GroupSubscription,
 };
-pub use plan::{Clamp, ExportedOffset, ResetPlan, ResetScope, ResetStep, ResetTo, SkipReason};
+pub use duramen_types::reset::{Clamp, SkipReason};
+pub use plan::{ExportedOffset, ResetPlan, ResetScope, ResetStep, ResetTo};
 
 /// A partition with the name of its topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

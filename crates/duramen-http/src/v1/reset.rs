@@ -9,11 +9,13 @@ use duramen_broker::{Broker, BrokerError, Caller, ErrorCode, Position};
 use duramen_group::{MemberEpoch, OffsetCommit, Refusal};
 use duramen_metadata::Topic;
 use duramen_report::objects::GroupJson;
+use duramen_types::reset::{self, Aim, Bounds, Clamp, SkipReason};
 use duramen_types::{Offset, PartitionId, TopicId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::groups::{self, group_name};
+use super::nodes::count;
 use super::offsets::{Located, select};
 use super::peers::Question;
 use super::route::{DryRun, Reply};
@@ -140,32 +142,34 @@ async fn plan(context: &Context, name: &str, to: &Target, scope: &Reset) -> Repl
         partitions: Vec::new(),
         skipped: Vec::new(),
     };
-    let position = match to {
-        Target::Latest => Position::Last(0),
-        Target::Time(time) => Position::Timestamp(context.time(time)?),
-        Target::Earliest | Target::Offset(_) | Target::Shift(_) => Position::First,
+    let (target, position) = match to {
+        Target::Earliest => (reset::Target::Located, Position::First),
+        Target::Latest => (reset::Target::Located, Position::Last(0)),
+        Target::Time(time) => (reset::Target::Located, Position::Timestamp(context.time(time)?)),
+        Target::Offset(offset) => (reset::Target::Offset(Offset::new(*offset)), Position::First),
+        Target::Shift(by) => (reset::Target::Shift(*by), Position::First),
     };
     for (name, committed) in committed(context, group, scope)? {
         let topic = context.broker.known_topic(&context.caller, &name)?;
-        let mut located = BTreeMap::new();
-        if let Some(topic) = &topic {
-            let existing =
-                committed.keys().copied().filter(|it| (*it as usize) < topic.partitions.len());
-            located = context.locate(topic, &existing.collect::<Vec<_>>(), position).await?;
-        }
-        for (partition, now) in committed {
-            let found = topic.as_deref().zip(located.get(&partition));
-            let found = found.ok_or("the partition no longer exists");
-            match found.and_then(|(topic, found)| step((topic, partition), now, to, found)) {
-                Ok(step) => plan.partitions.push(step),
-                Err(reason) => {
-                    plan.skipped.push(Skipped {
-                        topic: name.clone(),
-                        partition,
-                        reason: reason.into(),
-                    });
-                }
+        let mut aims = BTreeMap::new();
+        for (&partition, now) in &committed {
+            let known = reset::Partition {
+                id: PartitionId::new(partition),
+                count: topic.as_ref().map(|topic| count(topic.partitions.len())),
+                committed: now.map(Offset::new),
+            };
+            match target.aim(known) {
+                Ok(aim) => drop(aims.insert(partition, aim)),
+                Err(reason) => plan.skipped.push(skipped(&name, partition, reason)),
             }
+        }
+        let Some(topic) = topic.filter(|_| !aims.is_empty()) else { continue };
+        let asked: Vec<_> = aims.keys().copied().collect();
+        let located = context.locate(&topic, &asked, position).await?;
+        for (partition, aim) in aims {
+            // `locate` returns all partitions or an error.
+            let (now, found) = (committed[&partition], &located[&partition]);
+            plan.partitions.push(step((&topic, partition), now, aim, found));
         }
     }
     Ok(plan)
@@ -193,30 +197,36 @@ fn committed(context: &Context, group: Option<GroupJson>, scope: &Reset) -> Repl
     }
 }
 
-fn step(
-    (topic, partition): (&Topic, u32),
-    now: Option<u64>,
-    to: &Target,
-    found: &Located,
-) -> Result<Step, &'static str> {
-    let asked = match *to {
-        Target::Offset(offset) => i128::from(offset),
-        Target::Shift(by) => {
-            i128::from(now.ok_or("there is no committed offset to move")?) + i128::from(by)
+fn skipped(topic: &str, partition: u32, reason: SkipReason) -> Skipped {
+    let reason = match reason {
+        SkipReason::NeverCommitted | SkipReason::NotExported => {
+            "there is no committed offset to move"
         }
-        Target::Earliest | Target::Latest | Target::Time(_) => found.offset.into(),
+        SkipReason::TopicGone | SkipReason::UnknownPartition => "the partition no longer exists",
     };
-    let then = u64::try_from(asked.min(found.end.into())).unwrap_or(0).max(found.log_start);
-    Ok(Step {
+    Skipped { topic: topic.to_owned(), partition, reason: reason.to_owned() }
+}
+
+fn step((topic, partition): (&Topic, u32), now: Option<u64>, aim: Aim, found: &Located) -> Step {
+    let step = aim.within(Bounds {
+        located: Offset::new(found.offset),
+        log_start: Offset::new(found.log_start),
+        end: Offset::new(found.end),
+    });
+    let asked_for =
+        step.clamped.map(|(Clamp::ToLogStart(asked) | Clamp::ToHighWatermark(asked))| {
+            asked.try_into().unwrap_or(i64::MAX)
+        });
+    Step {
         topic: topic.name.clone(),
         topic_id: topic.id.to_string(),
         partition,
         now,
-        then,
-        asked_for: (asked != then.into()).then(|| asked.try_into().unwrap_or(i64::MAX)),
-        log_start_offset: found.log_start,
-        high_watermark: found.end,
-    })
+        then: step.offset.get(),
+        asked_for,
+        log_start_offset: step.log_start.get(),
+        high_watermark: step.end.get(),
+    }
 }
 
 impl Question for Apply {

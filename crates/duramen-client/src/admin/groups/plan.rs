@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use duramen_proto::v1::ErrorCode;
-use duramen_types::{Offset, PartitionId, Term, Timestamp, TopicId};
+use duramen_types::reset::{self, Aim, Bounds, Clamp, SkipReason, Target};
+use duramen_types::{Offset, PartitionId, Term, Timestamp};
 
-use super::{GroupAdmin, GroupDescription, GroupOffset, NamedPartition};
+use super::{CommittedOffset, GroupAdmin, GroupDescription, GroupOffset, NamedPartition};
 use crate::cluster::PinnedTopic;
 use crate::{ClientError, PartitionOffsets, Start};
 
@@ -84,32 +85,10 @@ pub struct ResetStep {
     pub high_watermark: Offset,
 }
 
-/// Why the new offset differs from the requested one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Clamp {
-    /// The requested offset is before the first retained record.
-    ToLogStart(i128),
-    /// The requested offset is after the end.
-    ToHighWatermark(i128),
-}
-
-/// Why a partition remains unchanged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SkipReason {
-    /// There is no committed offset to shift or to commit again.
-    NeverCommitted,
-    /// The topic was deleted, or deleted and created again.
-    TopicGone,
-    /// The topic has no partition with this number.
-    UnknownPartition,
-    /// The list of exported offsets does not contain the partition.
-    NotExported,
-}
-
 /// The known state of a partition before a reset.
 struct Known {
     partition: NamedPartition,
-    committed: Option<(Offset, Term, String)>,
+    committed: Option<CommittedOffset>,
 }
 
 impl GroupAdmin {
@@ -252,24 +231,25 @@ impl GroupAdmin {
                 result => Some(result?),
             },
         };
-        let mut asked = BTreeMap::new();
-        let mut wanted = Vec::new();
+        let mut aimed = Vec::new();
         for known in known {
-            match (usable(&known, pinned.as_ref()), want(&known, to)) {
-                (Err(reason), _) | (_, Err(reason)) => {
-                    plan.skipped.push((known.partition, reason));
-                }
-                (Ok(()), Ok(want)) => {
-                    asked.insert(known.partition.partition, want.start());
-                    wanted.push((known, want));
-                }
+            let wanted = want(&known, to);
+            match wanted.target.aim(partition(&known, pinned.as_ref())) {
+                Ok(aim) => aimed.push((known, wanted, aim)),
+                Err(reason) => plan.skipped.push((known.partition, reason)),
             }
         }
-        let Some(pinned) = pinned.filter(|_| !asked.is_empty()) else { return Ok(()) };
+        let Some(pinned) = pinned else { return Ok(()) };
+        let start = match to {
+            ResetTo::Latest => Start::Last(0),
+            ResetTo::Timestamp(timestamp) => Start::Timestamp(*timestamp),
+            _ => Start::First,
+        };
+        let asked = aimed.iter().map(|(known, ..)| (known.partition.partition, start)).collect();
         let found = self.cluster.list_offsets(&pinned, &asked).await?;
-        for (known, want) in wanted {
+        for (known, wanted, aim) in aimed {
             if let Some(found) = found.get(&known.partition.partition) {
-                plan.steps.push(step(&pinned, known, want, found));
+                plan.steps.push(step(&pinned, known, wanted, aim, found));
             }
         }
         Ok(())
@@ -287,66 +267,42 @@ fn known(described: Option<&GroupDescription>, partition: NamedPartition) -> Kno
     let Some(found) = all.find(|found| same(&found.partition)) else {
         return Known { partition, committed: None };
     };
-    let committed = found.committed.as_ref();
-    Known {
-        partition: found.partition.clone(),
-        committed: committed.map(|at| (at.offset, at.leader_epoch, at.metadata.clone())),
-    }
+    Known { partition: found.partition.clone(), committed: found.committed.clone() }
 }
 
-/// Checks that the topic is still the one that the group has read.
-fn usable(known: &Known, pinned: Option<&PinnedTopic>) -> Result<(), SkipReason> {
+/// A topic that was created again after the group has read it counts as gone.
+fn partition(known: &Known, pinned: Option<&PinnedTopic>) -> reset::Partition {
     let id = known.partition.topic_id;
-    match pinned {
-        None => Err(SkipReason::TopicGone),
-        Some(pinned) if id != TopicId::NIL && id != pinned.id => Err(SkipReason::TopicGone),
-        Some(pinned) if known.partition.partition.get() >= pinned.partitions => {
-            Err(SkipReason::UnknownPartition)
-        }
-        Some(_) => Ok(()),
+    reset::Partition {
+        id: known.partition.partition,
+        count: pinned.filter(|topic| id.is_nil() || id == topic.id).map(|topic| topic.partitions),
+        committed: known.committed.as_ref().map(|at| at.offset),
     }
 }
 
-/// The target of a partition: a position that its leader resolves, or an exact offset.
-enum Want {
-    Place(Start),
-    Exactly { offset: i128, leader_epoch: Term, metadata: String },
+/// The target of a partition, and what is committed with its offset.
+struct Wanted {
+    target: Target,
+    leader_epoch: Term,
+    metadata: String,
 }
 
-impl Want {
-    fn start(&self) -> Start {
-        match self {
-            Self::Place(start) => *start,
-            Self::Exactly { .. } => Start::First,
-        }
-    }
-}
-
-fn want(known: &Known, to: &ResetTo) -> Result<Want, SkipReason> {
-    let plain =
-        |offset: i128| Want::Exactly { offset, leader_epoch: Term::ZERO, metadata: String::new() };
+fn want(known: &Known, to: &ResetTo) -> Wanted {
+    let plain = |target| Wanted { target, leader_epoch: Term::ZERO, metadata: String::new() };
     match to {
-        ResetTo::Earliest => Ok(Want::Place(Start::First)),
-        ResetTo::Latest => Ok(Want::Place(Start::Last(0))),
-        ResetTo::Timestamp(timestamp) => Ok(Want::Place(Start::Timestamp(*timestamp))),
-        ResetTo::Offset(offset) => Ok(plain(offset.get().into())),
-        ResetTo::Shift(by) => match &known.committed {
-            None => Err(SkipReason::NeverCommitted),
-            Some((offset, ..)) => Ok(plain(i128::from(offset.get()) + i128::from(*by))),
-        },
-        ResetTo::Current => match &known.committed {
-            None => Err(SkipReason::NeverCommitted),
-            Some((offset, leader_epoch, metadata)) => Ok(Want::Exactly {
-                offset: offset.get().into(),
-                leader_epoch: *leader_epoch,
-                metadata: metadata.clone(),
-            }),
-        },
+        ResetTo::Earliest | ResetTo::Latest | ResetTo::Timestamp(_) => plain(Target::Located),
+        ResetTo::Offset(offset) => plain(Target::Offset(*offset)),
+        ResetTo::Shift(by) => plain(Target::Shift(*by)),
+        ResetTo::Current => known.committed.as_ref().map_or(plain(Target::Shift(0)), |at| Wanted {
+            target: Target::Shift(0),
+            leader_epoch: at.leader_epoch,
+            metadata: at.metadata.clone(),
+        }),
         ResetTo::Exported(list) => {
             let (topic, partition) = (&*known.partition.topic, known.partition.partition.get());
             let found = list.iter().find(|one| one.topic == topic && one.partition == partition);
-            found.ok_or(SkipReason::NotExported).map(|one| Want::Exactly {
-                offset: one.offset.into(),
+            found.map_or(plain(Target::Exported(None)), |one| Wanted {
+                target: Target::Exported(Some(Offset::new(one.offset))),
                 leader_epoch: Term::new(one.leader_epoch),
                 metadata: one.metadata.clone(),
             })
@@ -354,39 +310,30 @@ fn want(known: &Known, to: &ResetTo) -> Result<Want, SkipReason> {
     }
 }
 
-/// Creates the step for a partition, limited to its retained range.
-fn step(pinned: &PinnedTopic, known: Known, want: Want, found: &PartitionOffsets) -> ResetStep {
-    let (low, high) = (found.log_start_offset, found.high_watermark.max(found.log_start_offset));
-    let (asked, leader_epoch, metadata) = match want {
-        Want::Place(_) => (i128::from(found.offset.get()), Term::ZERO, String::new()),
-        Want::Exactly { offset, leader_epoch, metadata } => (offset, leader_epoch, metadata),
-    };
-    let clamped = if asked < i128::from(low.get()) {
-        Some((low, Clamp::ToLogStart(asked)))
-    } else if asked > i128::from(high.get()) {
-        Some((high, Clamp::ToHighWatermark(asked)))
-    } else {
-        None
-    };
-    let partition = NamedPartition {
-        topic: Arc::clone(&pinned.name),
-        topic_id: pinned.id,
-        partition: known.partition.partition,
-    };
-    let to = match clamped {
-        // The leader epoch belongs to the record before the requested offset, so it does not apply
-        // here.
-        Some((offset, _)) => GroupOffset { metadata, ..GroupOffset::new(partition, offset) },
-        None => {
-            let offset = u64::try_from(asked).map_or(low, Offset::new);
-            GroupOffset { partition, offset, leader_epoch, metadata }
-        }
-    };
+fn step(
+    pinned: &PinnedTopic,
+    known: Known,
+    wanted: Wanted,
+    aim: Aim,
+    found: &PartitionOffsets,
+) -> ResetStep {
+    let step = aim.within(Bounds {
+        located: found.offset,
+        log_start: found.log_start_offset,
+        end: found.high_watermark,
+    });
+    // The leader epoch belongs to the record before the requested offset, and to no other.
+    let leader_epoch = if step.clamped.is_some() { Term::ZERO } else { wanted.leader_epoch };
     ResetStep {
-        to,
-        from: known.committed.map(|(offset, ..)| offset),
-        clamped: clamped.map(|(_, clamp)| clamp),
-        log_start_offset: low,
-        high_watermark: high,
+        to: GroupOffset {
+            partition: NamedPartition { topic_id: pinned.id, ..known.partition },
+            offset: step.offset,
+            leader_epoch,
+            metadata: wanted.metadata,
+        },
+        from: known.committed.map(|at| at.offset),
+        clamped: step.clamped,
+        log_start_offset: step.log_start,
+        high_watermark: step.end,
     }
 }
