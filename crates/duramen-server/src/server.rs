@@ -14,6 +14,8 @@ mod protocols;
 mod run;
 mod security;
 mod security_config;
+#[cfg(test)]
+mod tests;
 
 use std::path::PathBuf;
 
