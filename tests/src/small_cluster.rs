@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, StartOptions};
+use duramen_broker::{Broker, GroupOptions, NodeOptions, StartOptions};
 use duramen_client::{
     Client, ClientOptions, ConsumerOptions, NewTopic, Producer, ProducerRecord, Start,
 };
@@ -70,15 +70,15 @@ impl Machine {
         self.ahead_ms.replace(ahead_ms)
     }
 
-    async fn run(self: Rc<Self>, seed: u64, options: StartOptions) -> Result<(), SimError> {
+    async fn run(self: Rc<Self>, seed: u64, mut options: StartOptions) -> Result<(), SimError> {
         let clock = Arc::new(TokioClock::new(time()));
         clock.set_skew_millis(self.ahead_ms.get());
         self.clock.replace(Some(Arc::clone(&clock)));
         // Each process has its own seed, so that it does not repeat the ids of an earlier one.
         self.boots.set(self.boots.get() + 1);
         let seed =
-            seed.wrapping_mul(31).wrapping_add(options.node.get() + (self.boots.get() << 32));
-        let options = StartOptions { level: self.level.get(), ..options };
+            seed.wrapping_mul(31).wrapping_add(options.node.id.get() + (self.boots.get() << 32));
+        options.node.level = self.level.get();
         let ended = Box::pin(serve(Env::sim(seed, &self.disk, clock), options)).await;
         if !self.may_stop.get() {
             return ended;
@@ -192,28 +192,32 @@ fn time() -> Timestamp {
 /// The options of a simulated node.
 fn options(node: u64, disk_reserve_bytes: u64) -> StartOptions {
     StartOptions {
-        node: NodeId::new(node),
-        dir: PathBuf::from(DATA),
-        seeds: seeds(),
-        client_address: format!("{}:7650", name(node)),
-        peer_address: format!("{}:7652", name(node)),
-        http_address: String::new(),
-        external: Default::default(),
-        kafka_address: String::new(),
-        group_initial_delay: Duration::ZERO,
-        group_retention: Duration::from_secs(30 * 24 * 60 * 60),
-        rack: String::new(),
-        version: "sim".to_owned(),
-        level: FeatureLevel::NEWEST,
-        disk_reserve_bytes,
-        balance_bytes_per_second: duramen_broker::limits::BALANCE_BYTES_PER_SECOND,
+        node: NodeOptions {
+            id: NodeId::new(node),
+            dir: PathBuf::from(DATA),
+            seeds: seeds(),
+            client_address: format!("{}:7650", name(node)),
+            peer_address: format!("{}:7652", name(node)),
+            http_address: String::new(),
+            external: Default::default(),
+            kafka_address: String::new(),
+            rack: String::new(),
+            version: "sim".to_owned(),
+            level: FeatureLevel::NEWEST,
+            disk_reserve_bytes,
+            balance_bytes_per_second: duramen_broker::limits::BALANCE_BYTES_PER_SECOND,
+            files_max: usize::MAX,
+            security: duramen_broker::SecurityOptions::default(),
+            snapshot_entries: None,
+            journal_bytes: Some(256 << 10),
+        },
+        groups: GroupOptions {
+            initial_delay: Duration::ZERO,
+            retention: Duration::from_secs(30 * 24 * 60 * 60),
+            shards: None,
+            assignor: &UniformSticky,
+        },
         compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
-        files_max: usize::MAX,
-        security: duramen_broker::SecurityOptions::default(),
-        snapshot_entries: None,
-        journal_bytes: Some(256 << 10),
-        group_shards: None,
-        group_assignor: &UniformSticky,
     }
 }
 

@@ -1,84 +1,79 @@
-//! The background loops that keep a node and its replicas consistent with the metadata.
+//! What the broker runs on its node: background loops, and the state of each replica.
 
-mod balance;
-mod clock;
 mod compaction;
-mod disk;
 mod gauges;
-mod initialize;
-mod join;
-mod locate;
-mod preferred;
 mod queues;
-mod ready;
-mod reconcile;
-mod repair;
-mod replace;
-mod replication;
 mod retention;
-mod scan;
-mod scrub;
-mod voters;
 
+use std::any::Any;
 use std::sync::Arc;
 
-use duramen_raft::GroupId;
-use tokio::sync::watch;
+use bytes::Bytes;
+use duramen_env::Boxed;
+use duramen_metadata::Topic;
+use duramen_node::{Attachments, NewReplica, Services};
+use duramen_raft::{RaftGroup, StateMachine};
+use duramen_types::{PartitionId, TopicPartition};
 
-use crate::groups::metrics as group_metrics;
-use crate::limits;
-use crate::local_node::LocalNode;
-use crate::node_error::NodeError;
-use crate::shared_identity::SharedIdentity;
+use crate::forward::execute;
+use crate::groups::coordinator::ShardHandle;
+use crate::groups::shard::{Shard, ShardCopy};
+use crate::partition::WriteQueue;
+use crate::queues::shared::ReplicaQueues;
+use crate::serving_node::ServingNode;
 
-/// Runs all loops. Returns only if the node cannot continue. `status` receives the reason why the
-/// node is not registered yet.
-pub(crate) async fn run(
-    local: &Arc<LocalNode>,
-    identity: &SharedIdentity,
-    status: &watch::Sender<String>,
-) -> Result<(), NodeError> {
-    tokio::select! {
-        biased;
-        failed = join::run(local, identity, status) => failed,
-        failed = metadata_stopped(local) => failed,
-        failed = locate::run(local) => Err(failed),
-        () = reconcile::run(local) => Ok(()),
-        () = replace::run(local) => Ok(()),
-        () = replication::run(local) => Ok(()),
-        () = Box::pin(balance::run(local)) => Ok(()),
-        () = retention::run(local) => Ok(()),
-        () = Box::pin(compaction::run(local)) => Ok(()),
-        () = queues::run(local) => Ok(()),
-        () = Box::pin(crate::transactions::sweep::run(local)) => Ok(()),
-        () = Box::pin(ready::run(local)) => Ok(()),
-        () = Box::pin(preferred::run(local)) => Ok(()),
-        () = scrub::run(local) => Ok(()),
-        () = disk::run(local) => Ok(()),
-        () = clock::run(local) => Ok(()),
-        () = gauges::run(local) => Ok(()),
-        () = voters::run(local) => Ok(()),
-        () = group_metrics::run(local) => Ok(()),
-        () = crate::history::run(local) => Ok(()),
+/// The broker's part of a node.
+pub(crate) struct Running(pub(crate) Arc<ServingNode>);
+
+impl Services for Running {
+    fn run(&self) -> Boxed<'_> {
+        let local = &self.0;
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = retention::run(local) => {}
+                () = Box::pin(compaction::run(local)) => {}
+                () = queues::run(local) => {}
+                () = Box::pin(crate::transactions::sweep::run(local)) => {}
+                () = gauges::run(local) => {}
+                () = crate::groups::metrics::run(local) => {}
+                () = crate::history::run(local) => {}
+            }
+        })
+    }
+
+    fn prepare_replica(&self, id: TopicPartition, topic: &Topic) -> Box<dyn NewReplica + '_> {
+        let shard = topic.is_internal().then(ShardCopy::new);
+        Box::new(Opening { local: &self.0, partition: id.partition, shard })
+    }
+
+    fn answer(&self, call: Bytes) -> Boxed<'_, Bytes> {
+        Box::pin(async move { execute::answer(&self.0, &call).await })
     }
 }
 
-/// Waits until the metadata replica stops by itself, after which the node cannot continue. If
-/// the replica's log is damaged, the next start must not use it.
-async fn metadata_stopped(local: &LocalNode) -> Result<(), NodeError> {
-    let Some(group) = local.host.group(GroupId::Metadata) else {
-        return std::future::pending().await;
-    };
-    let mut interval = tokio::time::interval(limits::STOPPED_INTERVAL);
-    while !group.status().stopped {
-        interval.tick().await;
+/// A replica that is being opened.
+struct Opening<'a> {
+    local: &'a ServingNode,
+    partition: PartitionId,
+    /// The consumer groups, if the partition is a group shard.
+    shard: Option<Arc<ShardCopy>>,
+}
+
+impl NewReplica for Opening<'_> {
+    fn machine(&self) -> Option<Box<dyn StateMachine>> {
+        self.shard.as_ref().map(|shard| shard.machine(self.local.fail_stop.clone()))
     }
-    let mut reason = "the replica of the metadata stopped".to_owned();
-    if let Some(damage) = group.damage() {
-        reason = format!("{reason}: {damage}");
-        if let Err(error) = local.host.give_up_metadata().await {
-            tracing::error!(%error, "could not set the damaged metadata aside");
+
+    fn attach(self: Box<Self>, group: &Arc<RaftGroup>) -> Attachments {
+        let Self { local, partition, shard } = *self;
+        let writes = WriteQueue::new(&local.env, Arc::clone(group), &local.writes);
+        let mut all: Vec<Box<dyn Any + Send + Sync>> =
+            vec![Box::new(writes), Box::new(ReplicaQueues::default())];
+        if let Some(copy) = shard {
+            let shard = Shard::new(local, &local.groups, partition, Arc::clone(group), copy);
+            all.push(Box::new(ShardHandle::start(shard, local.groups.assignor)));
         }
+        all.into()
     }
-    Err(NodeError::Failed(reason))
 }

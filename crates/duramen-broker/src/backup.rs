@@ -8,18 +8,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_metadata::{State, Topic};
+use duramen_node::{find_fresh, with_causes};
 use duramen_queue::{ExportedPage, Ledgers, PageError, ReadError};
 use duramen_raft::CompactionPlan;
 use duramen_types::{LedgerId, MetadataIndex, Offset, ProducerId, TopicId, label};
 
-pub use self::security::SecurityPage;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
-use crate::error::{BrokerError, with_causes};
+use crate::error::BrokerError;
 use crate::fetch::{PartitionName, Reader};
 use crate::limits;
-use crate::local_node::LocalNode;
-use crate::refresh::find_fresh;
+use crate::serving_node::ServingNode;
+
+pub use self::security::SecurityPage;
 
 /// A part of the list of all topics.
 #[derive(Debug)]
@@ -187,7 +188,7 @@ async fn committed_ledgers(reader: &Reader) -> Result<Ledgers, BrokerError> {
 }
 
 pub(crate) async fn find_ledger(
-    local: &LocalNode,
+    local: &ServingNode,
     queue: &str,
     topic: TopicId,
 ) -> Result<LedgerId, BrokerError> {

@@ -2,13 +2,14 @@
 
 use duramen_boxed::boxed;
 use duramen_metadata::{Command, Move, Outcome, Replica, Reports, State, plan_balance};
+use duramen_node::reports;
 use duramen_types::{MetadataIndex, NodeId};
 
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::limits;
 use crate::topics::refused;
-use crate::{limits, reports};
 
 /// The loads of the nodes, and moves.
 #[derive(Clone, Debug)]

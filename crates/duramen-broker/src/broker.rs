@@ -1,9 +1,7 @@
 //! The broker: all operations of a node, from its first start.
 //!
 //! A [`Broker`] exists as soon as its data directory is open. It serves discovery immediately, and
-//! all other requests after the node has become a member of a running cluster. [`Broker::run`]
-//! forms or joins the cluster, and then manages replicas, retention and voters until the node is
-//! stopped.
+//! all other requests after the node has become a member of a running cluster.
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
@@ -11,48 +9,30 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_env::{Boxed, Env, Listener};
-use duramen_net::{Admission, ClientMemory, Place, Places, ServerOptions, Share};
-use duramen_proto::internal::peer_service_server::PeerServiceServer;
+use duramen_net::{ClientMemory, Place, Places, Share};
+use duramen_node::{Lifecycle, LocalNode, NodeError, Services};
 use duramen_proto::v1;
-use duramen_raft::{FailStop, GroupId, GroupSpec, NodeIdentity, RaftHost, release_spare};
-use duramen_types::{ClusterId, MetadataIndex, NodeId, ReplicaId};
-use tokio::sync::watch;
-use tonic::service::Routes;
+use duramen_types::MetadataIndex;
 
 use crate::authorize::{Caller, Guard, Operation, Resource};
-use crate::background;
-use crate::bootstrap::{self, FormServer};
+use crate::background::Running;
 use crate::error::BrokerError;
-use crate::files;
 use crate::forward::relay::Relay;
-use crate::identity::{Founder, Phase};
-use crate::local_node::{LocalNode, metadata_log};
 use crate::logins::Logins;
-use crate::metadata::{MetadataCopy, MetadataWriter};
-use crate::node_error::NodeError;
 use crate::options::StartOptions;
-use crate::peer_calls;
-use crate::quarantine;
-use crate::recovery;
-use crate::shared_identity::SharedIdentity;
-use crate::stopping;
+use crate::serving_node::ServingNode;
 
 /// The operations of a node.
 #[derive(Debug)]
 pub struct Broker {
     pub(crate) env: Env,
     pub(crate) options: StartOptions,
-    identity: Arc<SharedIdentity>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) logins: Logins,
     pub(crate) relay: OnceLock<Arc<dyn Relay>>,
-    fail_stop: FailStop,
-    status: watch::Sender<String>,
-    /// An `Arc<LocalNode>`. With its type visible, the compiler would check all of a node's types
-    /// again for each future that refers to the broker, to prove it `Send`.
-    local: OnceLock<Box<dyn Any + Send + Sync>>,
-    shutdown: watch::Sender<bool>,
-    places: Arc<Places>,
+    lifecycle: Lifecycle,
+    /// An `Arc<ServingNode>`, whose type is hidden for the same reason as in [`Lifecycle`].
+    serving: OnceLock<Box<dyn Any + Send + Sync>>,
     client_memory: Arc<ClientMemory>,
     _lock: Box<dyn duramen_env::DirLock>,
 }
@@ -63,32 +43,17 @@ impl Broker {
     /// # Errors
     /// Returns a [`NodeError`] if the node must not start.
     pub fn open(env: &Env, options: StartOptions) -> Result<Arc<Self>, NodeError> {
-        let dir = options.dir.clone();
-        let locked = env.disk.create_dir_all(&dir).and_then(|()| env.disk.lock(&dir.join("lock")));
-        let lock = locked.map_err(|source| NodeError::Locked { dir: dir.clone(), source })?;
-        if let Err(error) = release_spare(&*env.disk, &dir, options.disk_reserve_bytes) {
-            tracing::warn!(%error, "could not determine the free disk space");
-        }
-        if recovery::is_unfinished(&*env.disk, &dir)? {
-            return Err(NodeError::Recovering { dir });
-        }
-        let identity = SharedIdentity::open(env, dir, options.node)?;
-        let client_memory = ClientMemory::with_limits(options.security.memory);
-        env.disk.file_pool().set_limit(files::pool_files(options.files_max, 0));
-        let places = Places::new(files::connections_max(options.files_max, 0));
+        let guard = Guard::new(options.node.security.mode, Arc::clone(&env.clock));
+        let (lifecycle, lock) = Lifecycle::open(env, options.node.clone(), guard.access.clone())?;
         Ok(Arc::new(Self {
             env: env.clone(),
-            guard: Guard::new(options.security.mode, Arc::clone(&env.clock)),
+            guard,
             logins: Logins::new(env),
             relay: OnceLock::new(),
+            client_memory: ClientMemory::with_limits(options.node.security.memory),
             options,
-            identity,
-            fail_stop: FailStop::new(),
-            status: watch::Sender::new("opening".to_owned()),
-            local: OnceLock::new(),
-            shutdown: watch::Sender::new(false),
-            places,
-            client_memory,
+            lifecycle,
+            serving: OnceLock::new(),
             _lock: lock,
         }))
     }
@@ -96,28 +61,7 @@ impl Broker {
     /// Returns this node's identity for discovery.
     #[must_use]
     pub fn identify(&self) -> v1::IdentifyResponse {
-        let identity = self.identity.get();
-        // A cluster that is still being formed is not reported. If a seed restarts with an empty
-        // directory, the others must still be able to form the cluster with it.
-        let cluster = match identity.phase() {
-            Phase::Member { .. } | Phase::Joining { .. } => identity.cluster(),
-            Phase::Empty | Phase::Forming { .. } => None,
-        };
-        v1::IdentifyResponse {
-            node_id: identity.node().get(),
-            incarnation: identity.incarnation().get(),
-            cluster_id: cluster
-                .map(|cluster| bytes::Bytes::copy_from_slice(cluster.as_bytes()))
-                .unwrap_or_default(),
-            peer_address: self.options.peer_address.clone(),
-            seeds: self.options.seeds.clone(),
-            version: self.options.version.clone(),
-            level: self.options.level.get(),
-        }
-    }
-
-    fn opened(&self) -> Option<&Arc<LocalNode>> {
-        self.local.get()?.downcast_ref()
+        self.lifecycle.identify()
     }
 
     /// Returns the node's state as a member of a running cluster.
@@ -125,23 +69,10 @@ impl Broker {
     /// # Errors
     /// Returns [`BrokerError::Starting`] until the node is a member, and
     /// [`BrokerError::ShuttingDown`] after it was stopped.
-    pub(crate) fn local(&self) -> Result<&Arc<LocalNode>, BrokerError> {
-        if *self.shutdown.borrow() {
-            return Err(BrokerError::ShuttingDown);
-        }
-        // A node that is not registered may have no metadata yet. It must not report that a topic
-        // does not exist.
-        let local = self.opened().filter(|local| local.is_registered());
-        let starting = || BrokerError::Starting { reason: self.status.borrow().clone() };
-        let local = local.ok_or_else(starting)?;
-        // Without topics there is nothing to serve. Clients should try the nodes of the other
-        // cluster.
-        match local.claimed_by() {
-            Some(reason) if local.metadata().state().topic_count() == 0 => {
-                Err(BrokerError::Starting { reason })
-            }
-            _ => Ok(local),
-        }
+    pub(crate) fn local(&self) -> Result<&Arc<ServingNode>, BrokerError> {
+        self.lifecycle.check_serving()?;
+        let serving = self.serving.get().and_then(|serving| serving.downcast_ref());
+        Ok(serving.expect("a node starts its services before it registers"))
     }
 
     /// Authorizes a call and returns the state that serves it. Every operation calls this first.
@@ -150,7 +81,7 @@ impl Broker {
         caller: &Caller,
         operation: Operation,
         resource: Resource<'_>,
-    ) -> Result<&Arc<LocalNode>, BrokerError> {
+    ) -> Result<&Arc<ServingNode>, BrokerError> {
         // A starting node does not know the permissions, and clients do not retry a refusal.
         let local = self.local()?;
         self.guard.authorize(caller, operation, resource)?;
@@ -163,7 +94,7 @@ impl Broker {
         caller: &Caller,
         (operation, resource): (Operation, Resource<'_>),
         act: &str,
-    ) -> Result<&Arc<LocalNode>, BrokerError> {
+    ) -> Result<&Arc<ServingNode>, BrokerError> {
         let local = self.local()?;
         self.guard.authorize_quietly(caller, operation, resource)?;
         self.guard.audit(caller, act)?;
@@ -175,12 +106,12 @@ impl Broker {
         &self,
         caller: &Caller,
         act: &str,
-    ) -> Result<&Arc<LocalNode>, BrokerError> {
+    ) -> Result<&Arc<ServingNode>, BrokerError> {
         self.admit_act(caller, (Operation::Alter, Resource::Cluster), act)
     }
 
     /// Like [`Broker::admit`], for calls that every authenticated caller may make.
-    pub(crate) fn admit_user(&self, caller: &Caller) -> Result<&Arc<LocalNode>, BrokerError> {
+    pub(crate) fn admit_user(&self, caller: &Caller) -> Result<&Arc<ServingNode>, BrokerError> {
         self.guard.authenticate(caller)?;
         self.local()
     }
@@ -192,7 +123,7 @@ impl Broker {
         operation: Operation,
         resource: Resource<'_>,
         index: MetadataIndex,
-    ) -> Result<&Arc<LocalNode>, BrokerError> {
+    ) -> Result<&Arc<ServingNode>, BrokerError> {
         let local = self.admit(caller, operation, resource)?;
         local.metadata().wait_for(index).await?;
         Ok(local)
@@ -204,10 +135,10 @@ impl Broker {
     /// Returns a description of what the node is waiting for.
     pub fn ready(&self) -> Result<(), String> {
         let local = self.local().map_err(|error| error.to_string())?;
-        if local.host.is_stopping(self.options.node) {
+        if local.host.is_stopping(self.options.node.id) {
             return Err(BrokerError::ShuttingDown.to_string());
         }
-        local.claimed_by().or_else(|| local.unready.borrow().clone()).map_or(Ok(()), Err)
+        local.awaited().map_or(Ok(()), Err)
     }
 
     /// Returns the memory that the clients of all listeners share.
@@ -216,51 +147,45 @@ impl Broker {
         &self.client_memory
     }
 
-    /// Returns the places for the connections of all listeners.
-    #[must_use]
-    pub const fn places(&self) -> &Arc<Places> {
-        &self.places
-    }
-
     /// Takes a place for a connection. The last tenth is left to gRPC, which operators need.
     #[must_use]
     pub fn take_place(&self) -> Option<Place> {
-        self.places.take(Share::Most)
+        self.places().take(Share::Most)
     }
 
     /// Returns how long the first rebalance of an empty group of Kafka clients waits for more
     /// members.
     #[must_use]
     pub const fn group_initial_delay(&self) -> Duration {
-        self.options.group_initial_delay
+        self.options.groups.initial_delay
     }
 
     /// Returns how long a group without members and commits is kept.
     #[must_use]
     pub const fn group_retention(&self) -> Duration {
-        self.options.group_retention
+        self.options.groups.retention
     }
 
-    /// Hands all leaderships over and stops seeking new ones. With `wait`, also gives clients a
-    /// moment to find the new leaders, and waits up to that long while a group needs this node for
-    /// its majority. [`Broker::run`] must continue meanwhile, and [`Broker::stop`] must follow.
+    /// Returns the places for the connections of all listeners.
+    #[must_use]
+    pub const fn places(&self) -> &Arc<Places> {
+        self.lifecycle.places()
+    }
+
+    /// Prepares a stop: see [`Lifecycle::prepare_stop`].
     #[boxed]
     pub async fn prepare_stop(&self, wait: Option<Duration>) {
-        if let Some(local) = self.opened() {
-            stopping::prepare(local, wait).await;
-        }
+        self.lifecycle.prepare_stop(wait).await;
     }
 
     /// Stops the node; [`Broker::run`] then returns.
     pub fn stop(&self) {
-        self.shutdown.send_replace(true);
+        self.lifecycle.stop();
     }
 
     /// Waits until the node is asked to stop, so that endless streams can end.
-    #[boxed]
-    pub async fn stopping(&self) {
-        let mut shutdown = self.shutdown.subscribe();
-        drop(shutdown.wait_for(|stop| *stop).await);
+    pub fn stopping(&self) -> Boxed<'_> {
+        self.lifecycle.stopping()
     }
 
     /// Forms or joins the cluster and keeps the node running until it is stopped or has to stop.
@@ -268,167 +193,16 @@ impl Broker {
     ///
     /// # Errors
     /// Returns a [`NodeError`] if the process should exit.
-    pub fn run(self: &Arc<Self>, peers: Arc<dyn Listener>) -> Boxed<'_, Result<(), NodeError>> {
-        Box::pin(async move {
-            let mut stopping = self.shutdown.subscribe();
-            let cluster = tokio::select! {
-                biased;
-                _ = stopping.wait_for(|stop| *stop) => return Ok(()),
-                exchanged = self.identity.exchanged(&self.env.tasks) => return Err(exchanged.into()),
-                cluster = self.bootstrap(Arc::clone(&peers)) => cluster?,
-            };
-            let local = tokio::select! {
-                biased;
-                local = self.open_or_rejoin(cluster) => local?,
-                _ = stopping.wait_for(|stop| *stop) => return Ok(()),
-            };
-            let served = {
-                let routes =
-                    local.host.peer_routes(Arc::new(peer_calls::Handler::new(Arc::clone(&local))));
-                let mut stopping = self.shutdown.subscribe();
-                let stopped = async move { drop(stopping.wait_for(|stop| *stop).await) };
-                let options = self.peer_options();
-                let tasks = self.env.tasks.clone();
-                let serving = duramen_net::serve(tasks, peers, routes, options, stopped);
-                self.env.tasks.critical("peer-listener", serving)
-            };
-            self.status.send_replace("joining the metadata group".to_owned());
-            let background = background::run(&local, &self.identity, &self.status);
-            let outcome = tokio::select! {
-                biased;
-                reason = self.fail_stop.failed() => Err(NodeError::Failed(reason)),
-                outcome = background => outcome,
-                _ = stopping.wait_for(|stop| *stop) => Ok(()),
-                exchanged = self.identity.exchanged(&self.env.tasks) => {
-                    self.stop();
-                    // A clean shutdown would write to the wrong directory.
-                    return Err(exchanged.into());
-                }
-            };
-            self.stop();
-            drop(served);
-            local.shutdown().await;
-            outcome
-        })
+    pub fn run(&self, peers: Arc<dyn Listener>) -> Boxed<'_, Result<(), NodeError>> {
+        self.lifecycle.run(peers, Box::new(|local| self.start_services(local)))
     }
 
-    fn peer_options(&self) -> ServerOptions {
-        ServerOptions {
-            admission: Admission::Nodes(Arc::clone(&self.places)),
-            acceptor: self.options.security.peers.clone(),
-            ..ServerOptions::default()
-        }
-    }
-
-    /// Serves requests of other founders while the cluster is being formed.
-    async fn bootstrap(&self, peers: Arc<dyn Listener>) -> Result<ClusterId, NodeError> {
-        let form = FormServer::new(Arc::clone(&self.identity));
-        let (done, over) = tokio::sync::oneshot::channel::<()>();
-        let routes = Routes::new(PeerServiceServer::new(form));
-        let over = async move { drop(over.await) };
-        let (tasks, options) = (self.env.tasks.clone(), self.peer_options());
-        let serving = duramen_net::serve(tasks, peers, routes, options, over);
-        let serving = self.env.tasks.critical("form-listener", serving);
-        let status = |reason| {
-            self.status.send_replace(reason);
-        };
-        let cluster = bootstrap::run(&self.env, &self.options, &self.identity, &status).await?;
-        drop(done);
-        serving.join().await;
-        Ok(cluster)
-    }
-
-    /// Opens the node's state. If its files are damaged, the node joins the cluster again as a new
-    /// member.
-    async fn open_or_rejoin(
-        self: &Arc<Self>,
-        cluster: ClusterId,
-    ) -> Result<Arc<LocalNode>, NodeError> {
-        loop {
-            let error = match self.open_local_node(cluster).await {
-                Ok(local) => return Ok(local),
-                Err(error) => error,
-            };
-            let place = (self.options.dir.as_path(), self.options.peer_address.as_str());
-            if !quarantine::rejoin_as_new(&self.env, place, &self.identity, &error)? {
-                return Err(error);
-            }
-        }
-    }
-
-    /// Opens the node's votes and its replica of the metadata.
-    async fn open_local_node(
-        self: &Arc<Self>,
-        cluster: ClusterId,
-    ) -> Result<Arc<LocalNode>, NodeError> {
-        let identity = self.identity.get();
-        let own = NodeIdentity {
-            cluster,
-            origin: identity.origin().unwrap_or(cluster),
-            node: identity.node(),
-            incarnation: identity.incarnation(),
-            boot_id: self.env.random.next_u64(),
-            level: self.options.level,
-        };
-        let host = RaftHost::open(&self.env, &self.options.dir, own, self.fail_stop.clone())?;
-        self.options.journal_bytes.inspect(|bytes| host.set_journal_bytes(*bytes));
-        for founder in identity.founders().iter().filter(|founder| founder.node != 0) {
-            host.set_node_address(NodeId::new(founder.node), &founder.peer_address);
-        }
-        let copy = MetadataCopy::new(
-            host.cluster_level().clone(),
-            self.options.level,
-            self.guard.access.clone(),
-        );
-        let group = GroupId::Metadata;
-        let was_member = matches!(identity.phase(), Phase::Member { .. });
-        if !was_member {
-            let created = host.create_replica(group, own.incarnation, metadata_log());
-            created.await.map_err(NodeError::Metadata)?;
-        }
-        let spec = GroupSpec {
-            id: group,
-            replica: own.incarnation,
-            members: founders_by_replica(identity.founders()),
-            log: metadata_log(),
-            machine: Some(copy.machine(self.fail_stop.clone())),
-            snapshot_entries: self.options.snapshot_entries,
-        };
-        let metadata_group = match host.open_group(spec).await {
-            Ok(group) => group,
-            Err(error) => {
-                host.shutdown().await;
-                return Err(NodeError::Metadata(error));
-            }
-        };
-        if let Phase::Forming { first: true, founders, .. } = identity.phase() {
-            let voters = founders.iter().map(|founder| ReplicaId::new(founder.incarnation));
-            // Rejected if an earlier attempt was successful. The group exists in both cases.
-            if let Err(error) = host.initialize(&metadata_group, &voters.collect()).await {
-                tracing::debug!(%error, "the metadata group already exists");
-            }
-        }
-        let env = self.env.clone();
-        let founders = identity.founders().to_vec();
-        let leader = Arc::default();
-        let writer = MetadataWriter { host, copy, env, cluster, founders, leader };
-        let local = LocalNode::new(
-            self.env.clone(),
-            writer,
-            self.options.clone(),
-            Arc::clone(&self.guard),
-            Arc::clone(&self.places),
-            self.fail_stop.clone(),
-        );
+    fn start_services(&self, local: &Arc<LocalNode>) -> Arc<dyn Services> {
+        let serving = Arc::new(ServingNode::new(local, Arc::clone(&self.guard), &self.options));
         if let Some(relay) = self.relay.get() {
-            local.relay.get_or_init(|| Arc::clone(relay));
+            serving.relay.get_or_init(|| Arc::clone(relay));
         }
-        self.local.get_or_init(|| Box::new(Arc::clone(&local)));
-        Ok(local)
+        self.serving.get_or_init(|| Box::new(Arc::clone(&serving)));
+        Arc::new(Running(serving))
     }
-}
-
-fn founders_by_replica(founders: &[Founder]) -> std::collections::BTreeMap<ReplicaId, NodeId> {
-    let known = founders.iter().filter(|founder| founder.node != 0);
-    known.map(|founder| (ReplicaId::new(founder.incarnation), NodeId::new(founder.node))).collect()
 }

@@ -4,6 +4,7 @@ use duramen_boxed::boxed;
 use duramen_metadata::{
     Command, Node, Outcome, Refusal, RemoveError, check_room, plan_finalize, plan_remove_node,
 };
+use duramen_node::reports;
 use duramen_raft::{ClockState, GroupId};
 use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId};
 
@@ -11,7 +12,6 @@ use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::partition_counts::PartitionCounts;
-use crate::reports;
 use crate::topics::refused;
 
 /// The state of the cluster, as known to one node.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_metadata::{Node, Topic};
+use duramen_node::identify;
 use duramen_raft::GroupId;
 use duramen_types::{NodeId, PartitionId, TopicPartition};
 use futures::future::join_all;
@@ -13,10 +14,11 @@ use futures::future::join_all;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::local_node::{LocalNode, ResolvedPartition};
+use crate::partition::WriteQueue;
 use crate::queues::owners::{self, DeadLetterReport};
+use crate::serving_node::{ResolvedPartition, ServingNode};
 use crate::traffic::Traffic;
-use crate::{bootstrap, limits, topics};
+use crate::{limits, topics};
 
 /// The state of a node, according to the node itself.
 #[derive(Clone, Debug)]
@@ -116,7 +118,7 @@ impl Broker {
     }
 }
 
-fn partitions(local: &LocalNode, topic: &Arc<Topic>) -> Vec<PartitionReport> {
+fn partitions(local: &ServingNode, topic: &Arc<Topic>) -> Vec<PartitionReport> {
     let reports = topic.partitions().map(|(partition, placement)| {
         let id = TopicPartition { topic: topic.id, partition };
         let handle = local.replicas.get(id);
@@ -126,25 +128,25 @@ fn partitions(local: &LocalNode, topic: &Arc<Topic>) -> Vec<PartitionReport> {
             in_sync: topics::in_sync(local, &ResolvedPartition { topic: Arc::clone(topic), id }),
             problem: local.replicas.problem(id),
             bytes: handle.iter().flat_map(|it| it.group.segments()).map(|it| it.bytes).sum(),
-            traffic: handle.map(|handle| handle.traffic.get()).unwrap_or_default(),
+            traffic: handle.map(|handle| WriteQueue::of(&handle).traffic.get()).unwrap_or_default(),
         }
     });
     reports.collect()
 }
 
-async fn probe_nodes(local: &LocalNode) -> Vec<NodeId> {
+async fn probe_nodes(local: &ServingNode) -> Vec<NodeId> {
     let own = local.host.identity().node;
     let mut nodes: Vec<Node> = local.metadata().state().nodes().cloned().collect();
     nodes.retain(|node| node.id != own && local.host.is_node_up(node.id));
     let probes = nodes.into_iter().map(|node| async move {
-        let asked = bootstrap::identify(&local.env, &node.client_address);
+        let asked = identify(&local.env, &node.client_address);
         let answer = tokio::time::timeout(limits::PROBE_TIMEOUT, asked).await;
         (!matches!(answer, Ok(Ok(found)) if found.node_id == node.id.get())).then_some(node.id)
     });
     join_all(probes).await.into_iter().flatten().collect()
 }
 
-async fn probe_file_system(local: &LocalNode) -> Option<&'static str> {
+async fn probe_file_system(local: &ServingNode) -> Option<&'static str> {
     let (disk, dir) = (local.env.disk.clone(), local.options.dir.clone());
     let found = local.env.tasks.blocking("file-system", move || disk.unsuitable_file_system(&dir));
     tokio::time::timeout(limits::PROBE_TIMEOUT, found).await.ok()?

@@ -8,6 +8,7 @@ use duramen_auth::{Operation, Resource, ResourceKind};
 use duramen_group::Refusal as GroupRefusal;
 use duramen_group::classic::ClassicError;
 use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, RemoveError, ReplaceError};
+use duramen_node::{MetadataError, NotServing};
 use duramen_queue::QueueError;
 use duramen_raft::ProposeError;
 use duramen_record::BatchError;
@@ -287,17 +288,6 @@ pub enum BrokerError {
     Throttled(Duration),
 }
 
-/// Formats an error and its causes.
-pub(crate) fn with_causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = format!("{text}: {error}");
-        cause = error.source();
-    }
-    text
-}
-
 fn led_by(leader: &Option<Box<Node>>) -> String {
     leader.as_ref().map_or_else(String::new, |node| format!("; node {} is", node.id))
 }
@@ -386,6 +376,28 @@ impl From<ProposeError> for BrokerError {
             ProposeError::NotLeader { .. } | ProposeError::Stopped => Self::NoLeader,
             ProposeError::Unknown => Self::UnknownOutcome,
             ProposeError::TooLarge { bytes, bytes_max } => Self::EntryTooLarge { bytes, bytes_max },
+        }
+    }
+}
+
+impl From<MetadataError> for BrokerError {
+    fn from(error: MetadataError) -> Self {
+        match error {
+            MetadataError::ShuttingDown => Self::ShuttingDown,
+            MetadataError::Unavailable { reason } => Self::MetadataUnavailable { reason },
+            MetadataError::Deadline(time) => Self::Deadline(time),
+            MetadataError::UnissuedProducer { id } => Self::UnissuedProducer { id },
+            MetadataError::Plan(error) => error.into(),
+            MetadataError::Propose(error) => error.into(),
+        }
+    }
+}
+
+impl From<NotServing> for BrokerError {
+    fn from(state: NotServing) -> Self {
+        match state {
+            NotServing::Starting { reason } => Self::Starting { reason },
+            NotServing::ShuttingDown => Self::ShuttingDown,
         }
     }
 }

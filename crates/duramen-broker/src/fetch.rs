@@ -9,6 +9,7 @@ use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_log::LogError;
 use duramen_net::{Account, Charge};
+use duramen_node::OpenReplica;
 use duramen_raft::{Checksums, FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
 use duramen_transaction::AbortedRanges;
@@ -19,10 +20,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::error::BrokerError;
-use crate::limits;
-use crate::local_node::{LocalNode, ResolvedPartition};
-use crate::metrics;
-use crate::partition::PartitionHandle;
+use crate::partition::WriteQueue;
+use crate::serving_node::{ResolvedPartition, ServingNode};
+use crate::{limits, metrics};
 
 /// The position to read from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -184,9 +184,9 @@ pub struct ListedOffset {
 /// A partition that a caller may read and that this node leads.
 #[derive(Debug)]
 pub struct Reader {
-    local: Arc<LocalNode>,
+    local: Arc<ServingNode>,
     id: TopicPartition,
-    handle: Arc<PartitionHandle>,
+    handle: Arc<OpenReplica>,
     topic_id: TopicId,
     term: Term,
     isolation: Isolation,
@@ -195,7 +195,7 @@ pub struct Reader {
 
 impl Reader {
     pub(crate) fn open(
-        local: &Arc<LocalNode>,
+        local: &Arc<ServingNode>,
         found: &ResolvedPartition,
     ) -> Result<Self, BrokerError> {
         found.check_complete()?;
@@ -392,7 +392,7 @@ impl Reader {
     /// Counts the bytes that a fetch returns.
     pub(crate) fn count_fetched(&self, bytes: usize) {
         metrics::fetched(bytes);
-        self.handle.traffic.add_read(bytes);
+        WriteQueue::of(&self.handle).traffic.add_read(bytes);
     }
 
     /// Charges memory to the client's connection, then reads batches.

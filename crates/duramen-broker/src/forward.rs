@@ -2,7 +2,6 @@
 
 pub(crate) mod execute;
 pub(crate) mod format;
-pub(crate) mod peers;
 mod permissions;
 mod records;
 pub(crate) mod relay;

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
 use duramen_env::{SeededRandom, SimDisk};
 use duramen_metadata::NodeReport;
+use duramen_node::{Founder, Identity, Phase};
 use duramen_proto::internal::ReportResponse;
 use duramen_record::fuzz::seal_batches;
 use duramen_types::{ClusterId, NodeId, Offset, Timestamp};
 
 use crate::error::BrokerError;
-use crate::identity::{Founder, Identity, Phase};
 use crate::produce;
 use crate::recovery::Surveys;
 
@@ -44,7 +44,7 @@ pub const DECODERS: &[Decoder] = &[
 /// Reads the report of another node.
 #[must_use]
 pub fn read_report(response: &ReportResponse) -> NodeReport {
-    crate::reports::read(response)
+    duramen_node::reports::read(response)
 }
 
 fn identity(bytes: &[u8]) -> Verdict {

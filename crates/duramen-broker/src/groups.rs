@@ -4,7 +4,6 @@
 //! moved and replaced like those of other partitions. Their Raft groups use the state machine of
 //! `duramen-group`. The topic is created when the first group is requested.
 
-pub(crate) mod bounds;
 mod classic;
 mod consumer;
 pub(crate) mod coordinator;
@@ -30,20 +29,20 @@ use duramen_metadata::{
     GROUPS_TOPIC, Node, Outcome as Made, PlanError, REPLICATION_FACTOR_DEFAULT,
     Refusal as MetadataRefusal, plan_create_groups_topic,
 };
+use duramen_node::{Founder, bounds, wait_formed};
 use duramen_types::{PartitionId, ReplicaId, Term, TopicId, TopicPartition};
-
-pub use self::classic::calls::ClassicDescription;
-pub use self::consumer::{ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState};
-pub use self::describe::{GroupDescription, GroupPartition, Lag, MemberDescription};
-pub use self::session::{Assignment, Beat, Done, Granted, GroupSession, JoinRequest, MemberAction};
 
 use self::shard::Shard;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::identity::Founder;
-use crate::local_node::LocalNode;
-use crate::topics::{refused, wait_formed};
+use crate::serving_node::ServingNode;
+use crate::topics::refused;
+
+pub use self::classic::calls::ClassicDescription;
+pub use self::consumer::{ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState};
+pub use self::describe::{GroupDescription, GroupPartition, Lag, MemberDescription};
+pub use self::session::{Assignment, Beat, Done, Granted, GroupSession, JoinRequest, MemberAction};
 
 /// A summary of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +86,7 @@ pub struct Coordinator {
 
 /// A shard that this node coordinates.
 struct Led {
-    local: Arc<LocalNode>,
+    local: Arc<ServingNode>,
     shard: Arc<Shard>,
     term: Term,
 }
@@ -114,7 +113,7 @@ impl Broker {
     /// Returns the coordinator of a group's name or of a transactional id.
     pub(crate) async fn coordinator_of(
         &self,
-        local: &Arc<LocalNode>,
+        local: &Arc<ServingNode>,
         name: &str,
     ) -> Result<Coordinator, BrokerError> {
         make_topic(local).await?;
@@ -199,7 +198,7 @@ impl Broker {
             list.shard_count = topic.partitions.len();
         }
         for (_, handle) in local.replicas.all() {
-            let Some(shard) = handle.shard() else { continue };
+            let Some(shard) = Shard::of(&handle) else { continue };
             let Some(term) = shard.term() else {
                 list.is_electing |= is_electing(local, shard.id);
                 continue;
@@ -420,7 +419,7 @@ fn unexpected(outcome: &Outcome) -> BrokerError {
 }
 
 /// Returns the shard of a group's name or of a transactional id.
-pub(crate) fn shard_of(local: &LocalNode, name: &str) -> Result<TopicPartition, BrokerError> {
+pub(crate) fn shard_of(local: &ServingNode, name: &str) -> Result<TopicPartition, BrokerError> {
     let state = local.metadata().state();
     let topic = state.topic(GROUPS_TOPIC).ok_or(BrokerError::NoLeader)?;
     let shards = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
@@ -430,17 +429,17 @@ pub(crate) fn shard_of(local: &LocalNode, name: &str) -> Result<TopicPartition, 
 }
 
 /// Returns the shard if this node is its coordinator, otherwise an error with the leader if known.
-pub(crate) fn find(local: &LocalNode, shard: PartitionId) -> Result<Arc<Shard>, BrokerError> {
+pub(crate) fn find(local: &ServingNode, shard: PartitionId) -> Result<Arc<Shard>, BrokerError> {
     let found = local.find(GROUPS_TOPIC, TopicId::NIL, shard)?;
     let handle = local.led(&found)?;
     // An isolated coordinator would return outdated offsets.
     handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
-    let shard = handle.shard().filter(|shard| shard.term().is_some());
+    let shard = Shard::of(&handle).filter(|shard| shard.term().is_some());
     shard.map(Arc::clone).ok_or(BrokerError::NoLeader)
 }
 
 /// Whether a shard that this node does not coordinate has no other reachable coordinator either.
-pub(crate) fn is_electing(local: &LocalNode, shard: PartitionId) -> bool {
+pub(crate) fn is_electing(local: &ServingNode, shard: PartitionId) -> bool {
     !matches!(
         find(local, shard),
         Err(BrokerError::NotLeader { leader: Some(node), .. }) if local.host.is_node_up(node.id)
@@ -450,7 +449,7 @@ pub(crate) fn is_electing(local: &LocalNode, shard: PartitionId) -> bool {
 /// Fails while a new topic for `purpose` would get too few replicas, because founders that were not
 /// removed have not registered yet.
 pub(crate) fn check_founders(
-    local: &LocalNode,
+    local: &ServingNode,
     state: &duramen_metadata::State,
     purpose: &str,
 ) -> Result<(), BrokerError> {
@@ -465,7 +464,7 @@ pub(crate) fn check_founders(
 }
 
 /// Creates the topic of the shards if it does not exist.
-pub(crate) async fn make_topic(local: &LocalNode) -> Result<(), BrokerError> {
+pub(crate) async fn make_topic(local: &ServingNode) -> Result<(), BrokerError> {
     if local.metadata().state().topic(GROUPS_TOPIC).is_some() {
         return Ok(());
     }
@@ -473,7 +472,7 @@ pub(crate) async fn make_topic(local: &LocalNode) -> Result<(), BrokerError> {
         let state = local.metadata().state();
         check_founders(local, &state, "consumer groups")?;
         let avoid = local.nodes_down(&state);
-        let (now, shards) = (local.host.time().now(), local.options.group_shards);
+        let (now, shards) = (local.host.time().now(), local.groups.shards);
         let mut draw = || local.env.random.next_u64();
         match plan_create_groups_topic(&state, shards, avoid, now, &mut draw) {
             Err(PlanError::TopicExists { .. }) => return Ok(()),

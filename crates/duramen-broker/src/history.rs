@@ -15,16 +15,18 @@ use duramen_group::GroupName;
 use duramen_types::{TopicId, TopicPartition};
 use tokio::time::Instant;
 
-pub(crate) use self::latencies::Latencies;
-pub use self::series::Samples;
 use self::series::{Series, Table};
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::groups::Lag;
 use crate::limits;
-use crate::local_node::LocalNode;
+use crate::partition::WriteQueue;
+use crate::serving_node::ServingNode;
 use crate::traffic::Traffic;
+
+pub(crate) use self::latencies::Latencies;
+pub use self::series::Samples;
 
 const STEP_MS: u64 = limits::HISTORY_STEP_MS as u64;
 
@@ -97,12 +99,12 @@ impl Broker {
     }
 }
 
-fn now_ms(local: &LocalNode) -> u64 {
+fn now_ms(local: &ServingNode) -> u64 {
     u64::try_from(local.host.time().now().as_millis()).unwrap_or(0)
 }
 
 /// Waits until the next step begins, and returns it.
-pub(crate) async fn next_step(local: &LocalNode) -> u64 {
+pub(crate) async fn next_step(local: &ServingNode) -> u64 {
     let now = now_ms(local);
     // The last wait may have ended just before its step.
     let step = (now + STEP_MS / 10) / STEP_MS + 1;
@@ -111,12 +113,16 @@ pub(crate) async fn next_step(local: &LocalNode) -> u64 {
 }
 
 /// Takes the samples of the node and its topics. Never returns.
-pub(crate) async fn run(local: &Arc<LocalNode>) {
+pub(crate) async fn run(local: &Arc<ServingNode>) {
     let (mut totals, mut measured) = (BTreeMap::<TopicPartition, Traffic>::new(), Instant::now());
     loop {
         let step = next_step(local).await;
         let seconds = std::mem::replace(&mut measured, Instant::now()).elapsed().as_secs_f32();
-        let current = local.replicas.all().into_iter().map(|(id, it)| (id, it.traffic.get()));
+        let current = local
+            .replicas
+            .all()
+            .into_iter()
+            .map(|(id, it)| (id, WriteQueue::of(&it).traffic.get()));
         let earlier = std::mem::replace(&mut totals, current.collect());
         let (mut node, mut topics) = ([0.0; 3], BTreeMap::<TopicId, [f32; 2]>::new());
         for (id, total) in &totals {

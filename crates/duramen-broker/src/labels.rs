@@ -9,8 +9,8 @@ use percent_encoding::percent_decode_str;
 use crate::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::error::BrokerError;
 use crate::housekeeping::EXCHANGE_PREFIX;
-use crate::local_node::LocalNode;
 use crate::queues::is_topic_of;
+use crate::serving_node::ServingNode;
 
 /// Of an exchange: the exchange for the messages that no binding matches.
 pub const ALTERNATE: &str = "label.amqp.alternate-exchange";
@@ -26,7 +26,7 @@ pub const TEMPORARY: &str = "label.amqp.temporary";
 pub(crate) const CREATED_FOR: &str = "label.created-for-queue";
 
 /// Whether the caller may give itself any permission. A restore has this one, and writes any label.
-fn is_operator(local: &LocalNode, caller: &Caller) -> bool {
+fn is_operator(local: &ServingNode, caller: &Caller) -> bool {
     local.guard.is_off() || local.guard.allows(caller, Operation::Alter, Resource::Cluster)
 }
 
@@ -41,7 +41,7 @@ fn changed<'a>(
 
 /// Authorizes the new bindings and the new alternate of an exchange.
 pub(crate) fn authorize_routes(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     before: &Queue,
     after: &Queue,
@@ -60,7 +60,7 @@ pub(crate) fn authorize_routes(
 }
 
 fn authorize_destination(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     name: &str,
 ) -> Result<(), BrokerError> {
@@ -76,7 +76,7 @@ fn authorize_destination(
 /// Authorizes the deletion of the leftover topics that a queue begins to read. The labels of the
 /// queue can make a node delete them.
 pub(crate) fn authorize_leftovers(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     before: &Queue,
     after: &Queue,
@@ -99,7 +99,7 @@ pub(crate) fn authorize_leftovers(
 
 /// Authorizes the labels with which an existing topic is deleted together with a queue.
 pub(crate) fn authorize_topic_labels(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     name: &str,
     set: &Settings,

@@ -1,14 +1,14 @@
 //! Transfers the leadership of partitions to other replicas.
 
 use duramen_boxed::boxed;
+use duramen_node::bounds::find_leaders;
+use duramen_node::{ask_to_lead, lead};
 use duramen_raft::TransferError;
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 
 use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::groups::bounds::find_leaders;
-use crate::leader_transfer::{ask_to_lead, lead};
 
 impl Broker {
     /// Transfers the leadership of a partition, or of all partitions, from this node to the

@@ -1,12 +1,10 @@
-//! The operations of a node (produce, fetch, topics, groups and cluster), and the processes that
-//! form a cluster and keep the node running. The listeners translate the clients' wire formats into
-//! these operations.
+//! The operations of a node: produce, fetch, topics, groups, queues and administration. The
+//! listeners translate the clients' wire formats into these operations.
 
 mod authorize;
 mod background;
 mod backup;
 mod balance;
-mod bootstrap;
 mod broker;
 mod cluster;
 mod compute;
@@ -17,56 +15,41 @@ mod error;
 mod faults;
 mod fetch;
 mod fetch_many;
-mod files;
 mod forward;
-mod free_space;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod groups;
 mod history;
 mod housekeeping;
-mod identity;
 pub mod labels;
-mod leader_transfer;
 mod leadership;
 pub mod limits;
-mod local_node;
 mod log_calls;
 mod logins;
-mod metadata;
 pub mod metrics;
 mod move_leader;
 mod moves;
-mod node_error;
 mod options;
 mod parallel;
 mod partition;
 mod partition_counts;
-mod peer_calls;
 mod produce;
 mod producer_ids;
 mod publish;
-mod quarantine;
 mod queues;
 mod record;
 pub mod recovery;
-mod refresh;
-mod replicas;
-mod reports;
 mod restore;
 mod room;
 mod routes;
 mod schemas;
 mod security;
-mod shared_identity;
+mod serving_node;
 mod sizes;
-mod stopping;
-mod successors;
 mod topic_state;
 mod topics;
 mod traffic;
 mod transactions;
-mod write_rate;
 
 pub use authorize::{Caller, Operation, Resource, ResourceKind};
 pub use backup::{BackupState, CatalogPage, SecurityPage};
@@ -76,6 +59,9 @@ pub use cluster::{ClusterDescription, Finalized, NodeDescription};
 pub use deletion::{Confirmed, Deletion};
 pub use diagnosis::{NodeDiagnosis, PartitionReport};
 pub use duramen_metadata::{ExternalAddresses, SCHEMAS_TOPIC};
+pub use duramen_node::{
+    Founder, Identity, IdentityError, NodeError, NodeOptions, Phase, SecurityOptions,
+};
 pub use duramen_proto::v1::ErrorCode;
 pub use duramen_raft::{ProducerState, read_journal};
 pub use duramen_record::PlainRecord;
@@ -93,11 +79,9 @@ pub use groups::{
 };
 pub use history::{NodeSample, Samples};
 pub use housekeeping::EXCHANGE_PREFIX;
-pub use identity::{Founder, Identity, IdentityError, Phase};
 pub use log_calls::OffsetReader;
 pub use moves::{MoveRequest, ReplacementDescription, ReplacementState};
-pub use node_error::NodeError;
-pub use options::{SecurityOptions, StartOptions};
+pub use options::{GroupOptions, StartOptions};
 pub use partition::Produced;
 pub use produce::{ProducePayload, ProduceRequest, Queued};
 pub use publish::Published;

@@ -8,6 +8,8 @@ mod schemas;
 
 use std::time::Duration;
 
+pub use duramen_node::limits::*;
+
 pub use self::background::*;
 pub use self::fetch::*;
 pub use self::outputs::*;
@@ -79,91 +81,13 @@ pub const OVERLOADED_RETRY: Duration = Duration::from_millis(50);
 /// How long a client should wait before it retries while a leader is being elected.
 pub const NO_LEADER_RETRY: Duration = Duration::from_millis(100);
 
-/// A replica that has not heard from its leader for this long, a few elections, no longer refers
-/// clients to this leader. If no other leader can be elected, it would do so forever.
-pub const LEADER_SILENCE: Duration = Duration::from_secs(3);
-
-/// How long a call waits until this node has the metadata that the call requires.
-pub const METADATA_WAIT: Duration = Duration::from_secs(10);
-
-/// How long after its last response a connection to the metadata leader is used again. An idle one
-/// may have broken unnoticed, and would delay a change by seconds.
-pub const PROPOSE_CONNECTION_REUSE: Duration = Duration::from_secs(2);
-
-/// How long a metadata change is retried.
-pub const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Raft groups that a node creates at the same time.
-pub const GROUPS_CREATED_AT_ONCE: usize = 64;
-
-/// How long the node waits for the leader of such a group before it creates the next one.
-pub const FIRST_LEADER_WAIT: Duration = Duration::from_secs(1);
-
 /// How long routes still list an unreachable node, as Kafka does. librdkafka destroys its state for
 /// a node that is not listed, and can hang if that node is still a leader or a coordinator.
 pub const ABSENT_NODE_LISTED: Duration = Duration::from_secs(9);
 
-/// How long the creation of a partition's Raft group waits for the logs of replicas whose nodes are
-/// up, once a majority of the logs exist. Creating a log takes milliseconds, so a node that needs
-/// longer has a full or broken disk.
-pub const GROUP_CREATOR_WAIT: Duration = Duration::from_secs(3);
-/// Replicas and Raft groups that one metadata command marks as formed. With hundreds of thousands
-/// of replicas, a single command would exceed the size of an entry.
-pub const MARKS_MAX: usize = 10_000;
-
-/// How long the creation of a topic waits for its partitions to be formed.
-pub const FORM_WAIT: Duration = Duration::from_secs(5);
-
-/// Replicas opened at the same time.
-pub const OPENED_IN_PARALLEL: usize = 16;
-
-/// A single node is not ready for this long after a node of another cluster considered it a member
-/// of its cluster. Lost links are reopened every second.
-pub const CLAIM_TIME: Duration = Duration::from_secs(10);
-
 /// Free space below which leaders reject new records. Followers use half of this reserve for
 /// entries in flight; the other half is for trimming, elections and restarts.
 pub const DISK_RESERVE_BYTES: u64 = 256 << 20;
-
-/// For this long after its start, a node assumes that unreachable nodes of its partitions are
-/// starting, too, and is not ready.
-pub const READY_PEERS_WAIT: Duration = Duration::from_secs(5);
-
-/// How long partitions without a leader keep a starting node from being ready. A partition whose
-/// replicas are damaged on a majority of its nodes never gets a leader, but the others can be
-/// served.
-pub const READY_LEADERS_WAIT: Duration = Duration::from_secs(60);
-
-/// How often a starting node asks the other nodes again.
-pub const BOOTSTRAP_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How often a starting node logs what it is waiting for.
-pub const BOOTSTRAP_NOTICE: Duration = Duration::from_secs(5);
-
-/// Timeout of a call during the bootstrap.
-pub const BOOTSTRAP_CALL: Duration = Duration::from_secs(2);
-
-/// Addresses that a node asks in one search. A cluster has fewer nodes.
-pub const LOCATE_ADDRESSES_MAX: usize = 1_000;
-
-/// Largest number of voters in the metadata group. All other nodes are learners.
-pub const METADATA_VOTERS_MAX: usize = 5;
-
-/// A node that has been silent for this long is considered dead. This is longer than a restart.
-/// Then a live node replaces it as a voter of the metadata group, and another machine can join with
-/// its id.
-pub const DEAD_NODE_AFTER: Duration = Duration::from_secs(30);
-
-/// Entries that a replica may lack to be in sync or to become a voter. About as many are in flight.
-pub const PROMOTE_LAG_MAX: u64 = 64;
-
-/// A new replica only becomes a voter if it has responded within this time, which is a few
-/// heartbeats.
-pub const PROMOTE_SILENCE_MAX: Duration = Duration::from_secs(1);
-
-/// How long the leader waits for a promoted replica that has fallen behind again. After that, the
-/// voters change without waiting, so that the replica can be replaced as well.
-pub const PROMOTE_WAIT: Duration = Duration::from_secs(60);
 
 /// Size of the batches that a node builds for clients. Larger ones would not be stored faster.
 pub const PUBLISH_BATCH_BYTES: usize = 1 << 20;
@@ -176,10 +100,6 @@ pub const IDLE_PRODUCER_LIFE: Duration = Duration::from_secs(120);
 
 /// Producer ids that a node allocates at a time.
 pub const PRODUCER_BLOCK: u64 = 1_000;
-
-/// How long a node waits for the allocation of an unknown producer id to arrive. This covers an
-/// election of the metadata group and some heartbeats.
-pub const ISSUED_WAIT: Duration = Duration::from_secs(2);
 
 /// Decompressed bytes of one batch. Clients accept batches of up to twice this size, so every
 /// stored batch is readable.
@@ -273,40 +193,9 @@ pub const MOVE_WAIT: Duration = Duration::from_secs(10);
 /// Interval at which a new member checks whether they have switched.
 pub const MOVE_LOOK: Duration = Duration::from_millis(100);
 
-/// Timeout for asking another node to transfer the leadership of a partition.
-pub const LEAD_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Timeout for asking another node which offsets of its partitions are readable.
-pub const BOUNDS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Partitions in one such request.
-pub const BOUNDS_QUERIES_MAX: usize = 10_000;
-
 /// Partitions of groups whose lag a node reports in its metrics. For others, the lag is only
 /// available through the API.
 pub const LAG_METRICS_MAX: usize = 20_000;
-
-/// Files that a replica may have open at the same time: the head of its log, its newest segment
-/// twice (with and without the page cache), and the previous segment until it is synced.
-pub const FILES_PER_REPLICA: usize = 4;
-
-/// The smallest pool of files that any number of logs can share. It must also hold the files that
-/// are being read or written, which cannot be closed.
-pub const FILE_POOL_MIN: usize = 512;
-
-/// Replicas on a node whose logs share a pool of files. They take 12 GiB of memory.
-pub const POOLED_REPLICAS_MAX: usize = 100_000;
-
-/// Open files that neither replicas nor clients may use. They are for listeners, 64 connections for
-/// HTTP, 32 new ones to the peer listener, connections between nodes, and files that are only open
-/// while they are written (votes, snapshots, indexes).
-pub const FILES_RESERVED: usize = 192;
-
-/// Connections of clients for which replicas leave enough files.
-pub const CONNECTIONS_MIN: usize = 64;
-
-/// Largest number of client connections. Each one uses memory, even if its client is idle.
-pub const CONNECTIONS_MAX: usize = 10_000;
 
 /// How long a call at any node waits for its partition to have a leader: several elections.
 pub const LEADER_WAIT: Duration = Duration::from_secs(5);
@@ -314,20 +203,11 @@ pub const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// How long a change of permissions waits until the other nodes have applied it.
 pub const APPLIED_WAIT: Duration = Duration::from_secs(2);
 
-/// Pause before a call or a ledger entry is repeated because the partition has no leader.
-pub const FORWARD_RETRY: Duration = Duration::from_millis(25);
-
-/// How long a leader may take for a call, beyond the wait that the call asks for.
-pub const LEADER_CALL_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Longest delay of a request by its caller's quota. With a longer debt, it is rejected.
 pub const QUOTA_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// A long wait is split into calls of this length, so that it notices new leaders and partitions.
 pub const WAIT_SLICE: Duration = Duration::from_secs(1);
-
-/// Leaders that a node remembers from redirects. It forgets all of them when there are more.
-pub const LEADERS_REMEMBERED: usize = 100_000;
 
 /// Calls that a partition's dispatcher holds. As many again may wait for their turn.
 pub const DISPATCHER_CALLS_MAX: usize = 16_384;
@@ -349,9 +229,6 @@ pub const OUTPUT_RETRY: Duration = Duration::from_millis(250);
 
 /// Calls with replies of workers that one partition has in flight. Further replies are discarded.
 pub const REPLY_CALLS: usize = 256;
-
-/// Shortest time between two refreshes of the metadata because of unknown names.
-pub const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often coordinators look for transactions that have timed out or have not finished.
 pub const TRANSACTION_SWEEP_INTERVAL: Duration = Duration::from_millis(500);
@@ -416,47 +293,6 @@ pub const AUDIT_USER_ACTS_MAX: usize = 5000;
 /// The length of an audit event's text, which contains names from requests.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 1024;
 
-/// How often a starting node checks whether it has caught up.
-pub const READY_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A replica has caught up when it has applied what its leader had committed this long ago. A
-/// follower of a busy partition never has the very last entry.
-pub const READY_LAG: Duration = Duration::from_secs(1);
-
-/// Leadership transfers of a node at the same time. They share the syncs of their votes; more of
-/// them would only lengthen the pause of each partition.
-pub const TRANSFERS_IN_PARALLEL: usize = 32;
-
-/// Time that a stopping node has for its leadership transfers, even if `stop_wait` is shorter.
-pub const HAND_OVER_WAIT: Duration = Duration::from_secs(15);
-
-/// How long a stopping node answers after its last transfer. Clients retry and refresh their
-/// metadata within 100 to 250 ms.
-pub const STOP_LINGER: Duration = Duration::from_millis(500);
-
-/// How often a stopping node checks whether it is still needed.
-pub const STOP_INTERVAL: Duration = Duration::from_millis(100);
-
-/// How often leaders check whether they should yield to their preferred replicas.
-pub const RETURN_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Leaderships that a node returns per interval: its share of 5,000 partitions takes seconds.
-pub const RETURNS_PER_INTERVAL: usize = 128;
-
-/// How long a preferred replica must be up and caught up before it leads again. A node that
-/// crashes soon after each start then causes no elections.
-pub const RETURN_AFTER: Duration = Duration::from_secs(10);
-
-/// How often failed transfers double [`RETURN_AFTER`]: up to about ten minutes.
-pub const RETURN_DOUBLINGS: u32 = 6;
-
-/// Time between two rounds of the balancer in a balanced cluster. It starts after two rounds that
-/// find moves, so nodes that start together are filled together.
-pub const BALANCE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Time between two rounds of the balancer while it moves.
-pub const BALANCE_ROUND: Duration = Duration::from_millis(500);
-
 /// Default for the bytes per second that the balancer moves: about half of a gigabit link.
 pub const BALANCE_BYTES_PER_SECOND: u64 = 64 << 20;
 
@@ -466,15 +302,6 @@ pub const PLANNED_MOVES_SHOWN: usize = 200;
 /// Descriptions of the balance that a node makes at the same time. Each holds the reports of all
 /// nodes and occupies a thread.
 pub const PLANS_IN_PARALLEL: usize = 2;
-
-/// Time for a node to report its load.
-pub const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Shortest time over which a replica's rate is measured.
-pub const WRITE_RATE_INTERVAL: Duration = Duration::from_secs(4);
-
-/// Time over which rates are averaged, so that a burst moves no replica.
-pub const WRITE_RATE_WINDOW: Duration = Duration::from_secs(300);
 
 /// How long a report waits for another node or the file system. `doctor` waits three times as long.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use duramen_group::GroupName;
+pub use duramen_node::metrics::{CLOCK_AHEAD_SECONDS, CLOCK_RIGHT, DISK_FREE_BYTES, REPLACED};
 use duramen_queue::Summary;
-use duramen_raft::{ClockState, RaftGroup, StepDone};
+use duramen_raft::{RaftGroup, StepDone};
 use duramen_transaction::Verdict;
 use duramen_types::{PartitionId, Timestamp};
 
@@ -30,23 +31,13 @@ pub const LOG_START_OFFSET: &str = "duramen_log_start_offset";
 pub const LOG_BYTES: &str = "duramen_log_bytes";
 /// Bytes that are waiting or in flight in a partition's produce queue.
 pub const QUEUE_BYTES: &str = "duramen_produce_queue_bytes";
-/// Free bytes on the disk with the data directory.
-pub const DISK_FREE_BYTES: &str = "duramen_disk_free_bytes";
 /// Number of replicas that are not participating because they are lost or damaged.
 pub const REPLICAS_OUT: &str = "duramen_replicas_out";
 /// Number of partition replicas that neither hear a leader nor lead with a majority.
 pub const REPLICAS_WITHOUT_LEADER: &str = "duramen_replicas_without_leader";
 
-/// Whether this node's clock agrees with those of a majority (1) or may be wrong (0). While it may
-/// be wrong, the node pauses retention by time.
-pub const CLOCK_RIGHT: &str = "duramen_clock_right";
-/// How far this node's clock is ahead of the median of all known clocks, in seconds.
-pub const CLOCK_AHEAD_SECONDS: &str = "duramen_clock_ahead_seconds";
-
 /// Number of replicas that are being replaced, in partitions that this node leads.
 pub const REPLACEMENTS: &str = "duramen_replacements";
-/// Number of replicas that were replaced while this node was the leader.
-pub const REPLACED: &str = "duramen_replicas_replaced_total";
 
 /// Number of times that retention was due and could not trim.
 pub const RETENTION_FAILURES: &str = "duramen_retention_failures_total";
@@ -74,16 +65,6 @@ pub(crate) fn compaction_failed() {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
-pub(crate) fn clock(state: ClockState, ahead_ms: i64) {
-    metrics::gauge!(CLOCK_RIGHT).set(f64::from(u8::from(state == ClockState::Right)));
-    metrics::gauge!(CLOCK_AHEAD_SECONDS).set(ahead_ms as f64 / 1_000.0);
-}
-
-pub(crate) fn replaced() {
-    metrics::counter!(REPLACED).increment(1);
-}
-
-#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
 pub(crate) fn replacements(count: usize) {
     metrics::gauge!(REPLACEMENTS).set(count as f64);
 }
@@ -100,11 +81,6 @@ pub(crate) fn read(bytes: usize) {
 
 pub(crate) fn fetched(bytes: usize) {
     metrics::counter!(FETCH_BYTES).increment(bytes as u64);
-}
-
-#[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]
-pub(crate) fn disk_free(bytes: u64) {
-    metrics::gauge!(DISK_FREE_BYTES).set(bytes as f64);
 }
 
 #[expect(clippy::cast_precision_loss, reason = "gauge values stay far below 2^53")]

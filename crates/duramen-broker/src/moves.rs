@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::local_node::{LocalNode, ResolvedPartition};
+use crate::serving_node::{ResolvedPartition, ServingNode};
 use crate::topics::{TopicDescription, describe, refused};
 
 /// A client's request to move a replica.
@@ -57,7 +57,7 @@ pub enum ReplacementState {
 }
 
 impl ReplacementDescription {
-    pub(crate) fn of(local: &LocalNode, found: &ResolvedPartition) -> Option<Self> {
+    pub(crate) fn of(local: &ServingNode, found: &ResolvedPartition) -> Option<Self> {
         let partition = found.topic.partition(found.id.partition)?;
         let now = partition.replacement.as_ref()?;
         let replication = local.replicas.get(found.id).and_then(|open| open.group.replication());
@@ -142,7 +142,7 @@ impl Broker {
 }
 
 /// Starts or cancels a change of replicas. Returns a metadata index that includes the change.
-async fn replace(local: &LocalNode, command: &Command) -> Result<MetadataIndex, BrokerError> {
+async fn replace(local: &ServingNode, command: &Command) -> Result<MetadataIndex, BrokerError> {
     let (index, outcome) = local.writer.propose(command).await?;
     let Outcome::ReplacementSet { .. } = outcome else { return Err(refused(outcome)) };
     local.metadata().wait_for(index).await?;

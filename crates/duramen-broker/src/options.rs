@@ -1,78 +1,30 @@
-//! The options with which a node is started.
+//! The options with which a broker is started.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
-use duramen_auth::{Mode, NameRules};
 use duramen_group::Assignor;
-use duramen_metadata::ExternalAddresses;
-use duramen_net::{Acceptor, MemoryLimits};
-use duramen_types::{FeatureLevel, NodeId};
+use duramen_node::NodeOptions;
 
-/// The options of a node.
+/// The options of a broker.
 #[derive(Clone, Debug)]
 pub struct StartOptions {
-    /// The node's id.
-    pub node: NodeId,
-    /// The data directory.
-    pub dir: PathBuf,
-    /// Client addresses of the founding nodes. The list must be the same on every node.
-    pub seeds: Vec<String>,
-    /// The address for clients.
-    pub client_address: String,
-    /// The address for other nodes.
-    pub peer_address: String,
-    /// The address of the metrics; empty if there are none.
-    pub http_address: String,
-    /// The address for Kafka clients; empty if there is none.
-    pub kafka_address: String,
-    /// The addresses for clients in another network.
-    pub external: ExternalAddresses,
-    /// How long the first rebalance of an empty group of Kafka clients waits for more members.
-    pub group_initial_delay: Duration,
-    /// A group without members and commits is deleted after this time; [`Duration::MAX`] for never.
-    pub group_retention: Duration,
-    /// The node's rack.
-    pub rack: String,
-    /// The version of the software.
-    pub version: String,
-    /// The newest feature level that the node supports: [`FeatureLevel::NEWEST`], or a lower one in
-    /// tests that need a node with an earlier version.
-    pub level: FeatureLevel,
-    /// Free disk space in bytes below which the node accepts no records.
-    pub disk_reserve_bytes: u64,
-    /// Bytes per second that the balancer moves on average; with 0 it moves only leaders.
-    pub balance_bytes_per_second: u64,
+    /// The options of the node itself.
+    pub node: NodeOptions,
+    /// The options of consumer groups.
+    pub groups: GroupOptions,
     /// Bytes per second that compaction reads; 0 pauses it on this node.
     pub compaction_bytes_per_second: u64,
-    /// Number of files that the process may open.
-    pub files_max: usize,
-    /// Entries after which the state of the metadata, or of a group shard, is written as a
-    /// snapshot; `None` for the default.
-    pub snapshot_entries: Option<u64>,
-    /// The size of the journal in bytes; `None` for the default.
-    pub journal_bytes: Option<u64>,
-    /// Number of consumer group shards if this node creates them; `None` for the default.
-    pub group_shards: Option<u32>,
-    /// Computes the assignments of the groups that this node coordinates.
-    pub group_assignor: &'static dyn Assignor,
-    /// Encryption and authentication.
-    pub security: SecurityOptions,
 }
 
-/// How a node protects itself. The default is not at all.
-#[derive(Clone, Debug, Default)]
-pub struct SecurityOptions {
-    /// How strictly callers are checked.
-    pub mode: Mode,
-    /// Accepts the connections of clients.
-    pub clients: Acceptor,
-    /// Accepts the connections of other nodes.
-    pub peers: Acceptor,
-    /// Maps client certificates to user names.
-    pub name_rules: NameRules,
-    /// The number of connections of one user; 0 for no limit.
-    pub connections_per_user: usize,
-    /// The memory for the requests and responses of clients.
-    pub memory: MemoryLimits,
+/// The options of the consumer groups that a node coordinates.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupOptions {
+    /// How long the first rebalance of an empty group of Kafka clients waits for more members.
+    pub initial_delay: Duration,
+    /// A group without members and commits is deleted after this time; [`Duration::MAX`] for never.
+    pub retention: Duration,
+    /// Number of consumer group shards if this node creates them; `None` for the default.
+    pub shards: Option<u32>,
+    /// Computes the assignments of the groups that this node coordinates.
+    pub assignor: &'static dyn Assignor,
 }

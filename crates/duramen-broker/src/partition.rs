@@ -6,23 +6,20 @@ mod gathering;
 mod overlay;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::{Env, TaskHandle, Tasks};
+use duramen_node::OpenReplica;
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
 use duramen_types::{Offset, Term, Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::error::BrokerError;
-use crate::groups::coordinator::ShardHandle;
-use crate::groups::shard::Shard;
 use crate::limits;
-use crate::queues::shared::ReplicaQueues;
 use crate::traffic::TrafficCounters;
-use crate::write_rate::WriteRate;
 
 /// Validated batches of one produce request.
 #[derive(Debug)]
@@ -125,41 +122,34 @@ fn fits((waiting, others): (usize, usize), size: usize, refused_for: Duration) -
     (waiting == 0 && size <= free) || waiting as u128 + size <= most
 }
 
-/// A replica of a partition, and its queue. The queue has limits for requests and for bytes.
+/// The queue of a replica's produce requests. It has limits for requests and for bytes.
 #[derive(Debug)]
-pub(crate) struct PartitionHandle {
-    pub(crate) group: Arc<RaftGroup>,
+pub(crate) struct WriteQueue {
+    group: Arc<RaftGroup>,
     /// The queue and its actor. The first request starts them, so followers need no memory for them.
     actor: OnceLock<(mpsc::Sender<ProduceItem>, TaskHandle<()>)>,
     tasks: Tasks,
     bytes: Arc<QueuedBytes>,
     node_entries: Arc<Semaphore>,
-    /// The consumer groups, if the partition is a group shard.
-    shard: Option<ShardHandle>,
-    pub(crate) queues: ReplicaQueues,
     pub(crate) traffic: TrafficCounters,
-    pub(crate) write_rate: Mutex<WriteRate>,
 }
 
-impl PartitionHandle {
-    pub(crate) fn new(
-        env: &Env,
-        group: Arc<RaftGroup>,
-        shard: Option<ShardHandle>,
-        writes: &NodeWrites,
-    ) -> Arc<Self> {
+impl WriteQueue {
+    pub(crate) fn new(env: &Env, group: Arc<RaftGroup>, writes: &NodeWrites) -> Self {
         let (partition, node) = (AtomicUsize::new(0), Arc::clone(&writes.bytes));
-        Arc::new(Self {
+        Self {
             group,
             actor: OnceLock::new(),
             tasks: env.tasks.clone(),
             bytes: Arc::new(QueuedBytes { partition, node }),
             node_entries: Arc::clone(&writes.entries),
-            shard,
-            write_rate: Mutex::default(),
-            queues: ReplicaQueues::default(),
             traffic: TrafficCounters::default(),
-        })
+        }
+    }
+
+    /// Returns the queue of a replica.
+    pub(crate) fn of(replica: &OpenReplica) -> &Self {
+        replica.attached().expect("every replica is opened with a queue for its writes")
     }
 
     fn start_actor(&self) -> (mpsc::Sender<ProduceItem>, TaskHandle<()>) {
@@ -167,11 +157,6 @@ impl PartitionHandle {
         let (group, bytes) = (Arc::clone(&self.group), Arc::clone(&self.bytes));
         let actor = actor::Actor::new(group, items, bytes, Arc::clone(&self.node_entries));
         (queue, self.tasks.critical("partition", actor.run()))
-    }
-
-    /// The consumer groups, if the partition is a group shard.
-    pub(crate) fn shard(&self) -> Option<&Arc<Shard>> {
-        self.shard.as_ref().map(|handle| &handle.shard)
     }
 
     /// Whether a producer that has been rejected for `refused_for` could queue this many bytes now.

@@ -13,7 +13,7 @@ use duramen_types::{MetadataIndex, NodeId, TopicPartition};
 use tokio::time::Instant;
 
 use crate::limits;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 
 /// The partitions of the cluster, as one node sees them.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(crate) struct PartitionCounts {
 }
 
 impl PartitionCounts {
-    pub(crate) fn of(local: &LocalNode, state: &State) -> Self {
+    pub(crate) fn of(local: &ServingNode, state: &State) -> Self {
         let replicas = state.nodes().map(|node| (node.id, state.replicas_on(node.id).count()));
         let mut counts = Self { replicas: replicas.collect(), ..Self::default() };
         for topic in state.topics() {

@@ -8,21 +8,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
-use duramen_record::PlainRecord;
-use duramen_record::{BatchBuilder, Compression, HeaderRef, ProducerStamp, RecordRef};
+use duramen_record::{BatchBuilder, Compression, HeaderRef, PlainRecord, ProducerStamp, RecordRef};
 use duramen_transaction::TransactionalId;
 use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId, TopicPartition};
 use tokio::sync::oneshot;
 
+use self::checks::Checked;
 use crate::error::BrokerError;
 use crate::history::Latencies;
-use crate::limits;
-use crate::local_node::{LocalNode, ResolvedPartition};
-use crate::metrics;
-use crate::partition::{ProduceItem, Produced};
-
+use crate::partition::{ProduceItem, Produced, WriteQueue};
+use crate::serving_node::{ResolvedPartition, ServingNode};
 use crate::transactions::participant::check_batches;
-use checks::Checked;
+use crate::{limits, metrics};
+
 #[cfg(feature = "fuzz")]
 pub(crate) use checks::checked_records;
 
@@ -110,7 +108,7 @@ pub(crate) enum Source {
 
 /// Appends batches whose size was checked before, in a partition that this node leads.
 pub(crate) async fn append(
-    local: &LocalNode,
+    local: &ServingNode,
     id: TopicPartition,
     batches: Bytes,
 ) -> Result<Produced, BrokerError> {
@@ -121,7 +119,7 @@ pub(crate) async fn append(
 }
 
 pub(crate) async fn queue(
-    local: &LocalNode,
+    local: &ServingNode,
     found: &ResolvedPartition,
     (batches, transactional_id): (Bytes, Option<&TransactionalId>),
     source: Source,
@@ -134,7 +132,7 @@ pub(crate) async fn queue(
         return Err(BrokerError::DiskFull);
     }
     // Check for room first, so that rejected requests are not validated.
-    if !handle.has_room(batches.len(), refused_for) {
+    if !WriteQueue::of(&handle).has_room(batches.len(), refused_for) {
         return Err(BrokerError::Overloaded);
     }
     let bytes_max = if source == Source::Client { found.batch_bytes_max() } else { usize::MAX };
@@ -150,8 +148,8 @@ pub(crate) async fn queue(
     let (reply, answer) = oneshot::channel();
     let bytes = batches.len();
     let item = ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
-    handle.queue(item, refused_for)?;
-    handle.traffic.add_produced(records, bytes);
+    WriteQueue::of(&handle).queue(item, refused_for)?;
+    WriteQueue::of(&handle).traffic.add_produced(records, bytes);
     let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
     let latencies = Arc::clone(&local.history.latencies);
     Ok(Queued { answer, timeout, started, bytes, records, latencies })

@@ -1,12 +1,12 @@
 //! Allocates unique producer ids in blocks from the metadata group.
 
 use duramen_metadata::{Command, Outcome};
+use duramen_node::MetadataWriter;
 use duramen_types::ProducerId;
 use tokio::sync::Mutex;
 
 use crate::error::BrokerError;
 use crate::limits;
-use crate::metadata::MetadataWriter;
 
 /// This node's block of producer ids. Ids that remain when the node stops are never used.
 #[derive(Debug)]

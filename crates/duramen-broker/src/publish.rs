@@ -21,11 +21,11 @@ use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::forward::send;
 use crate::limits;
-use crate::local_node::LocalNode;
 use crate::parallel::in_parallel;
 use crate::partition::Produced;
 use crate::produce::build;
 use crate::queues::view::destination;
+use crate::serving_node::ServingNode;
 
 /// Where and when a record was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ impl Broker {
 
 /// Rejects an invalid record before any other record is stored.
 async fn check_records(
-    local: &LocalNode,
+    local: &ServingNode,
     topic: &Topic,
     records: &[PlainRecord],
 ) -> Result<(), BrokerError> {
@@ -103,7 +103,7 @@ pub(crate) fn fitting(records: &[PlainRecord], bytes_max: usize) -> usize {
 }
 
 struct Publication<'a> {
-    local: &'a LocalNode,
+    local: &'a ServingNode,
     caller: &'a Caller,
     topic: &'a Topic,
     deadline: Instant,

@@ -21,4 +21,3 @@ pub use error::RecoveryError;
 pub use format::{Survey, SurveyedReplica, Surveys};
 pub use plan::{PartitionPlan, Plan};
 pub use survivor::Survivor;
-pub(crate) use survivor::is_unfinished;

@@ -12,6 +12,7 @@ use duramen_metadata::{
     Command, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, Topic, TopicChange, TopicRequest,
     plan_restore_topic,
 };
+use duramen_node::{find_fresh, wait_formed};
 use duramen_queue::limits::RESTORED_COUNT_MAX;
 use duramen_queue::{Destination, ImportTarget, Ledgers};
 use duramen_raft::{Batches, Proposal, RaftGroup, Restored};
@@ -27,9 +28,8 @@ use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::fetch::PartitionName;
 use crate::limits;
-use crate::local_node::LocalNode;
-use crate::refresh::find_fresh;
-use crate::topics::{refused, wait_formed};
+use crate::serving_node::ServingNode;
+use crate::topics::refused;
 
 /// The steps that restore a partition, in their order.
 #[derive(Debug)]
@@ -153,7 +153,7 @@ impl Broker {
 
 /// A partition that is being restored, in the state before the entry at `index`.
 struct Target<'a> {
-    local: &'a Arc<LocalNode>,
+    local: &'a Arc<ServingNode>,
     id: TopicPartition,
     group: Arc<RaftGroup>,
     term: Term,
@@ -163,7 +163,7 @@ struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    async fn open(local: &'a Arc<LocalNode>, name: &PartitionName) -> Result<Self, BrokerError> {
+    async fn open(local: &'a Arc<ServingNode>, name: &PartitionName) -> Result<Self, BrokerError> {
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
         let group = Arc::clone(&local.led(&found)?.group);
         let term = group.serving_term().ok_or(BrokerError::NoLeader)?;
@@ -337,7 +337,7 @@ fn check_count(field: &'static str, count: u64) -> Result<(), BrokerError> {
     Ok(())
 }
 
-async fn change(local: &LocalNode, command: &Command) -> Result<MetadataIndex, BrokerError> {
+async fn change(local: &ServingNode, command: &Command) -> Result<MetadataIndex, BrokerError> {
     match local.writer.propose(command).await? {
         (_, outcome @ Outcome::Refused(_)) => Err(refused(outcome)),
         (index, _) => Ok(index),

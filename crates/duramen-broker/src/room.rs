@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::limits;
+use crate::partition::WriteQueue;
 
 impl Broker {
     /// Waits until the queue of a partition has room for a request, or until the deadline. Returns
@@ -32,7 +33,7 @@ impl Broker {
             });
             let Ok(Some(handle)) = found else { break };
             // The usable reserve grows with the duration of the wait.
-            if handle.has_room(bytes, started.elapsed()) {
+            if WriteQueue::of(&handle).has_room(bytes, started.elapsed()) {
                 break;
             }
             // The duration must not tell other callers that the topic exists.

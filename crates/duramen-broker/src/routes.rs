@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use duramen_boxed::boxed;
 use duramen_metadata::{Node, Topic};
+use duramen_node::bounds::find_leaders;
+use duramen_node::wait_formed;
 use duramen_types::{ClusterId, MetadataIndex, NodeId, PartitionId, Term, TopicId, TopicPartition};
 
 use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::groups::bounds::find_leaders;
 use crate::limits;
-use crate::local_node::{LocalNode, ResolvedPartition};
-use crate::topics::wait_formed;
+use crate::serving_node::{ResolvedPartition, ServingNode};
 
 /// The nodes of the cluster, as known to one of them.
 #[derive(Clone, Debug)]
@@ -133,7 +133,7 @@ impl Broker {
 
 /// Waits until this node knows the leaders of all partitions, and updates the topic. A follower may
 /// hear from its leader only after the topic is formed.
-async fn wait_for_leaders(local: &Arc<LocalNode>, topic: &mut Arc<Topic>) {
+async fn wait_for_leaders(local: &Arc<ServingNode>, topic: &mut Arc<Topic>) {
     wait_formed(local, topic.id, MetadataIndex::ZERO).await;
     while let Ok(current) = local.find_topic("", topic.id) {
         *topic = current;
@@ -147,7 +147,7 @@ async fn wait_for_leaders(local: &Arc<LocalNode>, topic: &mut Arc<Topic>) {
 
 /// Finds the leaders of partitions without a replica on this node.
 async fn find_remote_leaders(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     topics: impl Iterator<Item = &Arc<Topic>>,
 ) -> BTreeMap<TopicPartition, (NodeId, Option<Term>)> {
     let partitions = topics.flat_map(|topic| {
@@ -158,7 +158,7 @@ async fn find_remote_leaders(
 }
 
 fn routes(
-    local: &LocalNode,
+    local: &ServingNode,
     topic: &Arc<Topic>,
     elsewhere: &BTreeMap<TopicPartition, (NodeId, Option<Term>)>,
 ) -> TopicRoutes {

@@ -18,6 +18,7 @@ use duramen_env::Tasks;
 use duramen_metadata::{
     Outcome as Created, PlanError, Refusal, SCHEMAS_TOPIC, Topic, plan_create_schemas_topic,
 };
+use duramen_node::{find_fresh, wait_formed};
 use duramen_schema::{
     Change, Outcome, Registered, Registry, RegistryError, Schema, SchemaId, Shown, ValueDecoder,
     Version,
@@ -27,7 +28,6 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use self::copy::RegistryCopy;
-pub use self::reader::SchemaReader;
 use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::compute::{ComputeSlots, Slot};
@@ -35,9 +35,10 @@ use crate::error::BrokerError;
 use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::limits;
-use crate::local_node::LocalNode;
-use crate::refresh::find_fresh;
-use crate::topics::{refused, wait_formed};
+use crate::serving_node::ServingNode;
+use crate::topics::refused;
+
+pub use self::reader::SchemaReader;
 
 /// Why a call of the schema registry failed.
 #[derive(Debug, thiserror::Error)]
@@ -148,7 +149,7 @@ impl Broker {
         caller: &Caller,
         subject: &str,
         schema: &Schema,
-    ) -> Result<&Arc<LocalNode>, SchemaError> {
+    ) -> Result<&Arc<ServingNode>, SchemaError> {
         let local = self.admit(caller, Operation::Describe, permissions::topic_of(subject))?;
         schema.check_size()?;
         permissions::authorize_references(&self.guard, caller, schema)?;
@@ -196,7 +197,7 @@ impl Broker {
 }
 
 /// Returns the current state.
-async fn current(local: &Arc<LocalNode>) -> Result<Arc<Registry>, BrokerError> {
+async fn current(local: &Arc<ServingNode>) -> Result<Arc<Registry>, BrokerError> {
     let Some(topic) = find_topic(local).await? else { return Ok(Arc::default()) };
     let reading = timeout(limits::SCHEMAS_WAIT, copy::catch_up(local, partition(&topic)?));
     Ok(reading.await.map_err(|_| BrokerError::Deadline(limits::SCHEMAS_WAIT))??.0)
@@ -204,7 +205,7 @@ async fn current(local: &Arc<LocalNode>) -> Result<Arc<Registry>, BrokerError> {
 
 /// Runs work that parses schemas. The slot is taken first, so that waiting calls hold no state.
 async fn compute<T: Send + 'static>(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     work: impl FnOnce(&Registry) -> Result<T, RegistryError> + Send + 'static,
 ) -> Result<T, SchemaError> {
     let slot = reserve(&local.schemas.checks).await?;
@@ -216,8 +217,8 @@ async fn reserve(slots: &ComputeSlots) -> Result<Slot<'_>, BrokerError> {
     timeout(limits::SCHEMAS_WAIT, slots.reserve()).await.map_err(|_| BrokerError::Overloaded)
 }
 
-async fn find_topic(local: &LocalNode) -> Result<Option<Arc<Topic>>, BrokerError> {
-    find_fresh(local, |state| state.topic(SCHEMAS_TOPIC).cloned()).await
+async fn find_topic(local: &ServingNode) -> Result<Option<Arc<Topic>>, BrokerError> {
+    Ok(find_fresh(local, |state| state.topic(SCHEMAS_TOPIC).cloned()).await?)
 }
 
 fn partition(topic: &Topic) -> Result<TopicPartition, BrokerError> {
@@ -228,7 +229,7 @@ fn partition(topic: &Topic) -> Result<TopicPartition, BrokerError> {
 }
 
 /// Creates the topic, unless another call has just done so.
-async fn create_topic(local: &LocalNode) -> Result<Arc<Topic>, BrokerError> {
+async fn create_topic(local: &ServingNode) -> Result<Arc<Topic>, BrokerError> {
     let planned = {
         let state = local.metadata().state();
         crate::groups::check_founders(local, &state, "schemas")?;

@@ -10,24 +10,25 @@ use duramen_auth::{Mode, Operation, Proof, QuotaKind, Resource};
 use duramen_boxed::boxed;
 use duramen_net::Acceptor;
 
-pub use self::login::{Credential, ScramLogin};
-pub use self::signed::SignedLogin;
 use crate::authorize::Caller;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 
+pub use self::login::{Credential, ScramLogin};
+pub use self::signed::SignedLogin;
+
 impl Broker {
     /// Returns how strictly this node checks its callers.
     #[must_use]
     pub const fn security_mode(&self) -> Mode {
-        self.options.security.mode
+        self.options.node.security.mode
     }
 
     /// Returns the acceptor for the connections of clients.
     #[must_use]
     pub const fn acceptor(&self) -> &Acceptor {
-        &self.options.security.clients
+        &self.options.node.security.clients
     }
 
     /// Whether an operation would be authorized. This is for filters, and is not audited.

@@ -5,6 +5,7 @@ use duramen_types::PartitionId;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::groups::shard::Shard;
 
 /// The size of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +28,7 @@ impl Broker {
         let replicas = local.replicas.all();
         let mut names = local.topic_names(replicas.iter().map(|(id, _)| id.topic));
         names.retain(|_, name| local.is_topic_visible(caller, name));
-        let sizes = replicas.into_iter().filter(|(_, handle)| handle.shard().is_none());
+        let sizes = replicas.into_iter().filter(|(_, handle)| Shard::of(handle).is_none());
         let mut sizes: Vec<ReplicaSize> = sizes
             .filter_map(|(id, handle)| {
                 let bytes = handle.group.segments().iter().map(|segment| segment.bytes).sum();

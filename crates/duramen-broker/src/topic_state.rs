@@ -6,15 +6,15 @@
 use std::sync::Arc;
 
 use duramen_metadata::{Partition, Topic};
+use duramen_node::is_caught_up;
 use duramen_types::{LogIndex, NodeId, Offset, Term, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::moves::ReplacementDescription;
-use crate::successors::is_caught_up;
+use crate::serving_node::{ResolvedPartition, ServingNode};
 
 /// A topic as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -108,7 +108,7 @@ impl Broker {
 }
 
 fn partition_state(
-    local: &LocalNode,
+    local: &ServingNode,
     (topic, id): (&Arc<Topic>, TopicPartition),
     placement: &Partition,
     shows_size: bool,

@@ -8,16 +8,17 @@ use duramen_metadata::{
     Command, ConfigKey, InertKey, Outcome, PartitionsRequest, Topic, TopicEdit, TopicRequest,
     plan_add_partitions, plan_alter_topic, plan_create_topic, plan_delete_topic,
 };
-use duramen_types::{FeatureLevel, TopicPartition};
-use duramen_types::{MetadataIndex, NodeId, Offset, PartitionId, ProducerId, Term, TopicId};
+use duramen_node::{is_caught_up, wait_formed};
+use duramen_types::{
+    FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, ProducerId, Term, TopicId,
+    TopicPartition,
+};
 
 use crate::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::limits;
-use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::moves::ReplacementDescription;
-use crate::successors::is_caught_up;
+use crate::serving_node::{ResolvedPartition, ServingNode};
 
 /// A description of a topic.
 #[derive(Clone, Debug)]
@@ -304,27 +305,12 @@ fn unexpected(command: &Command) -> BrokerError {
     BrokerError::MetadataUnavailable { reason: format!("planned {command:?}") }
 }
 
-/// Waits until all partitions of a topic are formed, or until a timeout. They will be formed
-/// eventually.
-pub(crate) async fn wait_formed(
-    local: &LocalNode,
-    topic: TopicId,
-    created: MetadataIndex,
-) -> MetadataIndex {
-    let formed = || {
-        let state = local.metadata().state();
-        state.topic_by_id(topic).is_none_or(|topic| topic.partitions.iter().all(|p| p.formed))
-    };
-    let mut changes = local.metadata().changes();
-    let waited = changes.wait_for(|_| formed());
-    match tokio::time::timeout(limits::FORM_WAIT, waited).await {
-        Ok(Ok(index)) => *index,
-        Ok(Err(_)) | Err(_) => created,
-    }
-}
-
 /// Describes a topic without the settings and offsets that the caller may not see.
-pub(crate) fn describe(local: &LocalNode, caller: &Caller, topic: &Arc<Topic>) -> TopicDescription {
+pub(crate) fn describe(
+    local: &ServingNode,
+    caller: &Caller,
+    topic: &Arc<Topic>,
+) -> TopicDescription {
     let mut described = describe_all(local, topic);
     if !local.guard.allows(caller, Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
         described.config.clear();
@@ -337,7 +323,7 @@ pub(crate) fn describe(local: &LocalNode, caller: &Caller, topic: &Arc<Topic>) -
     described
 }
 
-fn describe_all(local: &LocalNode, topic: &Arc<Topic>) -> TopicDescription {
+fn describe_all(local: &ServingNode, topic: &Arc<Topic>) -> TopicDescription {
     let partitions = topic.partitions().map(|(id, partition)| {
         let found = ResolvedPartition {
             topic: Arc::clone(topic),
@@ -384,7 +370,7 @@ fn describe_all(local: &LocalNode, topic: &Arc<Topic>) -> TopicDescription {
 }
 
 /// Returns the nodes whose replicas are caught up, if this node is the leader.
-pub(crate) fn in_sync(local: &LocalNode, found: &ResolvedPartition) -> Vec<NodeId> {
+pub(crate) fn in_sync(local: &ServingNode, found: &ResolvedPartition) -> Vec<NodeId> {
     let Some(handle) = local.replicas.get(found.id) else { return Vec::new() };
     if handle.group.serving_term().is_none() {
         return Vec::new();

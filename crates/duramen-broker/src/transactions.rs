@@ -19,12 +19,13 @@ use duramen_transaction::{Action, Producer, Reply, Transaction, TransactionalId,
 use duramen_types::TopicPartition;
 use serde::{Deserialize, Serialize};
 
-pub use self::admin::{ListedTransaction, TransactionList};
 use crate::error::BrokerError;
 use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 use crate::{groups, limits};
+
+pub use self::admin::{ListedTransaction, TransactionList};
 
 /// A producer's claim that a participant belongs to its transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -57,7 +58,7 @@ pub(crate) enum TransactionCall {
 
 /// Sends a call to the leader of a shard or partition.
 async fn send(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     to: TopicPartition,
     call: TransactionCall,
 ) -> Result<Answer, BrokerError> {
@@ -67,7 +68,7 @@ async fn send(
 
 /// Sends a call to the coordinator of a transactional id.
 async fn ask(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     id: &TransactionalId,
     call: TransactionCall,
 ) -> Result<Reply, BrokerError> {
@@ -79,7 +80,7 @@ async fn ask(
 
 /// Executes a call in a shard or partition that this node leads.
 pub(crate) async fn execute(
-    local: &LocalNode,
+    local: &ServingNode,
     at: TopicPartition,
     call: TransactionCall,
 ) -> Result<Answer, BrokerError> {

@@ -81,34 +81,38 @@ impl Context {
     pub(crate) fn starting_in(mode: Mode) -> Self {
         use std::time::Duration;
 
-        use duramen_broker::StartOptions;
+        use duramen_broker::{GroupOptions, NodeOptions, StartOptions};
         use duramen_env::{SimClock, SimDisk};
         use duramen_types::{FeatureLevel, NodeId, Timestamp};
 
         let env = Env::sim(1, &SimDisk::new(1), Arc::new(SimClock::new(Timestamp::EPOCH)));
         let options = StartOptions {
-            node: NodeId::new(1),
-            dir: "/data".into(),
-            seeds: Vec::new(),
-            client_address: String::new(),
-            peer_address: String::new(),
-            http_address: String::new(),
-            external: Default::default(),
-            kafka_address: String::new(),
-            group_initial_delay: Duration::ZERO,
-            group_retention: Duration::MAX,
-            rack: String::new(),
-            version: "test".to_owned(),
-            level: FeatureLevel::NEWEST,
-            disk_reserve_bytes: 0,
-            balance_bytes_per_second: 0,
+            node: NodeOptions {
+                id: NodeId::new(1),
+                dir: "/data".into(),
+                seeds: Vec::new(),
+                client_address: String::new(),
+                peer_address: String::new(),
+                http_address: String::new(),
+                external: Default::default(),
+                kafka_address: String::new(),
+                rack: String::new(),
+                version: "test".to_owned(),
+                level: FeatureLevel::NEWEST,
+                disk_reserve_bytes: 0,
+                balance_bytes_per_second: 0,
+                files_max: usize::MAX,
+                security: duramen_broker::SecurityOptions { mode, ..Default::default() },
+                snapshot_entries: None,
+                journal_bytes: None,
+            },
+            groups: GroupOptions {
+                initial_delay: Duration::ZERO,
+                retention: Duration::MAX,
+                shards: None,
+                assignor: &duramen_group::UniformSticky,
+            },
             compaction_bytes_per_second: 0,
-            files_max: usize::MAX,
-            security: duramen_broker::SecurityOptions { mode, ..Default::default() },
-            snapshot_entries: None,
-            journal_bytes: None,
-            group_shards: None,
-            group_assignor: &duramen_group::UniformSticky,
         };
         let broker = Broker::open(&env, options).unwrap();
         let account = Account::open(broker.client_memory());

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, Caller, StartOptions};
+use duramen_broker::{Broker, Caller, GroupOptions, NodeOptions, StartOptions};
 use duramen_env::{Env, SimDelays, SimDisk, Tasks, TokioClock};
 use duramen_group::UniformSticky;
 use duramen_kafka::KafkaOptions;
@@ -118,33 +118,37 @@ impl Node {
     fn options(&self, plan: &Plan) -> StartOptions {
         let is_old = self.plan.starts_old && self.boots() <= 1;
         StartOptions {
-            node: self.id(),
-            dir: PathBuf::from(DATA),
-            seeds: plan.seeds_of(self.number),
-            client_address: format!("{}:7650", self.name),
-            peer_address: format!("{}:7652", self.name),
-            http_address: String::new(),
-            external: Default::default(),
-            kafka_address: if plan.serves_kafka() {
-                format!("{}:9092", self.name)
-            } else {
-                String::new()
+            node: NodeOptions {
+                id: self.id(),
+                dir: PathBuf::from(DATA),
+                seeds: plan.seeds_of(self.number),
+                client_address: format!("{}:7650", self.name),
+                peer_address: format!("{}:7652", self.name),
+                http_address: String::new(),
+                external: Default::default(),
+                kafka_address: if plan.serves_kafka() {
+                    format!("{}:9092", self.name)
+                } else {
+                    String::new()
+                },
+                rack: String::new(),
+                version: "sim".to_owned(),
+                level: if is_old { FeatureLevel::BASE } else { FeatureLevel::NEWEST },
+                disk_reserve_bytes: DISK_RESERVE_BYTES,
+                balance_bytes_per_second: 0,
+                files_max: usize::MAX,
+                security: duramen_broker::SecurityOptions::default(),
+                snapshot_entries: Some(plan.snapshot_entries),
+                journal_bytes: Some(plan.journal_bytes),
             },
-            group_initial_delay: Duration::ZERO,
-            group_retention: Duration::from_secs(30 * 24 * 60 * 60),
-            rack: String::new(),
-            version: "sim".to_owned(),
-            level: if is_old { FeatureLevel::BASE } else { FeatureLevel::NEWEST },
-            disk_reserve_bytes: DISK_RESERVE_BYTES,
-            balance_bytes_per_second: 0,
+            groups: GroupOptions {
+                initial_delay: Duration::ZERO,
+                retention: Duration::from_secs(30 * 24 * 60 * 60),
+                // Two shards suffice to test several. Each is an additional Raft group on every node.
+                shards: Some(2),
+                assignor: &UniformSticky,
+            },
             compaction_bytes_per_second: duramen_broker::limits::COMPACTION_BYTES_PER_SECOND,
-            files_max: usize::MAX,
-            security: duramen_broker::SecurityOptions::default(),
-            snapshot_entries: Some(plan.snapshot_entries),
-            journal_bytes: Some(plan.journal_bytes),
-            // Two shards suffice to test several. Each is an additional Raft group on every node.
-            group_shards: Some(2),
-            group_assignor: &UniformSticky,
         }
     }
 }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_broker::{
-    Broker, BrokerError, Call, CallFaults, FetchFault, ProduceFault, StartOptions,
+    Broker, BrokerError, Call, CallFaults, FetchFault, GroupOptions, NodeOptions, ProduceFault,
+    StartOptions,
 };
 use duramen_env::{Env, Listener};
 use duramen_proto::v1;
@@ -52,28 +53,32 @@ pub(super) async fn open(env: &Env, dir: &Path) -> Outcome<(Arc<Broker>, Arc<dyn
     let peers = env.net.listen("127.0.0.1:0").await?;
     let address = clients.local_addr()?.to_string();
     let options = StartOptions {
-        node: NodeId::new(1),
-        dir: dir.to_owned(),
-        seeds: vec![address.clone()],
-        client_address: address,
-        peer_address: peers.local_addr()?.to_string(),
-        http_address: String::new(),
-        external: Default::default(),
-        kafka_address: String::new(),
-        group_initial_delay: Duration::ZERO,
-        group_retention: Duration::MAX,
-        rack: String::new(),
-        version: String::new(),
-        level: FeatureLevel::NEWEST,
-        files_max: usize::MAX,
-        disk_reserve_bytes: 0,
-        balance_bytes_per_second: 0,
+        node: NodeOptions {
+            id: NodeId::new(1),
+            dir: dir.to_owned(),
+            seeds: vec![address.clone()],
+            client_address: address,
+            peer_address: peers.local_addr()?.to_string(),
+            http_address: String::new(),
+            external: Default::default(),
+            kafka_address: String::new(),
+            rack: String::new(),
+            version: String::new(),
+            level: FeatureLevel::NEWEST,
+            files_max: usize::MAX,
+            disk_reserve_bytes: 0,
+            balance_bytes_per_second: 0,
+            security: duramen_broker::SecurityOptions::default(),
+            snapshot_entries: None,
+            journal_bytes: None,
+        },
+        groups: GroupOptions {
+            initial_delay: Duration::ZERO,
+            retention: Duration::MAX,
+            shards: Some(1),
+            assignor: &duramen_group::UniformSticky,
+        },
         compaction_bytes_per_second: 0,
-        security: duramen_broker::SecurityOptions::default(),
-        snapshot_entries: None,
-        journal_bytes: None,
-        group_shards: Some(1),
-        group_assignor: &duramen_group::UniformSticky,
     };
     let broker = Broker::open(env, options)?;
     let (serving, served) = (env.clone(), Arc::clone(&broker));

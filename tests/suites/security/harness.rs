@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_auth::{Mode, Secret};
-use duramen_broker::{Broker, Caller, Credential, SecurityOptions, StartOptions};
+use duramen_broker::{
+    Broker, Caller, Credential, GroupOptions, NodeOptions, SecurityOptions, StartOptions,
+};
 use duramen_env::{Env, TokioClock};
 use duramen_net::Remote;
 use duramen_net::tls::{Authority, ClientTls, NodeTls, Plaintext, Subject, TlsNet};
@@ -120,28 +122,32 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
     let [address, kafka_address] =
         [&clients, &kafka].map(|it| it.local_addr().unwrap().to_string());
     let options = StartOptions {
-        node: NodeId::new(1),
-        dir: dir.join("data"),
-        seeds: vec![address.clone()],
-        client_address: address,
-        peer_address: peers.local_addr().unwrap().to_string(),
-        http_address: String::new(),
-        external: Default::default(),
-        kafka_address: kafka_address.clone(),
-        group_initial_delay: Duration::ZERO,
-        group_retention: Duration::MAX,
-        rack: String::new(),
-        version: String::new(),
-        level: FeatureLevel::NEWEST,
-        files_max: usize::MAX,
-        disk_reserve_bytes: 0,
-        balance_bytes_per_second: 0,
+        node: NodeOptions {
+            id: NodeId::new(1),
+            dir: dir.join("data"),
+            seeds: vec![address.clone()],
+            client_address: address,
+            peer_address: peers.local_addr().unwrap().to_string(),
+            http_address: String::new(),
+            external: Default::default(),
+            kafka_address: kafka_address.clone(),
+            rack: String::new(),
+            version: String::new(),
+            level: FeatureLevel::NEWEST,
+            files_max: usize::MAX,
+            disk_reserve_bytes: 0,
+            balance_bytes_per_second: 0,
+            security,
+            snapshot_entries: None,
+            journal_bytes: None,
+        },
+        groups: GroupOptions {
+            initial_delay: Duration::ZERO,
+            retention: Duration::MAX,
+            shards: Some(1),
+            assignor: &duramen_group::UniformSticky,
+        },
         compaction_bytes_per_second: 0,
-        security,
-        snapshot_entries: None,
-        journal_bytes: None,
-        group_shards: Some(1),
-        group_assignor: &duramen_group::UniformSticky,
     };
     let broker = Broker::open(env, options).unwrap();
     let (own, node) = (env.clone(), Arc::clone(&broker));

@@ -25,7 +25,7 @@ const CALLS: [(&str, &[&str]); 10] = [
     // The removal of a replica from the metadata is final.
     (
         "remove_replica",
-        &["duramen-broker/src/background/reconcile.rs", "duramen-broker/src/background/repair.rs"],
+        &["duramen-node/src/replicas/reconcile.rs", "duramen-node/src/replicas/repair.rs"],
     ),
     ("forget_replica", &[SURVIVOR]),
     ("give_up_journal", &[SURVIVOR]),

@@ -11,6 +11,7 @@ use std::time::Duration;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_log::LogError;
 use duramen_metadata::CompactionConfig;
+use duramen_node::{Scan, Scanned, with_causes};
 use duramen_queue::{Ledgers, Policy};
 use duramen_raft::{CompactionError, CompactionPlan, CompactionRules, DiskRoom, RaftGroup};
 use duramen_types::{ErrorKind, Offset, ReplicaId, Term, Timestamp, TopicPartition};
@@ -18,16 +19,14 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::scan::{Scan, Scanned};
 use crate::deletion::{Compaction, CompactionSettings, confirm};
-use crate::error::with_causes;
 use crate::forward::format::{Answer, PeerCall};
 use crate::forward::send::send;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 use crate::{limits, metrics};
 
 /// Never returns.
-pub(super) async fn run(local: &LocalNode) {
+pub(super) async fn run(local: &ServingNode) {
     tokio::join!(advance_plans(local), execute_plans(local));
 }
 
@@ -40,7 +39,7 @@ struct Led {
     segment_ms: u64,
 }
 
-async fn advance_plans(local: &LocalNode) {
+async fn advance_plans(local: &ServingNode) {
     let mut scan = Scan::default();
     loop {
         sleep(limits::COMPACTION_INTERVAL).await;
@@ -57,7 +56,7 @@ async fn advance_plans(local: &LocalNode) {
     }
 }
 
-fn led_partitions(local: &LocalNode, replicas: Scanned) -> Vec<Led> {
+fn led_partitions(local: &ServingNode, replicas: Scanned) -> Vec<Led> {
     let led = replicas.into_iter().filter_map(|(id, handle)| {
         let topic = local.metadata().state().topic_by_id(id.topic).cloned()?;
         let settings = CompactionSettings::of(&local.metadata().state(), id.topic)?;
@@ -68,7 +67,7 @@ fn led_partitions(local: &LocalNode, replicas: Scanned) -> Vec<Led> {
 }
 
 /// Commits the next plan of a partition, if one is due.
-async fn advance(local: &LocalNode, led: &Led) -> Option<()> {
+async fn advance(local: &ServingNode, led: &Led) -> Option<()> {
     let Led { id, group, term, settings, .. } = led;
     let config = &settings.config;
     // The sizes of the segments tell little until this replica has executed the last plan.
@@ -104,7 +103,7 @@ async fn advance(local: &LocalNode, led: &Led) -> Option<()> {
     Some(())
 }
 
-fn next_end(local: &LocalNode, led: &Led, now: Timestamp) -> Option<Offset> {
+fn next_end(local: &ServingNode, led: &Led, now: Timestamp) -> Option<Offset> {
     let CompactionConfig { dirty_ratio, lag_ms_min, lag_ms_max, .. } = led.settings.config;
     let lag_ms_min = lag_ms_min.max(duplicate_window_ms(local, led.id));
     let rules = CompactionRules { dirty_ratio, lag_ms_min, lag_ms_max, segment_ms: led.segment_ms };
@@ -113,7 +112,7 @@ fn next_end(local: &LocalNode, led: &Led, now: Timestamp) -> Option<Offset> {
 
 /// Returns the longest duplicate window of a partition's queues. A new leader reads its ids from
 /// the records.
-fn duplicate_window_ms(local: &LocalNode, id: TopicPartition) -> u64 {
+fn duplicate_window_ms(local: &ServingNode, id: TopicPartition) -> u64 {
     let state = local.metadata().state();
     let queues = state.queues().of_topic(id.topic);
     let windows = queues
@@ -123,14 +122,14 @@ fn duplicate_window_ms(local: &LocalNode, id: TopicPartition) -> u64 {
 
 /// Returns the offset up to which all voters and learners have compacted their logs, if all of them
 /// answer. Later members can only copy from these.
-async fn clean_everywhere(local: &LocalNode, led: &Led) -> Option<Offset> {
+async fn clean_everywhere(local: &ServingNode, led: &Led) -> Option<Offset> {
     let members = led.group.appended_members();
     let offsets = join_all(members.iter().map(|member| clean_offset(local, led, *member))).await;
     // `None` is less than any offset.
     offsets.into_iter().min()?.filter(|_| led.group.appended_members() == members)
 }
 
-async fn clean_offset(local: &LocalNode, led: &Led, replica: ReplicaId) -> Option<Offset> {
+async fn clean_offset(local: &ServingNode, led: &Led, replica: ReplicaId) -> Option<Offset> {
     if replica == led.group.replica() || is_planted(Planted::RemoveTombstonesEarly) {
         return Some(led.group.clean_offset());
     }
@@ -142,7 +141,7 @@ async fn clean_offset(local: &LocalNode, led: &Led, replica: ReplicaId) -> Optio
 }
 
 /// Gives one round to each replica that has work, in turn.
-async fn execute_plans(local: &LocalNode) {
+async fn execute_plans(local: &ServingNode) {
     let (mut scan, mut failed_at) = (Scan::default(), BTreeMap::<TopicPartition, Instant>::new());
     let mut due = Vec::<TopicPartition>::new();
     loop {
@@ -172,11 +171,11 @@ async fn execute_plans(local: &LocalNode) {
 
 /// Runs a round at the node's rate. Cancels it if the replica stops or the disk is exhausted.
 async fn execute_round(
-    local: &LocalNode,
+    local: &ServingNode,
     id: TopicPartition,
     group: &Arc<RaftGroup>,
 ) -> Result<(), CompactionError> {
-    let (tasks, rate) = (&local.env.tasks, local.options.compaction_bytes_per_second);
+    let (tasks, rate) = (&local.env.tasks, local.compaction_bytes_per_second);
     let is_full = || local.host.disk_room() == DiskRoom::Exhausted;
     if rate == 0 || is_full() {
         return Ok(());

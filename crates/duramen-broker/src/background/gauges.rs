@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use super::scan::Scan;
-use crate::limits;
-use crate::local_node::LocalNode;
-use crate::metrics;
+use duramen_node::Scan;
+
+use crate::partition::WriteQueue;
+use crate::serving_node::ServingNode;
+use crate::{limits, metrics};
 
 /// Runs forever.
-pub(super) async fn run(local: &LocalNode) {
+pub(super) async fn run(local: &ServingNode) {
     let mut interval = tokio::time::interval(limits::GAUGES_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut scan, mut leaderless) = (Scan::within(limits::SCAN_ROUNDS_WATCHED), BTreeSet::new());
@@ -22,7 +23,12 @@ pub(super) async fn run(local: &LocalNode) {
         replicas.extend(without_leader.filter_map(|id| Some((id, local.replicas.get(id)?))));
         for (id, handle) in replicas {
             if let Some(topic) = state.topic_by_id(id.topic) {
-                metrics::partition(&topic.name, id.partition, &handle.group, handle.queued_bytes());
+                metrics::partition(
+                    &topic.name,
+                    id.partition,
+                    &handle.group,
+                    WriteQueue::of(&handle).queued_bytes(),
+                );
             }
             if !handle.group.is_led_within(limits::LEADER_SILENCE) {
                 leaderless.insert(id);

@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
+use duramen_node::{Scan, Scanned};
 use duramen_queue::{Call, Reply};
 use duramen_types::{FeatureLevel, LedgerId, TopicPartition};
 use tokio::time::sleep;
 
-use super::scan::{Scan, Scanned};
-use crate::local_node::LocalNode;
 use crate::parallel::in_parallel;
 use crate::queues::actor;
+use crate::serving_node::ServingNode;
 use crate::{limits, metrics};
 
 /// Never returns.
-pub(super) async fn run(local: &Arc<LocalNode>) {
+pub(super) async fn run(local: &Arc<ServingNode>) {
     let starting = async {
         let mut scan = Scan::default();
         loop {
@@ -32,7 +32,7 @@ pub(super) async fn run(local: &Arc<LocalNode>) {
     tokio::join!(starting, reporting);
 }
 
-fn led_with_queues(local: &LocalNode, replicas: Scanned) -> Vec<TopicPartition> {
+fn led_with_queues(local: &ServingNode, replicas: Scanned) -> Vec<TopicPartition> {
     if local.metadata().level() < FeatureLevel::TWO {
         return Vec::new();
     }
@@ -47,7 +47,7 @@ fn led_with_queues(local: &LocalNode, replicas: Scanned) -> Vec<TopicPartition> 
 /// A ledger and the labels of its metrics.
 type Labeled = (TopicPartition, LedgerId, [(&'static str, String); 3]);
 
-fn reported(local: &LocalNode) -> Vec<Labeled> {
+fn reported(local: &ServingNode) -> Vec<Labeled> {
     let mut replicas = local.replicas.all();
     replicas
         .retain(|(id, _)| local.metadata().state().queues().of_topic(id.topic).next().is_some());
@@ -63,7 +63,7 @@ fn reported(local: &LocalNode) -> Vec<Labeled> {
     ledgers.take(limits::QUEUE_METRICS_MAX).collect()
 }
 
-async fn report(local: &Arc<LocalNode>, (id, ledger, labels): Labeled) {
+async fn report(local: &Arc<ServingNode>, (id, ledger, labels): Labeled) {
     if let Ok(Reply::Summary(summary)) = actor::call(local, None, id, ledger, Call::Describe).await
     {
         metrics::queue(&labels, &summary, local.host.time().now());

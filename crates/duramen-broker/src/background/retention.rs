@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use duramen_log::SegmentInfo;
 use duramen_metadata::Queue;
+use duramen_node::{OpenReplica, Scan, with_causes};
 use duramen_queue::{Call, Carry, Ledgers, Reply};
 use duramen_raft::{DiskRoom, Expiry, Hold, ProposeError, QueueTrim, RaftGroup, TrimTarget};
 use duramen_types::{LedgerId, LogIndex, MetadataIndex, Offset, Term, TopicPartition};
@@ -21,12 +22,11 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use super::scan::Scan;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
-use crate::error::{BrokerError, with_causes};
-use crate::local_node::LocalNode;
-use crate::partition::PartitionHandle;
+use crate::error::BrokerError;
 use crate::queues::actor;
+use crate::queues::shared::ReplicaQueues;
+use crate::serving_node::ServingNode;
 use crate::{limits, metrics};
 
 /// Why a trim that is due was not made.
@@ -35,7 +35,7 @@ enum TrimError {
     #[error("could not confirm the settings with the leader of the metadata")]
     Confirm(#[source] BrokerError),
     #[error("could not catch up with the metadata of the queues")]
-    CatchUp(#[source] BrokerError),
+    CatchUp(#[source] duramen_node::MetadataError),
     #[error("could not copy the open messages of the queue {queue:?} forward")]
     Carry { queue: String, source: BrokerError },
     #[error("could not commit the new log start")]
@@ -66,7 +66,7 @@ impl Failures {
 
 /// Never returns. The trims of one tick share a confirmation. A partition that cannot commit does
 /// not delay the others: each partition has at most one trim in flight, which has a deadline.
-pub(super) async fn run(local: &Arc<LocalNode>) {
+pub(super) async fn run(local: &Arc<ServingNode>) {
     let mut interval = tokio::time::interval(limits::RETENTION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut under_way, mut failures) = (BTreeSet::new(), Failures::default());
@@ -102,7 +102,7 @@ pub(super) async fn run(local: &Arc<LocalNode>) {
 
 /// Seals the active segment if it is too old. Returns the trim that is due according to this node's
 /// copy of the metadata.
-fn plan(local: &LocalNode, id: TopicPartition, handle: Arc<PartitionHandle>) -> Option<Trim> {
+fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Option<Trim> {
     let group = &handle.group;
     let (config, first_offset) = {
         let state = local.metadata().state();
@@ -134,7 +134,7 @@ fn plan(local: &LocalNode, id: TopicPartition, handle: Arc<PartitionHandle>) -> 
 
 /// Returns how far a replica with an exhausted disk trims on its own: as far as it is certain that
 /// no queue needs the segments.
-fn local_trim(local: &LocalNode, trim: &Trim) -> Option<TrimTarget> {
+fn local_trim(local: &ServingNode, trim: &Trim) -> Option<TrimTarget> {
     if local.host.disk_room() != DiskRoom::Exhausted {
         return None;
     }
@@ -149,7 +149,7 @@ fn local_trim(local: &LocalNode, trim: &Trim) -> Option<TrimTarget> {
 }
 
 /// Returns the new log start that this replica should propose, if it is the leader.
-fn replicated_trim(local: &LocalNode, trim: &Trim) -> Option<(QueueTrim, Term)> {
+fn replicated_trim(local: &ServingNode, trim: &Trim) -> Option<(QueueTrim, Term)> {
     let group = &trim.handle.group;
     let term = group.serving_term()?;
     if group.is_ahead_of_time() {
@@ -161,13 +161,13 @@ fn replicated_trim(local: &LocalNode, trim: &Trim) -> Option<(QueueTrim, Term)> 
 }
 
 /// Whether the disks have room for copies of the partition's open messages.
-fn may_copy(local: &LocalNode, group: &RaftGroup) -> bool {
+fn may_copy(local: &ServingNode, group: &RaftGroup) -> bool {
     local.host.may_lead_records(group)
         || (local.host.disk_room() != DiskRoom::Exhausted
             && group.with_ledgers(Ledgers::open_messages) <= limits::FEW_OPEN_MESSAGES)
 }
 
-fn queues_of(local: &LocalNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queue>)> {
+fn queues_of(local: &ServingNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queue>)> {
     let state = local.metadata().state();
     state.queues().of_topic(id.topic).map(|(ledger, queue)| (ledger, Arc::clone(queue))).collect()
 }
@@ -185,7 +185,7 @@ fn deleted_target(segments: &[SegmentInfo], first_offset: Offset) -> Option<Trim
 }
 
 async fn execute_in_time(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     trim: Confirmed<Trim>,
 ) -> (TopicPartition, Result<(), TrimError>) {
     let executed = tokio::time::timeout(limits::RETENTION_TIMEOUT, execute(local, &trim)).await;
@@ -194,7 +194,7 @@ async fn execute_in_time(
 
 /// Trims as much of a confirmed bound as the queues allow now. A queue may have begun during the
 /// confirmation.
-async fn execute(local: &Arc<LocalNode>, trim: &Confirmed<Trim>) -> Result<(), TrimError> {
+async fn execute(local: &Arc<ServingNode>, trim: &Confirmed<Trim>) -> Result<(), TrimError> {
     let id = trim.id;
     if let Some(target) = local_trim(local, trim) {
         tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
@@ -220,13 +220,13 @@ async fn execute(local: &Arc<LocalNode>, trim: &Confirmed<Trim>) -> Result<(), T
 /// Returns when no queue of the partition needs anything before the new log start. The queues skip
 /// the records before it that they have not examined.
 async fn prepare_queues(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     trim: &Confirmed<Trim>,
     carry: Carry,
 ) -> Result<(), TrimError> {
     let group = &trim.handle.group;
     // A queue that is created from now on begins after the new start.
-    trim.handle.queues.next_start.raise(carry.start_offset);
+    ReplicaQueues::of(&trim.handle).next_start.raise(carry.start_offset);
     let known = group.with_ledgers(Ledgers::metadata_index);
     local.metadata().wait_for(known).await.map_err(TrimError::CatchUp)?;
     let had_room = may_copy(local, group);

@@ -4,12 +4,12 @@
 use duramen_auth::{AccessError, Change};
 use duramen_boxed::boxed;
 use duramen_metadata::Refusal;
+use duramen_node::find_fresh;
 
 use crate::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::refresh::find_fresh;
 
 /// A part of the users, API keys, ACLs and quotas.
 #[derive(Debug, Default)]

@@ -4,11 +4,11 @@ use std::ops::Deref;
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_metadata::State;
+use duramen_node::catch_up;
 
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::local_node::LocalNode;
-use crate::refresh::catch_up;
+use crate::serving_node::ServingNode;
 
 /// A planned deletion. It contains its bound, and the settings from which it was derived.
 pub trait Deletion {
@@ -32,7 +32,7 @@ impl<D> Deref for Confirmed<D> {
 /// Returns the deletions that the current metadata allows. They share one linearizable read, which
 /// is omitted if there are none.
 pub(crate) async fn confirm<D: Deletion>(
-    local: &LocalNode,
+    local: &ServingNode,
     planned: Vec<D>,
 ) -> Result<Vec<Confirmed<D>>, BrokerError> {
     if !planned.is_empty() && !is_planted(Planted::TrustStaleMetadata) {

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use duramen_metadata::{CompactionConfig, Queue, State, TopicConfig};
+use duramen_node::OpenReplica;
 use duramen_raft::{CompactionPlan, ProposeError, RaftGroup, TrimTarget};
 use duramen_types::{LedgerId, LogIndex, Term, TopicId, TopicPartition};
 
 use super::{Confirmed, Deletion};
-use crate::partition::PartitionHandle;
 
 /// The removal of a partition's oldest segments.
 pub(crate) struct Trim {
     pub(crate) id: TopicPartition,
-    pub(crate) handle: Arc<PartitionHandle>,
+    pub(crate) handle: Arc<OpenReplica>,
     pub(crate) config: TopicConfig,
     /// The first index that retention keeps. Queues may need earlier ones.
     pub(crate) bound: LogIndex,

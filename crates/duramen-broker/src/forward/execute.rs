@@ -14,14 +14,14 @@ use super::send::route;
 use crate::authorize::Caller;
 use crate::error::BrokerError;
 use crate::fetch::{FetchLimits, Reader};
-use crate::local_node::LocalNode;
 use crate::queues::actor;
+use crate::serving_node::ServingNode;
 use crate::{limits, produce, schemas, transactions};
 
 /// Executes a call at the partition's leader, which may be this node. Repeats the call for up to
 /// `leader_wait` while there is no leader.
 pub(crate) async fn at_leader(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     caller: Option<&Caller>,
     id: TopicPartition,
     call: LeaderCall,
@@ -32,7 +32,7 @@ pub(crate) async fn at_leader(
 }
 
 /// Answers the encoded call of another node.
-pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
+pub(crate) async fn answer(local: &Arc<ServingNode>, call: &[u8]) -> Bytes {
     let result = match format::decode(call) {
         Ok(PeerCall::Leader(id, call)) => {
             execute(local, None, id, call).await.map_err(Failure::from)
@@ -53,7 +53,8 @@ pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
             Ok(Answer::Received)
         }
         Ok(PeerCall::AwaitApplied(index)) => {
-            local.metadata().wait_for(index).await.map(|()| Answer::Received).map_err(Failure::from)
+            let applied = local.metadata().wait_for(index).await;
+            applied.map(|()| Answer::Received).map_err(|error| BrokerError::from(error).into())
         }
         Ok(PeerCall::CleanOffset(id, replica)) => {
             let handle = local.replicas.get(id).filter(|it| it.group.replica() == replica);
@@ -69,7 +70,7 @@ pub(crate) async fn answer(local: &Arc<LocalNode>, call: &[u8]) -> Bytes {
 }
 
 async fn execute(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     caller: Option<&Caller>,
     id: TopicPartition,
     call: LeaderCall,
@@ -105,7 +106,7 @@ async fn execute(
 
 /// Executes [`LeaderCall::Fetch`].
 pub(crate) async fn fetch(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     id: TopicPartition,
     offset: Offset,
     bytes_max: u64,
@@ -121,13 +122,13 @@ pub(crate) async fn fetch(
     })
 }
 
-fn reader(local: &Arc<LocalNode>, id: TopicPartition) -> Result<Reader, BrokerError> {
+fn reader(local: &Arc<ServingNode>, id: TopicPartition) -> Result<Reader, BrokerError> {
     Reader::open(local, &local.find_by_id(id)?)
 }
 
 /// Explains a message. Its history is read outside of the dispatcher, because that can take long.
 async fn history(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     id: TopicPartition,
     ledger: LedgerId,
     offset: Offset,

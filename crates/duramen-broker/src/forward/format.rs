@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use duramen_node::with_causes;
 use duramen_queue::{Call, Event, Explanation, QueueError, Reply, WorkerReply};
 use duramen_schema::{Change, Outcome, RegistryError};
 use duramen_transaction::TransactionError;
@@ -17,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::authorize::{Operation, Origin, ResourceKind};
-use crate::error::{BrokerError, with_causes};
+use crate::error::BrokerError;
 use crate::fetch::{Fetched, Position};
 use crate::partition::Produced;
 use crate::transactions::{ListedTransaction, TransactionCall};

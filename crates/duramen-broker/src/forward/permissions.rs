@@ -6,11 +6,11 @@ use duramen_types::{LedgerId, MetadataIndex, TopicPartition};
 use super::format::LeaderCall;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::error::BrokerError;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 use crate::transactions::TransactionCall;
 
 pub(super) async fn authorize(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     id: TopicPartition,
     call: &LeaderCall,
@@ -43,7 +43,7 @@ pub(super) async fn authorize(
 }
 
 async fn queue_name(
-    local: &LocalNode,
+    local: &ServingNode,
     id: TopicPartition,
     ledger: LedgerId,
 ) -> Result<String, BrokerError> {
@@ -54,7 +54,7 @@ async fn queue_name(
 }
 
 fn authorize_queue_call(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     id: TopicPartition,
     queue: Resource<'_>,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_net::Account;
+use duramen_node::find_fresh;
 use duramen_types::{FeatureLevel, PartitionId, TopicId};
 use tokio::time::Instant;
 
@@ -16,10 +17,9 @@ use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::fetch::{FetchLimits, Fetched, PartitionName, Position, Reader};
 use crate::limits;
-use crate::local_node::{LocalNode, ResolvedPartition};
 use crate::partition::Produced;
 use crate::produce::{ProducePayload, ProduceRequest, effective_timeout};
-use crate::refresh::find_fresh;
+use crate::serving_node::{ResolvedPartition, ServingNode};
 
 impl Broker {
     /// Appends records to a partition, and forwards them if another node leads it.
@@ -107,14 +107,14 @@ impl Broker {
 }
 
 /// Whether another node leads the partition, or may do so soon, and accepts forwarded calls.
-fn is_forwarded(local: &LocalNode, found: &ResolvedPartition) -> bool {
+fn is_forwarded(local: &ServingNode, found: &ResolvedPartition) -> bool {
     matches!(local.led(found), Err(BrokerError::NotLeader { .. } | BrokerError::NoLeader))
         && local.metadata().level() >= FeatureLevel::TWO
 }
 
 /// Finds a partition, even if another node created its topic a moment ago.
 async fn find(
-    local: &LocalNode,
+    local: &ServingNode,
     topic: &str,
     id: TopicId,
     partition: PartitionId,

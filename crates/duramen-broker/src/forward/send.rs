@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
-use duramen_net::ChannelError;
-use duramen_net::limits::MESSAGE_BYTES_MAX;
-use duramen_proto::internal as pb;
-use duramen_proto::internal::peer_service_client::PeerServiceClient;
+use duramen_node::{Unanswered, choose_node, forward, note_leader};
 use duramen_types::{FeatureLevel, MetadataIndex, NodeId, TopicPartition};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -15,15 +12,13 @@ use tokio::time::{Instant, sleep};
 use super::format::{self, Answer, Failure, LeaderCall, PeerCall};
 use crate::authorize::Caller;
 use crate::error::BrokerError;
-use crate::groups::bounds::likely_leader;
-use crate::limits;
-use crate::local_node::LocalNode;
 use crate::partition::Produced;
-use crate::produce;
+use crate::serving_node::ServingNode;
+use crate::{limits, produce};
 
 /// Appends batches at their partition's leader. They are not sent again if the outcome is unknown.
 pub(crate) async fn produce(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: Option<&Caller>,
     id: TopicPartition,
     batches: Bytes,
@@ -39,7 +34,7 @@ pub(crate) async fn produce(
 /// Sends a call to the leader of a partition, or runs `here` if this node leads it. Repeats the
 /// call for up to `leader_wait` while there is no leader. A node's own work has no caller.
 pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: Option<&Caller>,
     id: TopicPartition,
     call: &LeaderCall,
@@ -66,7 +61,7 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
             }
             result => return Ok(result?),
         };
-        local.peers.set_leader(id, leader);
+        note_leader(local, id, leader);
         if leader.is_some() && std::mem::take(&mut may_redirect) {
             continue;
         }
@@ -78,12 +73,12 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
 }
 
 /// Whether this node tells other nodes where calls and replies come from.
-pub(crate) fn sends_origins(local: &LocalNode) -> bool {
+pub(crate) fn sends_origins(local: &ServingNode) -> bool {
     !local.guard.is_off() && local.metadata().level() >= FeatureLevel::THREE
 }
 
 /// Waits for a limited time until all reachable nodes have the metadata up to an index.
-pub(crate) async fn await_applied(local: &LocalNode, index: MetadataIndex) {
+pub(crate) async fn await_applied(local: &ServingNode, index: MetadataIndex) {
     let own = local.host.identity().node;
     let can_ask = local.metadata().level() >= FeatureLevel::THREE;
     let mut nodes: Vec<NodeId> = local.metadata().state().nodes().map(|node| node.id).collect();
@@ -94,24 +89,13 @@ pub(crate) async fn await_applied(local: &LocalNode, index: MetadataIndex) {
     drop(tokio::time::timeout(limits::APPLIED_WAIT, all).await);
 }
 
-/// Returns the reachable node that most likely leads a partition.
-fn choose_node(local: &LocalNode, id: TopicPartition) -> Option<NodeId> {
-    let own = local.host.identity().node;
-    if local.replicas.get(id).is_some_and(|handle| handle.group.serving_term().is_some()) {
-        return Some(own);
-    }
-    let is_up = |node: &NodeId| *node != own && local.host.is_node_up(*node);
-    local.peers.leader(id).filter(is_up).or_else(|| likely_leader(local, id).filter(is_up))
-}
-
 /// Sends a call to another node once.
 #[boxed]
 pub(crate) async fn send(
-    local: &LocalNode,
+    local: &ServingNode,
     node: NodeId,
     call: PeerCall,
 ) -> Result<Answer, Failure> {
-    let address = local.host.node_address(node).ok_or(Failure::NotLeader(None))?;
     let wait = match &call {
         PeerCall::Leader(_, call) | PeerCall::LeaderFor(_, call, _) => call.wait(),
         PeerCall::WorkerReplies(_)
@@ -120,16 +104,9 @@ pub(crate) async fn send(
         | PeerCall::Relay(..)
         | PeerCall::CleanOffset(..) => Duration::ZERO,
     };
-    let channel = local.peers.channel(&local.env, node, &address, !wait.is_zero());
-    let mut client = PeerServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let cluster_id = Bytes::copy_from_slice(local.writer.cluster.as_bytes());
-    let calling = client.forward(pb::ForwardRequest { cluster_id, call: format::encode(&call) });
-    match tokio::time::timeout(wait + limits::LEADER_CALL_TIMEOUT, calling).await {
-        Ok(Ok(response)) => format::decode(&response.into_inner().result)?,
-        Ok(Err(status)) => match ChannelError::of(&status) {
-            Some(ChannelError::Lost { .. }) | None => Err(Failure::UnknownOutcome),
-            Some(_not_sent) => Err(Failure::NotLeader(None)),
-        },
-        Err(_) => Err(Failure::UnknownOutcome),
+    match forward(local, node, format::encode(&call), wait).await {
+        Ok(result) => format::decode(&result)?,
+        Err(Unanswered::NotSent) => Err(Failure::NotLeader(None)),
+        Err(Unanswered::Lost) => Err(Failure::UnknownOutcome),
     }
 }

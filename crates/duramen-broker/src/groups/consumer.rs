@@ -130,7 +130,7 @@ impl Broker {
         group: &GroupName,
     ) -> Result<ConsumerDescription, BrokerError> {
         let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
-        let assignor = local.options.group_assignor.name();
+        let assignor = local.groups.assignor.name();
         let mut described = shard
             .inspect(group, move |found, _, _| ConsumerDescription::of(found, assignor))
             .await??;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use duramen_env::TaskHandle;
 use duramen_group::{Action, Assignor, Change, Effect, Group, GroupName};
+use duramen_node::{MetadataCopy, OpenReplica};
 use duramen_raft::limits::APPEND_TIME_AHEAD_MAX;
 use duramen_types::{FeatureLevel, MetadataIndex, Term, TopicId};
 use futures::future::BoxFuture;
@@ -25,13 +26,19 @@ use super::resolve::{Topics, racks};
 use super::shard::{Effects, Shard, is_stale};
 use crate::error::BrokerError;
 use crate::limits;
-use crate::metadata::MetadataCopy;
 
 /// A shard, and the task that coordinates it while this node is the leader.
 #[derive(Debug)]
 pub(crate) struct ShardHandle {
-    pub(crate) shard: Arc<Shard>,
+    shard: Arc<Shard>,
     _coordinator: TaskHandle<()>,
+}
+
+impl Shard {
+    /// Returns the consumer groups of a replica, if its partition is a group shard.
+    pub(crate) fn of(replica: &OpenReplica) -> Option<&Arc<Self>> {
+        replica.attached::<ShardHandle>().map(|handle| &handle.shard)
+    }
 }
 
 impl ShardHandle {

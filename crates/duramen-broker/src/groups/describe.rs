@@ -9,16 +9,16 @@ use duramen_group::{
     CommittedOffset, Explainer, Group, GroupEpoch, GroupName, Holding, Member as GroupMember,
     MemberEpoch, MemberId, PartitionBounds, Phase, Reason, Sessions,
 };
+use duramen_node::bounds::{self, Answers, Bounds, Questions};
 use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 
-use super::bounds::{self, Answers, Bounds, Questions};
 use super::shard::Shard;
 use super::{find, shard_of};
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 
 /// A description of a group.
 #[derive(Clone, Debug)]
@@ -131,7 +131,7 @@ impl GroupDescription {
 
 /// Describes a group of a shard that this node coordinates.
 pub(super) async fn describe(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     shard: &Arc<Shard>,
     name: &GroupName,
 ) -> Result<GroupDescription, BrokerError> {
@@ -180,7 +180,7 @@ impl Broker {
 }
 
 async fn describe_with(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     shard: &Arc<Shard>,
     name: &GroupName,
     answers: Answers,

@@ -3,18 +3,16 @@
 use std::sync::Arc;
 
 use duramen_group::{Group, GroupName};
+use duramen_node::bounds::{self, Questions};
 
-use super::bounds::{self, Questions};
 use super::describe::{Lag, by_partition, lag, questions};
 use super::shard::Shard;
-use crate::history;
-use crate::limits;
-use crate::local_node::LocalNode;
-use crate::metrics;
+use crate::serving_node::ServingNode;
 use crate::transactions::sweep::shards;
+use crate::{history, limits, metrics};
 
 /// Runs forever. If a group was deleted or has another coordinator, its gauges expire.
-pub(crate) async fn run(local: &Arc<LocalNode>) {
+pub(crate) async fn run(local: &Arc<ServingNode>) {
     loop {
         let step = history::next_step(local).await;
         local.history.record_groups(step, report(local).await);
@@ -22,7 +20,7 @@ pub(crate) async fn run(local: &Arc<LocalNode>) {
 }
 
 /// Returns the lag of each group whose partitions have all answered.
-async fn report(local: &Arc<LocalNode>) -> Vec<(String, Lag)> {
+async fn report(local: &Arc<ServingNode>) -> Vec<(String, Lag)> {
     let mut totals = Vec::new();
     let asked = select_groups(local);
     // Query the bounds for all groups together, because groups share partitions, and an
@@ -48,10 +46,12 @@ async fn report(local: &Arc<LocalNode>) -> Vec<(String, Lag)> {
 }
 
 /// Returns the groups to report, with the partitions whose bounds are needed.
-fn select_groups(local: &LocalNode) -> Vec<(Arc<Shard>, GroupName, Questions)> {
+fn select_groups(local: &ServingNode) -> Vec<(Arc<Shard>, GroupName, Questions)> {
     let mut sizes = Vec::new();
     for handle in shards(local).into_iter().filter_map(|id| local.replicas.get(id)) {
-        let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else { continue };
+        let Some(shard) = Shard::of(&handle).filter(|shard| shard.term().is_some()) else {
+            continue;
+        };
         let state = shard.state();
         metrics::groups(shard.id, state.groups().count());
         for (name, group) in state.groups() {

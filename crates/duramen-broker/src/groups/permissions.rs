@@ -10,10 +10,10 @@ use duramen_group::{PATTERN_BYTES_MAX, Subscription};
 
 use crate::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::error::BrokerError;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 
 pub(super) fn authorize_subscription(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     subscription: &Subscription,
 ) -> Result<(), BrokerError> {
@@ -22,7 +22,7 @@ pub(super) fn authorize_subscription(
 
 /// Authorizes the parts of a subscription that a member has changed.
 pub(super) fn authorize_change(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     names: Option<&BTreeSet<Arc<str>>>,
     pattern: Option<&str>,

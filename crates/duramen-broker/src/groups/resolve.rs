@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use duramen_env::panics::lock;
 use duramen_group::{Group, Racks, Selector};
 use duramen_metadata::State;
+use duramen_node::MetadataCopy;
 use duramen_types::{MetadataIndex, TopicId, TopicPartition};
 use regex::{Regex, RegexBuilder};
 
 use crate::limits;
-use crate::metadata::MetadataCopy;
 
 /// Compiles a pattern, which must match the whole name.
 ///

@@ -18,7 +18,7 @@ use super::permissions::authorize_subscription;
 use super::shard::{Shard, Submitted};
 use crate::authorize::{Caller, Operation};
 use crate::error::BrokerError;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 
 /// The assignment of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ pub enum MemberAction {
 /// The stream of a member at its coordinator. Dropping it does not remove the member.
 #[derive(Debug)]
 pub struct GroupSession {
-    local: Arc<LocalNode>,
+    local: Arc<ServingNode>,
     caller: Caller,
     shard: Arc<Shard>,
     term: Term,
@@ -113,7 +113,7 @@ impl Drop for GroupSession {
 
 impl GroupSession {
     pub(super) async fn open(
-        local: &Arc<LocalNode>,
+        local: &Arc<ServingNode>,
         caller: &Caller,
         shard: Arc<Shard>,
         request: JoinRequest,

@@ -14,6 +14,7 @@ use duramen_group::{
     Action, Applied, Change, Command, Effect, Group, GroupName, MemberEpoch, MemberId, Outcome,
     Refusal, Sessions, State,
 };
+use duramen_node::{LocalNode, MetadataCopy};
 use duramen_raft::{
     FailStop, Proposal, Proposed, RaftGroup, RestoreError, StateImage, StateMachine,
 };
@@ -24,8 +25,7 @@ use super::classic::ClassicGroups;
 use super::transactions::finished_verdict;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
-use crate::metadata::{MetadataCopy, MetadataWriter};
-use crate::options::StartOptions;
+use crate::options::GroupOptions;
 use crate::transactions::outputs::Claims;
 use crate::{limits, metrics};
 
@@ -215,23 +215,23 @@ impl Submitted {
 
 impl Shard {
     pub(crate) fn new(
-        writer: &MetadataWriter,
-        options: &StartOptions,
+        local: &LocalNode,
+        options: &GroupOptions,
         id: PartitionId,
         group: Arc<RaftGroup>,
         copy: Arc<ShardCopy>,
     ) -> Self {
         Self {
             id,
-            env: writer.env.clone(),
+            env: local.env.clone(),
             group,
             copy,
             lead: Mutex::new(None),
             streams_made: AtomicU64::new(0),
-            readers: ComputeSlots::new(writer.env.tasks.clone(), limits::GROUP_COMPUTATIONS_MAX),
-            timing: Timing { initial_delay: options.group_initial_delay },
-            retention: options.group_retention,
-            metadata: Arc::clone(&writer.copy),
+            readers: ComputeSlots::new(local.env.tasks.clone(), limits::GROUP_COMPUTATIONS_MAX),
+            timing: Timing { initial_delay: options.initial_delay },
+            retention: options.retention,
+            metadata: Arc::clone(&local.writer.copy),
             classic_wake: Notify::new(),
             claims: Claims::default(),
         }

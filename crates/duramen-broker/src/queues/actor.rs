@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
+use duramen_node::with_causes;
 use duramen_queue::{
     Call, Decisions, Dispatcher, Outcome, ReadError, Reply, Settlement, Taken, Ticket,
 };
@@ -19,16 +20,16 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::outputs::Outputs;
-use super::shared::{ActorHandle, PendingCall};
+use super::shared::{ActorHandle, PendingCall, ReplicaQueues};
 use super::view::{Parsed, View};
 use crate::authorize::Caller;
-use crate::error::{BrokerError, with_causes};
-use crate::local_node::LocalNode;
+use crate::error::BrokerError;
+use crate::serving_node::ServingNode;
 use crate::{limits, metrics};
 
 /// Executes a call in a partition that this node leads.
 pub(crate) async fn call(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     caller: Option<&Caller>,
     id: TopicPartition,
     ledger: LedgerId,
@@ -65,12 +66,12 @@ pub(crate) async fn call(
 }
 
 /// Starts the actor of a partition that this node leads, unless it is running.
-pub(crate) fn start(local: &Arc<LocalNode>, id: TopicPartition) {
+pub(crate) fn start(local: &Arc<ServingNode>, id: TopicPartition) {
     drop(calls_of(local, id));
 }
 
 fn calls_of(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     id: TopicPartition,
 ) -> Result<mpsc::Sender<(Call, PendingCall)>, BrokerError> {
     let found = local.find_by_id(id)?;
@@ -80,7 +81,7 @@ fn calls_of(
     if handle.group.led_ago().is_none_or(|ago| ago > duramen_raft::limits::MAJORITY_SILENCE_MAX) {
         return Err(BrokerError::NoLeader);
     }
-    let mut actor = lock(&handle.queues.actor);
+    let mut actor = lock(&ReplicaQueues::of(&handle).actor);
     let term = handle.group.serving_term().ok_or(BrokerError::NoLeader)?;
     if let Some(running) = actor.as_ref().filter(|it| it.term == term && !it.calls.is_closed()) {
         return Ok(running.calls.clone());
@@ -90,7 +91,7 @@ fn calls_of(
         group: Arc::clone(&handle.group),
         id,
         topic: found.topic.name.clone(),
-        next_start: handle.queues.next_start.clone(),
+        next_start: ReplicaQueues::of(&handle).next_start.clone(),
         started: Instant::now(),
         workers: Mutex::default(),
         job_sponsors: Mutex::default(),

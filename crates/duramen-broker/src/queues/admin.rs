@@ -16,8 +16,8 @@ use super::sources::{OpenQueue, Source, authorize_definition};
 use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::local_node::LocalNode;
 use crate::parallel::in_parallel;
+use crate::serving_node::ServingNode;
 use crate::topics::refused;
 use crate::{labels, limits};
 
@@ -303,7 +303,7 @@ impl Broker {
 }
 
 /// Waits until the leader of each partition of a queue has its current definition.
-async fn await_ledgers(local: &Arc<LocalNode>, name: &str) -> Result<(), BrokerError> {
+async fn await_ledgers(local: &Arc<ServingNode>, name: &str) -> Result<(), BrokerError> {
     let open = OpenQueue::find(local, None, name).await?;
     let mut sources = open.sources();
     // A restore creates the ledgers of its topics.
@@ -314,7 +314,7 @@ async fn await_ledgers(local: &Arc<LocalNode>, name: &str) -> Result<(), BrokerE
     Ok(())
 }
 
-async fn propose(local: &LocalNode, command: &Command) -> Result<(), BrokerError> {
+async fn propose(local: &ServingNode, command: &Command) -> Result<(), BrokerError> {
     match local.writer.propose(command).await?.1 {
         Outcome::QueueChanged { .. } => Ok(()),
         outcome => Err(refused(outcome)),

@@ -14,19 +14,19 @@ use futures::{FutureExt as _, StreamExt as _};
 use crate::error::BrokerError;
 use crate::forward::format::PeerCall;
 use crate::forward::send;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 use crate::{limits, metrics};
 
 /// The tasks that send for one partition. They continue while its actor waits for a commit.
 pub(super) struct Outputs {
-    local: Arc<LocalNode>,
+    local: Arc<ServingNode>,
     topic: TopicId,
     sendings: FuturesUnordered<BoxFuture<'static, (TopicPartition, SendOutcome)>>,
     responses: Vec<TaskHandle<()>>,
 }
 
 impl Outputs {
-    pub(super) fn new(local: Arc<LocalNode>, topic: TopicId) -> Self {
+    pub(super) fn new(local: Arc<ServingNode>, topic: TopicId) -> Self {
         Self { local, topic, sendings: FuturesUnordered::new(), responses: Vec::new() }
     }
 
@@ -74,7 +74,10 @@ impl Outputs {
     }
 }
 
-async fn produce(local: Arc<LocalNode>, Sending { destination, batches }: Sending) -> SendOutcome {
+async fn produce(
+    local: Arc<ServingNode>,
+    Sending { destination, batches }: Sending,
+) -> SendOutcome {
     if local.metadata().state().is_deleted(destination.topic) {
         tracing::warn!(partition = %destination, "discarding outputs for a deleted topic");
         return SendOutcome::Deleted;
@@ -99,7 +102,7 @@ async fn produce(local: Arc<LocalNode>, Sending { destination, batches }: Sendin
 /// Whether the batches' producer id is from before a recovery. The outbox or its destination may
 /// have lost entries since. With the same id, outputs would be dropped as duplicates, or be rejected
 /// forever because of a gap.
-fn has_outdated_producer(local: &LocalNode, batches: &[u8]) -> bool {
+fn has_outdated_producer(local: &ServingNode, batches: &[u8]) -> bool {
     let stamp = BatchView::parse_front(batches).ok().and_then(|(first, _)| first.header().producer);
     stamp.is_some_and(|stamp| local.metadata().state().predates_recovery(stamp.id))
 }

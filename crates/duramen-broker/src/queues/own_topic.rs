@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use duramen_boxed::boxed;
 use duramen_metadata::{PlanError, Refusal, Settings, Topic, TopicRequest};
+use duramen_node::find_fresh;
 use duramen_types::Timestamp;
 
 use super::admin::QueueEdit;
@@ -13,7 +14,6 @@ use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::labels::CREATED_FOR;
 use crate::limits;
-use crate::refresh::find_fresh;
 
 /// Retention never deletes the backlog, and a message of 1 MiB fits with its headers.
 const TOPIC_SETTINGS: [(&str, &str); 2] =

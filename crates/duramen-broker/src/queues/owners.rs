@@ -10,7 +10,7 @@ use crate::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 
 /// A dead-letter setting without a working owner.
 #[derive(Clone, Debug)]
@@ -37,7 +37,11 @@ impl Broker {
     }
 }
 
-fn authorize_reading(local: &LocalNode, owner: &Caller, queue: &Queue) -> Result<(), BrokerError> {
+fn authorize_reading(
+    local: &ServingNode,
+    owner: &Caller,
+    queue: &Queue,
+) -> Result<(), BrokerError> {
     if local.guard.allows(owner, Operation::Read, Resource::Queue(&queue.name)) {
         return Ok(());
     }
@@ -45,7 +49,7 @@ fn authorize_reading(local: &LocalNode, owner: &Caller, queue: &Queue) -> Result
 }
 
 /// Returns the owner of the dead-letter settings that a change writes.
-pub(super) fn author(local: &LocalNode, caller: &Caller, change: &QueueChange) -> Option<Owner> {
+pub(super) fn author(local: &ServingNode, caller: &Caller, change: &QueueChange) -> Option<Owner> {
     let is_operator = local.guard.allows(caller, Operation::Alter, Resource::Cluster);
     let state = local.metadata().state();
     let is_restoring =
@@ -57,7 +61,7 @@ pub(super) fn author(local: &LocalNode, caller: &Caller, change: &QueueChange) -
 }
 
 /// Returns the first settings that have no owner, or whose owner lacks a permission.
-pub(crate) fn reports(local: &LocalNode, caller: &Caller) -> Vec<DeadLetterReport> {
+pub(crate) fn reports(local: &ServingNode, caller: &Caller) -> Vec<DeadLetterReport> {
     if local.guard.is_off() {
         return Vec::new();
     }
@@ -70,7 +74,7 @@ pub(crate) fn reports(local: &LocalNode, caller: &Caller) -> Vec<DeadLetterRepor
     all.take(limits::REPORTED_DEAD_LETTER_SETTINGS).collect()
 }
 
-fn reports_of(local: &LocalNode, queue: &Queue) -> [Option<DeadLetterReport>; 2] {
+fn reports_of(local: &ServingNode, queue: &Queue) -> [Option<DeadLetterReport>; 2] {
     let shown = |key: &&str| {
         let value = queue.settings.get(*key)?;
         let end = value.floor_char_boundary(duramen_queue::limits::SETTING_BYTES_MAX);
@@ -98,7 +102,11 @@ fn reports_of(local: &LocalNode, queue: &Queue) -> [Option<DeadLetterReport>; 2]
 }
 
 /// Checks what needs no routing: the source, and a fixed destination or else any topic.
-fn authorize_exchange(local: &LocalNode, owner: &Caller, queue: &Queue) -> Result<(), BrokerError> {
+fn authorize_exchange(
+    local: &ServingNode,
+    owner: &Caller,
+    queue: &Queue,
+) -> Result<(), BrokerError> {
     authorize_reading(local, owner, queue)?;
     let is_default = queue.settings.get(DEAD_EXCHANGE).is_some_and(String::is_empty);
     let key = queue.settings.get(DEAD_ROUTING_KEY).filter(|_| is_default);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use duramen_boxed::boxed;
+use duramen_node::find_fresh;
 use duramen_queue::limits::{CALL_MESSAGES_MAX, SETTLE_BYTES_MAX};
 use duramen_queue::{Call, Destination, Outcome, Output, QueueError, Reply, Settled, Settlement};
 use duramen_record::PlainRecord;
@@ -15,7 +16,6 @@ use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::parallel::in_parallel;
-use crate::refresh::find_fresh;
 
 /// Where a worker or a member of a group sends an output.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
+use duramen_node::OpenReplica;
 use duramen_queue::{Call, Reply, WorkerReply};
 use duramen_record::PlainRecord;
 use duramen_types::{LedgerId, Offset, Term, TopicId};
@@ -55,6 +56,12 @@ impl NodeQueues {
 pub(crate) struct ReplicaQueues {
     pub(super) actor: Mutex<Option<ActorHandle>>,
     pub(crate) next_start: NextStart,
+}
+
+impl ReplicaQueues {
+    pub(crate) fn of(replica: &OpenReplica) -> &Self {
+        replica.attached().expect("every replica is opened with the state of its queues")
+    }
 }
 
 /// The first offset that remains after the trim in progress. Queues examine nothing before it.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_metadata::{Queue, Topic};
+use duramen_node::find_fresh;
 use duramen_queue::{Call, Outcome, Policy, Reply, Settlement, Summary};
 use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicPartition};
 
@@ -14,8 +15,7 @@ use crate::error::BrokerError;
 use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::limits;
-use crate::local_node::LocalNode;
-use crate::refresh::find_fresh;
+use crate::serving_node::ServingNode;
 
 /// A partition that a queue reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct MessageId {
 
 /// A queue for which a call is authorized.
 pub(super) struct OpenQueue<'a> {
-    pub(super) local: &'a Arc<LocalNode>,
+    pub(super) local: &'a Arc<ServingNode>,
     pub(super) queue: Arc<Queue>,
     /// `None` if the node calls the dispatchers for itself.
     caller: Option<Caller>,
@@ -74,7 +74,7 @@ impl Broker {
 
 impl<'a> OpenQueue<'a> {
     pub(super) async fn find(
-        local: &'a Arc<LocalNode>,
+        local: &'a Arc<ServingNode>,
         caller: Option<Caller>,
         name: &str,
     ) -> Result<Self, BrokerError> {
@@ -158,7 +158,7 @@ impl Source {
 /// Authorizes what a queue does for the user who defines it: it reads its topics and writes to its
 /// dead-letter topic.
 pub(super) fn authorize_definition(
-    local: &LocalNode,
+    local: &ServingNode,
     caller: &Caller,
     queue: &Queue,
 ) -> Result<(), BrokerError> {

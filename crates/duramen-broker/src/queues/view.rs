@@ -24,11 +24,11 @@ use super::shared::NextStart;
 use crate::authorize::{Caller, Operation, Resource};
 use crate::error::BrokerError;
 use crate::limits;
-use crate::local_node::LocalNode;
+use crate::serving_node::ServingNode;
 
 #[derive(Debug)]
 pub(super) struct View {
-    pub(super) local: Arc<LocalNode>,
+    pub(super) local: Arc<ServingNode>,
     pub(super) group: Arc<RaftGroup>,
     pub(super) id: TopicPartition,
     pub(super) topic: String,

@@ -3,10 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
+use duramen_node::IdentityError;
 use duramen_raft::{GroupOpenError, HostError};
 use duramen_types::NodeId;
-
-use crate::identity::IdentityError;
 
 /// Why a recovery is refused or has failed.
 #[derive(Debug, thiserror::Error)]

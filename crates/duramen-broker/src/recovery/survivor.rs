@@ -5,9 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use duramen_env::{DirLock, Disk, Env, OpenMode};
+use duramen_env::{DirLock, Env, OpenMode};
 use duramen_log::LogOptions;
 use duramen_metadata::State;
+use duramen_node::{
+    Founder, Identity, MetadataCopy, RECOVERY_MARKER, is_recovering, metadata_log, partition_log,
+};
 use duramen_raft::{
     ClusterLevel, FailStop, GroupId, GroupMembers, GroupOpenError, LogEnd, NodeIdentity,
     OfflineReplica, RaftHost,
@@ -20,20 +23,9 @@ use super::format::{Survey, SurveyedReplica, Surveys};
 use super::offsets;
 use super::plan::Plan;
 use crate::groups::shard::ShardCopy;
-use crate::identity::{Founder, Identity, IdentityError};
 use crate::limits;
-use crate::local_node::{metadata_log, partition_log};
-use crate::metadata::MetadataCopy;
 
-/// Contains the surveys while their plan is applied.
-const MARKER: &str = "recovery";
 const TEMPORARY: &str = "recovery.new";
-
-/// Whether a recovery has started to change a directory, and has not finished.
-pub(crate) fn is_unfinished(disk: &dyn Disk, dir: &Path) -> Result<bool, IdentityError> {
-    let path = dir.join(MARKER);
-    disk.exists(&path).map_err(|source| IdentityError::Io { action: "look for", path, source })
-}
 
 /// The locked data directory of a stopped node. All methods block on the disk, and return a
 /// [`RecoveryError`] if it fails.
@@ -89,10 +81,10 @@ impl Survivor {
 
     /// Returns the surveys of an interrupted recovery, which must be finished first.
     pub fn unfinished(&self) -> Result<Option<Surveys>, RecoveryError> {
-        if !is_unfinished(&*self.env.disk, &self.dir)? {
+        if !is_recovering(&*self.env.disk, &self.dir)? {
             return Ok(None);
         }
-        let file = self.env.disk.open(&self.dir.join(MARKER), OpenMode::Read)?;
+        let file = self.env.disk.open(&self.dir.join(RECOVERY_MARKER), OpenMode::Read)?;
         let len = usize::try_from(file.len()?).map_err(io::Error::other)?;
         Surveys::decode(&file.read_bytes(0, len)?).map(Some)
     }
@@ -165,7 +157,7 @@ impl Survivor {
         let file = disk.open(&temporary, OpenMode::CreateNew)?;
         file.write_at(surveys.encode().as_bytes(), 0)?;
         file.sync_data()?;
-        disk.rename(&temporary, &self.dir.join(MARKER))?;
+        disk.rename(&temporary, &self.dir.join(RECOVERY_MARKER))?;
         Ok(disk.sync_dir(&self.dir)?)
     }
 
@@ -197,7 +189,7 @@ impl Survivor {
             });
             self.identity.save_recovered(disk, &self.dir, plan.cluster, founders.collect())?;
         }
-        disk.remove_file(&self.dir.join(MARKER))?;
+        disk.remove_file(&self.dir.join(RECOVERY_MARKER))?;
         Ok(disk.sync_dir(&self.dir)?)
     }
 

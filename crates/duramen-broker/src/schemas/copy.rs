@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
+use duramen_node::with_causes;
 use duramen_record::split_batches;
 use duramen_schema::{Record, Registry};
 use duramen_types::{Offset, TopicId, TopicPartition};
 use tokio::time::Instant;
 
-use crate::error::{BrokerError, with_causes};
+use crate::error::BrokerError;
 use crate::fetch::Fetched;
 use crate::forward::execute::fetch;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::forward::send::route;
 use crate::limits;
-use crate::local_node::LocalNode;
 use crate::record::plain_records;
+use crate::serving_node::ServingNode;
 
 #[derive(Debug, Default)]
 pub(super) struct RegistryCopy {
@@ -29,7 +30,7 @@ pub(super) struct RegistryCopy {
 /// Returns the state with all changes that were acknowledged before the call, and the offset after
 /// its last record. Calls that wait together share one read. Cancellation keeps the progress.
 pub(super) async fn catch_up(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     id: TopicPartition,
 ) -> Result<(Arc<Registry>, Offset), BrokerError> {
     let arrived = Instant::now();
@@ -60,7 +61,7 @@ pub(super) async fn catch_up(
 impl RegistryCopy {
     async fn read_to_end(
         &mut self,
-        local: &Arc<LocalNode>,
+        local: &Arc<ServingNode>,
         id: TopicPartition,
     ) -> Result<(), BrokerError> {
         loop {

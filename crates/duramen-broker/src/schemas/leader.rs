@@ -11,13 +11,12 @@ use tokio::time::timeout;
 
 use super::copy::catch_up;
 use crate::error::BrokerError;
-use crate::limits;
-use crate::local_node::LocalNode;
-use crate::produce;
+use crate::serving_node::ServingNode;
+use crate::{limits, produce};
 
 /// Executes a change after those that arrived earlier.
 pub(crate) async fn execute(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     id: TopicPartition,
     change: Change,
 ) -> Result<Result<Outcome, RegistryError>, BrokerError> {
@@ -28,7 +27,7 @@ pub(crate) async fn execute(
 }
 
 async fn decide_and_append(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     id: TopicPartition,
     change: Change,
 ) -> Result<Result<Outcome, RegistryError>, BrokerError> {
@@ -52,7 +51,7 @@ async fn decide_and_append(
 /// Commits records as one batch at an offset. Returns `false`, and stores nothing, if the log has
 /// grown: a cancelled change or a leader in between may have added records.
 async fn append_at(
-    local: &LocalNode,
+    local: &ServingNode,
     group: &RaftGroup,
     term: Term,
     offset: Offset,
@@ -79,7 +78,7 @@ async fn append_at(
     is_visible.then_some(true).ok_or(BrokerError::UnknownOutcome)
 }
 
-async fn build(local: &LocalNode, records: &[Record]) -> Result<Batches, BrokerError> {
+async fn build(local: &ServingNode, records: &[Record]) -> Result<Batches, BrokerError> {
     let plain = records.iter().map(Record::encode).map(|(key, value)| PlainRecord {
         key: Some(key.into()),
         value: value.map(Into::into),

@@ -82,7 +82,7 @@ impl Broker {
             if let Some(node) = certificate.node {
                 return Some(Identity { name: format!("node:{node}"), proof: Proof::Node(end) });
             }
-            let name = self.options.security.name_rules.name(&certificate.names)?;
+            let name = self.options.node.security.name_rules.name(&certificate.names)?;
             check_user_name(&name).ok()?;
             Some(Identity { name, proof: Proof::Certificate(end) })
         });
@@ -304,7 +304,7 @@ impl Broker {
         let session = remote.attached::<Mutex<Session>>();
         let users = &mut lock(&session).users;
         if !users.contains_key(&identity.name) && !matches!(identity.proof, Proof::Node(_)) {
-            let most = self.options.security.connections_per_user;
+            let most = self.options.node.security.connections_per_user;
             let connection = self.logins.connect(&identity.name, most);
             let connection = connection.ok_or(BrokerError::TooManyConnections { most })?;
             if users.len() >= limits::USERS_COUNTED_PER_CONNECTION {

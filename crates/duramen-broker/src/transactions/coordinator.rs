@@ -5,6 +5,7 @@ use std::sync::Arc;
 use duramen_boxed::boxed;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_group::GroupName;
+use duramen_node::find_fresh;
 use duramen_transaction::{
     Action, Ongoing, Producer, Reply, Session, Transaction, TransactionError, TransactionalId,
     Verdict,
@@ -19,9 +20,8 @@ use crate::error::BrokerError;
 use crate::groups::shard::Shard;
 use crate::groups::{self, Coordinator};
 use crate::limits;
-use crate::local_node::LocalNode;
 use crate::parallel::in_parallel;
-use crate::refresh::find_fresh;
+use crate::serving_node::ServingNode;
 
 impl Broker {
     /// Whether the cluster's feature level allows transactions.
@@ -130,7 +130,7 @@ impl Broker {
         caller: &Caller,
         operation: Operation,
         id: &TransactionalId,
-    ) -> Result<(&Arc<LocalNode>, Arc<Shard>), BrokerError> {
+    ) -> Result<(&Arc<ServingNode>, Arc<Shard>), BrokerError> {
         let local = self.admit(caller, operation, Resource::TransactionalId(id.as_str()))?;
         local.metadata().state().require(FeatureLevel::FIVE)?;
         groups::make_topic(local).await?;
@@ -166,13 +166,13 @@ pub(super) async fn include(
 }
 
 /// Finishes a transaction within the time that a client waits. The sweep continues otherwise.
-async fn try_finish(local: &Arc<LocalNode>, shard: &Shard, id: &TransactionalId) -> bool {
+async fn try_finish(local: &Arc<ServingNode>, shard: &Shard, id: &TransactionalId) -> bool {
     matches!(timeout(limits::LEADER_WAIT, finish(local, shard, id)).await, Ok(Ok(())))
 }
 
 /// Sends the verdict of a transactional id to all participants, if there is one to send.
 pub(super) async fn finish(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     shard: &Shard,
     id: &TransactionalId,
 ) -> Result<(), BrokerError> {

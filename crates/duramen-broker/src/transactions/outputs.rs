@@ -31,11 +31,11 @@ use crate::error::BrokerError;
 use crate::forward::execute::at_leader;
 use crate::forward::format::LeaderCall;
 use crate::groups::shard::Shard;
-use crate::local_node::LocalNode;
 use crate::parallel::in_parallel;
 use crate::publish::fitting;
 use crate::queues::OutputTopic;
 use crate::queues::settle::Resolver;
+use crate::serving_node::ServingNode;
 use crate::{groups, limits};
 
 /// The outputs of a commit, by partition.
@@ -131,7 +131,7 @@ fn for_member(error: BrokerError) -> BrokerError {
 
 /// A call that has claimed its transactional id.
 struct Commit<'a> {
-    local: &'a Arc<LocalNode>,
+    local: &'a Arc<ServingNode>,
     caller: &'a Caller,
     shard: &'a Shard,
     id: &'a TransactionalId,

@@ -15,9 +15,10 @@ use crate::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::fetch::PartitionName;
+use crate::groups::shard::Shard;
 use crate::limits;
-use crate::local_node::LocalNode;
 use crate::produce::{self, Source};
+use crate::serving_node::ServingNode;
 
 impl Broker {
     /// Prepares a partition that this node leads for the batches of a producer's transaction.
@@ -57,7 +58,7 @@ async fn begin(group: &RaftGroup, transaction: &Transaction) -> Result<(), Broke
 
 /// Executes [`TransactionCall::Write`]. The sequence numbers of the batches make it repeatable.
 pub(super) async fn write(
-    local: &LocalNode,
+    local: &ServingNode,
     id: TopicPartition,
     transaction: &Transaction,
     batches: Bytes,
@@ -75,7 +76,7 @@ pub(super) async fn write(
 
 /// Asks the coordinator for the open transaction that includes a participant.
 pub(crate) async fn join(
-    local: &Arc<LocalNode>,
+    local: &Arc<ServingNode>,
     membership: &Membership,
     participant: TopicPartition,
 ) -> Result<Transaction, BrokerError> {
@@ -89,13 +90,13 @@ pub(crate) async fn join(
 /// Stores a verdict in a partition or shard that this node leads. A full disk does not prevent this,
 /// because readers wait for it.
 pub(super) async fn end(
-    local: &LocalNode,
+    local: &ServingNode,
     id: TopicPartition,
     transaction: Transaction,
     verdict: Verdict,
 ) -> Result<(), BrokerError> {
     let handle = local.led(&local.find("", id.topic, id.partition)?)?;
-    match handle.shard() {
+    match Shard::of(&handle) {
         Some(shard) => {
             shard.change_transaction(TransactionChange::End(transaction, verdict)).await.map(drop)
         }

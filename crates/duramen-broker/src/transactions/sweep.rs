@@ -13,14 +13,15 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::{TransactionCall, ask, coordinator, participant};
 use crate::error::BrokerError;
-use crate::local_node::LocalNode;
+use crate::groups::shard::Shard;
+use crate::serving_node::ServingNode;
 use crate::{groups, limits, metrics};
 
 /// A transaction in a shard or partition that this node leads.
 type Found = (TopicPartition, Transaction);
 
 /// Never returns.
-pub(crate) async fn run(local: &Arc<LocalNode>) {
+pub(crate) async fn run(local: &Arc<ServingNode>) {
     let finishing = repeat(local, limits::TRANSACTION_SWEEP_INTERVAL, overdue, finish);
     let inquiring = repeat(local, limits::TRANSACTION_INQUIRY_INTERVAL, open, inquire);
     tokio::join!(finishing, inquiring);
@@ -28,10 +29,10 @@ pub(crate) async fn run(local: &Arc<LocalNode>) {
 
 /// Starts `work` for the transactions that `find` returns twice in a row. Most end in between.
 async fn repeat<'a, F: Future<Output = Result<(), BrokerError>>>(
-    local: &'a Arc<LocalNode>,
+    local: &'a Arc<ServingNode>,
     period: std::time::Duration,
-    find: fn(&LocalNode) -> Vec<Found>,
-    work: fn(&'a Arc<LocalNode>, Found) -> F,
+    find: fn(&ServingNode) -> Vec<Found>,
+    work: fn(&'a Arc<ServingNode>, Found) -> F,
 ) {
     let key = |(at, it): &Found| (*at, it.producer.id, it.number);
     let (mut seen, mut started) = (BTreeSet::new(), BTreeSet::new());
@@ -68,11 +69,13 @@ async fn repeat<'a, F: Future<Output = Result<(), BrokerError>>>(
 
 /// Returns the transactions of this node's coordinators that have a verdict, have timed out, or
 /// belong to a commit with outputs that has ended.
-fn overdue(local: &LocalNode) -> Vec<Found> {
+fn overdue(local: &ServingNode) -> Vec<Found> {
     let (now, mut found) = (local.host.time().now(), Vec::new());
     for id in shards(local) {
         let Some(handle) = local.replicas.get(id) else { continue };
-        let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else { continue };
+        let Some(shard) = Shard::of(&handle).filter(|shard| shard.term().is_some()) else {
+            continue;
+        };
         let state = shard.state();
         let due = state.coordinator().ongoing().filter(|(session, it)| {
             it.verdict.is_some()
@@ -85,10 +88,12 @@ fn overdue(local: &LocalNode) -> Vec<Found> {
 }
 
 /// Reports the unfinished transactions of this node's coordinators as metrics.
-pub(crate) fn report(local: &LocalNode) {
+pub(crate) fn report(local: &ServingNode) {
     let (now, mut count, mut age_ms) = (local.host.time().now(), 0, 0);
     for handle in shards(local).into_iter().filter_map(|id| local.replicas.get(id)) {
-        let Some(shard) = handle.shard().filter(|shard| shard.term().is_some()) else { continue };
+        let Some(shard) = Shard::of(&handle).filter(|shard| shard.term().is_some()) else {
+            continue;
+        };
         for (_, ongoing) in shard.state().coordinator().ongoing() {
             count += 1;
             age_ms = age_ms.max(now.millis_since(ongoing.started_at));
@@ -98,14 +103,14 @@ pub(crate) fn report(local: &LocalNode) {
 }
 
 /// Returns all shards.
-pub(crate) fn shards(local: &LocalNode) -> Vec<TopicPartition> {
+pub(crate) fn shards(local: &ServingNode) -> Vec<TopicPartition> {
     let state = local.metadata().state();
     let Some(topic) = state.topic(GROUPS_TOPIC) else { return Vec::new() };
     let ids = (0..).map(PartitionId::new).take(topic.partitions.len());
     ids.map(|partition| TopicPartition { topic: topic.id, partition }).collect()
 }
 
-async fn finish(local: &Arc<LocalNode>, (at, transaction): Found) -> Result<(), BrokerError> {
+async fn finish(local: &Arc<ServingNode>, (at, transaction): Found) -> Result<(), BrokerError> {
     let (shard, id) = (groups::find(local, at.partition)?, &transaction.id);
     if shard.state().coordinator().verify(id, transaction.producer, &[]) == Ok(&transaction) {
         let now = local.host.time().now();
@@ -121,10 +126,10 @@ async fn finish(local: &Arc<LocalNode>, (at, transaction): Found) -> Result<(), 
 }
 
 /// Returns the open transactions of the participants that this node leads.
-fn open(local: &LocalNode) -> Vec<Found> {
+fn open(local: &ServingNode) -> Vec<Found> {
     let mut found = Vec::new();
     for (id, handle) in local.replicas.all() {
-        match handle.shard() {
+        match Shard::of(&handle) {
             _ if handle.group.serving_term().is_none() => {}
             Some(shard) => found.extend(shard.state().staged().open().map(|it| (id, it.clone()))),
             None => handle
@@ -135,7 +140,7 @@ fn open(local: &LocalNode) -> Vec<Found> {
     found
 }
 
-async fn inquire(local: &Arc<LocalNode>, (at, transaction): Found) -> Result<(), BrokerError> {
+async fn inquire(local: &Arc<ServingNode>, (at, transaction): Found) -> Result<(), BrokerError> {
     // A recovery may have lost the shards.
     groups::make_topic(local).await?;
     match ask(local, &transaction.id, TransactionCall::Inquire(transaction.clone())).await? {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, SecurityOptions, StartOptions};
+use duramen_broker::{Broker, GroupOptions, NodeOptions, SecurityOptions, StartOptions};
 use duramen_command::context::Context;
 use duramen_command::error::{CliError, full_text};
 use duramen_command::limits::STOP_TIMEOUT;
@@ -258,28 +258,32 @@ async fn open(
 ) -> Result<Arc<Broker>, CliError> {
     let files_max = duramen_env::open_files_max();
     let options = StartOptions {
-        node: NodeId::new(config.id),
-        dir: config.dir.clone(),
-        seeds: config.seeds.clone(),
-        client_address: config.advertise.clone(),
-        peer_address: config.advertise_peer.clone(),
-        http_address: config.advertise_http.clone(),
-        external: config.external.advertised.clone(),
-        kafka_address: config.advertise_kafka.clone(),
-        group_initial_delay: config.group_initial_delay,
-        group_retention: config.group_retention,
-        rack: config.rack.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: FeatureLevel::NEWEST,
-        disk_reserve_bytes: config.disk_reserve_bytes,
-        balance_bytes_per_second: config.balance_bytes_per_second,
+        node: NodeOptions {
+            id: NodeId::new(config.id),
+            dir: config.dir.clone(),
+            seeds: config.seeds.clone(),
+            client_address: config.advertise.clone(),
+            peer_address: config.advertise_peer.clone(),
+            http_address: config.advertise_http.clone(),
+            external: config.external.advertised.clone(),
+            kafka_address: config.advertise_kafka.clone(),
+            rack: config.rack.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            level: FeatureLevel::NEWEST,
+            disk_reserve_bytes: config.disk_reserve_bytes,
+            balance_bytes_per_second: config.balance_bytes_per_second,
+            files_max,
+            snapshot_entries: None,
+            journal_bytes: None,
+            security,
+        },
+        groups: GroupOptions {
+            initial_delay: config.group_initial_delay,
+            retention: config.group_retention,
+            shards: None,
+            assignor: config.group_assignor,
+        },
         compaction_bytes_per_second: config.compaction_bytes_per_second,
-        files_max,
-        snapshot_entries: None,
-        journal_bytes: None,
-        group_shards: None,
-        group_assignor: config.group_assignor,
-        security,
     };
     let opening = env.clone();
     let opened = env.tasks.blocking("broker-open", move || Broker::open(&opening, options)).await;

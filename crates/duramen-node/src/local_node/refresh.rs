@@ -1,0 +1,72 @@
+//! Brings the node's copy of the metadata up to date: a linearizable read.
+
+use std::time::Duration;
+
+use duramen_boxed::boxed;
+use duramen_metadata::{Command, State};
+use duramen_types::{MetadataIndex, TopicId};
+use tokio::time::Instant;
+
+use super::LocalNode;
+use crate::limits;
+use crate::metadata::error::MetadataError;
+
+/// Looks something up in the metadata. If it is missing, another node may have created it a moment
+/// ago, so this node catches up and looks again.
+pub async fn find_fresh<T>(
+    local: &LocalNode,
+    find: impl Fn(&State) -> Option<T>,
+) -> Result<Option<T>, MetadataError> {
+    if let Some(found) = find(&local.metadata().state()) {
+        return Ok(Some(found));
+    }
+    refresh(local, limits::REFRESH_INTERVAL).await?;
+    Ok(find(&local.metadata().state()))
+}
+
+/// Waits until this node has applied every change that was committed before the call. Unlike
+/// [`find_fresh`], it has no limit of its rate, so it is only for work that writes anyway.
+#[boxed]
+pub async fn catch_up(local: &LocalNode) -> Result<(), MetadataError> {
+    refresh(local, Duration::ZERO).await
+}
+
+/// Commits an empty command, at least `interval` after the last one, and waits for it. Calls that
+/// arrive together share one command.
+async fn refresh(local: &LocalNode, interval: Duration) -> Result<(), MetadataError> {
+    let arrived = Instant::now();
+    let refreshing = async {
+        let mut refreshed_at = local.refreshed_at.lock().await;
+        if let Some(last) = *refreshed_at {
+            if last > arrived {
+                return Ok(());
+            }
+            tokio::time::sleep_until(last + interval).await;
+        }
+        let started = Instant::now();
+        local.writer.propose(&Command::MarkFormed(Vec::new())).await?;
+        *refreshed_at = Some(started);
+        Ok::<_, MetadataError>(())
+    };
+    let refreshed = tokio::time::timeout(limits::METADATA_WAIT, Box::pin(refreshing)).await;
+    refreshed.map_err(|_| MetadataError::Deadline(limits::METADATA_WAIT))?
+}
+
+/// Waits until all partitions of a topic are formed, or until a timeout. They will be formed
+/// eventually.
+pub async fn wait_formed(
+    local: &LocalNode,
+    topic: TopicId,
+    created: MetadataIndex,
+) -> MetadataIndex {
+    let formed = || {
+        let state = local.metadata().state();
+        state.topic_by_id(topic).is_none_or(|topic| topic.partitions.iter().all(|p| p.formed))
+    };
+    let mut changes = local.metadata().changes();
+    let waited = changes.wait_for(|_| formed());
+    match tokio::time::timeout(limits::FORM_WAIT, waited).await {
+        Ok(Ok(index)) => *index,
+        Ok(Err(_)) | Err(_) => created,
+    }
+}
