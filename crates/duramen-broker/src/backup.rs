@@ -1,6 +1,7 @@
 //! The reads of a backup that ordinary clients do not need: stored settings, ledgers, and the
 //! progress of compaction.
 
+pub(crate) mod restore;
 mod security;
 
 use std::sync::Arc;
@@ -13,12 +14,12 @@ use duramen_queue::{ExportedPage, Ledgers, PageError, ReadError};
 use duramen_raft::CompactionPlan;
 use duramen_types::{LedgerId, MetadataIndex, Offset, ProducerId, TopicId, label};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::fetch::{PartitionName, Reader};
 use crate::limits;
-use crate::serving_node::ServingNode;
+use crate::log::fetch::{PartitionName, Reader};
 
 pub use self::security::SecurityPage;
 

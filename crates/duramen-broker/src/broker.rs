@@ -14,13 +14,13 @@ use duramen_node::{Lifecycle, LocalNode, NodeError, Services};
 use duramen_proto::v1;
 use duramen_types::MetadataIndex;
 
-use crate::authorize::{Caller, Guard, Operation, Resource};
-use crate::background::Running;
+use crate::access::authorize::{Caller, Guard, Operation, Resource};
+use crate::access::logins::Logins;
+use crate::access::serving_node::ServingNode;
+use crate::dispatch::Running;
 use crate::error::BrokerError;
-use crate::forward::relay::Relay;
-use crate::logins::Logins;
+use crate::housekeeping::relay::Relay;
 use crate::options::StartOptions;
-use crate::serving_node::ServingNode;
 
 /// The operations of a node.
 #[derive(Debug)]

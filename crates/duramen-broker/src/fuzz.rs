@@ -12,7 +12,7 @@ use duramen_record::fuzz::seal_batches;
 use duramen_types::{ClusterId, NodeId, Offset, Timestamp};
 
 use crate::error::BrokerError;
-use crate::produce;
+use crate::log::produce;
 use crate::recovery::Surveys;
 
 /// The decoders of this crate.
@@ -93,7 +93,7 @@ fn produced(bytes: &[u8]) -> Verdict {
         return Verdict::Refused;
     };
     let (from, below) = (Offset::ZERO, Offset::new(u64::MAX));
-    match crate::record::plain_records(&[bytes], from, below) {
+    match crate::log::record::plain_records(&[bytes], from, below) {
         Ok(plain)
             if plain.next_offset == below && plain.records.len() as u64 != u64::from(records) =>
         {

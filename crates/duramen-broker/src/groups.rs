@@ -33,10 +33,10 @@ use duramen_node::{Founder, bounds, wait_formed};
 use duramen_types::{PartitionId, ReplicaId, Term, TopicId, TopicPartition};
 
 use self::shard::Shard;
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::serving_node::ServingNode;
 use crate::topics::refused;
 
 pub use self::classic::calls::ClassicDescription;

@@ -1,5 +1,7 @@
 //! Calls for listeners that keep their own state in the metadata and clean it up themselves.
 
+pub(crate) mod relay;
+
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use duramen_metadata::Queue;
 use duramen_node::find_fresh;
 use duramen_types::{NodeId, Timestamp};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::forward::send::await_applied;

@@ -6,11 +6,11 @@
 use duramen_metadata::{Queue, Settings};
 use percent_encoding::percent_decode_str;
 
-use crate::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::housekeeping::EXCHANGE_PREFIX;
 use crate::queues::is_topic_of;
-use crate::serving_node::ServingNode;
 
 /// Of an exchange: the exchange for the messages that no binding matches.
 pub const ALTERNATE: &str = "label.amqp.alternate-exchange";

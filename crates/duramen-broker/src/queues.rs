@@ -3,6 +3,7 @@
 
 pub(crate) mod actor;
 mod admin;
+pub(crate) mod background;
 mod format;
 mod inspect;
 mod jobs;

@@ -28,14 +28,14 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use self::copy::RegistryCopy;
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::compute::{ComputeSlots, Slot};
+use crate::dispatch::calls::at_leader;
 use crate::error::BrokerError;
-use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::limits;
-use crate::serving_node::ServingNode;
 use crate::topics::refused;
 
 pub use self::reader::SchemaReader;

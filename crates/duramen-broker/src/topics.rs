@@ -1,5 +1,7 @@
 //! Topics: create, alter, delete, list, describe.
 
+pub(crate) mod routes;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -14,11 +16,11 @@ use duramen_types::{
     TopicPartition,
 };
 
-use crate::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::admin::moves::ReplacementDescription;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::moves::ReplacementDescription;
-use crate::serving_node::{ResolvedPartition, ServingNode};
 
 /// A description of a topic.
 #[derive(Clone, Debug)]

@@ -19,10 +19,10 @@ use duramen_transaction::{Action, Producer, Reply, Transaction, TransactionalId,
 use duramen_types::TopicPartition;
 use serde::{Deserialize, Serialize};
 
+use crate::access::serving_node::ServingNode;
+use crate::dispatch::calls::at_leader;
 use crate::error::BrokerError;
-use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
-use crate::serving_node::ServingNode;
 use crate::{groups, limits};
 
 pub use self::admin::{ListedTransaction, TransactionList};

@@ -16,7 +16,7 @@ const SURVIVOR: &str = "duramen-broker/src/recovery/survivor.rs";
 /// Each call, and the files below `crates/` that may contain it.
 const CALLS: [(&str, &[&str]); 10] = [
     // A restore trims only the offsets that it has skipped.
-    ("propose_log_start", &[CONFIRMED, "duramen-broker/src/restore.rs"]),
+    ("propose_log_start", &[CONFIRMED, "duramen-broker/src/backup/restore.rs"]),
     ("trim_locally", &[CONFIRMED]),
     ("commit_compaction", &[CONFIRMED]),
     ("Proposal::LogStart", &[]),
@@ -70,7 +70,7 @@ mod tests {
         assert_eq!(count(new, "all.for_each(RaftGroup::trim_locally)"), 1);
         assert_eq!(count(new, "group.propose(Proposal::LogStart(index), term)"), 1);
         assert_eq!(count(new, "// trim_locally\nplan_remove_replica(); remove_replicas();"), 0);
-        assert_eq!(count("crates/duramen-broker/src/restore.rs", call), 1);
+        assert_eq!(count("crates/duramen-broker/src/backup/restore.rs", call), 1);
         for path in [&format!("crates/{CONFIRMED}"), "crates/duramen-raft/src/a.rs", "tests/a.rs"] {
             assert_eq!(count(path, call), 0, "{path}");
         }

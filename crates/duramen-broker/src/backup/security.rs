@@ -6,7 +6,7 @@ use duramen_boxed::boxed;
 use duramen_metadata::Refusal;
 use duramen_node::find_fresh;
 
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;

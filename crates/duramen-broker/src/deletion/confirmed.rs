@@ -6,9 +6,9 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_metadata::State;
 use duramen_node::catch_up;
 
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::serving_node::ServingNode;
 
 /// A planned deletion. It contains its bound, and the settings from which it was derived.
 pub trait Deletion {

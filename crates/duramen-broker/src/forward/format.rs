@@ -17,10 +17,10 @@ use duramen_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::authorize::{Operation, Origin, ResourceKind};
+use crate::access::authorize::{Operation, Origin, ResourceKind};
 use crate::error::BrokerError;
-use crate::fetch::{Fetched, Position};
-use crate::partition::Produced;
+use crate::log::fetch::{Fetched, Position};
+use crate::log::partition::Produced;
 use crate::transactions::{ListedTransaction, TransactionCall};
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -10,11 +10,12 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::format::{self, Answer, Failure, LeaderCall, PeerCall};
-use crate::authorize::Caller;
+use crate::access::authorize::Caller;
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
-use crate::partition::Produced;
-use crate::serving_node::ServingNode;
-use crate::{limits, produce};
+use crate::limits;
+use crate::log::partition::Produced;
+use crate::log::produce;
 
 /// Appends batches at their partition's leader. They are not sent again if the outcome is unknown.
 pub(crate) async fn produce(

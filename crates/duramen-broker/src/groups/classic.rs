@@ -1,7 +1,7 @@
 //! Coordinates the groups of the classic protocol: keeps their rebalances in memory, replicates the
 //! results and answers the waiting members. The rules are in `duramen_group::classic`.
 
-pub(super) mod calls;
+pub(crate) mod calls;
 mod moved;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

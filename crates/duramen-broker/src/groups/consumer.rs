@@ -17,7 +17,7 @@ use duramen_types::{Term, TopicPartition};
 use super::permissions::{authorize_change, authorize_subscription};
 use super::shard::Shard;
 use super::{Led, check_pattern};
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;

@@ -14,11 +14,11 @@ use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 
 use super::shard::Shard;
 use super::{find, shard_of};
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::serving_node::ServingNode;
 
 /// A description of a group.
 #[derive(Clone, Debug)]

@@ -7,9 +7,10 @@ use duramen_node::bounds::{self, Questions};
 
 use super::describe::{Lag, by_partition, lag, questions};
 use super::shard::Shard;
-use crate::serving_node::ServingNode;
+use crate::access::serving_node::ServingNode;
+use crate::admin::history;
 use crate::transactions::sweep::shards;
-use crate::{history, limits, metrics};
+use crate::{limits, metrics};
 
 /// Runs forever. If a group was deleted or has another coordinator, its gauges expire.
 pub(crate) async fn run(local: &Arc<ServingNode>) {

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use duramen_group::{PATTERN_BYTES_MAX, Subscription};
 
-use crate::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
-use crate::serving_node::ServingNode;
 
 pub(super) fn authorize_subscription(
     local: &ServingNode,

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use super::check_pattern;
 use super::permissions::authorize_subscription;
 use super::shard::{Shard, Submitted};
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
-use crate::serving_node::ServingNode;
 
 /// The assignment of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]

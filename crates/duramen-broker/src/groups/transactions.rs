@@ -11,7 +11,7 @@ use duramen_types::{FeatureLevel, TopicPartition};
 
 use super::shard::Shard;
 use super::{Led, shard_of, unexpected};
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;

@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::outputs::Outputs;
 use super::shared::{ActorHandle, PendingCall, ReplicaQueues};
 use super::view::{Parsed, View};
-use crate::authorize::Caller;
+use crate::access::authorize::Caller;
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
-use crate::serving_node::ServingNode;
 use crate::{limits, metrics};
 
 /// Executes a call in a partition that this node leads.

@@ -13,11 +13,11 @@ use duramen_types::{FeatureLevel, QueueId, label};
 
 use super::owners;
 use super::sources::{OpenQueue, Source, authorize_definition};
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::parallel::in_parallel;
-use crate::serving_node::ServingNode;
 use crate::topics::refused;
 use crate::{labels, limits};
 

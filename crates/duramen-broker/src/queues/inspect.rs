@@ -5,10 +5,10 @@ use duramen_queue::{Call, Event, Explanation, Filter, Peek, Peeked, Reply, Statu
 use duramen_types::Offset;
 
 use super::sources::{MessageId, Source};
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
 use crate::broker::Broker;
+use crate::dispatch::calls::at_leader;
 use crate::error::BrokerError;
-use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::limits;
 use crate::parallel::in_parallel;

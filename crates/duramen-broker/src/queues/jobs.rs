@@ -10,7 +10,7 @@ use duramen_types::Offset;
 use tokio::time::Instant;
 
 use super::sources::{MessageId, OpenQueue, Source, authorize_definition};
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;

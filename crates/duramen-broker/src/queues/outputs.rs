@@ -11,10 +11,10 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::forward::format::PeerCall;
 use crate::forward::send;
-use crate::serving_node::ServingNode;
 use crate::{limits, metrics};
 
 /// The tasks that send for one partition. They continue while its actor waits for a commit.

@@ -9,7 +9,7 @@ use duramen_node::find_fresh;
 use duramen_types::Timestamp;
 
 use super::admin::QueueEdit;
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::labels::CREATED_FOR;

@@ -6,11 +6,11 @@ use duramen_metadata::{
 };
 use duramen_types::FeatureLevel;
 
-use crate::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::serving_node::ServingNode;
 
 /// A dead-letter setting without a working owner.
 #[derive(Clone, Debug)]

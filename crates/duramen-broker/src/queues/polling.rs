@@ -11,7 +11,7 @@ use duramen_record::PlainRecord;
 
 use super::receive::{ReceiveRequest, Received};
 use super::sources::Source;
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 

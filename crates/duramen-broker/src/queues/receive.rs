@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::actor::release;
 use super::format::Receipt;
 use super::sources::{OpenQueue, Source};
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;

@@ -12,11 +12,11 @@ use tokio::sync::oneshot;
 
 use super::shared::NodeQueues;
 use super::view::destination;
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::forward::send;
-use crate::produce::{build, effective_timeout};
+use crate::log::produce::{build, effective_timeout};
 
 impl Broker {
     /// Appends a record and returns the reply with which a worker settles it. The record expires

@@ -11,7 +11,7 @@ use duramen_types::{PartitionId, Timestamp, TopicPartition};
 
 use super::format::Receipt;
 use super::view::destination;
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;

@@ -12,7 +12,7 @@ use duramen_record::PlainRecord;
 use duramen_types::{LedgerId, Offset, Term, TopicId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
-use crate::authorize::Caller;
+use crate::access::authorize::Caller;
 use crate::error::BrokerError;
 use crate::{limits, metrics};
 

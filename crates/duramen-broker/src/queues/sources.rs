@@ -9,13 +9,13 @@ use duramen_node::find_fresh;
 use duramen_queue::{Call, Outcome, Policy, Reply, Settlement, Summary};
 use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicPartition};
 
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
+use crate::dispatch::calls::at_leader;
 use crate::error::BrokerError;
-use crate::forward::execute::at_leader;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::limits;
-use crate::serving_node::ServingNode;
 
 /// A partition that a queue reads.
 #[derive(Clone, Debug, PartialEq, Eq)]

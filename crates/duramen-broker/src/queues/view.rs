@@ -21,10 +21,10 @@ use duramen_types::{
 use tokio::time::Instant;
 
 use super::shared::NextStart;
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::serving_node::ServingNode;
 
 #[derive(Debug)]
 pub(super) struct View {

@@ -8,14 +8,14 @@ use duramen_schema::{Record, Registry};
 use duramen_types::{Offset, TopicId, TopicPartition};
 use tokio::time::Instant;
 
+use crate::access::serving_node::ServingNode;
+use crate::dispatch::calls::fetch;
 use crate::error::BrokerError;
-use crate::fetch::Fetched;
-use crate::forward::execute::fetch;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::forward::send::route;
 use crate::limits;
-use crate::record::plain_records;
-use crate::serving_node::ServingNode;
+use crate::log::fetch::Fetched;
+use crate::log::record::plain_records;
 
 #[derive(Debug, Default)]
 pub(super) struct RegistryCopy {

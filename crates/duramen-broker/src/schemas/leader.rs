@@ -10,9 +10,10 @@ use duramen_types::{Offset, Term, TopicPartition};
 use tokio::time::timeout;
 
 use super::copy::catch_up;
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
-use crate::serving_node::ServingNode;
-use crate::{limits, produce};
+use crate::limits;
+use crate::log::produce;
 
 /// Executes a change after those that arrived earlier.
 pub(crate) async fn execute(

@@ -3,7 +3,7 @@
 
 use duramen_schema::{Change, Deletion, Schema};
 
-use crate::authorize::{Caller, Guard, Operation, Resource};
+use crate::access::authorize::{Caller, Guard, Operation, Resource};
 use crate::error::BrokerError;
 
 /// Returns the topic `T` for the subjects `T-key` and `T-value`. For other subjects, returns the

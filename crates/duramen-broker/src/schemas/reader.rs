@@ -8,7 +8,7 @@ use duramen_schema::{
 
 use super::SchemaError;
 use super::permissions::topic_of;
-use crate::authorize::{Caller, Guard, Operation, Resource};
+use crate::access::authorize::{Caller, Guard, Operation, Resource};
 use crate::error::BrokerError;
 
 /// The registry at one moment, as a caller may see it.

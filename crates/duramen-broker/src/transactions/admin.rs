@@ -12,12 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use super::sweep::shards;
 use super::{TransactionCall, ask, send};
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::fetch::PartitionName;
 use crate::forward::format::Answer;
 use crate::groups::shard::Shard;
+use crate::log::fetch::PartitionName;
 use crate::parallel::in_parallel;
 use crate::{groups, limits};
 

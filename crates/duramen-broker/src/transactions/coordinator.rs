@@ -14,14 +14,14 @@ use duramen_types::{FeatureLevel, TopicPartition};
 use tokio::time::timeout;
 
 use super::{Membership, TransactionCall, send};
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::groups::shard::Shard;
 use crate::groups::{self, Coordinator};
 use crate::limits;
 use crate::parallel::in_parallel;
-use crate::serving_node::ServingNode;
 
 impl Broker {
     /// Whether the cluster's feature level allows transactions.

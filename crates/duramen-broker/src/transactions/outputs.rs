@@ -25,17 +25,17 @@ use duramen_types::{FeatureLevel, Sequence, TopicPartition};
 use tokio::time::{Instant, timeout_at};
 
 use super::{TransactionCall, coordinator};
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
+use crate::dispatch::calls::at_leader;
 use crate::error::BrokerError;
-use crate::forward::execute::at_leader;
 use crate::forward::format::LeaderCall;
 use crate::groups::shard::Shard;
+use crate::log::publish::fitting;
 use crate::parallel::in_parallel;
-use crate::publish::fitting;
 use crate::queues::OutputTopic;
 use crate::queues::settle::Resolver;
-use crate::serving_node::ServingNode;
 use crate::{groups, limits};
 
 /// The outputs of a commit, by partition.

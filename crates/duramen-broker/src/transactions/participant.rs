@@ -11,14 +11,14 @@ use duramen_transaction::{Reply, Step, Transaction, TransactionError, Transactio
 use duramen_types::{FeatureLevel, TopicPartition};
 
 use super::{Membership, TransactionCall, ask};
-use crate::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
 use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::fetch::PartitionName;
 use crate::groups::shard::Shard;
 use crate::limits;
-use crate::produce::{self, Source};
-use crate::serving_node::ServingNode;
+use crate::log::fetch::PartitionName;
+use crate::log::produce::{self, Source};
 
 impl Broker {
     /// Prepares a partition that this node leads for the batches of a producer's transaction.

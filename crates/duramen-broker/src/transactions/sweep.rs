@@ -12,9 +12,9 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{TransactionCall, ask, coordinator, participant};
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::groups::shard::Shard;
-use crate::serving_node::ServingNode;
 use crate::{groups, limits, metrics};
 
 /// A transaction in a shard or partition that this node leads.

@@ -12,7 +12,7 @@ use duramen_group::{
 };
 use duramen_types::{Term, TopicPartition};
 
-use crate::authorize::{Caller, Operation};
+use crate::access::authorize::{Caller, Operation};
 use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::groups::shard::Shard;

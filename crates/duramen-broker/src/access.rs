@@ -1,0 +1,8 @@
+//! Who may call, and what: logins, permissions, quotas and the audit log.
+
+pub(crate) mod authorize;
+mod checks;
+pub(crate) mod login;
+pub(crate) mod logins;
+pub(crate) mod serving_node;
+pub(crate) mod signed;

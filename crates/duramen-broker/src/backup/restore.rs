@@ -1,0 +1,345 @@
+//! Fills new topics from a backup.
+//!
+//! A restore creates its topics with a mark that keeps clients, queues and retention away. Each step
+//! reads the committed state of a partition, and its entry is appended only directly after that
+//! state. So a repeated or concurrent step never stores anything twice.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_boxed::boxed;
+use duramen_metadata::{
+    Command, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, Topic, TopicChange, TopicRequest,
+    plan_restore_topic,
+};
+use duramen_node::{find_fresh, wait_formed};
+use duramen_queue::limits::RESTORED_COUNT_MAX;
+use duramen_queue::{Destination, ImportTarget, Ledgers};
+use duramen_raft::{Batches, Proposal, RaftGroup, Restored};
+use duramen_record::{Batch, Compression, split_batches};
+use duramen_types::{
+    FeatureLevel, LogIndex, MetadataIndex, Offset, Term, Timestamp, TopicId, TopicPartition,
+};
+use tokio::time::timeout;
+
+use super::find_ledger;
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::ServingNode;
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::limits;
+use crate::log::fetch::PartitionName;
+use crate::topics::refused;
+
+/// The steps that restore a partition, in their order.
+#[derive(Debug)]
+pub enum RestoreStep {
+    /// Moves the start and the end of an empty log towards an offset.
+    SkipTo(Offset),
+    /// Appends batches if their first offset is the end of the log.
+    Batches(Bytes),
+    /// Adds a page to the ledger of this queue, or to the unsent outputs if the name is empty.
+    Page(String, Bytes),
+    /// Prepares the partition for clients.
+    Complete {
+        /// The expected end of the log.
+        end_offset: Offset,
+        /// A client had deleted the records before this offset.
+        delete_before: Offset,
+    },
+}
+
+impl Broker {
+    /// Creates a topic for the restore of a backup, unless an earlier attempt has done so.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if another topic has the name.
+    #[boxed]
+    pub async fn begin_restore(
+        &self,
+        caller: &Caller,
+        mut request: TopicRequest,
+        backup: &str,
+        producer_id_end: u64,
+    ) -> Result<(Arc<Topic>, MetadataIndex), BrokerError> {
+        let local =
+            self.admit_operator(caller, &format!("restore the topic {:?}", request.name))?;
+        local.metadata().state().require(FeatureLevel::FOUR)?;
+        if backup.len() != 32 || !backup.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(BrokerError::invalid("backup", "must have 32 hexadecimal digits"));
+        }
+        check_count("producer_id_end", producer_id_end)?;
+        let found = find_fresh(local, |state| state.topic(&request.name).cloned()).await?;
+        if let Some(topic) = found.filter(|topic| topic.restored_from() == Some(backup)) {
+            return Ok((topic, local.metadata().applied()));
+        }
+        let (mut command, count) = {
+            let state = local.metadata().state();
+            request.avoid = local.nodes_down(&state);
+            let (now, random) = (local.host.time().now(), &mut || local.env.random.next_u64());
+            let count = producer_id_end.saturating_sub(state.producer_id_end());
+            (plan_restore_topic(&state, &request, now, random)?, count)
+        };
+        if let Command::CreateTopic(new) = &mut command {
+            new.settings.extend([RESTORED_FROM, RESTORING].map(|key| (key.into(), backup.into())));
+        }
+        if count > 0 {
+            change(local, &Command::AllocateProducers { count }).await?;
+        }
+        let index = change(local, &command).await?;
+        let topic = local.find_topic(&request.name, TopicId::NIL)?;
+        let index = wait_formed(local, topic.id, index).await;
+        Ok((topic, index))
+    }
+
+    /// Opens a restored topic for clients.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn finish_restore(
+        &self,
+        caller: &Caller,
+        name: &str,
+        backup: &str,
+        index: MetadataIndex,
+    ) -> Result<(Arc<Topic>, MetadataIndex), BrokerError> {
+        let local = self.admit_at(caller, Operation::Alter, Resource::Cluster, index).await?;
+        let topic = local.find_topic(name, TopicId::NIL)?;
+        if topic.restored_from() != Some(backup) {
+            return Err(BrokerError::invalid("topic", "was not created from this backup"));
+        }
+        // The clocks of the partitions' leaders may be ahead.
+        let ahead = i64::try_from(duramen_raft::limits::CLOCK_TOLERANCE.as_millis()).unwrap_or(0);
+        let latest = local.host.time().now().saturating_add_millis(ahead);
+        let until = topic.restored_until().unwrap_or(latest).as_millis();
+        let command = Command::AlterTopic(TopicChange {
+            name: name.to_owned(),
+            topic: topic.id,
+            set: [(RESTORED_UNTIL.to_owned(), until.to_string())].into(),
+            unset: vec![RESTORING.to_owned()],
+            replication_factor: None,
+        });
+        let index = change(local, &command).await?;
+        Ok((local.find_topic(name, topic.id)?, index))
+    }
+
+    /// Executes a step in a partition that this node leads. Returns the high watermark.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn restore_partition(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+        step: RestoreStep,
+    ) -> Result<Offset, BrokerError> {
+        let local =
+            self.admit_at(caller, Operation::Alter, Resource::Cluster, name.metadata_index).await?;
+        let _slot = local.restore_steps.try_acquire().map_err(|_| BrokerError::Overloaded)?;
+        let mut target = Target::open(local, name).await?;
+        match step {
+            RestoreStep::SkipTo(offset) => target.skip_to(offset).await?,
+            RestoreStep::Batches(batches) => target.append(batches).await?,
+            RestoreStep::Page(queue, page) => target.import(&queue, page).await?,
+            RestoreStep::Complete { end_offset, delete_before } => {
+                target.complete(end_offset, delete_before).await?;
+            }
+        }
+        Ok(target.end_offset)
+    }
+}
+
+/// A partition that is being restored, in the state before the entry at `index`.
+struct Target<'a> {
+    local: &'a Arc<ServingNode>,
+    id: TopicPartition,
+    group: Arc<RaftGroup>,
+    term: Term,
+    index: LogIndex,
+    end_offset: Offset,
+    ledgers: Ledgers,
+}
+
+impl<'a> Target<'a> {
+    async fn open(local: &'a Arc<ServingNode>, name: &PartitionName) -> Result<Self, BrokerError> {
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
+        let group = Arc::clone(&local.led(&found)?.group);
+        let term = group.serving_term().ok_or(BrokerError::NoLeader)?;
+        let progress = *group.progress().borrow();
+        let ledgers = group.with_ledgers(Clone::clone);
+        // If a queue has used the partition, this node learns here that the restore has ended.
+        local.metadata().wait_for(ledgers.metadata_index()).await?;
+        if !local.find_by_id(found.id)?.topic.is_restoring() {
+            return Err(BrokerError::invalid("topic", "is not being restored"));
+        }
+        if !local.host.may_lead_records(&group) {
+            return Err(BrokerError::DiskFull);
+        }
+        let (index, end_offset) = (progress.applied_end, progress.high_watermark);
+        if group.log_end() != index || group.is_disk_behind() {
+            return Err(BrokerError::Overloaded);
+        }
+        Ok(Self { local, id: found.id, group, term, index, end_offset, ledgers })
+    }
+
+    async fn commit(&mut self, entry: Restored) -> Result<(), BrokerError> {
+        if matches!(&entry, Restored::Ledger(changes) if changes.is_empty()) {
+            return Ok(());
+        }
+        let proposal = Proposal::Restore(self.index, Box::new(entry));
+        let committing = async { self.group.propose(proposal, self.term).await?.outcome().await };
+        let applied = timeout(limits::LEADER_CALL_TIMEOUT, committing).await;
+        if applied.map_err(|_| BrokerError::UnknownOutcome)??.rejected {
+            return Err(BrokerError::Overloaded);
+        }
+        self.index = self.index.next();
+        Ok(())
+    }
+
+    /// Skips offsets and trims the entries that stand for them. The log is then in the same state as
+    /// after retention.
+    async fn skip_to(&mut self, offset: Offset) -> Result<(), BrokerError> {
+        check_count("skip_to", offset.get())?;
+        let count = u32::try_from(offset.distance_from(self.end_offset)).unwrap_or(u32::MAX);
+        if count > 0 {
+            self.commit(Restored::Skip(count)).await?;
+            self.end_offset = self.end_offset.saturating_add(count.into());
+        }
+        let mut progress = self.group.progress();
+        let is_trimmed = progress.borrow().log_start_offset >= offset;
+        if self.end_offset != offset || is_trimmed || !self.ledgers.is_empty() {
+            return Ok(());
+        }
+        let trimming = async {
+            self.group.propose_log_start(self.index, self.term).await?;
+            let trimmed = progress.wait_for(|now| now.log_start_offset >= offset).await;
+            trimmed.map(drop).map_err(|_| BrokerError::NoLeader)
+        };
+        timeout(limits::LEADER_WAIT, trimming).await.map_err(|_| BrokerError::UnknownOutcome)?
+    }
+
+    async fn append(&mut self, payload: Bytes) -> Result<(), BrokerError> {
+        let (mut next, mut summaries, mut max_timestamp) =
+            (self.end_offset, Vec::new(), Timestamp::MIN);
+        for batch in split_batches(payload.clone()) {
+            let batch = batch?;
+            match batch.header().base_offset {
+                base if base == next => {}
+                base if base < next && summaries.is_empty() => return Ok(()),
+                _ => {
+                    return Err(BrokerError::invalid(
+                        "batches",
+                        format!("must continue at offset {next}"),
+                    ));
+                }
+            }
+            max_timestamp = max_timestamp.max(self.check(&batch).await?);
+            next = next.saturating_add(batch.header().offset_count().into());
+            summaries.push(batch.header().into());
+            tokio::task::coop::consume_budget().await;
+        }
+        let records = u32::try_from(next.distance_from(self.end_offset)).unwrap_or(0);
+        if records == 0 {
+            return Err(BrokerError::invalid("batches", "must have 1 to 2^32 - 1 records"));
+        }
+        self.commit(Restored::Batches(Batches { payload, summaries, records, max_timestamp }))
+            .await?;
+        self.end_offset = next;
+        Ok(())
+    }
+
+    /// Checks a saved batch. Returns the largest timestamp of its records.
+    async fn check(&self, batch: &Batch) -> Result<Timestamp, BrokerError> {
+        let (local, header) = (self.local, batch.header());
+        let is_whole = header.record_count == header.offset_count();
+        if !is_whole || header.attributes.is_transactional() {
+            local.metadata().state().require(FeatureLevel::FIVE)?;
+        }
+        if is_whole {
+            // The topic's limit may have been higher when the batch was produced.
+            return Ok(local.checks.check(batch.bytes(), usize::MAX).await?.max_timestamp);
+        }
+        // The backup also has an empty batch for each marker and each aborted batch.
+        if header.record_count == 0 && header.attributes.compression()? == Compression::None {
+            return check_compacted(batch);
+        }
+        let batch = batch.clone();
+        local
+            .opening_reads
+            .reserve()
+            .await
+            .run("batch-check", move || check_compacted(&batch))
+            .await
+    }
+
+    async fn import(&mut self, queue: &str, page: Bytes) -> Result<(), BrokerError> {
+        let ledger = match queue {
+            "" => None,
+            _ => Some(find_ledger(self.local, queue, self.id.topic).await?),
+        };
+        // A remaining clone would make the append copy the ledger.
+        let ledgers = std::mem::take(&mut self.ledgers);
+        let (local, end_offset) = (Arc::clone(self.local), self.end_offset);
+        let importing = move || match ledger {
+            Some(ledger) => ledgers.import_ledger(ImportTarget { ledger, end_offset }, &page),
+            None => ledgers.import_outputs(&page, |name| {
+                let topic = local.find_topic(name, TopicId::NIL).ok()?;
+                let partitions = u32::try_from(topic.partitions.len()).ok()?;
+                topic.restored_from().map(|_| Destination { topic: topic.id, partitions })
+            }),
+        };
+        let entry =
+            self.local.opening_reads.reserve().await.run("ledger-import", importing).await?;
+        self.commit(Restored::Ledger(entry.into())).await
+    }
+
+    async fn complete(&mut self, end: Offset, first_offset: Offset) -> Result<(), BrokerError> {
+        if end != self.end_offset || first_offset > end {
+            let rule = format!("the partition ends at offset {}", self.end_offset);
+            return Err(BrokerError::invalid("complete", rule));
+        }
+        let start = self.group.progress().borrow().log_start_offset.max(first_offset);
+        let entry = {
+            let state = self.local.metadata().state();
+            self.ledgers.begin_missing(state.queues().of_topic(self.id.topic).map(|it| it.0), start)
+        };
+        self.commit(Restored::Ledger(entry.into())).await?;
+        self.commit(Restored::End).await?;
+        if first_offset > Offset::ZERO {
+            change(self.local, &Command::DeleteRecords { partition: self.id, first_offset })
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks a batch from which compaction has removed records. Returns their largest timestamp.
+fn check_compacted(batch: &Batch) -> Result<Timestamp, BrokerError> {
+    let (records, attributes) = (batch.header().offset_count(), batch.header().attributes);
+    if records > limits::BATCH_RECORDS_MAX {
+        return Err(BrokerError::TooManyRecords { records });
+    }
+    if attributes.is_control() || attributes.is_log_append_time() || attributes.has_delete_horizon()
+    {
+        return Err(BrokerError::invalid("batches", "must have the flags of produced batches"));
+    }
+    batch.view().validate()?;
+    let payload = batch.payload(limits::DECOMPRESSED_BYTES_MAX)?;
+    batch.records(&payload).try_fold(Timestamp::MIN, |max, record| Ok(max.max(record?.timestamp)))
+}
+
+fn check_count(field: &'static str, count: u64) -> Result<(), BrokerError> {
+    if count > RESTORED_COUNT_MAX {
+        return Err(BrokerError::invalid(field, format!("must be at most {RESTORED_COUNT_MAX}")));
+    }
+    Ok(())
+}
+
+async fn change(local: &ServingNode, command: &Command) -> Result<MetadataIndex, BrokerError> {
+    match local.writer.propose(command).await? {
+        (_, outcome @ Outcome::Refused(_)) => Err(refused(outcome)),
+        (index, _) => Ok(index),
+    }
+}

@@ -1,0 +1,65 @@
+//! Carries a listener's question to the same listener on another node, together with its caller.
+//!
+//! The broker does not look into questions. The listener that answers calls its own broker with
+//! that caller, so every operation is authorized where it is executed.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_boxed::boxed;
+use duramen_types::{FeatureLevel, NodeId};
+use futures::future::BoxFuture;
+
+use crate::access::authorize::Caller;
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::forward::format::{Answer, PeerCall};
+use crate::forward::send::send;
+
+/// Answers the questions of [`Broker::relay`].
+pub trait Relay: fmt::Debug + Send + Sync {
+    /// Returns the encoded answer or error. The future is dropped if the asking node gives up.
+    fn answer(&self, caller: Caller, question: Bytes) -> BoxFuture<'_, Bytes>;
+}
+
+impl Broker {
+    /// Sets the receiver of questions from other nodes. Call this once, before [`Self::run`].
+    pub fn set_relay(&self, relay: Arc<dyn Relay>) {
+        self.relay.get_or_init(|| relay);
+    }
+
+    /// Returns the id of this node, and those of all nodes.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the caller has no identity or the node is not ready.
+    pub fn node_ids(&self, caller: &Caller) -> Result<(NodeId, Vec<NodeId>), BrokerError> {
+        let local = self.admit_user(caller)?;
+        let all = local.metadata().state().nodes().map(|node| node.id).collect();
+        Ok((local.host.identity().node, all))
+    }
+
+    /// Sends a question to the [`Relay`] of another node, once.
+    ///
+    /// # Errors
+    /// [`BrokerError::NoLeader`] if the node was not reached, and [`BrokerError::UnknownOutcome`]
+    /// if it did not answer.
+    #[boxed]
+    pub async fn relay(
+        &self,
+        caller: &Caller,
+        node: NodeId,
+        question: Bytes,
+    ) -> Result<Bytes, BrokerError> {
+        let local = self.admit_user(caller)?;
+        local.metadata().state().require(FeatureLevel::SIX)?;
+        if !local.host.is_node_up(node) {
+            return Err(BrokerError::NoLeader);
+        }
+        let call = PeerCall::Relay(Box::new(caller.origin()), question);
+        match send(local, node, call).await? {
+            Answer::Relayed(answer) => Ok(answer),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+}

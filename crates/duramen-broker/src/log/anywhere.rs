@@ -1,0 +1,126 @@
+//! Produces and fetches for clients that do not know the leaders of partitions.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_boxed::boxed;
+use duramen_net::Account;
+use duramen_node::find_fresh;
+use duramen_types::{FeatureLevel, PartitionId, TopicId};
+use tokio::time::Instant;
+
+use super::fetch::{FetchLimits, Fetched, PartitionName, Position, Reader};
+use super::partition::Produced;
+use super::produce::{ProducePayload, ProduceRequest, effective_timeout};
+use crate::access::authorize::{Caller, Operation};
+use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::broker::Broker;
+use crate::dispatch::calls::at_leader;
+use crate::error::BrokerError;
+use crate::forward::format::{Answer, LeaderCall};
+use crate::forward::send;
+use crate::limits;
+
+impl Broker {
+    /// Appends records to a partition, and forwards them if another node leads it.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn produce_anywhere(
+        &self,
+        caller: &Caller,
+        mut request: ProduceRequest,
+    ) -> Result<Produced, BrokerError> {
+        let local = self.admit_user(caller)?;
+        let batches = request.payload.into_batches(local.host.time().now())?;
+        request.payload = ProducePayload::Batches(batches.clone());
+        local.metadata().wait_for(request.metadata_index).await?;
+        local.authorize_topic(caller, Operation::Write, &request.topic, request.topic_id)?;
+        let found = find(local, &request.topic, request.topic_id, request.partition).await?;
+        if !is_forwarded(local, &found) {
+            drop(batches);
+            return self.produce(caller, request).await;
+        }
+        let checked = local.checks.check(&batches, found.batch_bytes_max()).await?;
+        checked.check_keys(&found.topic)?;
+        if let Some(run) = checked.producer {
+            local.metadata().check_issued(run.producer).await?;
+        }
+        let producing = send::produce(local, Some(caller), found.id, batches);
+        let produced = tokio::time::timeout(effective_timeout(request.timeout), producing).await;
+        produced.map_err(|_| BrokerError::UnknownOutcome)?
+    }
+
+    /// Reads batches from a position. If another node leads the partition, that node reads them,
+    /// and the call waits only for the first record.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn fetch_anywhere(
+        &self,
+        caller: &Caller,
+        (name, mut position): (&PartitionName, Position),
+        wanted: FetchLimits,
+        account: &Account,
+    ) -> Result<Fetched, BrokerError> {
+        let local = self.admit_user(caller)?;
+        local.metadata().wait_for(name.metadata_index).await?;
+        local.authorize_topic(caller, Operation::Read, &name.topic, name.topic_id)?;
+        let found = find(local, &name.topic, name.topic_id, name.partition).await?;
+        if !is_forwarded(local, &found) {
+            let reader = Reader::open(local, &found)?;
+            let fetched =
+                reader.fetch(reader.locate(position).await?.offset, wanted, account).await?;
+            return Ok(fetched.cut(wanted.most_bytes())?.0);
+        }
+        let ask = |call| at_leader(local, Some(caller), found.id, call, limits::LEADER_WAIT);
+        let deadline = Instant::now() + wanted.wait_max.min(limits::FETCH_WAIT_MAX);
+        let offset = loop {
+            let wait = deadline.saturating_duration_since(Instant::now()).min(limits::WAIT_SLICE);
+            match ask(LeaderCall::Locate(position, wait)).await? {
+                Answer::Located { offset, has_records: false } if Instant::now() < deadline => {
+                    position = Position::Offset(offset);
+                }
+                Answer::Located { offset, .. } => break offset,
+                _ => return Err(BrokerError::UnexpectedAnswer),
+            }
+        };
+        let mut needed = usize::try_from(wanted.most_bytes()).unwrap_or(usize::MAX);
+        loop {
+            let mut charge = account.take(needed, needed).await;
+            let (mut fetched, unstable) =
+                match ask(LeaderCall::Fetch(offset, wanted.bytes_max)).await? {
+                    Answer::Fetched(fetched) => (fetched, 0),
+                    Answer::Unstable(fetched, count) => (fetched, count),
+                    _ => return Err(BrokerError::UnexpectedAnswer),
+                };
+            fetched.stability.last_stable_offset = fetched.high_watermark;
+            fetched.stability.high_watermark = fetched.high_watermark.saturating_add(unstable);
+            needed = fetched.batches.iter().map(Bytes::len).sum();
+            if charge.resize(needed) {
+                return Ok(Fetched { charge: Some(Arc::new(charge)), ..fetched });
+            }
+        }
+    }
+}
+
+/// Whether another node leads the partition, or may do so soon, and accepts forwarded calls.
+fn is_forwarded(local: &ServingNode, found: &ResolvedPartition) -> bool {
+    matches!(local.led(found), Err(BrokerError::NotLeader { .. } | BrokerError::NoLeader))
+        && local.metadata().level() >= FeatureLevel::TWO
+}
+
+/// Finds a partition, even if another node created its topic a moment ago.
+async fn find(
+    local: &ServingNode,
+    topic: &str,
+    id: TopicId,
+    partition: PartitionId,
+) -> Result<ResolvedPartition, BrokerError> {
+    if id.is_nil() {
+        find_fresh(local, |state| state.topic(topic).map(drop)).await?;
+    }
+    local.find_for_clients(topic, id, partition)
+}

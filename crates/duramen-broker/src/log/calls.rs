@@ -1,0 +1,150 @@
+//! Authorizes the calls that write and read the records of partitions which this node leads.
+
+use duramen_boxed::boxed;
+use duramen_types::{Offset, Term, TopicId};
+
+use super::fetch::{Fetched, Isolation, ListedOffset, PartitionName, Position, Reader};
+use super::partition::Produced;
+use super::produce::{ProduceRequest, Queued, Source, queue};
+use super::record::{PlainRecords, plain_records};
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+
+impl Broker {
+    /// Appends records to a partition that this node leads.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn produce(
+        &self,
+        caller: &Caller,
+        request: ProduceRequest,
+    ) -> Result<Produced, BrokerError> {
+        self.queue_produce(caller, request).await?.answer().await
+    }
+
+    /// Validates and queues a request. Requests that a caller queues one after another are appended
+    /// in this order.
+    ///
+    /// # Errors
+    /// [`BrokerError`]; nothing was appended in this case.
+    #[boxed]
+    pub async fn queue_produce(
+        &self,
+        caller: &Caller,
+        request: ProduceRequest,
+    ) -> Result<Queued, BrokerError> {
+        let started = tokio::time::Instant::now();
+        let local = self.admit_user(caller)?;
+        // Plain records need many times the memory of a batch, so they must not wait.
+        let batches = request.payload.into_batches(local.host.time().now())?;
+        local.metadata().wait_for(request.metadata_index).await?;
+        local.authorize_topic(caller, Operation::Write, &request.topic, request.topic_id)?;
+        let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
+        let transactional_id = request.transactional_id.as_ref();
+        if let Some(id) = transactional_id {
+            self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        }
+        let queued =
+            queue(local, &found, (batches, transactional_id), Source::Client, request.refused_for)
+                .await?;
+        Ok(queued.with_timeout(started, request.timeout))
+    }
+
+    /// Opens a partition for reading. This node must be its leader.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the partition is unknown, or if this node does not lead it.
+    #[boxed]
+    pub async fn reader(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+    ) -> Result<Reader, BrokerError> {
+        self.open_reader(caller, Operation::Read, name).await
+    }
+
+    /// Like [`Self::reader`], for a caller that needs only offsets.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if the partition is unknown, or if this node does not lead it.
+    #[boxed]
+    pub async fn offset_reader(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+    ) -> Result<OffsetReader, BrokerError> {
+        self.open_reader(caller, Operation::Describe, name).await.map(OffsetReader)
+    }
+
+    pub(crate) async fn open_reader(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        name: &PartitionName,
+    ) -> Result<Reader, BrokerError> {
+        let local = self.admit_user(caller)?;
+        local.metadata().wait_for(name.metadata_index).await?;
+        local.authorize_topic(caller, operation, &name.topic, name.topic_id)?;
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
+        Reader::open(local, &found)
+    }
+
+    /// Returns the records of fetched batches in plain form, as many as fit into a response.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if a batch is invalid or its first record has too many headers.
+    #[boxed]
+    pub async fn plain_records(&self, fetched: &Fetched) -> Result<PlainRecords, BrokerError> {
+        let (from, below) = (fetched.start_offset, fetched.next_offset);
+        let batches = fetched.batches.clone();
+        let slot = self.local()?.opening_reads.reserve().await;
+        slot.run("open-batches", move || plain_records(&batches, from, below)).await
+    }
+}
+
+/// A [`Reader`] that cannot read records.
+#[derive(Debug)]
+pub struct OffsetReader(Reader);
+
+impl OffsetReader {
+    /// Changes what the reader sees of transactions.
+    #[must_use]
+    pub fn with_isolation(self, isolation: Isolation) -> Self {
+        Self(self.0.with_isolation(isolation))
+    }
+
+    /// Returns the topic's id.
+    #[must_use]
+    pub const fn topic_id(&self) -> TopicId {
+        self.0.topic_id()
+    }
+
+    /// Like [`Reader::locate`].
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn locate(&self, position: Position) -> Result<ListedOffset, BrokerError> {
+        self.0.locate(position).await
+    }
+
+    /// Like [`Reader::check_epoch`].
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    pub fn check_epoch(&self, known: Option<Term>) -> Result<(), BrokerError> {
+        self.0.check_epoch(known)
+    }
+
+    /// Like [`Reader::epoch_end`].
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn epoch_end(&self, epoch: Term) -> Result<Option<(Term, Offset)>, BrokerError> {
+        self.0.epoch_end(epoch).await
+    }
+}

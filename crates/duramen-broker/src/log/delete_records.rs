@@ -1,0 +1,46 @@
+//! Deletes the oldest records of a partition at a client's request.
+//!
+//! The metadata contains the first remaining offset. All replicas hide earlier records immediately,
+//! and retention removes their segments later.
+
+use duramen_boxed::boxed;
+use duramen_metadata::{Command, Outcome};
+use duramen_types::{Offset, TopicPartition};
+
+use super::fetch::PartitionName;
+use crate::access::authorize::{Caller, Operation};
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::topics::refused;
+
+impl Broker {
+    /// Deletes the records of a partition before an offset, or all of them. This node must be the
+    /// leader. Returns the first remaining offset.
+    ///
+    /// # Errors
+    /// [`BrokerError`]; `OffsetOutOfRange` if the offset is after the high watermark.
+    #[boxed]
+    pub async fn delete_records(
+        &self,
+        caller: &Caller,
+        name: &PartitionName,
+        before: Option<Offset>,
+    ) -> Result<Offset, BrokerError> {
+        let reader = self.open_reader(caller, Operation::Delete, name).await?;
+        let local = self.local()?;
+        local.find("", reader.topic_id(), name.partition)?.check_writable()?;
+        reader.lease()?;
+        let now = reader.progress();
+        let first_offset = before.unwrap_or(now.high_watermark);
+        if first_offset <= now.log_start_offset {
+            return Ok(now.log_start_offset);
+        }
+        reader.check_range(first_offset, now)?;
+        let partition = TopicPartition { topic: reader.topic_id(), partition: name.partition };
+        let command = Command::DeleteRecords { partition, first_offset };
+        match local.writer.propose(&command).await?.1 {
+            Outcome::TopicAltered { .. } => Ok(reader.progress().log_start_offset),
+            outcome => Err(refused(outcome)),
+        }
+    }
+}

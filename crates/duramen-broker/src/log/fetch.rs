@@ -1,0 +1,522 @@
+//! Fetching: returns committed batches of a partition, from a position up to the high watermark.
+
+mod timestamp;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_boxed::boxed;
+use duramen_log::LogError;
+use duramen_net::{Account, Charge};
+use duramen_node::OpenReplica;
+use duramen_raft::{Checksums, FetchedBatches, Progress, RaftGroup};
+use duramen_record::split_batches;
+use duramen_transaction::AbortedRanges;
+use duramen_types::{
+    ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
+};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::partition::WriteQueue;
+use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::error::BrokerError;
+use crate::{limits, metrics};
+
+/// The position to read from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Position {
+    /// The record with this offset. At the high watermark, the next record.
+    Offset(Offset),
+    /// The first record with this timestamp or a later one.
+    Timestamp(Timestamp),
+    /// The first record with the latest timestamp of all.
+    LatestTimestamp,
+    /// The first retained record.
+    First,
+    /// This many records before the high watermark.
+    Last(u64),
+}
+
+/// What a reader sees of transactions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Isolation {
+    /// The last stable offset takes the place of the high watermark. Markers and aborted batches are
+    /// replaced with empty batches.
+    #[default]
+    Filtered,
+    /// The last stable offset takes the place of the high watermark. The client skips markers and
+    /// aborted batches (Kafka's `read_committed`).
+    Committed,
+    /// All batches (Kafka's `read_uncommitted`).
+    Uncommitted,
+}
+
+/// The transactions of a partition at the time of a fetch.
+#[derive(Clone, Debug, Default)]
+pub struct Stability {
+    /// The high watermark, regardless of the reader's isolation.
+    pub high_watermark: Offset,
+    /// The first offset of the oldest open transaction, or else the high watermark.
+    pub last_stable_offset: Offset,
+    /// The aborted transactions among the batches; only for [`Isolation::Committed`].
+    pub aborted: AbortedRanges,
+}
+
+/// The partition to read.
+#[derive(Clone, Debug)]
+pub struct PartitionName {
+    /// The topic's name.
+    pub topic: String,
+    /// The topic's id; with the nil id, the topic can have any id.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionId,
+    /// The metadata index that this node must have applied first.
+    pub metadata_index: MetadataIndex,
+}
+
+/// How much to read and how long to wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct FetchLimits {
+    /// The approximate maximum size in bytes; 0 means 1 MiB.
+    pub bytes_max: u64,
+    /// The number of bytes to wait for; 0 means 1.
+    pub bytes_min: u64,
+    /// The maximum wait; zero does not wait.
+    pub wait_max: Duration,
+}
+
+impl FetchLimits {
+    /// Returns the approximate maximum size in bytes.
+    #[must_use]
+    pub fn most_bytes(&self) -> u64 {
+        match self.bytes_max {
+            0 => limits::FETCH_BYTES_DEFAULT,
+            bytes => bytes.min(limits::FETCH_BYTES_MAX),
+        }
+    }
+}
+
+/// The result of a fetch.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Fetched {
+    /// The topic's id.
+    pub topic_id: TopicId,
+    /// The leader's term.
+    pub leader_epoch: Term,
+    /// The first retained offset.
+    pub log_start_offset: Offset,
+    /// The offset after the last record that the reader may see.
+    pub high_watermark: Offset,
+    /// The offset of the first requested record. The first batch may contain earlier ones, which
+    /// must be skipped.
+    pub start_offset: Offset,
+    /// The offset after the last returned record.
+    pub next_offset: Offset,
+    /// Concatenated batches, one item per log entry; empty if there were none in time.
+    pub batches: Vec<Bytes>,
+    /// The memory of the batches, which is charged to the client's connection.
+    #[serde(skip)]
+    pub charge: Option<Arc<Charge>>,
+    /// The state of transactions.
+    #[serde(skip)]
+    pub stability: Stability,
+}
+
+impl Fetched {
+    /// Returns the number of offsets that open transactions hold back.
+    #[must_use]
+    pub const fn unstable_offsets(&self) -> u64 {
+        self.stability.high_watermark.distance_from(self.stability.last_stable_offset)
+    }
+
+    /// Splits off the first part with about `bytes_max` bytes but at least one batch, if a single
+    /// log entry is larger than that. Batches before the start offset are removed.
+    ///
+    /// # Errors
+    /// Returns an error if the batches are invalid.
+    pub fn cut(mut self, bytes_max: u64) -> Result<(Self, Option<Self>), BrokerError> {
+        let entry = match &self.batches[..] {
+            [entry] if entry.len() as u64 > bytes_max => entry.clone(),
+            _ => return Ok((self, None)),
+        };
+        let (mut begin, mut end, mut next_offset) = (0, 0, self.start_offset);
+        for batch in split_batches(entry.clone()) {
+            let batch = batch?;
+            let after = end + batch.bytes().len();
+            if batch.header().next_offset() <= self.start_offset {
+                begin = after;
+            } else if end > begin && (after - begin) as u64 > bytes_max {
+                let batches = vec![entry.slice(end..)];
+                let (charge, stability) = (self.charge.clone(), self.stability.clone());
+                let rest = Self { start_offset: next_offset, batches, charge, stability, ..self };
+                (self.next_offset, self.batches) = (next_offset, vec![entry.slice(begin..end)]);
+                return Ok((self, Some(rest)));
+            } else {
+                next_offset = batch.header().next_offset();
+            }
+            end = after;
+        }
+        self.batches = vec![entry.slice(begin..)];
+        Ok((self, None))
+    }
+}
+
+/// The offset of a position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListedOffset {
+    /// The offset.
+    pub offset: Offset,
+    /// The first retained offset.
+    pub log_start_offset: Offset,
+    /// The offset after the last record that the reader may see.
+    pub high_watermark: Offset,
+    /// The leader's term.
+    pub leader_epoch: Term,
+    /// Compaction may have removed records before this offset.
+    pub compacted_offset: Offset,
+    /// The timestamp of the record, if it was found by its timestamp.
+    pub timestamp: Option<Timestamp>,
+}
+
+/// A partition that a caller may read and that this node leads.
+#[derive(Debug)]
+pub struct Reader {
+    local: Arc<ServingNode>,
+    id: TopicPartition,
+    handle: Arc<OpenReplica>,
+    topic_id: TopicId,
+    term: Term,
+    isolation: Isolation,
+    checksums: Checksums,
+}
+
+impl Reader {
+    pub(crate) fn open(
+        local: &Arc<ServingNode>,
+        found: &ResolvedPartition,
+    ) -> Result<Self, BrokerError> {
+        found.check_complete()?;
+        let handle = local.led(found)?;
+        let (term, _) = handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
+        let local = Arc::clone(local);
+        Ok(Self {
+            local,
+            id: found.id,
+            handle,
+            topic_id: found.id.topic,
+            term,
+            isolation: Isolation::default(),
+            checksums: Checksums::default(),
+        })
+    }
+
+    pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
+        Self { isolation, ..self }
+    }
+
+    /// Declares whether the client verifies the checksum of every batch.
+    pub const fn set_verified_by_client(&mut self, is_verified: bool) {
+        self.checksums = if is_verified { Checksums::Client } else { Checksums::Node };
+    }
+
+    /// Continues with a reader that was opened later for the same client.
+    pub fn replace(&mut self, later: Self) {
+        *self = Self { isolation: self.isolation, checksums: self.checksums, ..later };
+    }
+
+    /// Returns the offset after the last record that this reader may see.
+    pub(crate) fn end(&self, now: &Progress) -> Offset {
+        match self.isolation {
+            Isolation::Uncommitted => now.high_watermark,
+            Isolation::Filtered | Isolation::Committed => now.last_stable_offset,
+        }
+    }
+
+    /// Reads batches that this reader may see.
+    pub(crate) async fn read_visible(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+    ) -> Result<FetchedBatches, BrokerError> {
+        let group = self.group();
+        let read = match self.isolation {
+            Isolation::Filtered => group.read_filtered(offset, bytes_max, self.checksums).await,
+            Isolation::Committed => group.read_stable(offset, bytes_max).await,
+            Isolation::Uncommitted => group.read(offset, bytes_max).await,
+        };
+        read.map_err(|error| self.storage(&error))
+    }
+
+    /// Returns the result of a fetch. `now` must not be older than the batches.
+    pub(crate) fn fetched(
+        &self,
+        offset: Offset,
+        now: Progress,
+        read: Option<(FetchedBatches, Charge)>,
+    ) -> Fetched {
+        let (read, charge) = read.unzip();
+        let none = || FetchedBatches { next_offset: offset, ..FetchedBatches::default() };
+        let FetchedBatches { batches, next_offset, aborted } = read.unwrap_or_else(none);
+        let Progress { high_watermark, last_stable_offset, log_start_offset, .. } = now;
+        Fetched {
+            topic_id: self.topic_id,
+            leader_epoch: self.term,
+            log_start_offset,
+            high_watermark: self.end(&now),
+            start_offset: offset,
+            next_offset,
+            batches,
+            charge: charge.map(Arc::new),
+            stability: Stability { high_watermark, last_stable_offset, aborted },
+        }
+    }
+
+    /// Returns the term in which this node leads the partition.
+    #[must_use]
+    pub const fn leader_epoch(&self) -> Term {
+        self.term
+    }
+
+    pub(crate) fn group(&self) -> &Arc<RaftGroup> {
+        &self.handle.group
+    }
+
+    /// Returns the topic's id.
+    #[must_use]
+    pub const fn topic_id(&self) -> TopicId {
+        self.topic_id
+    }
+
+    /// Returns the current offset of a position.
+    ///
+    /// # Errors
+    /// Returns a [`BrokerError`] if this node is no longer the leader, or if the log cannot be
+    /// read.
+    #[boxed]
+    pub async fn locate(&self, position: Position) -> Result<ListedOffset, BrokerError> {
+        self.lease()?;
+        let progress = self.progress();
+        let (end, mut timestamp) = (self.end(&progress), None);
+        let offset = match position {
+            Position::Offset(offset) => offset,
+            Position::First => progress.log_start_offset,
+            Position::Last(count) => end.saturating_sub(count).max(progress.log_start_offset),
+            Position::Timestamp(_) | Position::LatestTimestamp => {
+                let time = match position {
+                    Position::Timestamp(time) => Some(time),
+                    _ => self.latest_timestamp(),
+                };
+                let found = match time {
+                    Some(time) => self.find(time, progress).await?,
+                    None => None,
+                };
+                let found =
+                    found.filter(|(offset, _)| *offset < end || end == progress.high_watermark);
+                timestamp = found.map(|(_, time)| time);
+                found.map_or(end, |(offset, _)| offset)
+            }
+        };
+        Ok(ListedOffset {
+            offset,
+            log_start_offset: progress.log_start_offset,
+            high_watermark: end,
+            leader_epoch: self.term,
+            compacted_offset: self.group().compacted_offset(),
+            timestamp,
+        })
+    }
+
+    fn latest_timestamp(&self) -> Option<Timestamp> {
+        let segments = self.handle.group.segments();
+        let latest = segments.iter().map(|segment| segment.max_timestamp).max();
+        latest.filter(|time| *time > Timestamp::MIN)
+    }
+
+    /// Finds the first record with a timestamp or a later one. Returns its offset and timestamp.
+    async fn find(
+        &self,
+        time: Timestamp,
+        progress: Progress,
+    ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
+        let (group, begin) = (Arc::clone(self.group()), progress.log_start_offset);
+        let search = move || timestamp::search(&group, time, begin);
+        let slot = self.local.timestamp_searches.reserve().await;
+        slot.run("find-timestamp", search).await.map_err(|error| self.storage(&error))?
+    }
+
+    /// Reads batches from an offset. Waits for records if there are none yet, and for memory if the
+    /// client has consumed too little of earlier responses.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn fetch(
+        &self,
+        offset: Offset,
+        wanted: FetchLimits,
+        account: &Account,
+    ) -> Result<Fetched, BrokerError> {
+        let bytes_max = wanted.most_bytes();
+        let bytes_min = wanted.bytes_min.clamp(1, bytes_max);
+        let deadline = Instant::now() + wanted.wait_max.min(limits::FETCH_WAIT_MAX);
+        let mut progress = self.handle.group.progress();
+        loop {
+            self.lease()?;
+            let mut now = self.visible(*progress.borrow_and_update());
+            self.check_range(offset, now)?;
+            let (mut read, mut bytes) = (None, 0);
+            if offset < self.end(&now) {
+                bytes = read.insert(self.read(offset, bytes_max, account).await?).1.bytes();
+                // The wait for memory may have taken long.
+                self.lease()?;
+                now = self.visible(*progress.borrow_and_update());
+                metrics::read(bytes);
+            }
+            let enough = bytes as u64 >= bytes_min;
+            if enough || Instant::now() >= deadline {
+                self.count_fetched(bytes);
+                return Ok(self.fetched(offset, now, read));
+            }
+            drop(read);
+            // A change of leader changes the progress or ends the lease.
+            let wait = deadline.min(Instant::now() + self.lease()?);
+            if let Ok(Err(_)) = tokio::time::timeout_at(wait, progress.changed()).await {
+                return Err(BrokerError::NoLeader);
+            }
+        }
+    }
+
+    /// Counts the bytes that a fetch returns.
+    pub(crate) fn count_fetched(&self, bytes: usize) {
+        metrics::fetched(bytes);
+        WriteQueue::of(&self.handle).traffic.add_read(bytes);
+    }
+
+    /// Charges memory to the client's connection, then reads batches.
+    pub(crate) async fn read(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+        account: &Account,
+    ) -> Result<(FetchedBatches, Charge), BrokerError> {
+        let wanted = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+        let mut needed = wanted.min(limits::FETCH_BYTES_MIN);
+        loop {
+            let mut charge = account.take(needed, wanted.max(needed)).await;
+            let fetched = self.read_visible(offset, charge.bytes() as u64).await?;
+            let bytes = fetched.batches.iter().map(Bytes::len).sum();
+            if charge.resize(bytes) {
+                return Ok((fetched, charge));
+            }
+            // A single entry is larger than the free memory. Read it again when there is enough.
+            needed = bytes;
+        }
+    }
+
+    pub(crate) fn check_range(&self, offset: Offset, now: Progress) -> Result<(), BrokerError> {
+        if offset < now.log_start_offset || offset > now.high_watermark {
+            return Err(BrokerError::OffsetOutOfRange {
+                offset,
+                log_start_offset: now.log_start_offset,
+                high_watermark: now.high_watermark,
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns how long this replica may serve reads in the term in which the reader was opened.
+    pub(crate) fn lease(&self) -> Result<Duration, BrokerError> {
+        match self.handle.group.read_lease() {
+            // This replica could also serve in a later term, but the caller's leader epoch would be
+            // wrong.
+            Some((term, left)) if term == self.term => Ok(left),
+            _ => Err(BrokerError::NoLeader),
+        }
+    }
+
+    /// A replica with a damaged log is closed, so that another one becomes the leader.
+    pub(crate) fn storage(&self, error: &LogError) -> BrokerError {
+        let reason = error.to_string();
+        if error.kind() == ErrorKind::Corrupt {
+            self.local.replicas.take_out(self.id, self.handle.group.replica(), reason.clone());
+            return BrokerError::CorruptReplica { reason };
+        }
+        BrokerError::Storage { reason }
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        let progress = *self.handle.group.progress().borrow();
+        self.visible(progress)
+    }
+
+    /// Hides the records that a client has deleted and that are still in the log.
+    fn visible(&self, progress: Progress) -> Progress {
+        let first = self.local.first_offset(self.id);
+        let stable = progress.last_stable_offset.max(first).min(progress.high_watermark);
+        Progress {
+            log_start_offset: progress.log_start_offset.max(first),
+            last_stable_offset: stable,
+            ..progress
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_record::stamp;
+
+    use super::*;
+    use crate::PlainRecord;
+    use crate::log::produce::build;
+
+    #[test]
+    fn large_entry_is_split_between_batches() {
+        let mut entry = Vec::new();
+        for base in [10, 13, 16, 19] {
+            let records = vec![PlainRecord::default(); 3];
+            let mut batch = build(&records, None, Timestamp::EPOCH).unwrap().to_vec();
+            stamp(&mut batch, Offset::new(base), Term::new(1)).unwrap();
+            entry.append(&mut batch);
+        }
+        let size = entry.len() / 4;
+        let fetched = |from| Fetched {
+            topic_id: TopicId::NIL,
+            leader_epoch: Term::new(1),
+            log_start_offset: Offset::ZERO,
+            high_watermark: Offset::new(22),
+            start_offset: Offset::new(from),
+            next_offset: Offset::new(22),
+            batches: vec![entry.clone().into()],
+            charge: None,
+            stability: Stability::default(),
+        };
+        // The offsets and batches of each part.
+        type Parts = &'static [(u64, u64, std::ops::Range<usize>)];
+        let cases: [(u64, usize, Parts); 5] = [
+            (10, 4 * size, &[(10, 22, 0..4)]),
+            (10, 4 * size - 1, &[(10, 19, 0..3), (19, 22, 3..4)]),
+            (12, 2 * size, &[(12, 16, 0..2), (16, 22, 2..4)]),
+            (13, 2 * size, &[(13, 19, 1..3), (19, 22, 3..4)]),
+            (18, 1, &[(18, 19, 2..3), (19, 22, 3..4)]),
+        ];
+        for (from, bytes_max, expected) in cases {
+            let mut rest = Some(fetched(from));
+            for (start, next, batches) in expected {
+                let (part, more) = rest.take().unwrap().cut(bytes_max as u64).unwrap();
+                assert_eq!(part.start_offset, Offset::new(*start));
+                assert_eq!(part.next_offset, Offset::new(*next), "from {from}");
+                assert_eq!(part.batches[0], entry[batches.start * size..batches.end * size]);
+                rest = more;
+            }
+            assert!(rest.is_none(), "from {from}, {bytes_max} bytes");
+        }
+        // A fault can repeat records before the start offset. They are removed completely.
+        let after = Fetched { next_offset: Offset::new(30), ..fetched(30) };
+        let (part, rest) = after.cut(1).unwrap();
+        assert!(part.batches[0].is_empty() && rest.is_none());
+        assert_eq!(part.next_offset, Offset::new(30));
+    }
+}

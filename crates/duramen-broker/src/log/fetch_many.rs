@@ -1,0 +1,272 @@
+//! Fetches from many partitions at once, and waits until one of them has new records.
+
+mod empty;
+
+use bytes::Bytes;
+use duramen_boxed::boxed;
+use duramen_env::Boxed;
+use duramen_net::{Account, Charge};
+use duramen_raft::{FetchedBatches, Progress};
+use duramen_types::{Offset, Term};
+use futures::FutureExt as _;
+use futures::future::select_all;
+use tokio::time::Instant;
+
+use super::fetch::{FetchLimits, Fetched, Isolation, PartitionName, Reader};
+use crate::access::authorize::Caller;
+use crate::broker::Broker;
+use crate::error::BrokerError;
+use crate::{limits, metrics};
+
+/// A partition to read.
+#[derive(Clone, Debug)]
+pub struct FetchTarget {
+    /// The partition.
+    pub partition: PartitionName,
+    /// The leader epoch that the client expects; `None` skips the check.
+    pub leader_epoch: Option<Term>,
+    /// The offset to read from.
+    pub offset: Offset,
+    /// The approximate maximum size in bytes; at least one batch is read.
+    pub bytes_max: u64,
+    /// What the client sees of transactions.
+    pub isolation: Isolation,
+}
+
+impl Broker {
+    /// Reads from partitions in the given order, up to a total size. Waits if there are not enough
+    /// records. Returns a result for each partition, without empty batches. An error ends the wait,
+    /// and so does `interrupted`.
+    #[boxed]
+    pub async fn fetch_many(
+        &self,
+        caller: &Caller,
+        targets: &[FetchTarget],
+        wanted: FetchLimits,
+        account: &Account,
+        interrupted: Boxed<'_>,
+    ) -> Vec<Result<Fetched, BrokerError>> {
+        let bytes_max = wanted.most_bytes();
+        let bytes_min = wanted.bytes_min.clamp(1, bytes_max);
+        let deadline = Instant::now() + wanted.wait_max.min(limits::FETCH_WAIT_MAX);
+        let mut opened = Vec::with_capacity(targets.len());
+        for target in targets {
+            opened.push(self.open_target(caller, target).await);
+        }
+        let is_all = opened.iter().all(Result::is_ok);
+        let mut cursors = Cursor::at_start(targets, &opened);
+        // While the fetch waits, it only counts the new bytes, so that their memory is free for
+        // other clients.
+        let (mut counted, mut skip_bytes) = (0, limits::FETCH_SKIP_BYTES_MAX);
+        let mut end = std::pin::pin!(tokio::time::timeout_at(deadline, interrupted).map(drop));
+        let mut has_ended = false;
+        let mut parts = loop {
+            let (parts, bytes) =
+                read_parts(&mut cursors, bytes_max - counted, account, &mut skip_bytes).await;
+            // If a partition has more records than the response may contain, waiting does not help.
+            let is_final = |part: &Result<Fetched, BrokerError>| match part {
+                Ok(part) => part.next_offset < part.high_watermark,
+                Err(_) => true,
+            };
+            let is_enough = counted + bytes >= bytes_min || !is_all || parts.iter().any(is_final);
+            if is_enough || has_ended || Instant::now() >= deadline {
+                break parts;
+            }
+            counted += bytes;
+            drop(parts);
+            let changes = cursors.iter().map(|it| it.reader.wait_past(it.offset).boxed());
+            let changes = std::iter::once(end.as_mut().boxed()).chain(changes);
+            has_ended = select_all(changes).await.1 == 0;
+        };
+        if counted > 0 {
+            drop(parts);
+            cursors = Cursor::at_start(targets, &opened);
+            skip_bytes = limits::FETCH_SKIP_BYTES_MAX;
+            (parts, _) = read_parts(&mut cursors, bytes_max, account, &mut skip_bytes).await;
+        }
+        for (cursor, part) in cursors.iter().zip(&parts) {
+            if let bytes @ 1.. =
+                part.iter().flat_map(|it| &it.batches).map(Bytes::len).sum::<usize>()
+            {
+                cursor.reader.count_fetched(bytes);
+            }
+        }
+        let mut parts = parts.into_iter();
+        let mut next_part = || parts.next().expect("every reader has a cursor");
+        opened.into_iter().map(|reader| reader.and_then(|_| next_part())).collect()
+    }
+
+    /// Returns a future that completes when a partition no longer spans from `log_start` to the
+    /// target's offset, or gets another leader. It keeps no file open. Returns `None` if this has
+    /// happened already, or if a fetch would fail.
+    #[must_use]
+    pub fn watch_partition(
+        &self,
+        target: &FetchTarget,
+        log_start: Offset,
+    ) -> Option<Boxed<'static>> {
+        let (local, name) = (self.local().ok()?, &target.partition);
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition).ok()?;
+        let reader = Reader::open(local, &found).ok()?;
+        reader.check_epoch(target.leader_epoch).ok()?;
+        let known = (target.offset, reader.leader_epoch());
+        // The log itself starts before `log_start` while it still has deleted records.
+        let has_changed = move |now: &Progress| {
+            now.log_start_offset > log_start || (now.high_watermark, now.leader_term) != known
+        };
+        if has_changed(&reader.progress()) {
+            return None;
+        }
+        let mut progress = reader.group().progress();
+        Some(Box::pin(async move { drop(progress.wait_for(has_changed).await) }))
+    }
+
+    async fn open_target(
+        &self,
+        caller: &Caller,
+        target: &FetchTarget,
+    ) -> Result<Reader, BrokerError> {
+        let reader = self.reader(caller, &target.partition).await?;
+        reader.check_epoch(target.leader_epoch)?;
+        Ok(reader.with_isolation(target.isolation))
+    }
+}
+
+/// The progress of a fetch in one partition.
+struct Cursor<'a> {
+    reader: &'a Reader,
+    offset: Offset,
+    bytes_left: u64,
+}
+
+impl<'a> Cursor<'a> {
+    /// Returns a cursor for each partition that could be opened.
+    fn at_start(targets: &[FetchTarget], opened: &'a [Result<Reader, BrokerError>]) -> Vec<Self> {
+        let cursors = targets.iter().zip(opened).filter_map(|(target, reader)| {
+            let reader = reader.as_ref().ok()?;
+            Some(Self { reader, offset: target.offset, bytes_left: target.bytes_max })
+        });
+        cursors.collect()
+    }
+}
+
+/// Reads at each cursor and advances it. Also returns the total size in bytes.
+async fn read_parts(
+    cursors: &mut [Cursor<'_>],
+    bytes_max: u64,
+    account: &Account,
+    skip_bytes: &mut u64,
+) -> (Vec<Result<Fetched, BrokerError>>, u64) {
+    let (mut parts, mut total) = (Vec::with_capacity(cursors.len()), 0);
+    for cursor in cursors {
+        let left = cursor.bytes_left.min(bytes_max.saturating_sub(total));
+        let part =
+            cursor.reader.read_records(cursor.offset, left, account, total == 0, skip_bytes).await;
+        if let Ok(part) = &part {
+            let bytes = part.batches.iter().map(Bytes::len).sum::<usize>() as u64;
+            cursor.offset = part.next_offset;
+            cursor.bytes_left = cursor.bytes_left.saturating_sub(bytes);
+            total += bytes;
+        }
+        parts.push(part);
+    }
+    (parts, total)
+}
+
+impl Reader {
+    /// Compares the leader epoch that a client expects with the current one.
+    ///
+    /// # Errors
+    /// [`BrokerError::LeaderEpoch`] if they differ.
+    pub fn check_epoch(&self, known: Option<Term>) -> Result<(), BrokerError> {
+        let current = self.leader_epoch();
+        match known {
+            Some(known) if known != current => Err(BrokerError::LeaderEpoch { known, current }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads records, starting at an offset, without waiting for new ones. Only the first part of a
+    /// response may wait for memory. A later part could deadlock on the memory of the first.
+    async fn read_part(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+        account: &Account,
+        may_wait: bool,
+    ) -> Result<Fetched, BrokerError> {
+        self.lease()?;
+        let now = self.progress();
+        self.check_range(offset, now)?;
+        if offset >= self.end(&now) || bytes_max == 0 {
+            return Ok(self.fetched(offset, now, None));
+        }
+        let read = match may_wait {
+            true => Some(self.read(offset, bytes_max, account).await?),
+            false => self.read_now(offset, bytes_max, account).await?,
+        };
+        // The lease may have expired during the wait for memory.
+        self.lease()?;
+        let Some((_, charge)) = &read else { return Ok(self.fetched(offset, now, None)) };
+        metrics::read(charge.bytes());
+        // The read includes records that were committed in the meantime.
+        let fetched = self.fetched(offset, self.progress(), read);
+        fetched.cut(bytes_max).map(|(part, _)| part)
+    }
+
+    /// Reads batches if there is memory for them.
+    async fn read_now(
+        &self,
+        offset: Offset,
+        bytes_max: u64,
+        account: &Account,
+    ) -> Result<Option<(FetchedBatches, Charge)>, BrokerError> {
+        let wanted = usize::try_from(bytes_max).unwrap_or(usize::MAX);
+        let taken = account.take(wanted.min(limits::FETCH_BYTES_MIN), wanted).now_or_never();
+        let Some(mut charge) = taken else { return Ok(None) };
+        let read = self.read_visible(offset, charge.bytes() as u64).await?;
+        let bytes = read.batches.iter().map(Bytes::len).sum();
+        Ok(charge.resize(bytes).then_some((read, charge)))
+    }
+
+    /// Waits until the record at an offset is visible, or this node is no longer the leader.
+    async fn wait_past(&self, offset: Offset) {
+        let mut progress = self.group().progress();
+        while let Ok(left) = self.lease() {
+            let changed = progress
+                .wait_for(|now| self.end(now) > offset || now.leader_term != self.leader_epoch());
+            if tokio::time::timeout(left, changed).await.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// Returns the latest epoch up to the given one, and the offset after its last record. Clients
+    /// use this to check whether the records that they have read are still in the log (KIP-101).
+    /// Returns `None` if the given epoch is later than the current one.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if this node is no longer the leader.
+    #[boxed]
+    pub async fn epoch_end(&self, epoch: Term) -> Result<Option<(Term, Offset)>, BrokerError> {
+        self.lease()?;
+        let now = self.progress();
+        if epoch >= self.leader_epoch() {
+            let is_current = epoch == self.leader_epoch();
+            return Ok(is_current.then_some((epoch, now.high_watermark)));
+        }
+        // Epochs never decrease from one record to the next.
+        let (mut low, mut high) = (now.log_start_offset.get(), now.high_watermark.get());
+        let mut found = epoch;
+        while low < high {
+            let middle = low + (high - low) / 2;
+            match self.group().appended_at(Offset::new(middle)).await {
+                Some((term, _)) if term > epoch => high = middle,
+                Some((term, _)) => (found, low) = (term, middle + 1),
+                // The record was removed by retention.
+                None => low = middle + 1,
+            }
+        }
+        Ok(Some((found, Offset::new(low))))
+    }
+}

@@ -1,0 +1,234 @@
+//! A partition with a replica on this node: the queue of its produce requests, and the actor that
+//! processes them.
+
+mod actor;
+mod gathering;
+mod overlay;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_env::{Env, TaskHandle, Tasks};
+use duramen_node::OpenReplica;
+use duramen_raft::{BatchId, BatchSummary, RaftGroup};
+use duramen_types::{Offset, Term, Timestamp};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+use super::traffic::TrafficCounters;
+use crate::error::BrokerError;
+use crate::limits;
+
+/// Validated batches of one produce request.
+#[derive(Debug)]
+pub(crate) struct ProduceItem {
+    /// The batches back to back. They are taken out when they are proposed.
+    pub(crate) batches: Bytes,
+    /// The parsed headers of the batches.
+    pub(crate) summaries: Vec<BatchSummary>,
+    /// Size of the batches.
+    pub(crate) bytes: usize,
+    /// Number of records in the batches.
+    pub(crate) records: u32,
+    /// Largest timestamp of the records.
+    pub(crate) max_timestamp: Timestamp,
+    /// The idempotence triple of all batches, if they come from an idempotent producer.
+    pub(crate) producer: Option<BatchId>,
+    pub(crate) reply: oneshot::Sender<Result<Produced, BrokerError>>,
+}
+
+/// The result of a produce request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Produced {
+    /// Offset of the first record.
+    pub base_offset: Offset,
+    /// Offset of the last record.
+    pub last_offset: Offset,
+    /// When the leader appended the records.
+    pub append_time: Timestamp,
+    /// The leader's term.
+    pub leader_epoch: Term,
+    /// Offset of the first record that is still stored.
+    pub log_start_offset: Offset,
+    /// Whether an earlier attempt had appended them.
+    pub duplicate: bool,
+    /// Number of voters that are known to have the records on disk.
+    pub synced_replicas: u32,
+    /// Number of voters of the partition.
+    pub replicas: u32,
+}
+
+/// The pending writes of all partitions of a node.
+#[derive(Debug)]
+pub(crate) struct NodeWrites {
+    bytes: Arc<AtomicUsize>,
+    /// An entry in flight holds a permit if it could get one.
+    entries: Arc<Semaphore>,
+}
+
+impl Default for NodeWrites {
+    fn default() -> Self {
+        Self { bytes: Arc::default(), entries: Arc::new(Semaphore::new(limits::BUSY_NODE_ENTRIES)) }
+    }
+}
+
+/// Bytes that are waiting or in flight in one partition, and in all partitions of the node.
+#[derive(Debug)]
+struct QueuedBytes {
+    partition: AtomicUsize,
+    node: Arc<AtomicUsize>,
+}
+
+impl QueuedBytes {
+    fn get(&self) -> usize {
+        self.partition.load(Ordering::Relaxed)
+    }
+
+    /// Adds a request. Returns `false`, and adds nothing, if there is no room.
+    fn add(&self, size: usize, refused_for: Duration) -> bool {
+        let before = self.partition.fetch_add(size, Ordering::Relaxed);
+        let node = self.node.fetch_add(size, Ordering::Relaxed);
+        let has_room = fits((before, node.saturating_sub(before)), size, refused_for);
+        if !has_room {
+            self.remove(size);
+        }
+        has_room
+    }
+
+    fn remove(&self, size: usize) {
+        self.partition.fetch_sub(size, Ordering::Relaxed);
+        self.node.fetch_sub(size, Ordering::Relaxed);
+    }
+}
+
+impl Drop for QueuedBytes {
+    /// The requests of a closed partition are dropped with it.
+    fn drop(&mut self) {
+        self.node.fetch_sub(self.get(), Ordering::Relaxed);
+    }
+}
+
+/// Returns whether a request has room if this many bytes are pending in its partition and in all
+/// others. A partition may use half of what the others leave free, so that a few stuck partitions
+/// do not stop the rest. The only request of a partition may use all of it.
+fn fits((waiting, others): (usize, usize), size: usize, refused_for: Duration) -> bool {
+    let (waited, half) = (refused_for.as_millis(), limits::REFUSED_HALF.as_millis());
+    let reserved = limits::PARTITION_BYTES_RESERVED as u128 * waited / (waited + half);
+    let free = limits::NODE_QUEUE_BYTES_MAX.saturating_sub(others) as u128;
+    let most = (limits::PARTITION_BYTES_MAX as u128 + reserved).min(free / 2);
+    let size = size as u128;
+    (waiting == 0 && size <= free) || waiting as u128 + size <= most
+}
+
+/// The queue of a replica's produce requests. It has limits for requests and for bytes.
+#[derive(Debug)]
+pub(crate) struct WriteQueue {
+    group: Arc<RaftGroup>,
+    /// The queue and its actor. The first request starts them, so followers need no memory for them.
+    actor: OnceLock<(mpsc::Sender<ProduceItem>, TaskHandle<()>)>,
+    tasks: Tasks,
+    bytes: Arc<QueuedBytes>,
+    node_entries: Arc<Semaphore>,
+    pub(crate) traffic: TrafficCounters,
+}
+
+impl WriteQueue {
+    pub(crate) fn new(env: &Env, group: Arc<RaftGroup>, writes: &NodeWrites) -> Self {
+        let (partition, node) = (AtomicUsize::new(0), Arc::clone(&writes.bytes));
+        Self {
+            group,
+            actor: OnceLock::new(),
+            tasks: env.tasks.clone(),
+            bytes: Arc::new(QueuedBytes { partition, node }),
+            node_entries: Arc::clone(&writes.entries),
+            traffic: TrafficCounters::default(),
+        }
+    }
+
+    /// Returns the queue of a replica.
+    pub(crate) fn of(replica: &OpenReplica) -> &Self {
+        replica.attached().expect("every replica is opened with a queue for its writes")
+    }
+
+    fn start_actor(&self) -> (mpsc::Sender<ProduceItem>, TaskHandle<()>) {
+        let (queue, items) = mpsc::channel(limits::PARTITION_REQUESTS_MAX);
+        let (group, bytes) = (Arc::clone(&self.group), Arc::clone(&self.bytes));
+        let actor = actor::Actor::new(group, items, bytes, Arc::clone(&self.node_entries));
+        (queue, self.tasks.critical("partition", actor.run()))
+    }
+
+    /// Whether a producer that has been rejected for `refused_for` could queue this many bytes now.
+    pub(crate) fn has_room(&self, size: usize, refused_for: Duration) -> bool {
+        let waiting = self.queued_bytes();
+        let others = self.bytes.node.load(Ordering::Relaxed).saturating_sub(waiting);
+        fits((waiting, others), size, refused_for)
+    }
+
+    /// Queues batches. The response is sent through the item's `reply`. The requests of one caller
+    /// keep their order. A producer that has been rejected for longer may use more room.
+    pub(crate) fn queue(
+        &self,
+        item: ProduceItem,
+        refused_for: Duration,
+    ) -> Result<(), BrokerError> {
+        let size = item.bytes;
+        if !self.bytes.add(size, refused_for) {
+            return Err(BrokerError::Overloaded);
+        }
+        let (queue, _) = self.actor.get_or_init(|| self.start_actor());
+        queue.try_send(item).map_err(|error| {
+            self.bytes.remove(size);
+            match error {
+                mpsc::error::TrySendError::Full(_) => BrokerError::Overloaded,
+                mpsc::error::TrySendError::Closed(_) => BrokerError::NoLeader,
+            }
+        })
+    }
+
+    /// Bytes that are waiting or in flight.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.bytes.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn longer_rejected_producers_may_queue_more() {
+        let (most, reserved) = (limits::PARTITION_BYTES_MAX, limits::PARTITION_BYTES_RESERVED);
+        let half = limits::REFUSED_HALF;
+        let cases = [
+            (Duration::ZERO, most),
+            (half, most + reserved / 2),
+            (half * 3, most + reserved * 3 / 4),
+        ];
+        for (refused_for, room) in cases {
+            assert!(fits((room - 10, 0), 10, refused_for), "{refused_for:?}");
+            assert!(!fits((room - 10, 0), 11, refused_for), "{refused_for:?}");
+        }
+        assert!(!fits((most, 0), reserved, Duration::MAX), "the room is limited");
+        assert!(fits((0, 0), 2 * most, Duration::ZERO), "a single request");
+    }
+
+    #[test]
+    fn stuck_partitions_fill_the_node_only_if_there_are_many() {
+        for (count, has_room) in [(5, true), (100, false)] {
+            let node = Arc::new(AtomicUsize::new(0));
+            let partition =
+                || QueuedBytes { partition: AtomicUsize::new(0), node: Arc::clone(&node) };
+            let stuck: Vec<_> = (0..count).map(|_| partition()).collect();
+            for partition in stuck.iter().cycle().take(100 * count) {
+                while partition.add(64 << 10, Duration::MAX) {}
+            }
+            let queued = node.load(Ordering::Relaxed);
+            assert!(queued <= limits::NODE_QUEUE_BYTES_MAX, "{queued} bytes");
+            assert_eq!(partition().add(1 << 20, Duration::ZERO), has_room, "{queued} bytes");
+            drop(stuck);
+            assert_eq!(node.load(Ordering::Relaxed), 0);
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Handles produce requests: validates and queues them, and responds when a majority has the
+//! records on disk.
+
+pub(crate) mod checks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use duramen_boxed::boxed;
+use duramen_record::{BatchBuilder, Compression, HeaderRef, PlainRecord, ProducerStamp, RecordRef};
+use duramen_transaction::TransactionalId;
+use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId, TopicPartition};
+use tokio::sync::oneshot;
+
+use self::checks::Checked;
+use super::latencies::Latencies;
+use super::partition::{ProduceItem, Produced, WriteQueue};
+use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::error::BrokerError;
+use crate::transactions::participant::check_batches;
+use crate::{limits, metrics};
+
+#[cfg(feature = "fuzz")]
+pub(crate) use checks::checked_records;
+
+/// The records of a produce request.
+#[derive(Clone, Debug)]
+pub enum ProducePayload {
+    /// Record batches (version 2), back to back. They are stored unchanged.
+    Batches(Bytes),
+    /// Plain records. The node creates one batch from them.
+    Records {
+        /// The records, at least one.
+        records: Vec<PlainRecord>,
+        /// The idempotence triple, if the producer has one.
+        producer: Option<ProducerStamp>,
+    },
+}
+
+/// A produce request.
+#[derive(Clone, Debug)]
+pub struct ProduceRequest {
+    /// The topic's name.
+    pub topic: String,
+    /// The topic's id; nil accepts any topic with this name.
+    pub topic_id: TopicId,
+    /// The partition.
+    pub partition: PartitionId,
+    /// The records to append.
+    pub payload: ProducePayload,
+    /// The transactional id, if the batches belong to a transaction. The partition must have joined
+    /// it; see [`Broker::join_transaction`](crate::Broker::join_transaction).
+    pub transactional_id: Option<TransactionalId>,
+    /// Timeout of the request; zero means 30 s.
+    pub timeout: Duration,
+    /// How long the partition has been rejecting this producer's requests as overloaded, or zero.
+    /// The longer the time, the more of the reserve the producer may use.
+    pub refused_for: Duration,
+    /// The request waits until this node has applied the metadata up to this index.
+    pub metadata_index: MetadataIndex,
+}
+
+/// A queued produce request. Call [`Self::answer`] for its result.
+#[derive(Debug)]
+pub struct Queued {
+    answer: oneshot::Receiver<Result<Produced, BrokerError>>,
+    timeout: Duration,
+    started: tokio::time::Instant,
+    bytes: usize,
+    records: u32,
+    latencies: Arc<Latencies>,
+}
+
+impl Queued {
+    pub(crate) fn with_timeout(self, started: tokio::time::Instant, timeout: Duration) -> Self {
+        Self { started, timeout: effective_timeout(timeout), ..self }
+    }
+
+    /// Waits for the acknowledgement.
+    ///
+    /// # Errors
+    /// [`BrokerError`]; `UnknownOutcome` if there was no acknowledgement in time.
+    #[boxed]
+    pub async fn answer(self) -> Result<Produced, BrokerError> {
+        match tokio::time::timeout_at(self.started + self.timeout, self.answer).await {
+            Ok(Ok(answer)) => {
+                if answer.is_ok() {
+                    let took = self.started.elapsed();
+                    metrics::produced(self.bytes, self.records, took);
+                    self.latencies.record(took);
+                }
+                answer
+            }
+            Ok(Err(_)) | Err(_) => Err(BrokerError::UnknownOutcome),
+        }
+    }
+}
+
+/// Where batches come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// A client. The topic's settings may reject the batches.
+    Client,
+    /// A node, which has already accepted the records. Outputs of queues must not get stuck.
+    Node,
+}
+
+/// Appends batches whose size was checked before, in a partition that this node leads.
+pub(crate) async fn append(
+    local: &ServingNode,
+    id: TopicPartition,
+    batches: Bytes,
+) -> Result<Produced, BrokerError> {
+    queue(local, &local.find_by_id(id)?, (batches, None), Source::Node, Duration::ZERO)
+        .await?
+        .answer()
+        .await
+}
+
+pub(crate) async fn queue(
+    local: &ServingNode,
+    found: &ResolvedPartition,
+    (batches, transactional_id): (Bytes, Option<&TransactionalId>),
+    source: Source,
+    refused_for: Duration,
+) -> Result<Queued, BrokerError> {
+    found.check_writable()?;
+    found.check_complete()?;
+    let handle = local.led(found)?;
+    if !local.host.may_lead_records(&handle.group) {
+        return Err(BrokerError::DiskFull);
+    }
+    // Check for room first, so that rejected requests are not validated.
+    if !WriteQueue::of(&handle).has_room(batches.len(), refused_for) {
+        return Err(BrokerError::Overloaded);
+    }
+    let bytes_max = if source == Source::Client { found.batch_bytes_max() } else { usize::MAX };
+    let checked = local.checks.check(&batches, bytes_max).await?;
+    if source == Source::Client {
+        checked.check_keys(&found.topic)?;
+    }
+    let Checked { summaries, records, max_timestamp, producer, .. } = checked;
+    if let Some(run) = producer {
+        local.metadata().check_issued(run.producer).await?;
+    }
+    check_batches(&handle.group, transactional_id, &summaries)?;
+    let (reply, answer) = oneshot::channel();
+    let bytes = batches.len();
+    let item = ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
+    WriteQueue::of(&handle).queue(item, refused_for)?;
+    WriteQueue::of(&handle).traffic.add_produced(records, bytes);
+    let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
+    let latencies = Arc::clone(&local.history.latencies);
+    Ok(Queued { answer, timeout, started, bytes, records, latencies })
+}
+
+/// Applies the default and the limit to a client's timeout.
+pub(crate) fn effective_timeout(timeout: Duration) -> Duration {
+    match timeout {
+        Duration::ZERO => limits::PRODUCE_TIMEOUT_DEFAULT,
+        timeout => timeout.min(limits::PRODUCE_TIMEOUT_MAX),
+    }
+}
+
+impl ProducePayload {
+    pub(crate) fn into_batches(self, now: Timestamp) -> Result<Bytes, BrokerError> {
+        match self {
+            Self::Batches(batches) => Ok(batches),
+            Self::Records { records, producer } => build(&records, producer, now),
+        }
+    }
+}
+
+/// Creates one batch of plain records. A timestamp of 0 is replaced by the node's time.
+pub(crate) fn build(
+    records: &[PlainRecord],
+    producer: Option<ProducerStamp>,
+    now: Timestamp,
+) -> Result<Bytes, BrokerError> {
+    let mut builder = BatchBuilder::new(Compression::None);
+    for record in records {
+        let timestamp = if record.timestamp == Timestamp::EPOCH { now } else { record.timestamp };
+        let headers = record
+            .headers
+            .iter()
+            .map(|(key, value)| HeaderRef { key: key.as_bytes(), value: value.as_deref() });
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        builder
+            .append(RecordRef { key, value, timestamp }, headers)
+            .map_err(|error| BrokerError::invalid("records", error.to_string()))?;
+    }
+    builder.finish(producer).map_err(|error| BrokerError::invalid("records", error.to_string()))
+}

@@ -1,0 +1,71 @@
+//! Starts the dispatchers of the partitions that this node leads, so that leases expire and jobs
+//! and outputs continue without a call. Also reports the metrics of their queues.
+
+use std::sync::Arc;
+
+use duramen_node::{Scan, Scanned};
+use duramen_queue::{Call, Reply};
+use duramen_types::{FeatureLevel, LedgerId, TopicPartition};
+use tokio::time::sleep;
+
+use super::actor;
+use crate::access::serving_node::ServingNode;
+use crate::parallel::in_parallel;
+use crate::{limits, metrics};
+
+/// Never returns.
+pub(crate) async fn run(local: &Arc<ServingNode>) {
+    let starting = async {
+        let mut scan = Scan::default();
+        loop {
+            sleep(limits::QUEUES_INTERVAL).await;
+            let led = led_with_queues(local, scan.next(local));
+            led.into_iter().for_each(|id| actor::start(local, id));
+        }
+    };
+    let reporting = async {
+        loop {
+            sleep(limits::LAG_INTERVAL).await;
+            in_parallel(reported(local).into_iter().map(|it| report(local, it))).await;
+        }
+    };
+    tokio::join!(starting, reporting);
+}
+
+fn led_with_queues(local: &ServingNode, replicas: Scanned) -> Vec<TopicPartition> {
+    if local.metadata().level() < FeatureLevel::TWO {
+        return Vec::new();
+    }
+    let led = replicas.into_iter().filter(|(id, handle)| {
+        let is_read = local.metadata().state().queues().of_topic(id.topic).next().is_some();
+        (is_read || !handle.group.with_ledgers(duramen_queue::Ledgers::is_empty))
+            && handle.group.serving_term().is_some()
+    });
+    led.map(|(id, _)| id).collect()
+}
+
+/// A ledger and the labels of its metrics.
+type Labeled = (TopicPartition, LedgerId, [(&'static str, String); 3]);
+
+fn reported(local: &ServingNode) -> Vec<Labeled> {
+    let mut replicas = local.replicas.all();
+    replicas
+        .retain(|(id, _)| local.metadata().state().queues().of_topic(id.topic).next().is_some());
+    let led = led_with_queues(local, replicas.into_iter().collect());
+    let state = local.metadata().state();
+    let topics = led.into_iter().filter_map(|id| Some((id, state.topic_by_id(id.topic)?)));
+    let ledgers = topics.flat_map(|(id, topic)| {
+        state.queues().of_topic(id.topic).map(move |(ledger, queue)| {
+            let (queue, topic) = (("queue", queue.name.clone()), ("topic", topic.name.clone()));
+            (id, ledger, [queue, topic, ("partition", id.partition.to_string())])
+        })
+    });
+    ledgers.take(limits::QUEUE_METRICS_MAX).collect()
+}
+
+async fn report(local: &Arc<ServingNode>, (id, ledger, labels): Labeled) {
+    if let Ok(Reply::Summary(summary)) = actor::call(local, None, id, ledger, Call::Describe).await
+    {
+        metrics::queue(&labels, &summary, local.host.time().now());
+    }
+}

@@ -1,0 +1,4 @@
+//! Removes the records that the settings of their topics no longer keep.
+
+pub(crate) mod compaction;
+pub(crate) mod trim;

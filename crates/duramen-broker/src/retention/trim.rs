@@ -1,0 +1,248 @@
+//! Retention. The leader of each partition decides what is deleted, and proposes it as a command,
+//! so that all replicas have the same log start. Only a replica whose disk is exhausted deletes old
+//! segments on its own, because the command may be behind records that it cannot store. Both kinds
+//! of trims are confirmed first (`deletion`).
+//!
+//! Age counts from the append time, not from the records' own timestamps, so old data can be
+//! loaded. Retention by time pauses while this node's clock may be wrong.
+//!
+//! Queues hold retention back up to `retention.hold.bytes`. Beyond that, their open messages are
+//! copied forward before the trim.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use duramen_log::SegmentInfo;
+use duramen_metadata::Queue;
+use duramen_node::{OpenReplica, Scan, with_causes};
+use duramen_queue::{Call, Carry, Ledgers, Reply};
+use duramen_raft::{DiskRoom, Expiry, Hold, ProposeError, QueueTrim, RaftGroup, TrimTarget};
+use duramen_types::{LedgerId, LogIndex, MetadataIndex, Offset, Term, TopicPartition};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::time::Instant;
+
+use crate::access::serving_node::ServingNode;
+use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
+use crate::error::BrokerError;
+use crate::queues::actor;
+use crate::queues::shared::ReplicaQueues;
+use crate::{limits, metrics};
+
+/// Why a trim that is due was not made.
+#[derive(Debug, thiserror::Error)]
+enum TrimError {
+    #[error("could not confirm the settings with the leader of the metadata")]
+    Confirm(#[source] BrokerError),
+    #[error("could not catch up with the metadata of the queues")]
+    CatchUp(#[source] duramen_node::MetadataError),
+    #[error("could not copy the open messages of the queue {queue:?} forward")]
+    Carry { queue: String, source: BrokerError },
+    #[error("could not commit the new log start")]
+    Commit(#[source] ProposeError),
+    #[error("could not trim in time")]
+    TimedOut,
+}
+
+/// Counts failed trims, and logs one of them in each interval.
+#[derive(Default)]
+struct Failures {
+    warned_at: Option<Instant>,
+}
+
+impl Failures {
+    /// `id` is `None` if all partitions are affected.
+    fn note(&mut self, id: Option<TopicPartition>, error: &TrimError) {
+        metrics::retention_failed();
+        let (partition, error) = (id.map(tracing::field::display), with_causes(error));
+        if self.warned_at.is_some_and(|at| at.elapsed() < limits::RETENTION_WARN_INTERVAL) {
+            tracing::debug!(partition, error, "retention is postponed");
+        } else {
+            self.warned_at = Some(Instant::now());
+            tracing::warn!(partition, error, "retention is postponed");
+        }
+    }
+}
+
+/// Never returns. The trims of one tick share a confirmation. A partition that cannot commit does
+/// not delay the others: each partition has at most one trim in flight, which has a deadline.
+pub(crate) async fn run(local: &Arc<ServingNode>) {
+    let mut interval = tokio::time::interval(limits::RETENTION_INTERVAL);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut under_way, mut failures) = (BTreeSet::new(), Failures::default());
+    let mut scan = Scan::default();
+    let (mut confirming, mut trims) = (FuturesUnordered::new(), FuturesUnordered::new());
+    loop {
+        tokio::select! {
+            biased;
+            Some((id, trimmed)) = trims.next(), if !trims.is_empty() => {
+                under_way.remove(&id);
+                if let Err(error) = trimmed {
+                    failures.note(Some(id), &error);
+                }
+            }
+            Some(confirmed) = confirming.next(), if !confirming.is_empty() => {
+                let confirmed: Result<Vec<Confirmed<Trim>>, BrokerError> = confirmed;
+                match confirmed {
+                    Ok(all) => for trim in all {
+                        under_way.insert(trim.id);
+                        trims.push(execute_in_time(local, trim));
+                    },
+                    Err(error) => failures.note(None, &TrimError::Confirm(error)),
+                }
+            }
+            _ = interval.tick(), if confirming.is_empty() => {
+                let idle = scan.next(local).into_iter().filter(|it| !under_way.contains(&it.0));
+                let due = idle.filter_map(|(id, handle)| plan(local, id, handle));
+                confirming.push(confirm(local, due.collect()));
+            }
+        }
+    }
+}
+
+/// Seals the active segment if it is too old. Returns the trim that is due according to this node's
+/// copy of the metadata.
+fn plan(local: &ServingNode, id: TopicPartition, handle: Arc<OpenReplica>) -> Option<Trim> {
+    let group = &handle.group;
+    let (config, first_offset) = {
+        let state = local.metadata().state();
+        let topic =
+            state.topic_by_id(id.topic).filter(|it| !it.is_internal() && !it.is_restoring())?;
+        (topic.config(), topic.partition(id.partition)?.first_offset)
+    };
+    let now = local.host.time().confirmed();
+    let expiry = now.zip(config.retention_ms).map(|(now, ms)| {
+        let ms = i64::try_from(ms).unwrap_or(i64::MAX);
+        Expiry { now, before: now.saturating_add_millis(-ms) }
+    });
+    if let Some(expiry) = expiry
+        && let Err(error) = group.roll_if_older(expiry.before)
+    {
+        tracing::debug!(partition = %id, %error, "could not roll a segment for retention");
+        return None;
+    }
+    if group.serving_term().is_none() && local.host.disk_room() != DiskRoom::Exhausted {
+        return None;
+    }
+    let deleted = deleted_target(&group.segments(), first_offset);
+    let targets = group.trim_target(expiry, config.retention_bytes).into_iter().chain(deleted);
+    let bound = targets.map(|target| target.index).max();
+    let bound = bound.or(group.is_ahead_of_time().then_some(LogIndex::ZERO))?;
+    let trim = Trim { id, handle, config, bound };
+    (local_trim(local, &trim).is_some() || replicated_trim(local, &trim).is_some()).then_some(trim)
+}
+
+/// Returns how far a replica with an exhausted disk trims on its own: as far as it is certain that
+/// no queue needs the segments.
+fn local_trim(local: &ServingNode, trim: &Trim) -> Option<TrimTarget> {
+    if local.host.disk_room() != DiskRoom::Exhausted {
+        return None;
+    }
+    let group = &trim.handle.group;
+    let applied_end = group.progress().borrow().applied_end;
+    let limited = group.limit_trim(trim.target(), Hold { bytes: u64::MAX, may_copy: false })?;
+    let known = group.with_ledgers(Ledgers::metadata_index);
+    // The entries that ended the last open messages of a segment could still be truncated.
+    let is_final = applied_end >= group.log_end() || known == MetadataIndex::ZERO;
+    let has_all_ledgers = queues_of(local, trim.id).iter().all(|it| it.0.get() <= known.get());
+    (is_final && has_all_ledgers).then_some(limited.target)
+}
+
+/// Returns the new log start that this replica should propose, if it is the leader.
+fn replicated_trim(local: &ServingNode, trim: &Trim) -> Option<(QueueTrim, Term)> {
+    let group = &trim.handle.group;
+    let term = group.serving_term()?;
+    if group.is_ahead_of_time() {
+        // This deletes nothing. The entry has a correct append time, so retention by time resumes.
+        return Some((QueueTrim::default(), term));
+    }
+    let hold = Hold { bytes: trim.config.hold_bytes, may_copy: may_copy(local, group) };
+    Some((group.limit_trim(trim.target(), hold)?, term))
+}
+
+/// Whether the disks have room for copies of the partition's open messages.
+fn may_copy(local: &ServingNode, group: &RaftGroup) -> bool {
+    local.host.may_lead_records(group)
+        || (local.host.disk_room() != DiskRoom::Exhausted
+            && group.with_ledgers(Ledgers::open_messages) <= limits::FEW_OPEN_MESSAGES)
+}
+
+fn queues_of(local: &ServingNode, id: TopicPartition) -> Vec<(LedgerId, Arc<Queue>)> {
+    let state = local.metadata().state();
+    state.queues().of_topic(id.topic).map(|(ledger, queue)| (ledger, Arc::clone(queue))).collect()
+}
+
+/// Returns the new log start after the segments whose records were all deleted by clients. A record
+/// after these segments was deleted too, so the segments are committed.
+fn deleted_target(segments: &[SegmentInfo], first_offset: Offset) -> Option<TrimTarget> {
+    let is_deleted = |segment: &&SegmentInfo| segment.sealed && segment.end_offset < first_offset;
+    let (mut bytes, mut target) = (0, None);
+    for segment in segments.iter().take_while(is_deleted) {
+        bytes += segment.bytes;
+        target = Some(TrimTarget { index: segment.last_index.next(), bytes });
+    }
+    target
+}
+
+async fn execute_in_time(
+    local: &Arc<ServingNode>,
+    trim: Confirmed<Trim>,
+) -> (TopicPartition, Result<(), TrimError>) {
+    let executed = tokio::time::timeout(limits::RETENTION_TIMEOUT, execute(local, &trim)).await;
+    (trim.id, executed.unwrap_or(Err(TrimError::TimedOut)))
+}
+
+/// Trims as much of a confirmed bound as the queues allow now. A queue may have begun during the
+/// confirmation.
+async fn execute(local: &Arc<ServingNode>, trim: &Confirmed<Trim>) -> Result<(), TrimError> {
+    let id = trim.id;
+    if let Some(target) = local_trim(local, trim) {
+        tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
+        trim.apply_locally(target);
+    }
+    let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
+        return Ok(());
+    };
+    prepare_queues(local, trim, carry).await?;
+    // The copies may have taken long. If the retention was raised meanwhile, the records stay.
+    if !trim.is_allowed(&local.metadata().state()) {
+        return Ok(());
+    }
+    trim.commit(target, term).await.map_err(TrimError::Commit)?;
+    if target.bytes == 0 {
+        tracing::info!(partition = %id, "corrected an append time that was in the future");
+    } else {
+        tracing::info!(partition = %id, bytes = target.bytes, "retention trims the log");
+    }
+    Ok(())
+}
+
+/// Returns when no queue of the partition needs anything before the new log start. The queues skip
+/// the records before it that they have not examined.
+async fn prepare_queues(
+    local: &Arc<ServingNode>,
+    trim: &Confirmed<Trim>,
+    carry: Carry,
+) -> Result<(), TrimError> {
+    let group = &trim.handle.group;
+    // A queue that is created from now on begins after the new start.
+    ReplicaQueues::of(&trim.handle).next_start.raise(carry.start_offset);
+    let known = group.with_ledgers(Ledgers::metadata_index);
+    local.metadata().wait_for(known).await.map_err(TrimError::CatchUp)?;
+    let had_room = may_copy(local, group);
+    for (ledger, queue) in queues_of(local, trim.id) {
+        let failed = |source| TrimError::Carry { queue: queue.name.clone(), source };
+        let mut next = Some(carry.from);
+        while let Some(from) = next {
+            if had_room && !may_copy(local, group) {
+                return Err(failed(BrokerError::DiskFull));
+            }
+            let call = Call::Carry(Carry { from, ..carry });
+            next = match actor::call(local, None, trim.id, ledger, call).await.map_err(failed)? {
+                Reply::Carried(next) => next,
+                _ => return Err(failed(BrokerError::UnexpectedAnswer)),
+            };
+        }
+    }
+    Ok(())
+}
