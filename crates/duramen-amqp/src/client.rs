@@ -47,7 +47,10 @@ impl Client {
     pub(crate) fn new(node: Arc<Node>, agreement: Agreement) -> Self {
         Self {
             caller: agreement.caller,
-            owner: Owner { node: node.broker.node_id(), connection: node.env.random.next_u64() },
+            owner: Owner {
+                node: node.broker.housekeeping().node_id(),
+                connection: node.env.random.next_u64(),
+            },
             outbox: Outbox::new(agreement.frame_bytes),
             account: Account::open(node.broker.client_memory()),
             accepts_cancel: agreement.accepts_cancel,
@@ -60,16 +63,16 @@ impl Client {
 
     /// Authorizes an operation on a Duramen queue.
     pub(crate) fn authorize(&self, operation: Operation, queue: &str) -> Result<(), Failure> {
-        Ok(self.node.broker.authorize(&self.caller, operation, Resource::Queue(queue))?)
+        Ok(self.node.broker.gate().authorize(&self.caller, operation, Resource::Queue(queue))?)
     }
 
     /// Waits until the client is within a quota.
     pub(crate) async fn wait_for_quota(&self, kind: QuotaKind) {
-        self.node.broker.wait_for_quota(&self.caller, kind).await;
+        self.node.broker.gate().wait_for_quota(&self.caller, kind).await;
     }
 
     pub(crate) fn charge_quota(&self, kind: QuotaKind, amount: usize) {
-        self.node.broker.charge_quota(&self.caller, kind, amount as u64);
+        self.node.broker.gate().charge_quota(&self.caller, kind, amount as u64);
     }
 
     /// Closes the connection. Only the first failure is sent to the client.

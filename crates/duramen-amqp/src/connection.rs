@@ -63,7 +63,7 @@ pub(crate) async fn serve(
         () = stopped(&mut stopping) => Err(Code::ConnectionForced.because("the node is stopping")),
         () = requests.must_close() => abort(stalled()),
         () = client.account.must_close() => abort(stalled()),
-        error = node.broker.withdrawn(&client.caller) => abort(error.into()),
+        error = node.broker.gate().withdrawn(&client.caller) => abort(error.into()),
         ended = channels.run(&mut reader) => ended,
     };
     client.phase.send_if_modified(|phase| {
@@ -90,7 +90,8 @@ async fn open(
     stream: Connection,
     peer: SocketAddr,
 ) -> Result<Option<(BufReader<Connection>, Agreement)>, Failure> {
-    let (stream, remote) = node.broker.acceptor().accept(stream, peer).await.map_err(lost)?;
+    let (stream, remote) =
+        node.broker.gate().acceptor().accept(stream, peer).await.map_err(lost)?;
     let mut stream = BufReader::new(stream);
     let agreed =
         timeout(AUTHENTICATION_TIMEOUT, handshake::run(&mut stream, &node.broker, &remote));

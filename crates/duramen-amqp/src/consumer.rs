@@ -216,7 +216,7 @@ impl Feed {
                 false => tokio::select! {
                     biased;
                     () = self.stopping() => break,
-                    found = client.node.broker.wait_for_message(&client.caller, self.queue.name()) => {
+                    found = client.node.broker.queues().wait_for_message(&client.caller, self.queue.name()) => {
                         found.map_err(Failure::from)
                     }
                 },
@@ -350,7 +350,7 @@ impl Node {
     ) -> Result<Option<Taken>, Failure> {
         // Another client may have declared an exclusive queue with the same name.
         self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
-        let receiving = self.broker.receive(caller, queue.name(), request, account);
+        let receiving = self.broker.queues().receive(caller, queue.name(), request, account);
         let Some(received) = receiving.await? else { return Ok(None) };
         let (mut messages, mut dead) = (Vec::new(), Vec::new());
         for delivery in &received.taken.deliveries {

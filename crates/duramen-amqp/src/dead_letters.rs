@@ -91,7 +91,8 @@ impl Node {
                 return Ok(());
             }
             let page =
-                with_retries(|| self.broker.peek(caller, queue.name(), request.clone())).await?;
+                with_retries(|| self.broker.queues().peek(caller, queue.name(), request.clone()))
+                    .await?;
             // A busy leader returns an empty page that continues at the same message.
             if page.next != request.start {
                 break page;
@@ -166,8 +167,9 @@ impl Node {
         queue: &Declared,
         batch: &Batch,
     ) -> Result<(), Failure> {
-        let write = |topic| self.broker.authorize(owner, Operation::Write, Resource::Topic(topic));
-        let reading = self.broker.authorize_exchange_owner(owner, &queue.0);
+        let write =
+            |topic| self.broker.gate().authorize(owner, Operation::Write, Resource::Topic(topic));
+        let reading = self.broker.queues().authorize_exchange_owner(owner, &queue.0);
         reading.and_then(|()| batch.topics().try_for_each(write)).map_err(|error| match error {
             BrokerError::Denied { .. } => Code::AccessRefused.because(format!(
                 "the dead letters of queue '{}' need the permissions of the user who has set its \

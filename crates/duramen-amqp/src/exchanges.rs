@@ -77,11 +77,11 @@ impl Node {
         if self.known(&name)?.is_none() {
             set.insert(ID.to_owned(), self.random_id());
             let edit = QueueEdit { name: name.clone(), set, ..QueueEdit::default() };
-            match self.broker.create_queue(caller, edit, 0).await {
+            match self.broker.queues().create_queue(caller, edit, 0).await {
                 Ok(_) | Err(BrokerError::Refused(Refusal::QueueExists)) => {}
                 Err(error) => return Err(error.into()),
             }
-            self.broker.spread_metadata().await;
+            self.broker.housekeeping().spread_metadata().await;
         }
         let deleted = || Code::ConnectionForced.because("the exchange was deleted meanwhile");
         self.known(&name)?.ok_or_else(deleted)

@@ -77,12 +77,14 @@ impl Node {
         if !queue.has(DEAD_EXCHANGE) {
             return None;
         }
-        if queue.0.owners.dead_exchange.is_some() || self.broker.security_mode() != Mode::Enforce {
+        if queue.0.owners.dead_exchange.is_some()
+            || self.broker.gate().security_mode() != Mode::Enforce
+        {
             return Some(&self.own);
         }
         client.filter(|it| {
             !matches!(it.identity().proof, Proof::Node(_))
-                && self.broker.allows(it, Operation::Read, Resource::Queue(queue.name()))
+                && self.broker.gate().allows(it, Operation::Read, Resource::Queue(queue.name()))
         })
     }
 
@@ -103,7 +105,7 @@ impl Node {
         };
         let mut wait = limits::EXPIRY_INTERVAL;
         loop {
-            let page = self.broker.peek(caller, queue.name(), request.clone()).await?;
+            let page = self.broker.queues().peek(caller, queue.name(), request.clone()).await?;
             let (now, mut expired) = (self.env.clock.now(), 0);
             for record in page.messages.into_iter().map(|it| it.record) {
                 let message = Message::from_record(&record, queue.name(), String::new);
@@ -151,7 +153,7 @@ fn run_expirer(node: Arc<Node>, client: Option<Caller>, queue: Declared) -> BoxF
                 let mut wait = ttl
                     .unwrap_or(Duration::MAX)
                     .clamp(limits::RETRY_PAUSE, limits::EXPIRY_INTERVAL);
-                for source in node.broker.find_queue(caller, queue.name()).await?.1 {
+                for source in node.broker.queues().find_queue(caller, queue.name()).await?.1 {
                     wait = wait.min(node.expire_front(caller, (&queue, &source), &account).await?);
                 }
                 Ok::<_, Failure>(wait)

@@ -95,7 +95,7 @@ fn has_capability(properties: &FieldTable, name: &str) -> bool {
 async fn wait_until_ready(broker: &Broker) -> Result<(), Failure> {
     let deadline = tokio::time::Instant::now() + limits::READY_WAIT;
     while let Err(reason) = broker.ready() {
-        if broker.is_stopping() || tokio::time::Instant::now() >= deadline {
+        if broker.housekeeping().is_stopping() || tokio::time::Instant::now() >= deadline {
             return Err(Code::ConnectionForced.because(reason));
         }
         tokio::time::sleep(limits::READY_INTERVAL).await;
@@ -105,21 +105,28 @@ async fn wait_until_ready(broker: &Broker) -> Result<(), Failure> {
 
 async fn log_in(broker: &Broker, remote: &Remote, login: &StartOk) -> Result<Caller, Failure> {
     // AMQP has no anonymous login, so these clients send a password that nothing can check.
-    if broker.security_mode() == Mode::Off || !remote.is_encrypted {
+    if broker.gate().security_mode() == Mode::Off || !remote.is_encrypted {
         let caller = Caller::anonymous(remote.address);
-        return Ok(broker.require_identity(&caller).map(|()| caller)?);
+        return Ok(broker.gate().require_identity(&caller).map(|()| caller)?);
     }
     let fields = str::from_utf8(login.response.as_bytes()).map(|it| it.splitn(4, '\0'));
     let fields: Vec<_> = fields.into_iter().flatten().collect();
     let caller = match (login.mechanism.as_str(), fields.as_slice()) {
-        ("EXTERNAL", _) => broker.login_with_certificate(remote)?,
-        ("PLAIN", &["", "", token]) => broker.login(remote, Credential::Bearer(token)).await?,
-        ("PLAIN", &[acts_as, user, password]) if acts_as.is_empty() || acts_as == user => {
-            broker.login(remote, Credential::Password(user, password)).await?
+        ("EXTERNAL", _) => broker.gate().login_with_certificate(remote)?,
+        ("PLAIN", &["", "", token]) => {
+            broker.gate().login(remote, Credential::Bearer(token)).await?
         }
-        _ => return Err(broker.reject_login(remote, "", "the SASL message is invalid").into()),
+        ("PLAIN", &[acts_as, user, password]) if acts_as.is_empty() || acts_as == user => {
+            broker.gate().login(remote, Credential::Password(user, password)).await?
+        }
+        _ => {
+            return Err(broker
+                .gate()
+                .reject_login(remote, "", "the SASL message is invalid")
+                .into());
+        }
     };
-    broker.require_identity(&caller)?;
+    broker.gate().require_identity(&caller)?;
     Ok(caller)
 }
 

@@ -32,7 +32,8 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(env: &Env, broker: Arc<Broker>) -> Arc<Self> {
-        let (own, usage, expirers) = (broker.own_caller(), Usage::default(), Expirers::default());
+        let (own, usage, expirers) =
+            (broker.housekeeping().own_caller(), Usage::default(), Expirers::default());
         Arc::new(Self {
             env: env.clone(),
             broker,
@@ -46,11 +47,11 @@ impl Node {
 
     /// Looks for a Duramen queue in this node's copy of the metadata.
     pub(crate) fn known(&self, name: &str) -> Result<Option<Declared>, Failure> {
-        Ok(self.broker.known_queue(&self.own, name)?.map(Declared))
+        Ok(self.broker.queues().known_queue(&self.own, name)?.map(Declared))
     }
 
     pub(crate) fn all_known(&self) -> Result<impl Iterator<Item = Declared> + use<>, Failure> {
-        Ok(self.broker.known_queues(&self.own)?.into_iter().map(Declared))
+        Ok(self.broker.queues().known_queues(&self.own)?.into_iter().map(Declared))
     }
 
     /// Looks for an AMQP queue.
@@ -77,7 +78,7 @@ impl Node {
 
     pub(crate) async fn refresh(&self) -> Result<(), Failure> {
         let started = Instant::now();
-        with_retries(|| self.broker.refresh_metadata()).await?;
+        with_retries(|| self.broker.housekeeping().refresh_metadata()).await?;
         *lock(&self.refreshed_at) = Some(started);
         Ok(())
     }
@@ -97,15 +98,15 @@ impl Node {
     ) -> Result<(), Failure> {
         self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
         let edit = QueueEdit { name: queue.name().to_owned(), set, unset, ..QueueEdit::default() };
-        self.broker.alter_queue(caller, edit).await?;
-        self.broker.spread_metadata().await;
+        self.broker.queues().alter_queue(caller, edit).await?;
+        self.broker.housekeeping().spread_metadata().await;
         Ok(())
     }
 
     /// Waits until a user is close to a quota. Its busy clients may never let the debt reach zero.
     pub(crate) async fn wait_to_pay(&self, payer: &Caller, kind: QuotaKind) {
         loop {
-            let excess = self.broker.quota_delay(payer, kind).saturating_sub(COPY_DEBT);
+            let excess = self.broker.gate().quota_delay(payer, kind).saturating_sub(COPY_DEBT);
             if excess.is_zero() {
                 return;
             }
@@ -116,7 +117,7 @@ impl Node {
     /// Waits until a user is close to a quota, and then counts usage.
     pub(crate) async fn pay(&self, payer: &Caller, kind: QuotaKind, amount: usize) {
         self.wait_to_pay(payer, kind).await;
-        self.broker.charge_quota(payer, kind, amount as u64);
+        self.broker.gate().charge_quota(payer, kind, amount as u64);
     }
 
     /// Returns a name that cannot be guessed.

@@ -81,7 +81,8 @@ impl Batch {
         let mut calls = Vec::new();
         for (topic, copies) in &self.topics {
             calls.push(async move {
-                let storing = node.broker.publish(caller, topic, copies.iter().map(copy).collect());
+                let storing =
+                    node.broker.log().publish(caller, topic, copies.iter().map(copy).collect());
                 // Messages for a queue that was deleted after routing are dropped.
                 (copies, ignore_missing(storing.await))
             });
@@ -106,8 +107,8 @@ impl Node {
         queue: &Declared,
         topic: &str,
     ) -> Result<(), Failure> {
-        self.broker.authorize(caller, Operation::Write, Resource::Topic(topic))?;
-        let found = self.broker.known_topic(&self.own, topic)?;
+        self.broker.gate().authorize(caller, Operation::Write, Resource::Topic(topic))?;
+        let found = self.broker.queues().known_topic(&self.own, topic)?;
         let is_read = found.is_some_and(|it| queue.0.topics.contains_key(&it.id));
         // The queue may have been deleted since the message was routed.
         if is_read || self.known_queue(queue.name())?.is_none_or(|it| it.id() != queue.id()) {
@@ -182,7 +183,7 @@ impl Channel {
         let message = self.decode(method, command)?;
         if message.exchange.is_empty() {
             for topic in message.routing_keys()?.into_iter().map(|key| topic_name(key, 0)) {
-                node.broker.authorize(caller, Operation::Write, Resource::Topic(&topic))?;
+                node.broker.gate().authorize(caller, Operation::Write, Resource::Topic(&topic))?;
             }
         } else {
             let name = exchange_queue(&message.exchange);
@@ -213,7 +214,7 @@ impl Channel {
             return Err(Code::PreconditionFailed.because(reason));
         }
         let mut all = decode_properties(properties)?;
-        let is_checked = self.client.node.broker.security_mode() == Mode::Enforce;
+        let is_checked = self.client.node.broker.gate().security_mode() == Mode::Enforce;
         if is_checked
             && all.user_id().as_ref().is_some_and(|it| it.as_str() != self.client.caller.name())
         {

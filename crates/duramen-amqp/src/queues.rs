@@ -122,7 +122,8 @@ impl Client {
     async fn find_or_create(&self, name: &str, wanted: &Settings) -> Result<Declared, Failure> {
         let node = &self.node;
         let is_abandoned = |it: &Declared| {
-            it.is_half_deleted() || it.owner().is_some_and(|it| !node.broker.is_reachable(it.node))
+            it.is_half_deleted()
+                || it.owner().is_some_and(|it| !node.broker.housekeeping().is_reachable(it.node))
         };
         let found = node.known(name)?;
         if let Some(queue) = found.as_ref().filter(|it| !is_abandoned(it)) {
@@ -140,7 +141,7 @@ impl Client {
             Ok(()) | Err(BrokerError::Refused(Refusal::QueueExists)) => {}
             Err(error) => ignore_missing(Err::<(), _>(error))?,
         }
-        node.broker.spread_metadata().await;
+        node.broker.housekeeping().spread_metadata().await;
         let deleted = || Code::ConnectionForced.because("the queue was deleted meanwhile");
         node.known_queue(name)?.ok_or_else(deleted)
     }
@@ -152,18 +153,19 @@ impl Client {
         let counts = with_retries(|| node.count_messages(caller, &queue)).await?;
         if !counts.has_leases {
             let request = Some(node.env.random.next_u64());
-            let reset = || node.broker.reset_queue(caller, name, |_| Some(Start::Latest), request);
+            let reset =
+                || node.broker.queues().reset_queue(caller, name, |_| Some(Start::Latest), request);
             return with_retries(reset).await.map(|_| counts.ready);
         }
         // A reset would also remove the unacknowledged messages, which may still be requeued.
         let mut left = counts.ready as usize;
         while left > 0 {
             let request = ready_messages(caller, self.owner.connection, left, None);
-            let receive = || node.broker.receive(caller, name, &request, &self.account);
+            let receive = || node.broker.queues().receive(caller, name, &request, &self.account);
             let Some(received) = with_retries(receive).await? else { break };
             let ids = received.taken.deliveries.iter().map(|it| received.receipt(it.id));
             let ends: Vec<_> = ids.map(|receipt| (receipt, Outcome::DONE)).collect();
-            with_retries(|| node.broker.settle(caller, name, ends.clone())).await?;
+            with_retries(|| node.broker.queues().settle(caller, name, ends.clone())).await?;
             left = left.saturating_sub(ends.len());
         }
         Ok(counts.ready - u32::try_from(left).unwrap_or(0))
@@ -202,7 +204,7 @@ impl Client {
         let all = self.node.all_known().into_iter().flatten();
         let owned = all.filter(|it| it.owner() == Some(self.owner));
         let planned: Vec<_> = owned.map(|it| Removal::abandoned(&it)).collect();
-        for removal in self.node.broker.confirm(planned).await.unwrap_or_default() {
+        for removal in self.node.broker.housekeeping().confirm(planned).await.unwrap_or_default() {
             if Box::pin(self.node.delete_abandoned(&removal)).await.is_err() {
                 return;
             }
@@ -234,33 +236,38 @@ impl Node {
         // No topic may be left behind by a queue that cannot be created.
         let mut edit =
             QueueEdit { name: name.to_owned(), set, dry_run: true, ..QueueEdit::default() };
-        self.broker.create_queue(&self.own, edit.clone(), 0).await?;
+        self.broker.queues().create_queue(&self.own, edit.clone(), 0).await?;
         for topic in &topics {
-            self.broker.authorize(caller, Operation::Read, Resource::Topic(topic))?;
+            self.broker.gate().authorize(caller, Operation::Read, Resource::Topic(topic))?;
         }
         let is_temporary = [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it));
         let mut further = labels::flags([(TEMPORARY, is_temporary)]);
         further.insert("max.message.bytes".to_owned(), limits::TOPIC_MESSAGE_BYTES.to_string());
-        let create = |topic| self.broker.create_own_topic(caller, topic, name, further.clone());
+        let create =
+            |topic| self.broker.queues().create_own_topic(caller, topic, name, further.clone());
         let created = try_join_all(topics.iter().map(String::as_str).map(create)).await?;
         let existing = topics.iter().zip(created).filter(|(_, is_new)| !is_new);
         let existing: Vec<_> = existing.map(|(topic, _)| topic.as_str()).collect();
         for topic in &existing {
-            match self.broker.known_topic(&self.own, topic)? {
+            match self.broker.queues().known_topic(&self.own, topic)? {
                 Some(found) if !is_topic_of(&found, name) => {}
                 // The node may delete the topic with the queue, in its own name.
                 _ if is_temporary => {
-                    self.broker.authorize(caller, Operation::Delete, Resource::Topic(topic))?;
+                    self.broker.gate().authorize(
+                        caller,
+                        Operation::Delete,
+                        Resource::Topic(topic),
+                    )?;
                 }
                 Some(found) => self.set_temporary(&found, false).await?,
                 None => {}
             }
         }
-        let start = self.broker.start_of_queue(name, existing)?;
+        let start = self.broker.queues().start_of_queue(name, existing)?;
         edit.set.insert("start".to_owned(), start);
         edit.topics = topics.into_iter().zip(limits::PRIORITY_WEIGHTS).collect();
         let edit = QueueEdit { dry_run: false, owns_topics: true, ..edit };
-        self.broker.create_queue(caller, edit, 0).await.map(drop)
+        self.broker.queues().create_queue(caller, edit, 0).await.map(drop)
     }
 
     /// Sets whether a node may delete a topic in its own name.
@@ -271,7 +278,7 @@ impl Node {
         let set = labels::flags([(TEMPORARY, is_temporary)]);
         let unset = if is_temporary { Vec::new() } else { vec![TEMPORARY.to_owned()] };
         let edit = TopicEdit { name: topic.name.clone(), set, unset, ..TopicEdit::default() };
-        self.broker.alter_topic(&self.own, &edit, false).await.map(drop)
+        self.broker.topics().alter_topic(&self.own, &edit, false).await.map(drop)
     }
 
     /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
@@ -291,11 +298,11 @@ impl Node {
         let queue = &removal.queue;
         let mut topics = Vec::new();
         for name in (0..queue.levels()).map(|level| topic_name(queue.name(), level)) {
-            let Some(topic) = self.broker.known_topic(&self.own, &name)? else { continue };
+            let Some(topic) = self.broker.queues().known_topic(&self.own, &name)? else { continue };
             let is_own = is_topic_of(&topic, queue.name());
             let readers = self.all_known()?.filter(|it| it.0.topics.contains_key(&topic.id));
             if is_own && may_delete(&topic) && readers.map(|it| it.id()).eq([queue.id()]) {
-                self.broker.authorize(caller, Operation::Delete, Resource::Topic(&name))?;
+                self.broker.gate().authorize(caller, Operation::Delete, Resource::Topic(&name))?;
                 topics.push(topic);
             }
         }
@@ -311,7 +318,7 @@ impl Node {
             }
         }
         for it in topics {
-            ignore_missing(self.broker.delete_topic(caller, &it.name, it.id).await)?;
+            ignore_missing(self.broker.topics().delete_topic(caller, &it.name, it.id).await)?;
         }
         self.delete_declared(caller, removal).await?;
         Box::pin(self.remove_bindings_to(queue.name())).await
@@ -325,8 +332,8 @@ impl Node {
     ) -> Result<(), Failure> {
         let it = &removal.queue;
         if self.current(it)?.is_some() {
-            ignore_missing(self.broker.delete_queue(caller, it.name()).await)?;
-            self.broker.spread_metadata().await;
+            ignore_missing(self.broker.queues().delete_queue(caller, it.name()).await)?;
+            self.broker.housekeeping().spread_metadata().await;
         }
         Ok(())
     }
@@ -337,7 +344,7 @@ impl Node {
         queue: &Declared,
     ) -> Result<Counts, Failure> {
         let mut counts = Counts::default();
-        for (_, summary) in self.broker.describe_queue(caller, queue.name()).await? {
+        for (_, summary) in self.broker.queues().describe_queue(caller, queue.name()).await? {
             let summary = summary?;
             let ready = u32::try_from(summary.backlog.saturating_add(summary.ready));
             counts.ready = counts.ready.saturating_add(ready.unwrap_or(u32::MAX));

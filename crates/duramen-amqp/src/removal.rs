@@ -52,7 +52,7 @@ impl Node {
         &self,
         removal: Removal,
     ) -> Result<Option<Confirmed<Removal>>, Failure> {
-        Ok(self.broker.confirm(vec![removal]).await?.pop())
+        Ok(self.broker.housekeeping().confirm(vec![removal]).await?.pop())
     }
 }
 

@@ -24,7 +24,7 @@ pub fn serve<'a>(
         let (stop, stopping) = watch::channel(false);
         // Connections end early, while the broker can still requeue their messages.
         let announced = async {
-            while !node.broker.is_stopping() {
+            while !node.broker.housekeeping().is_stopping() {
                 tokio::time::sleep(limits::RETRY_PAUSE).await;
             }
         };

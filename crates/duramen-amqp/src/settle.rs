@@ -147,7 +147,8 @@ impl Node {
         let calls = by_queue.into_values().map(|(queue, settlements)| async move {
             for part in settlements.chunks(CALL_MESSAGES_MAX) {
                 if self.current(&queue)?.is_some() {
-                    let settle = || self.broker.settle(caller, queue.name(), part.to_vec());
+                    let settle =
+                        || self.broker.queues().settle(caller, queue.name(), part.to_vec());
                     ignore_missing(with_retries(settle).await)?;
                 }
             }

@@ -119,7 +119,10 @@ enum Step {
 impl Node {
     /// Returns the consumers of a queue on all reachable nodes.
     pub(crate) fn consumers(&self, queue: &Declared) -> Consumers {
-        let is_other = |node| node != self.broker.node_id() && self.broker.is_reachable(node);
+        let is_other = |node| {
+            node != self.broker.housekeeping().node_id()
+                && self.broker.housekeeping().is_reachable(node)
+        };
         let others = recorded(queue).filter(|(node, _)| is_other(*node));
         others.fold(self.usage.local(queue), |sum, (_, it)| Consumers {
             all: sum.all.saturating_add(it.all),
@@ -175,12 +178,12 @@ impl Node {
 
     fn own_topics(&self, queue: &Declared) -> impl Iterator<Item = Arc<Topic>> {
         let names = (0..queue.levels()).map(move |level| topic_name(queue.name(), level));
-        names.filter_map(move |name| self.broker.known_topic(&self.own, &name).ok()?)
+        names.filter_map(move |name| self.broker.queues().known_topic(&self.own, &name).ok()?)
     }
 
     /// Decides what a queue needs, given the nodes whose clients are `gone`.
     fn next_step(&self, queue: &Declared, gone: &BTreeSet<NodeId>) -> Step {
-        let (this, local) = (self.broker.node_id(), self.usage.local(queue));
+        let (this, local) = (self.broker.housekeeping().node_id(), self.usage.local(queue));
         let is_closed = |owner: Owner| match owner.node == this {
             true => !lock(&self.usage.connections).contains(&owner.connection),
             false => gone.contains(&owner.node),
@@ -245,7 +248,7 @@ impl Node {
             );
             self.start_expirer(None, queue);
         }
-        named.retain(|node| !self.broker.is_reachable(*node));
+        named.retain(|node| !self.broker.housekeeping().is_reachable(*node));
         let since = |node| missed.get(&node).copied().unwrap_or_else(Instant::now);
         *missed = named.iter().map(|node| (*node, since(*node))).collect();
         named.retain(|node| missed[node].elapsed() >= limits::NODE_GONE_AFTER);
@@ -254,11 +257,13 @@ impl Node {
             return Ok(());
         }
         // A node that is cut off has outdated labels, and sees all other nodes as gone.
-        let refreshed =
-            tokio::time::timeout(limits::SWEEP_INTERVAL * 2, self.broker.refresh_metadata());
+        let refreshed = tokio::time::timeout(
+            limits::SWEEP_INTERVAL * 2,
+            self.broker.housekeeping().refresh_metadata(),
+        );
         refreshed.await.map_err(|elapsed| Code::ConnectionForced.because(elapsed))??;
         for queue in queues {
-            named.retain(|node| !self.broker.is_reachable(*node));
+            named.retain(|node| !self.broker.housekeeping().is_reachable(*node));
             if let Err(error) = ignore_missing(Box::pin(self.update(&queue, &named)).await) {
                 tracing::debug!(queue = queue.name(), %error, "could not update an AMQP queue");
             }

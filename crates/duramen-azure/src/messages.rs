@@ -27,7 +27,7 @@ impl Call<'_> {
         let (id, value) = (random_id(&*self.env.random), Some(message_text(self.body)?.into()));
         let mut record = PlainRecord { value, ..PlainRecord::default() };
         record.set_header(headers::MESSAGE_ID, id.clone());
-        let (_, sources) = self.broker.find_queue(self.caller, name).await?;
+        let (_, sources) = self.broker.queues().find_queue(self.caller, name).await?;
         let own = sources.iter().find(|source| *source.topic == *name).ok_or_else(|| {
             Code::InvalidInput.because("the queue does not read the topic with its name")
         })?;
@@ -60,8 +60,12 @@ impl Call<'_> {
             }
         }
         record.timestamp = self.env.clock.now();
-        self.broker.pass_quota(self.caller, QuotaKind::ProduceBytes, record.memory_bytes()).await?;
-        let stored = self.broker.publish(self.caller, &source.topic, vec![record.clone()]).await?;
+        self.broker
+            .gate()
+            .pass_quota(self.caller, QuotaKind::ProduceBytes, record.memory_bytes())
+            .await?;
+        let stored =
+            self.broker.log().publish(self.caller, &source.topic, vec![record.clone()]).await?;
         let stored = stored.first().ok_or(BrokerError::UnexpectedAnswer)?;
         Ok(Receipt {
             partition: TopicPartition { topic: source.id.topic, partition: stored.partition },
@@ -84,7 +88,8 @@ impl Call<'_> {
             lease: lease.map(Duration::from_secs),
         };
         let mut messages = Vec::new();
-        let parts = self.broker.poll_queue(self.caller, name, take, &self.request.account).await?;
+        let parts =
+            self.broker.queues().poll_queue(self.caller, name, take, &self.request.account).await?;
         for part in &parts {
             messages.extend(part.taken.deliveries.iter().map(|it| Message {
                 id: part.source.shown_id(&it.record),
@@ -98,13 +103,13 @@ impl Call<'_> {
 
     pub(crate) async fn peek(&self, name: &str) -> Reply {
         let (count, status) = (self.count()?, Some(Status::Ready));
-        self.broker.pass_quota(self.caller, QuotaKind::FetchBytes, 0).await?;
+        self.broker.gate().pass_quota(self.caller, QuotaKind::FetchBytes, 0).await?;
         let (mut messages, mut bytes, mut start) = (Vec::new(), 0, None);
         let mut charge = self.request.account.empty();
         for _ in 0..limits::PEEK_PAGES {
             let messages_max = count - messages.len();
             let request = PeekRequest { status, filter: String::new(), start, messages_max };
-            let page = self.broker.peek(self.caller, name, request).await?;
+            let page = self.broker.queues().peek(self.caller, name, request).await?;
             let Some(source) = page.source else { break };
             for it in page.messages.into_iter().take(messages_max) {
                 bytes += it.record.memory_bytes();
@@ -117,7 +122,7 @@ impl Call<'_> {
                 break;
             }
         }
-        self.broker.charge_quota(self.caller, QuotaKind::FetchBytes, bytes as u64);
+        self.broker.gate().charge_quota(self.caller, QuotaKind::FetchBytes, bytes as u64);
         Ok(message::response(StatusCode::OK, &messages))
     }
 }

@@ -28,7 +28,8 @@ pub fn serve<'a>(
     shutdown: Boxed<'a>,
 ) -> Boxed<'a> {
     Box::pin(async move {
-        let (acceptor, memory) = (broker.acceptor().clone(), Arc::clone(broker.client_memory()));
+        let (acceptor, memory) =
+            (broker.gate().acceptor().clone(), Arc::clone(broker.client_memory()));
         let server = Arc::new(Server { env: env.clone(), broker });
         http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
     })
@@ -68,7 +69,7 @@ impl Server {
         let query = &Query::parse(&request.head.uri)?;
         let caller = &self.log_in(request, query).await?;
         let body = &request.read_body(limits::BODY_BYTES_MAX).await?;
-        self.broker.pass_quota(caller, QuotaKind::Requests, 1).await?;
+        self.broker.gate().pass_quota(caller, QuotaKind::Requests, 1).await?;
         let call = Call { env: &self.env, broker: &self.broker, caller, request, query, body };
         Box::pin(execute(&call)).await
     }
@@ -79,22 +80,24 @@ impl Server {
         let authorization = request.header("authorization").filter(|_| remote.is_encrypted);
         if authorization.is_some_and(|it| it.starts_with(SCHEME)) {
             let unreadable =
-                || broker.reject_login(remote, "", "the signature or its date is invalid");
+                || broker.gate().reject_login(remote, "", "the signature or its date is invalid");
             let signature = Signature::of(&request.head).ok_or_else(unreadable)?;
             let login =
-                broker.start_signed_login(remote, signature.account, signature.signed_at)?;
+                broker.gate().start_signed_login(remote, signature.account, signature.signed_at)?;
             return broker
+                .gate()
                 .finish_signed_login(remote, login, |key| signature.verify(key.expose(), query));
         }
         if remote.is_encrypted && query.get("sig").is_some() {
-            return Err(broker.reject_login(
+            return Err(broker.gate().reject_login(
                 remote,
                 "",
                 "shared access signatures are not supported",
             ));
         }
-        let caller = broker.login_with_header(remote, authorization.map(str::as_bytes)).await?;
-        broker.require_identity(&caller)?;
+        let caller =
+            broker.gate().login_with_header(remote, authorization.map(str::as_bytes)).await?;
+        broker.gate().require_identity(&caller)?;
         Ok(caller)
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod authorize;
 mod checks;
+pub(crate) mod gate;
 pub(crate) mod login;
 pub(crate) mod logins;
 pub(crate) mod serving_node;

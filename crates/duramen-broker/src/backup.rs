@@ -13,13 +13,16 @@ use duramen_node::{find_fresh, with_causes};
 use duramen_queue::{ExportedPage, Ledgers, PageError, ReadError};
 use duramen_raft::CompactionPlan;
 use duramen_types::{LedgerId, MetadataIndex, Offset, ProducerId, TopicId, label};
+use tokio::sync::Semaphore;
 
 use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::log::Log;
 use crate::log::fetch::{PartitionName, Reader};
+use crate::users::Users;
 
 pub use self::security::SecurityPage;
 
@@ -49,7 +52,21 @@ pub struct BackupState {
     pub open_producer: Option<ProducerId>,
 }
 
-impl Broker {
+/// Serves the reads of a backup, and stores what a restore sends.
+#[derive(Debug)]
+pub struct Backup {
+    gate: Arc<Gate>,
+    log: Arc<Log>,
+    users: Arc<Users>,
+    restore_steps: Semaphore,
+}
+
+impl Backup {
+    pub(crate) const fn new(gate: Arc<Gate>, log: Arc<Log>, users: Arc<Users>) -> Self {
+        let restore_steps = Semaphore::const_new(limits::RESTORE_STEPS_IN_PARALLEL);
+        Self { gate, log, users, restore_steps }
+    }
+
     /// Returns topics whose names follow `after`. The first page includes all changes that were
     /// committed before the call.
     ///
@@ -62,12 +79,13 @@ impl Broker {
         after: &str,
         index: MetadataIndex,
     ) -> Result<CatalogPage, BrokerError> {
-        let local = self.admit_at(caller, Operation::Describe, Resource::Cluster, index).await?;
+        let local =
+            self.gate.admit_at(caller, Operation::Describe, Resource::Cluster, index).await?;
         if after.is_empty() {
             find_fresh(local, |_| None::<()>).await?;
             let queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
             for queue in queues {
-                self.admit(caller, Operation::Read, Resource::Queue(&queue.name))?;
+                self.gate.admit(caller, Operation::Read, Resource::Queue(&queue.name))?;
             }
         }
         let page = {
@@ -97,8 +115,8 @@ impl Broker {
         caller: &Caller,
         name: &PartitionName,
     ) -> Result<BackupState, BrokerError> {
-        self.admit(caller, Operation::Describe, Resource::Cluster)?;
-        let reader = self.reader(caller, name).await?;
+        self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
+        let reader = self.log.reader(caller, name).await?;
         let compaction = committed_plan(&reader).await?;
         let open_producer = reader.group().with_transactions(|all| {
             let open = all.open().filter_map(|(it, first)| Some((first?, it.producer.id)));
@@ -128,11 +146,11 @@ impl Broker {
         queue: &str,
         cursor: Bytes,
     ) -> Result<(ExportedPage, Offset), BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Cluster)?;
-        let reader = self.reader(caller, name).await?;
+        let local = self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
+        let reader = self.log.reader(caller, name).await?;
         let mut ledger = None;
         if !queue.is_empty() {
-            self.admit(caller, Operation::Read, Resource::Queue(queue))?;
+            self.gate.admit(caller, Operation::Read, Resource::Queue(queue))?;
             ledger = Some(find_ledger(local, queue, reader.topic_id()).await?);
         }
         let (first_index, start) =
@@ -154,7 +172,7 @@ impl Broker {
                 None => ledgers.export_outputs(&cursor, |id| names.get(&id).cloned(), &read),
             }
         };
-        let page = local.opening_reads.reserve().await.run("ledger-export", exporting).await?;
+        let page = self.log.opening_reads.reserve().await.run("ledger-export", exporting).await?;
         // The page lacks the contents of entries that were trimmed or removed meanwhile.
         (reader.group().replay_start() == first_index)
             .then_some((page, start))

@@ -1,38 +1,38 @@
-//! The broker: all operations of a node, from its first start.
+//! The broker: a node, and the services of its features.
 //!
 //! A [`Broker`] exists as soon as its data directory is open. It serves discovery immediately, and
 //! all other requests after the node has become a member of a running cluster.
 
-use std::any::Any;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_env::{Boxed, Env, Listener};
 use duramen_net::{ClientMemory, Place, Places, Share};
-use duramen_node::{Lifecycle, LocalNode, NodeError, Services};
+use duramen_node::{LocalNode, NodeError, Services};
 use duramen_proto::v1;
-use duramen_types::MetadataIndex;
 
-use crate::access::authorize::{Caller, Guard, Operation, Resource};
-use crate::access::logins::Logins;
-use crate::access::serving_node::ServingNode;
-use crate::dispatch::Running;
+use crate::access::gate::Gate;
+use crate::admin::Admin;
+use crate::backup::Backup;
+use crate::dispatch::Dispatch;
 use crate::error::BrokerError;
-use crate::housekeeping::relay::Relay;
+use crate::features::Features;
+use crate::groups::Groups;
+use crate::housekeeping::Housekeeping;
+use crate::log::Log;
 use crate::options::StartOptions;
+use crate::queues::Queues;
+use crate::schemas::Schemas;
+use crate::topics::Topics;
+use crate::transactions::Transactions;
+use crate::users::Users;
 
 /// The operations of a node.
 #[derive(Debug)]
 pub struct Broker {
-    pub(crate) env: Env,
-    pub(crate) options: StartOptions,
-    pub(crate) guard: Arc<Guard>,
-    pub(crate) logins: Logins,
-    pub(crate) relay: OnceLock<Arc<dyn Relay>>,
-    lifecycle: Lifecycle,
-    /// An `Arc<ServingNode>`, whose type is hidden for the same reason as in [`Lifecycle`].
-    serving: OnceLock<Box<dyn Any + Send + Sync>>,
+    gate: Arc<Gate>,
+    features: Arc<Features>,
     client_memory: Arc<ClientMemory>,
     _lock: Box<dyn duramen_env::DirLock>,
 }
@@ -43,90 +43,85 @@ impl Broker {
     /// # Errors
     /// Returns a [`NodeError`] if the node must not start.
     pub fn open(env: &Env, options: StartOptions) -> Result<Arc<Self>, NodeError> {
-        let guard = Guard::new(options.node.security.mode, Arc::clone(&env.clock));
-        let (lifecycle, lock) = Lifecycle::open(env, options.node.clone(), guard.access.clone())?;
+        let (gate, lock) = Gate::open(env, options.node.clone())?;
         Ok(Arc::new(Self {
-            env: env.clone(),
-            guard,
-            logins: Logins::new(env),
-            relay: OnceLock::new(),
+            features: Arc::new(Features::new(&gate, &options)),
+            gate,
             client_memory: ClientMemory::with_limits(options.node.security.memory),
-            options,
-            lifecycle,
-            serving: OnceLock::new(),
             _lock: lock,
         }))
+    }
+
+    /// Logins, permissions and quotas.
+    #[must_use]
+    pub fn gate(&self) -> &Gate {
+        &self.gate
+    }
+
+    /// The records of partitions.
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.features.log
+    }
+
+    /// Topics, and the routes to their leaders.
+    #[must_use]
+    pub fn topics(&self) -> &Topics {
+        &self.features.topics
+    }
+
+    /// Consumer groups.
+    #[must_use]
+    pub fn groups(&self) -> &Groups {
+        &self.features.groups
+    }
+
+    /// Queues.
+    #[must_use]
+    pub fn queues(&self) -> &Queues {
+        &self.features.queues
+    }
+
+    /// Transactions.
+    #[must_use]
+    pub fn transactions(&self) -> &Transactions {
+        &self.features.transactions
+    }
+
+    /// The schema registry.
+    #[must_use]
+    pub fn schemas(&self) -> &Schemas {
+        &self.features.schemas
+    }
+
+    /// Backup and restore.
+    #[must_use]
+    pub fn backup(&self) -> &Backup {
+        &self.features.backup
+    }
+
+    /// Users, API keys, ACLs and quotas.
+    #[must_use]
+    pub fn users(&self) -> &Users {
+        &self.features.users
+    }
+
+    /// The cluster's administration.
+    #[must_use]
+    pub fn admin(&self) -> &Admin {
+        &self.features.admin
+    }
+
+    /// What listeners need to keep their own state.
+    #[must_use]
+    pub fn housekeeping(&self) -> &Housekeeping {
+        &self.features.housekeeping
     }
 
     /// Returns this node's identity for discovery.
     #[must_use]
     pub fn identify(&self) -> v1::IdentifyResponse {
-        self.lifecycle.identify()
-    }
-
-    /// Returns the node's state as a member of a running cluster.
-    ///
-    /// # Errors
-    /// Returns [`BrokerError::Starting`] until the node is a member, and
-    /// [`BrokerError::ShuttingDown`] after it was stopped.
-    pub(crate) fn local(&self) -> Result<&Arc<ServingNode>, BrokerError> {
-        self.lifecycle.check_serving()?;
-        let serving = self.serving.get().and_then(|serving| serving.downcast_ref());
-        Ok(serving.expect("a node starts its services before it registers"))
-    }
-
-    /// Authorizes a call and returns the state that serves it. Every operation calls this first.
-    pub(crate) fn admit(
-        &self,
-        caller: &Caller,
-        operation: Operation,
-        resource: Resource<'_>,
-    ) -> Result<&Arc<ServingNode>, BrokerError> {
-        // A starting node does not know the permissions, and clients do not retry a refusal.
-        let local = self.local()?;
-        self.guard.authorize(caller, operation, resource)?;
-        Ok(local)
-    }
-
-    /// Like [`Broker::admit`], and names the act in the audit log.
-    pub(crate) fn admit_act(
-        &self,
-        caller: &Caller,
-        (operation, resource): (Operation, Resource<'_>),
-        act: &str,
-    ) -> Result<&Arc<ServingNode>, BrokerError> {
-        let local = self.local()?;
-        self.guard.authorize_quietly(caller, operation, resource)?;
-        self.guard.audit(caller, act)?;
-        Ok(local)
-    }
-
-    /// Like [`Broker::admit_act`], for acts that need Alter on the cluster.
-    pub(crate) fn admit_operator(
-        &self,
-        caller: &Caller,
-        act: &str,
-    ) -> Result<&Arc<ServingNode>, BrokerError> {
-        self.admit_act(caller, (Operation::Alter, Resource::Cluster), act)
-    }
-
-    /// Like [`Broker::admit`], for calls that every authenticated caller may make.
-    pub(crate) fn admit_user(&self, caller: &Caller) -> Result<&Arc<ServingNode>, BrokerError> {
-        self.guard.authenticate(caller)?;
-        self.local()
-    }
-
-    /// Like [`Broker::admit`], but also waits until this node knows the metadata up to `index`.
-    pub(crate) async fn admit_at(
-        &self,
-        caller: &Caller,
-        operation: Operation,
-        resource: Resource<'_>,
-        index: MetadataIndex,
-    ) -> Result<&Arc<ServingNode>, BrokerError> {
-        let local = self.admit(caller, operation, resource)?;
-        local.metadata().wait_for(index).await?;
-        Ok(local)
+        self.gate.lifecycle.identify()
     }
 
     /// Checks that the node belongs to a running cluster, has caught up, and is not stopping.
@@ -134,8 +129,8 @@ impl Broker {
     /// # Errors
     /// Returns a description of what the node is waiting for.
     pub fn ready(&self) -> Result<(), String> {
-        let local = self.local().map_err(|error| error.to_string())?;
-        if local.host.is_stopping(self.options.node.id) {
+        let local = self.gate.local().map_err(|error| error.to_string())?;
+        if local.host.is_stopping(self.gate.options.id) {
             return Err(BrokerError::ShuttingDown.to_string());
         }
         local.awaited().map_or(Ok(()), Err)
@@ -153,39 +148,26 @@ impl Broker {
         self.places().take(Share::Most)
     }
 
-    /// Returns how long the first rebalance of an empty group of Kafka clients waits for more
-    /// members.
-    #[must_use]
-    pub const fn group_initial_delay(&self) -> Duration {
-        self.options.groups.initial_delay
-    }
-
-    /// Returns how long a group without members and commits is kept.
-    #[must_use]
-    pub const fn group_retention(&self) -> Duration {
-        self.options.groups.retention
-    }
-
     /// Returns the places for the connections of all listeners.
     #[must_use]
-    pub const fn places(&self) -> &Arc<Places> {
-        self.lifecycle.places()
+    pub fn places(&self) -> &Arc<Places> {
+        self.gate.lifecycle.places()
     }
 
     /// Prepares a stop: see [`Lifecycle::prepare_stop`].
     #[boxed]
     pub async fn prepare_stop(&self, wait: Option<Duration>) {
-        self.lifecycle.prepare_stop(wait).await;
+        self.gate.lifecycle.prepare_stop(wait).await;
     }
 
     /// Stops the node; [`Broker::run`] then returns.
     pub fn stop(&self) {
-        self.lifecycle.stop();
+        self.gate.lifecycle.stop();
     }
 
     /// Waits until the node is asked to stop, so that endless streams can end.
     pub fn stopping(&self) -> Boxed<'_> {
-        self.lifecycle.stopping()
+        self.gate.lifecycle.stopping()
     }
 
     /// Forms or joins the cluster and keeps the node running until it is stopped or has to stop.
@@ -194,15 +176,10 @@ impl Broker {
     /// # Errors
     /// Returns a [`NodeError`] if the process should exit.
     pub fn run(&self, peers: Arc<dyn Listener>) -> Boxed<'_, Result<(), NodeError>> {
-        self.lifecycle.run(peers, Box::new(|local| self.start_services(local)))
+        self.gate.lifecycle.run(peers, Box::new(|local| self.start_services(local)))
     }
 
     fn start_services(&self, local: &Arc<LocalNode>) -> Arc<dyn Services> {
-        let serving = Arc::new(ServingNode::new(local, Arc::clone(&self.guard), &self.options));
-        if let Some(relay) = self.relay.get() {
-            serving.relay.get_or_init(|| Arc::clone(relay));
-        }
-        self.serving.get_or_init(|| Box::new(Arc::clone(&serving)));
-        Arc::new(Running(serving))
+        Arc::new(Dispatch { features: Arc::clone(&self.features), local: self.gate.serve(local) })
     }
 }

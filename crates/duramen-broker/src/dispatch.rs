@@ -1,6 +1,7 @@
-//! What the broker runs on its node: background loops, and the state of each replica.
+//! Passes what the node asks of the broker to the features: background work, replicas that it opens,
+//! and the calls of other nodes.
 
-pub(crate) mod calls;
+mod calls;
 mod permissions;
 
 use std::any::Any;
@@ -14,47 +15,44 @@ use duramen_raft::{RaftGroup, StateMachine};
 use duramen_types::{PartitionId, TopicPartition};
 
 use crate::access::serving_node::ServingNode;
-use crate::admin::gauges;
-use crate::groups::coordinator::ShardHandle;
-use crate::groups::shard::{Shard, ShardCopy};
-use crate::log::partition::WriteQueue;
-use crate::queues::background;
+use crate::features::Features;
+use crate::forward::format;
+use crate::groups::shard::ShardCopy;
 use crate::queues::shared::ReplicaQueues;
-use crate::retention::{compaction, trim};
 
-/// The broker's part of a node.
-pub(crate) struct Running(pub(crate) Arc<ServingNode>);
+/// The features, on a node that has opened its metadata.
+pub(crate) struct Dispatch {
+    pub(crate) features: Arc<Features>,
+    pub(crate) local: Arc<ServingNode>,
+}
 
-impl Services for Running {
+impl Services for Dispatch {
     fn run(&self) -> Boxed<'_> {
-        let local = &self.0;
+        let Self { features, local } = self;
         Box::pin(async move {
             tokio::select! {
                 biased;
-                () = trim::run(local) => {}
-                () = Box::pin(compaction::run(local)) => {}
-                () = background::run(local) => {}
-                () = Box::pin(crate::transactions::sweep::run(local)) => {}
-                () = gauges::run(local) => {}
-                () = crate::groups::metrics::run(local) => {}
-                () = crate::admin::history::run(local) => {}
+                () = features.retention.run(local) => {}
+                () = features.queues.run(local) => {}
+                () = Box::pin(features.transactions.run(local)) => {}
+                () = features.admin.run(local) => {}
             }
         })
     }
 
     fn prepare_replica(&self, id: TopicPartition, topic: &Topic) -> Box<dyn NewReplica + '_> {
         let shard = topic.is_internal().then(ShardCopy::new);
-        Box::new(Opening { local: &self.0, partition: id.partition, shard })
+        Box::new(Opening { dispatch: self, partition: id.partition, shard })
     }
 
     fn answer(&self, call: Bytes) -> Boxed<'_, Bytes> {
-        Box::pin(async move { calls::answer(&self.0, &call).await })
+        Box::pin(async move { format::encode(&self.answer_peer(&call).await) })
     }
 }
 
 /// A replica that is being opened.
 struct Opening<'a> {
-    local: &'a ServingNode,
+    dispatch: &'a Dispatch,
     partition: PartitionId,
     /// The consumer groups, if the partition is a group shard.
     shard: Option<Arc<ShardCopy>>,
@@ -62,17 +60,15 @@ struct Opening<'a> {
 
 impl NewReplica for Opening<'_> {
     fn machine(&self) -> Option<Box<dyn StateMachine>> {
-        self.shard.as_ref().map(|shard| shard.machine(self.local.fail_stop.clone()))
+        self.shard.as_ref().map(|shard| shard.machine(self.dispatch.local.fail_stop.clone()))
     }
 
     fn attach(self: Box<Self>, group: &Arc<RaftGroup>) -> Attachments {
-        let Self { local, partition, shard } = *self;
-        let writes = WriteQueue::new(&local.env, Arc::clone(group), &local.writes);
+        let Dispatch { features, local } = self.dispatch;
         let mut all: Vec<Box<dyn Any + Send + Sync>> =
-            vec![Box::new(writes), Box::new(ReplicaQueues::default())];
-        if let Some(copy) = shard {
-            let shard = Shard::new(local, &local.groups, partition, Arc::clone(group), copy);
-            all.push(Box::new(ShardHandle::start(shard, local.groups.assignor)));
+            vec![Box::new(features.log.write_queue(group)), Box::new(ReplicaQueues::default())];
+        if let Some(copy) = self.shard {
+            all.push(Box::new(features.groups.start_shard(local, self.partition, group, copy)));
         }
         all.into()
     }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use duramen_auth::{Operation, Resource, ResourceKind};
 use duramen_group::Refusal as GroupRefusal;
 use duramen_group::classic::ClassicError;
-use duramen_metadata::{FinalizeError, Node, PlanError, Refusal, RemoveError, ReplaceError};
+use duramen_metadata::{
+    FinalizeError, Node, Outcome, PlanError, Refusal, RemoveError, ReplaceError,
+};
 use duramen_node::{MetadataError, NotServing};
 use duramen_queue::QueueError;
 use duramen_raft::ProposeError;
@@ -399,5 +401,12 @@ impl From<NotServing> for BrokerError {
             NotServing::Starting { reason } => Self::Starting { reason },
             NotServing::ShuttingDown => Self::ShuttingDown,
         }
+    }
+}
+
+pub(crate) fn refused(outcome: Outcome) -> BrokerError {
+    match outcome {
+        Outcome::Refused(refusal) => refusal.into(),
+        other => BrokerError::MetadataUnavailable { reason: format!("returned {other:?}") },
     }
 }

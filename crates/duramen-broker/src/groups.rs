@@ -4,9 +4,10 @@
 //! moved and replaced like those of other partitions. Their Raft groups use the state machine of
 //! `duramen-group`. The topic is created when the first group is requested.
 
+mod claims;
 mod classic;
 mod consumer;
-pub(crate) mod coordinator;
+mod coordinator;
 mod describe;
 mod due;
 pub(crate) mod metrics;
@@ -19,6 +20,7 @@ pub(crate) mod shard;
 mod transactions;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_group::{
@@ -26,18 +28,21 @@ use duramen_group::{
     Refusal,
 };
 use duramen_metadata::{
-    GROUPS_TOPIC, Node, Outcome as Made, PlanError, REPLICATION_FACTOR_DEFAULT,
-    Refusal as MetadataRefusal, plan_create_groups_topic,
+    GROUPS_TOPIC, Node, Outcome as Made, PlanError, Refusal as MetadataRefusal,
+    plan_create_groups_topic,
 };
-use duramen_node::{Founder, bounds, wait_formed};
-use duramen_types::{PartitionId, ReplicaId, Term, TopicId, TopicPartition};
+use duramen_node::{bounds, wait_formed};
+use duramen_raft::RaftGroup;
+use duramen_types::{MetadataIndex, PartitionId, Term, TopicId, TopicPartition};
 
-use self::shard::Shard;
+use self::coordinator::ShardHandle;
+use self::shard::{Shard, ShardCopy};
 use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
-use crate::error::BrokerError;
-use crate::topics::refused;
+use crate::error::{BrokerError, refused};
+use crate::options::GroupOptions;
+use crate::topics::internal::check_founders;
 
 pub use self::classic::calls::ClassicDescription;
 pub use self::consumer::{ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat, ConsumerState};
@@ -85,13 +90,36 @@ pub struct Coordinator {
 }
 
 /// A shard that this node coordinates.
-struct Led {
-    local: Arc<ServingNode>,
-    shard: Arc<Shard>,
-    term: Term,
+pub(crate) struct Led {
+    pub(crate) local: Arc<ServingNode>,
+    pub(crate) shard: Arc<Shard>,
+    pub(crate) term: Term,
 }
 
-impl Broker {
+/// Coordinates consumer groups, and stores their offsets.
+#[derive(Debug)]
+pub struct Groups {
+    gate: Arc<Gate>,
+    options: GroupOptions,
+}
+
+impl Groups {
+    pub(crate) const fn new(gate: Arc<Gate>, options: GroupOptions) -> Self {
+        Self { gate, options }
+    }
+
+    /// Starts the coordinator of a shard that was opened.
+    pub(crate) fn start_shard(
+        &self,
+        local: &ServingNode,
+        id: PartitionId,
+        group: &Arc<RaftGroup>,
+        copy: Arc<ShardCopy>,
+    ) -> ShardHandle {
+        let shard = Shard::new(local, &self.options, id, Arc::clone(group), copy);
+        ShardHandle::start(shard, self.options.assignor)
+    }
+
     /// Returns the coordinator of a group, which need not exist.
     ///
     /// # Errors
@@ -102,10 +130,10 @@ impl Broker {
         caller: &Caller,
         group: &GroupName,
     ) -> Result<Coordinator, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         // The name may be that of a share group, which is a queue.
         if !local.guard.allows(caller, Operation::Describe, Resource::Queue(group.as_str())) {
-            self.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
+            self.gate.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
         }
         self.coordinator_of(local, group.as_str()).await
     }
@@ -116,12 +144,12 @@ impl Broker {
         local: &Arc<ServingNode>,
         name: &str,
     ) -> Result<Coordinator, BrokerError> {
-        make_topic(local).await?;
+        self.make_topic(local).await?;
         let shard = shard_of(local, name)?.partition;
         let found = local.find(GROUPS_TOPIC, TopicId::NIL, shard)?;
         // Another call may have created the shards a moment ago.
         if found.topic.partition(shard).is_some_and(|partition| !partition.formed) {
-            self.wait_for_topic(found.id.topic).await;
+            wait_formed(local, found.id.topic, MetadataIndex::ZERO).await;
         }
         let leader = match find(local, shard) {
             Ok(_) => Some(local.host.identity().node),
@@ -146,8 +174,9 @@ impl Broker {
         caller: &Caller,
         group: &GroupName,
     ) -> Result<(), BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Queue(group.as_str()))?;
-        make_topic(local).await?;
+        let local =
+            self.gate.admit(caller, Operation::Describe, Resource::Queue(group.as_str()))?;
+        self.make_topic(local).await?;
         find(local, shard_of(local, group.as_str())?.partition).map(drop)
     }
 
@@ -156,7 +185,7 @@ impl Broker {
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied.
     pub fn coordinated_queues(&self, caller: &Caller) -> Result<Vec<GroupName>, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let state = local.metadata().state();
         let mut names: Vec<_> =
             state.queues().iter().filter_map(|it| GroupName::new(&it.name)).collect();
@@ -192,7 +221,7 @@ impl Broker {
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied.
     pub fn list_groups(&self, caller: &Caller) -> Result<GroupList, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let mut list = GroupList::default();
         if let Some(topic) = local.metadata().state().topic(GROUPS_TOPIC) {
             list.shard_count = topic.partitions.len();
@@ -272,7 +301,7 @@ impl Broker {
         fence: Option<MemberEpoch>,
     ) -> Result<MemberEpoch, BrokerError> {
         let act = format!("reset offsets of the group {:?}", group.as_str());
-        self.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
+        self.gate.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
         let action = Action::Reset { fence, offsets };
         match self.act(caller, Operation::Read, group, action).await? {
             Outcome::Reset { fence } => Ok(fence),
@@ -323,7 +352,7 @@ impl Broker {
         member: MemberId,
     ) -> Result<(), BrokerError> {
         let act = format!("remove {:?} from the group {:?}", member.as_str(), group.as_str());
-        self.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
+        self.gate.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
         let led = self.group_led(caller, Operation::Read, group).await?;
         let unknown = || BrokerError::Group(Refusal::UnknownMember);
         let (epoch, is_classic) = {
@@ -350,25 +379,15 @@ impl Broker {
         id: TopicId,
         partition: PartitionId,
     ) -> Result<TopicPartition, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         if id.is_nil() {
             if !local.guard.allows(caller, Operation::Read, Resource::Topic(name)) {
-                self.admit(caller, Operation::Describe, Resource::Topic(name))?;
+                self.gate.admit(caller, Operation::Describe, Resource::Topic(name))?;
             }
             return Ok(local.find_for_clients(name, id, partition)?.id);
         }
         // The topic may have been deleted while its offsets still exist.
         Ok(TopicPartition { topic: id, partition })
-    }
-
-    /// Returns the names of existing topics. This checks no permission, so the ids must come from an
-    /// authorized call.
-    #[must_use]
-    pub fn topic_names(
-        &self,
-        topics: impl IntoIterator<Item = TopicId>,
-    ) -> std::collections::BTreeMap<TopicId, String> {
-        self.local().map(|local| local.topic_names(topics)).unwrap_or_default()
     }
 
     async fn act(
@@ -391,14 +410,14 @@ impl Broker {
     }
 
     /// Returns the shard of a group if this node is its coordinator.
-    async fn group_led(
+    pub(crate) async fn group_led(
         &self,
         caller: &Caller,
         operation: Operation,
         group: &GroupName,
     ) -> Result<Led, BrokerError> {
-        let local = self.admit(caller, operation, Resource::Group(group.as_str()))?;
-        make_topic(local).await?;
+        let local = self.gate.admit(caller, operation, Resource::Group(group.as_str()))?;
+        self.make_topic(local).await?;
         let shard = find(local, shard_of(local, group.as_str())?.partition)?;
         let term = shard.term().ok_or(BrokerError::NoLeader)?;
         Ok(Led { local: Arc::clone(local), shard, term })
@@ -446,48 +465,56 @@ pub(crate) fn is_electing(local: &ServingNode, shard: PartitionId) -> bool {
     )
 }
 
-/// Fails while a new topic for `purpose` would get too few replicas, because founders that were not
-/// removed have not registered yet.
-pub(crate) fn check_founders(
-    local: &ServingNode,
-    state: &duramen_metadata::State,
-    purpose: &str,
-) -> Result<(), BrokerError> {
-    let replicas = usize::try_from(REPLICATION_FACTOR_DEFAULT).unwrap_or(usize::MAX);
-    let is_expected = |founder: &&Founder| !state.is_retired(ReplicaId::new(founder.incarnation));
-    let wanted = local.writer.founders.iter().filter(is_expected).count().min(replicas);
-    if state.nodes().count() < wanted {
-        let reason = format!("{purpose} require {wanted} registered nodes");
-        return Err(BrokerError::MetadataUnavailable { reason });
+impl Groups {
+    /// Creates the topic of the shards if it does not exist.
+    pub(crate) async fn make_topic(&self, local: &ServingNode) -> Result<(), BrokerError> {
+        if local.metadata().state().topic(GROUPS_TOPIC).is_some() {
+            return Ok(());
+        }
+        let command = {
+            let state = local.metadata().state();
+            check_founders(local, &state, "consumer groups")?;
+            let avoid = local.nodes_down(&state);
+            let (now, shards) = (local.host.time().now(), self.options.shards);
+            let mut draw = || local.env.random.next_u64();
+            match plan_create_groups_topic(&state, shards, avoid, now, &mut draw) {
+                Err(PlanError::TopicExists { .. }) => return Ok(()),
+                planned => planned?,
+            }
+        };
+        let (index, outcome) = local.writer.propose(&command).await?;
+        match outcome {
+            Made::TopicCreated { topic } => {
+                tracing::info!("created the shards of the consumer groups");
+                wait_formed(local, topic, index).await;
+                Ok(())
+            }
+            // Another node has already created it.
+            Made::Refused(MetadataRefusal::TopicExists { .. }) => Ok(()),
+            outcome => Err(refused(outcome)),
+        }
     }
-    Ok(())
 }
 
-/// Creates the topic of the shards if it does not exist.
-pub(crate) async fn make_topic(local: &ServingNode) -> Result<(), BrokerError> {
-    if local.metadata().state().topic(GROUPS_TOPIC).is_some() {
-        return Ok(());
+/// Returns all shards.
+pub(crate) fn shards(local: &ServingNode) -> Vec<TopicPartition> {
+    let state = local.metadata().state();
+    let Some(topic) = state.topic(GROUPS_TOPIC) else { return Vec::new() };
+    let ids = (0..).map(PartitionId::new).take(topic.partitions.len());
+    ids.map(|partition| TopicPartition { topic: topic.id, partition }).collect()
+}
+
+impl Groups {
+    /// Returns how long the first rebalance of an empty group of Kafka clients waits for more
+    /// members.
+    #[must_use]
+    pub const fn group_initial_delay(&self) -> Duration {
+        self.options.initial_delay
     }
-    let command = {
-        let state = local.metadata().state();
-        check_founders(local, &state, "consumer groups")?;
-        let avoid = local.nodes_down(&state);
-        let (now, shards) = (local.host.time().now(), local.groups.shards);
-        let mut draw = || local.env.random.next_u64();
-        match plan_create_groups_topic(&state, shards, avoid, now, &mut draw) {
-            Err(PlanError::TopicExists { .. }) => return Ok(()),
-            planned => planned?,
-        }
-    };
-    let (index, outcome) = local.writer.propose(&command).await?;
-    match outcome {
-        Made::TopicCreated { topic } => {
-            tracing::info!("created the shards of the consumer groups");
-            wait_formed(local, topic, index).await;
-            Ok(())
-        }
-        // Another node has already created it.
-        Made::Refused(MetadataRefusal::TopicExists { .. }) => Ok(()),
-        outcome => Err(refused(outcome)),
+
+    /// Returns how long a group without members and commits is kept.
+    #[must_use]
+    pub const fn group_retention(&self) -> Duration {
+        self.options.retention
     }
 }

@@ -3,35 +3,43 @@
 pub(crate) mod relay;
 
 use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use duramen_auth::{Identity, Proof};
 use duramen_boxed::boxed;
-use duramen_metadata::Queue;
 use duramen_node::find_fresh;
 use duramen_types::{NodeId, Timestamp};
 
-use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
+use self::relay::Relay;
+use crate::access::authorize::Caller;
+use crate::access::gate::Gate;
+use crate::deletion::{Confirmed, Deletion, confirm};
 use crate::error::BrokerError;
 use crate::forward::send::await_applied;
 
-/// The start of the name of a queue that only stores an AMQP exchange. The listeners for other queue
-/// systems neither list nor delete such a queue.
-pub const EXCHANGE_PREFIX: &str = "amqp.exchange.";
+/// Serves listeners that keep their own state, and that work with their peers on other nodes.
+#[derive(Debug)]
+pub struct Housekeeping {
+    gate: Arc<Gate>,
+    relay: OnceLock<Arc<dyn Relay>>,
+}
 
-impl Broker {
+impl Housekeeping {
+    pub(crate) const fn new(gate: Arc<Gate>) -> Self {
+        Self { gate, relay: OnceLock::new() }
+    }
+
     /// Returns the id of this node.
     #[must_use]
-    pub const fn node_id(&self) -> NodeId {
-        self.options.node.id
+    pub fn node_id(&self) -> NodeId {
+        self.gate.options.id
     }
 
     /// Returns the identity of this node, which has all permissions. A listener must not use it to
     /// do for a client what the client may not do itself.
     #[must_use]
     pub fn own_caller(&self) -> Caller {
-        let name = format!("node:{}", self.options.node.id);
+        let name = format!("node:{}", self.gate.options.id);
         let proof = Proof::Node(Timestamp::from_millis(i64::MAX));
         Caller::new(Identity { name, proof }, Ipv4Addr::LOCALHOST.into())
     }
@@ -39,24 +47,14 @@ impl Broker {
     /// Whether a node is this one, or has a working connection to it.
     #[must_use]
     pub fn is_reachable(&self, node: NodeId) -> bool {
-        node == self.options.node.id || self.local().is_ok_and(|local| local.host.is_node_up(node))
+        node == self.gate.options.id
+            || self.gate.local().is_ok_and(|local| local.host.is_node_up(node))
     }
 
     /// Whether this node has announced its stop. It still serves calls while it hands over its work.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
-        self.local().is_ok_and(|local| local.host.is_stopping(self.options.node.id))
-    }
-
-    /// Returns the queues that this node knows and that the caller may describe.
-    ///
-    /// # Errors
-    /// [`BrokerError`] if the caller has no identity or the node is not ready.
-    pub fn known_queues(&self, caller: &Caller) -> Result<Vec<Arc<Queue>>, BrokerError> {
-        let local = self.admit_user(caller)?;
-        let mut queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
-        queues.retain(|it| self.allows(caller, Operation::Describe, Resource::Queue(&it.name)));
-        Ok(queues)
+        self.gate.local().is_ok_and(|local| local.host.is_stopping(self.gate.options.id))
     }
 
     /// Waits until this node knows every change of the metadata that was committed before the call.
@@ -65,15 +63,28 @@ impl Broker {
     /// [`BrokerError`] if the metadata group is not available.
     #[boxed]
     pub async fn refresh_metadata(&self) -> Result<(), BrokerError> {
-        find_fresh(self.local()?, |_| None::<()>).await?;
+        find_fresh(self.gate.local()?, |_| None::<()>).await?;
         Ok(())
     }
 
     /// Waits for a limited time until all reachable nodes know the metadata that this node knows.
     #[boxed]
     pub async fn spread_metadata(&self) {
-        if let Ok(local) = self.local() {
+        if let Ok(local) = self.gate.local() {
             await_applied(local, local.metadata().applied()).await;
         }
+    }
+}
+
+impl Housekeeping {
+    /// Returns those of the planned deletions that the cluster's current metadata allows.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the metadata group is not available. Nothing may be deleted then.
+    pub async fn confirm<D: Deletion>(
+        &self,
+        planned: Vec<D>,
+    ) -> Result<Vec<Confirmed<D>>, BrokerError> {
+        confirm(self.gate.local()?, planned).await
     }
 }

@@ -3,14 +3,12 @@
 //! Every listener can write labels. A label that routes messages or lets a node delete a topic
 //! therefore needs the same permission as the AMQP method that has this effect.
 
-use duramen_metadata::{Queue, Settings};
+use duramen_metadata::{Queue, Settings, Topic};
 use percent_encoding::percent_decode_str;
 
 use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
-use crate::housekeeping::EXCHANGE_PREFIX;
-use crate::queues::is_topic_of;
 
 /// Of an exchange: the exchange for the messages that no binding matches.
 pub const ALTERNATE: &str = "label.amqp.alternate-exchange";
@@ -111,4 +109,14 @@ pub(crate) fn authorize_topic_labels(
         return Ok(());
     }
     local.guard.authorize_quietly(caller, Operation::Delete, Resource::Topic(name))
+}
+
+/// The start of the name of a queue that only stores an AMQP exchange. The listeners for other queue
+/// systems neither list nor delete such a queue.
+pub const EXCHANGE_PREFIX: &str = "amqp.exchange.";
+
+/// Returns whether a topic was created for a queue of this name.
+#[must_use]
+pub fn is_topic_of(topic: &Topic, queue: &str) -> bool {
+    topic.settings.get(CREATED_FOR).is_some_and(|it| it == queue)
 }

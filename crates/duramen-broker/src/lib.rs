@@ -10,6 +10,7 @@ mod deletion;
 mod dispatch;
 mod error;
 mod faults;
+mod features;
 mod forward;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
@@ -30,17 +31,19 @@ mod transactions;
 mod users;
 
 pub use access::authorize::{Caller, Operation, Resource, ResourceKind};
+pub use access::gate::Gate;
 pub use access::login::{Credential, ScramLogin};
 pub use access::signed::SignedLogin;
+pub use admin::Admin;
 pub use admin::balance::{BalanceDescription, MoveKind};
 pub use admin::cluster::{ClusterDescription, Finalized, NodeDescription};
 pub use admin::diagnosis::{NodeDiagnosis, PartitionReport};
 pub use admin::history::{NodeSample, Samples};
-pub use admin::moves::{MoveRequest, ReplacementDescription, ReplacementState};
+pub use admin::moves::MoveRequest;
 pub use admin::sizes::ReplicaSize;
 pub use admin::topic_state::{FollowerState, PartitionState, ReplicaState, TopicState};
 pub use backup::restore::RestoreStep;
-pub use backup::{BackupState, CatalogPage, SecurityPage};
+pub use backup::{Backup, BackupState, CatalogPage, SecurityPage};
 pub use broker::Broker;
 pub use deletion::{Confirmed, Deletion};
 pub use duramen_metadata::{ExternalAddresses, SCHEMAS_TOPIC};
@@ -52,19 +55,19 @@ pub use duramen_raft::{ProducerState, read_journal};
 pub use duramen_record::PlainRecord;
 pub use error::BrokerError;
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
+pub use forward::values::{Fetched, ListedTransaction, Membership, Position, Produced, Stability};
 pub use groups::{
     Assignment, Beat, ClassicDescription, ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat,
     ConsumerState, Coordinator, Done, Granted, GroupDescription, GroupList, GroupPartition,
-    GroupSession, JoinRequest, Lag, ListedGroup, MemberAction, MemberDescription,
+    GroupSession, Groups, JoinRequest, Lag, ListedGroup, MemberAction, MemberDescription,
 };
-pub use housekeeping::EXCHANGE_PREFIX;
+pub use housekeeping::Housekeeping;
 pub use housekeeping::relay::Relay;
+pub use labels::{EXCHANGE_PREFIX, is_topic_of};
+pub use log::Log;
 pub use log::calls::OffsetReader;
-pub use log::fetch::{
-    FetchLimits, Fetched, Isolation, ListedOffset, PartitionName, Position, Reader, Stability,
-};
+pub use log::fetch::{FetchLimits, Isolation, ListedOffset, PartitionName, Reader};
 pub use log::fetch_many::FetchTarget;
-pub use log::partition::Produced;
 pub use log::produce::{ProducePayload, ProduceRequest, Queued};
 pub use log::publish::Published;
 pub use log::record::PlainRecords;
@@ -72,10 +75,12 @@ pub use log::traffic::Traffic;
 pub use options::{GroupOptions, StartOptions};
 pub use queues::{
     DeadLetterReport, Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest,
-    QueueDefinition, QueueEdit, Receipt, ReceiveRequest, Received, Source, StartedJob, hashed_id,
-    is_topic_of, random_id,
+    QueueDefinition, QueueEdit, Queues, Receipt, ReceiveRequest, Received, Source, StartedJob,
+    hashed_id, random_id,
 };
-pub use schemas::{SchemaError, SchemaReader};
+pub use schemas::{SchemaError, SchemaReader, Schemas};
+pub use topics::replacement::{ReplacementDescription, ReplacementState};
 pub use topics::routes::{ClusterRoutes, PartitionRoute, TopicRoutes};
-pub use topics::{ConfigValue, PartitionDescription, TopicDescription};
-pub use transactions::{ListedTransaction, Membership, TransactionList};
+pub use topics::{ConfigValue, PartitionDescription, TopicDescription, Topics};
+pub use transactions::{TransactionList, Transactions};
+pub use users::Users;

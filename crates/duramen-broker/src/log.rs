@@ -5,11 +5,62 @@ pub(crate) mod calls;
 mod delete_records;
 pub(crate) mod fetch;
 pub(crate) mod fetch_many;
-pub(crate) mod latencies;
+mod latencies;
+mod leader;
 pub(crate) mod partition;
 pub(crate) mod produce;
-pub(crate) mod producer_ids;
+mod producer_ids;
 pub(crate) mod publish;
 pub(crate) mod record;
 mod room;
 pub(crate) mod traffic;
+
+use std::sync::Arc;
+
+use duramen_raft::RaftGroup;
+
+use self::latencies::Latencies;
+use self::partition::{NodeWrites, WriteQueue};
+use self::produce::checks::Checks;
+use self::producer_ids::ProducerIds;
+use self::publish::IdleProducers;
+use crate::access::gate::Gate;
+use crate::compute::ComputeSlots;
+use crate::limits;
+
+/// Writes and reads the records of partitions.
+#[derive(Debug)]
+pub struct Log {
+    gate: Arc<Gate>,
+    pub(crate) checks: Checks,
+    /// Limits how many reads decompress batches at the same time.
+    pub(crate) opening_reads: ComputeSlots,
+    /// Searches by timestamp have their own slots, because they may wait for the disk.
+    pub(crate) timestamp_searches: Arc<ComputeSlots>,
+    pub(crate) producer_ids: ProducerIds,
+    /// How long acknowledged requests have taken.
+    pub(crate) latencies: Arc<Latencies>,
+    idle_producers: IdleProducers,
+    writes: NodeWrites,
+}
+
+impl Log {
+    pub(crate) fn new(gate: Arc<Gate>) -> Self {
+        let slots = || ComputeSlots::new(gate.env.tasks.clone(), limits::OPENING_READS_MAX);
+        Self {
+            checks: Checks::new(gate.env.tasks.clone()),
+            opening_reads: slots(),
+            timestamp_searches: Arc::new(slots()),
+            producer_ids: ProducerIds::default(),
+            latencies: Arc::default(),
+            idle_producers: IdleProducers::default(),
+            writes: NodeWrites::default(),
+            gate,
+        }
+    }
+
+    /// Creates the queue for the writes of a replica that was opened.
+    pub(crate) fn write_queue(&self, group: &Arc<RaftGroup>) -> WriteQueue {
+        WriteQueue::new(&self.gate.env, Arc::clone(group), &self.writes)
+    }
+}

@@ -1,30 +1,58 @@
 //! Queues. Their definitions are in the metadata. The leader of each partition runs the dispatcher
 //! of `duramen-queue` in an [`actor`]. Any node accepts calls and asks the leaders.
 
-pub(crate) mod actor;
+mod actor;
 mod admin;
-pub(crate) mod background;
+mod background;
 mod format;
 mod inspect;
 mod jobs;
+mod leader;
 mod outputs;
 mod own_topic;
 pub(crate) mod owners;
+pub(crate) mod permissions;
 mod polling;
 mod receive;
 mod request;
 pub(crate) mod settle;
 pub(crate) mod shared;
 mod sources;
-pub(crate) mod view;
+mod view;
+
+use std::sync::Arc;
+
+use self::shared::NodeQueues;
+use crate::access::gate::Gate;
+use crate::compute::ComputeSlots;
+use crate::limits;
+use crate::log::Log;
+use crate::topics::Topics;
 
 pub use self::admin::{QueueDefinition, QueueEdit};
 pub use self::format::Receipt;
 pub use self::inspect::{Explained, PeekPage, PeekRequest};
 pub use self::jobs::{JobRequest, StartedJob};
-pub use self::own_topic::is_topic_of;
 pub use self::owners::DeadLetterReport;
 pub use self::polling::{hashed_id, random_id};
 pub use self::receive::{ReceiveRequest, Received};
 pub use self::settle::OutputTopic;
 pub use self::sources::{MessageId, Source};
+
+/// Defines queues, and delivers and settles their messages. Clones share their state.
+#[derive(Clone, Debug)]
+pub struct Queues {
+    gate: Arc<Gate>,
+    log: Arc<Log>,
+    topics: Arc<Topics>,
+    shared: Arc<NodeQueues>,
+    /// Limits how many dispatchers read and decompress at the same time.
+    rounds: Arc<ComputeSlots>,
+}
+
+impl Queues {
+    pub(crate) fn new(gate: Arc<Gate>, log: Arc<Log>, topics: Arc<Topics>) -> Self {
+        let rounds = ComputeSlots::new(gate.env.tasks.clone(), limits::ROUNDS_IN_PARALLEL);
+        Self { gate, log, topics, shared: Arc::default(), rounds: Arc::new(rounds) }
+    }
+}

@@ -6,7 +6,7 @@
 //!   answers. So a read sees all changes that were acknowledged before it began.
 
 mod copy;
-pub(crate) mod leader;
+mod leader;
 pub(crate) mod permissions;
 mod reader;
 
@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use duramen_boxed::boxed;
-use duramen_env::Tasks;
 use duramen_metadata::{
     Outcome as Created, PlanError, Refusal, SCHEMAS_TOPIC, Topic, plan_create_schemas_topic,
 };
@@ -29,14 +28,15 @@ use tokio::time::timeout;
 
 use self::copy::RegistryCopy;
 use crate::access::authorize::{Caller, Operation};
+use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::compute::{ComputeSlots, Slot};
-use crate::dispatch::calls::at_leader;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, refused};
 use crate::forward::format::{Answer, LeaderCall};
+use crate::forward::send::route;
 use crate::limits;
-use crate::topics::refused;
+use crate::log::Log;
+use crate::topics::internal::check_founders;
 
 pub use self::reader::SchemaReader;
 
@@ -51,9 +51,11 @@ pub enum SchemaError {
     Broker(#[from] BrokerError),
 }
 
-/// A node's part of the registry.
+/// The schema registry.
 #[derive(Debug)]
-pub(crate) struct NodeSchemas {
+pub struct Schemas {
+    gate: Arc<Gate>,
+    log: Arc<Log>,
     copy: Mutex<RegistryCopy>,
     /// Held from the read of the state until the change is committed.
     turn: Mutex<()>,
@@ -62,29 +64,27 @@ pub(crate) struct NodeSchemas {
     checks: ComputeSlots,
 }
 
-impl NodeSchemas {
-    pub(crate) fn new(tasks: &Tasks) -> Self {
+impl Schemas {
+    pub(crate) fn new(gate: Arc<Gate>, log: Arc<Log>) -> Self {
+        let tasks = &gate.env.tasks;
         Self {
             copy: Mutex::default(),
             turn: Mutex::default(),
             plans: ComputeSlots::new(tasks.clone(), 1),
             checks: ComputeSlots::new(tasks.clone(), limits::SCHEMA_CHECKS_IN_PARALLEL),
+            gate,
+            log,
         }
     }
-}
 
-impl Broker {
     /// Returns the registry with all changes that were acknowledged before the call. Drop it soon,
     /// because the next change must copy a registry that is still in use.
     ///
     /// # Errors
     /// [`BrokerError`] if the registry's partition has no leader.
-    pub async fn schemas<'a>(
-        &'a self,
-        caller: &'a Caller,
-    ) -> Result<SchemaReader<'a>, BrokerError> {
-        let local = self.admit_user(caller)?;
-        Ok(SchemaReader { guard: &self.guard, caller, registry: current(local).await? })
+    pub async fn reader<'a>(&'a self, caller: &'a Caller) -> Result<SchemaReader<'a>, BrokerError> {
+        let local = self.gate.admit_user(caller)?;
+        Ok(SchemaReader { guard: &self.gate.guard, caller, registry: self.current(local).await? })
     }
 
     /// Finds the version of a subject that has a schema.
@@ -100,7 +100,7 @@ impl Broker {
         shown: Shown,
     ) -> Result<Registered, SchemaError> {
         let local = self.admit_schema(caller, &subject, &schema)?;
-        compute(local, move |registry| registry.look_up(&subject, schema, shown)).await
+        self.compute(local, move |registry| registry.look_up(&subject, schema, shown)).await
     }
 
     /// Returns how a schema violates the level of a subject; see [`Registry::incompatibilities`].
@@ -116,7 +116,8 @@ impl Broker {
         version: Option<Version>,
     ) -> Result<Vec<String>, SchemaError> {
         let local = self.admit_schema(caller, &subject, &schema)?;
-        compute(local, move |registry| registry.incompatibilities(&subject, schema, version)).await
+        self.compute(local, move |registry| registry.incompatibilities(&subject, schema, version))
+            .await
     }
 
     /// Returns the decoder for values with a schema, or `None` if its language has none.
@@ -130,7 +131,7 @@ impl Broker {
         id: SchemaId,
     ) -> Result<Option<ValueDecoder>, SchemaError> {
         let schema = {
-            let reader = self.schemas(caller).await?;
+            let reader = self.reader(caller).await?;
             let schema = reader.schema(id)?;
             let (mut waiting, mut seen) = (schema.references.clone(), BTreeSet::new());
             while let Some(reference) = waiting.pop() {
@@ -141,7 +142,7 @@ impl Broker {
             }
             schema
         };
-        compute(self.local()?, move |registry| registry.decoder(&schema)).await
+        self.compute(self.gate.local()?, move |registry| registry.decoder(&schema)).await
     }
 
     fn admit_schema(
@@ -150,9 +151,9 @@ impl Broker {
         subject: &str,
         schema: &Schema,
     ) -> Result<&Arc<ServingNode>, SchemaError> {
-        let local = self.admit(caller, Operation::Describe, permissions::topic_of(subject))?;
+        let local = self.gate.admit(caller, Operation::Describe, permissions::topic_of(subject))?;
         schema.check_size()?;
-        permissions::authorize_references(&self.guard, caller, schema)?;
+        permissions::authorize_references(&self.gate.guard, caller, schema)?;
         Ok(local)
     }
 
@@ -166,20 +167,20 @@ impl Broker {
         caller: &Caller,
         change: Change,
     ) -> Result<Outcome, SchemaError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         change.check()?;
-        permissions::authorize(&self.guard, caller, &change)?;
-        self.guard.audit(caller, &permissions::describe(&change))?;
+        permissions::authorize(&self.gate.guard, caller, &change)?;
+        self.gate.guard.audit(caller, &permissions::describe(&change))?;
         let has_old_nodes = local.metadata().state().require(FeatureLevel::SEVEN).is_err();
         if has_old_nodes && let Change::Register(_, schema) = &change {
             let schema = schema.clone();
-            compute(local, move |registry| registry.check_defaults(schema)).await?;
+            self.compute(local, move |registry| registry.check_defaults(schema)).await?;
         }
         let topic = match find_topic(local).await? {
             Some(topic) => topic,
             None => {
                 // A backup can be restored only while the topic is missing.
-                let (first, slot) = (change.clone(), reserve(&local.schemas.plans).await?);
+                let (first, slot) = (change.clone(), reserve(&self.plans).await?);
                 let plan = slot.run("schema-plan", move || Registry::default().plan(first, ""));
                 let plan = plan.await?;
                 if plan.records.is_empty() {
@@ -188,29 +189,33 @@ impl Broker {
                 create_topic(local).await?
             }
         };
-        let call = LeaderCall::Schemas(Box::new(change));
-        match at_leader(local, Some(caller), partition(&topic)?, call, limits::LEADER_WAIT).await? {
+        let (id, call) = (partition(&topic)?, LeaderCall::Schemas(Box::new(change.clone())));
+        let here = || self.execute(local, id, change.clone());
+        match route(local, Some(caller), id, &call, limits::LEADER_WAIT, here).await? {
             Answer::Schemas(result) => Ok(result?),
             _ => Err(BrokerError::UnexpectedAnswer.into()),
         }
     }
 }
 
-/// Returns the current state.
-async fn current(local: &Arc<ServingNode>) -> Result<Arc<Registry>, BrokerError> {
-    let Some(topic) = find_topic(local).await? else { return Ok(Arc::default()) };
-    let reading = timeout(limits::SCHEMAS_WAIT, copy::catch_up(local, partition(&topic)?));
-    Ok(reading.await.map_err(|_| BrokerError::Deadline(limits::SCHEMAS_WAIT))??.0)
-}
+impl Schemas {
+    /// Returns the current state.
+    async fn current(&self, local: &Arc<ServingNode>) -> Result<Arc<Registry>, BrokerError> {
+        let Some(topic) = find_topic(local).await? else { return Ok(Arc::default()) };
+        let reading = timeout(limits::SCHEMAS_WAIT, self.catch_up(local, partition(&topic)?));
+        Ok(reading.await.map_err(|_| BrokerError::Deadline(limits::SCHEMAS_WAIT))??.0)
+    }
 
-/// Runs work that parses schemas. The slot is taken first, so that waiting calls hold no state.
-async fn compute<T: Send + 'static>(
-    local: &Arc<ServingNode>,
-    work: impl FnOnce(&Registry) -> Result<T, RegistryError> + Send + 'static,
-) -> Result<T, SchemaError> {
-    let slot = reserve(&local.schemas.checks).await?;
-    let registry = current(local).await?;
-    Ok(slot.run("schema-check", move || work(&registry)).await?)
+    /// Runs work that parses schemas. The slot is taken first, so that waiting calls hold no state.
+    async fn compute<T: Send + 'static>(
+        &self,
+        local: &Arc<ServingNode>,
+        work: impl FnOnce(&Registry) -> Result<T, RegistryError> + Send + 'static,
+    ) -> Result<T, SchemaError> {
+        let slot = reserve(&self.checks).await?;
+        let registry = self.current(local).await?;
+        Ok(slot.run("schema-check", move || work(&registry)).await?)
+    }
 }
 
 async fn reserve(slots: &ComputeSlots) -> Result<Slot<'_>, BrokerError> {
@@ -232,7 +237,7 @@ fn partition(topic: &Topic) -> Result<TopicPartition, BrokerError> {
 async fn create_topic(local: &ServingNode) -> Result<Arc<Topic>, BrokerError> {
     let planned = {
         let state = local.metadata().state();
-        crate::groups::check_founders(local, &state, "schemas")?;
+        check_founders(local, &state, "schemas")?;
         let (avoid, now) = (local.nodes_down(&state), local.host.time().now());
         plan_create_schemas_topic(&state, avoid, now, &mut || local.env.random.next_u64())
     };

@@ -1,5 +1,7 @@
 //! Topics: create, alter, delete, list, describe.
 
+pub(crate) mod internal;
+pub(crate) mod replacement;
 pub(crate) mod routes;
 
 use std::collections::BTreeMap;
@@ -12,15 +14,14 @@ use duramen_metadata::{
 };
 use duramen_node::{is_caught_up, wait_formed};
 use duramen_types::{
-    FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, ProducerId, Term, TopicId,
-    TopicPartition,
+    FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, Term, TopicId, TopicPartition,
 };
 
-use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
+use self::replacement::ReplacementDescription;
+use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::gate::Gate;
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
-use crate::admin::moves::ReplacementDescription;
-use crate::broker::Broker;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, refused};
 
 /// A description of a topic.
 #[derive(Clone, Debug)]
@@ -73,7 +74,17 @@ pub struct ConfigValue {
     pub documentation: &'static str,
 }
 
-impl Broker {
+/// Creates, changes and describes topics.
+#[derive(Debug)]
+pub struct Topics {
+    gate: Arc<Gate>,
+}
+
+impl Topics {
+    pub(crate) const fn new(gate: Arc<Gate>) -> Self {
+        Self { gate }
+    }
+
     /// Creates a topic. Then waits for a limited time until its partitions are formed.
     ///
     /// # Errors
@@ -89,7 +100,7 @@ impl Broker {
         if validate_only {
             return Ok((topic, index));
         }
-        let local = self.local()?;
+        let local = self.gate.local()?;
         let index = wait_formed(local, topic.id, index).await;
         Ok((describe(local, caller, &local.find_topic(&topic.name, topic.id)?), index))
     }
@@ -97,7 +108,7 @@ impl Broker {
     /// Waits for a limited time until the partitions of a topic are formed, if the topic exists.
     #[boxed]
     pub async fn wait_for_topic(&self, topic: TopicId) {
-        if let Ok(local) = self.local() {
+        if let Ok(local) = self.gate.local() {
             wait_formed(local, topic, MetadataIndex::ZERO).await;
         }
     }
@@ -114,7 +125,7 @@ impl Broker {
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.name.clone();
-        let local = self.admit(caller, Operation::Create, Resource::Topic(&name))?;
+        let local = self.gate.admit(caller, Operation::Create, Resource::Topic(&name))?;
         let command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_down(&state);
@@ -146,13 +157,13 @@ impl Broker {
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = edit.name.as_str();
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         if edit.replication_factor > 0 {
             let act = format!("give {name:?} {} replicas", edit.replication_factor);
-            self.admit_operator(caller, &act)?;
+            self.gate.admit_operator(caller, &act)?;
         }
         if edit.replication_factor == 0 || !edit.set.is_empty() || !edit.unset.is_empty() {
-            self.admit(caller, Operation::AlterConfigs, Resource::Topic(name))?;
+            self.gate.admit(caller, Operation::AlterConfigs, Resource::Topic(name))?;
             crate::labels::authorize_topic_labels(local, caller, name, &edit.set)?;
         }
         let command = plan_alter_topic(&local.metadata().state(), edit)?;
@@ -178,7 +189,7 @@ impl Broker {
         mut request: PartitionsRequest,
         validate_only: bool,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.admit(caller, Operation::Alter, Resource::Topic(&request.name))?;
+        let local = self.gate.admit(caller, Operation::Alter, Resource::Topic(&request.name))?;
         let mut command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_down(&state);
@@ -209,7 +220,7 @@ impl Broker {
         name: &str,
         id: TopicId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.admit(caller, Operation::Delete, Resource::Topic(name))?;
+        let local = self.gate.admit(caller, Operation::Delete, Resource::Topic(name))?;
         let command = plan_delete_topic(&local.metadata().state(), name, id)?;
         let (index, outcome) = local.writer.propose(&command).await?;
         match outcome {
@@ -228,7 +239,7 @@ impl Broker {
         caller: &Caller,
         index: MetadataIndex,
     ) -> Result<(Vec<TopicDescription>, MetadataIndex), BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         local.metadata().wait_for(index).await?;
         let mut topics: Vec<_> = local.metadata().state().topics().cloned().collect();
         topics.retain(|topic| local.is_topic_visible(caller, &topic.name));
@@ -248,7 +259,7 @@ impl Broker {
         index: MetadataIndex,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let resource = Resource::Topic(name);
-        let local = self.admit_at(caller, Operation::Describe, resource, index).await?;
+        let local = self.gate.admit_at(caller, Operation::Describe, resource, index).await?;
         let topic = local.find_topic(name, TopicId::NIL)?;
         Ok((describe(local, caller, &topic), local.metadata().applied()))
     }
@@ -262,7 +273,7 @@ impl Broker {
         caller: &Caller,
         name: &str,
     ) -> Result<TopicDescription, BrokerError> {
-        let local = self.admit(caller, Operation::DescribeConfigs, Resource::Topic(name))?;
+        let local = self.gate.admit(caller, Operation::DescribeConfigs, Resource::Topic(name))?;
         let described = describe_all(local, &local.find_topic(name, TopicId::NIL)?);
         Ok(TopicDescription { partitions: Vec::new(), ..described })
     }
@@ -277,29 +288,9 @@ impl Broker {
         caller: &Caller,
         index: MetadataIndex,
     ) -> Result<MetadataIndex, BrokerError> {
-        let metadata = self.admit_user(caller)?.metadata();
+        let metadata = self.gate.admit_user(caller)?.metadata();
         metadata.wait_for(index).await?;
         Ok(metadata.applied())
-    }
-
-    /// Returns an unused producer id.
-    ///
-    /// # Errors
-    /// [`BrokerError`].
-    #[boxed]
-    pub async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
-        let local = self.admit_user(caller)?;
-        if !local.guard.allows(caller, Operation::IdempotentWrite, Resource::Cluster) {
-            local.guard.authorize_any(caller, Operation::Write, ResourceKind::Topic)?;
-        }
-        local.producer_ids.next().await
-    }
-}
-
-pub(crate) fn refused(outcome: Outcome) -> BrokerError {
-    match outcome {
-        Outcome::Refused(refusal) => refusal.into(),
-        other => BrokerError::MetadataUnavailable { reason: format!("returned {other:?}") },
     }
 }
 
@@ -384,4 +375,16 @@ pub(crate) fn in_sync(local: &ServingNode, found: &ResolvedPartition) -> Vec<Nod
     let in_sync = replicas
         .filter(|held| held.id == own || replication.get(&held.id).is_some_and(is_caught_up));
     in_sync.map(|held| held.node).collect()
+}
+
+impl Topics {
+    /// Returns the names of existing topics. This checks no permission, so the ids must come from an
+    /// authorized call.
+    #[must_use]
+    pub fn topic_names(
+        &self,
+        topics: impl IntoIterator<Item = TopicId>,
+    ) -> BTreeMap<TopicId, String> {
+        self.gate.local().map(|local| local.topic_names(topics)).unwrap_or_default()
+    }
 }

@@ -13,13 +13,23 @@ use duramen_metadata::{Command, Outcome, Refusal};
 use duramen_types::FeatureLevel;
 
 use crate::access::authorize::{Caller, Event};
+use crate::access::gate::Gate;
 use crate::access::logins::random_digest;
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::forward::send::await_applied;
 use crate::limits;
 
-impl Broker {
+/// Administers users, API keys, ACLs and quotas.
+#[derive(Debug)]
+pub struct Users {
+    gate: Arc<Gate>,
+}
+
+impl Users {
+    pub(crate) const fn new(gate: Arc<Gate>) -> Self {
+        Self { gate }
+    }
+
     /// Returns the users, ACLs and quotas to a caller that may perform `operation` on the cluster.
     /// Reading needs `Describe`, or `DescribeConfigs` for quotas.
     ///
@@ -30,9 +40,9 @@ impl Broker {
         caller: &Caller,
         operation: Operation,
     ) -> Result<Arc<Access>, BrokerError> {
-        self.local()?;
-        self.guard.authorize_security(caller, operation)?;
-        Ok(self.guard.access())
+        self.gate.local()?;
+        self.gate.guard.authorize_security(caller, operation)?;
+        Ok(self.gate.guard.access())
     }
 
     /// Applies a change. Waits a limited time until the other nodes have applied it too.
@@ -82,7 +92,7 @@ impl Broker {
             Some(password) => self.verifiers(password).await?,
             None => BTreeMap::new(),
         };
-        let user = User { is_admin, verifiers, created_at: self.env.clock.now() };
+        let user = User { is_admin, verifiers, created_at: self.gate.env.clock.now() };
         self.commit_audited(caller, Change::CreateUser { name: name.to_owned(), user, setup_token })
             .await
     }
@@ -117,15 +127,15 @@ impl Broker {
         is_signing: bool,
     ) -> Result<(KeyId, Secret), BrokerError> {
         self.access(caller, Operation::Alter)?;
-        let id = KeyId(self.env.random.next_u64());
+        let id = KeyId(self.gate.env.random.next_u64());
         let secret = if is_signing {
             self.prepare_access(None).await?;
-            self.guard.access().signing_secret(id).ok_or(BrokerError::UnexpectedAnswer)?
+            self.gate.guard.access().signing_secret(id).ok_or(BrokerError::UnexpectedAnswer)?
         } else {
-            random_digest(&*self.env.random)
+            random_digest(&*self.gate.env.random)
         };
         let key = id.key(secret);
-        let (hash, created_at) = (Digest::of(key.expose().as_bytes()), self.env.clock.now());
+        let (hash, created_at) = (Digest::of(key.expose().as_bytes()), self.gate.env.clock.now());
         let stored = ApiKey { user: user.to_owned(), hash, is_signing, created_at };
         self.commit_audited(caller, Change::CreateKey(id, stored)).await?;
         Ok((id, key))
@@ -135,17 +145,19 @@ impl Broker {
     /// administrator, or `None` if there is one, security is off or the node stops.
     #[boxed]
     pub async fn setup_token(&self) -> Option<Secret> {
-        let token = setup_token(random_digest(&*self.env.random));
+        let token = setup_token(random_digest(&*self.gate.env.random));
         let hash = Digest::of(token.expose().as_bytes());
         let mut has_warned = false;
-        while !self.guard.is_off() && self.guard.access().administrators() == 0 {
+        while !self.gate.guard.is_off() && self.gate.guard.access().administrators() == 0 {
             match self.prepare_access(Some(hash)).await {
-                Ok(()) => return self.guard.access().identify_key(token.expose()).map(|_| token),
+                Ok(()) => {
+                    return self.gate.guard.access().identify_key(token.expose()).map(|_| token);
+                }
                 Err(BrokerError::ShuttingDown) => break,
                 Err(_) => tokio::time::sleep(limits::NO_LEADER_RETRY).await,
             }
             let is_old =
-                self.local().is_ok_and(|local| local.metadata().level() < FeatureLevel::THREE);
+                self.gate.local().is_ok_and(|local| local.metadata().level() < FeatureLevel::THREE);
             if is_old && !std::mem::replace(&mut has_warned, true) {
                 tracing::warn!(
                     "the cluster cannot store users yet: upgrade all nodes, then run `duramen cluster finalize`"
@@ -156,7 +168,7 @@ impl Broker {
     }
 
     async fn prepare_access(&self, setup_token: Option<Digest>) -> Result<(), BrokerError> {
-        let cluster_secret = random_digest(&*self.env.random);
+        let cluster_secret = random_digest(&*self.gate.env.random);
         self.commit_access(Change::Prepare { cluster_secret, setup_token }).await
     }
 
@@ -168,22 +180,22 @@ impl Broker {
             let rule = format!("must have {PASSWORD_BYTES_MIN} to {PASSWORD_BYTES_MAX} bytes");
             return Err(BrokerError::invalid("password", rule));
         }
-        let random = Arc::clone(&self.env.random);
+        let random = Arc::clone(&self.gate.env.random);
         let derive = move |mechanism| {
             (
                 mechanism,
                 Verifier::from_password(mechanism, password.expose(), &random_digest(&*random).0),
             )
         };
-        let slot = self.logins.hashing.reserve().await;
+        let slot = self.gate.logins.hashing.reserve().await;
         Ok(slot.run("hash-password", move || Mechanism::ALL.map(derive).into()).await)
     }
 
     /// The request is audited first, because the change may be applied although the client cancels
     /// the call.
     async fn commit_audited(&self, caller: &Caller, change: Change) -> Result<(), BrokerError> {
-        self.guard.access().check(&change)?;
-        let (acts, log) = (change.describe(), &self.guard.log);
+        self.gate.guard.access().check(&change)?;
+        let (acts, log) = (change.describe(), &self.gate.guard.log);
         acts.iter().for_each(|act| log.write(Event::Requested, caller, act));
         let committed = self.commit_access(change).await;
         for act in &acts {
@@ -196,7 +208,7 @@ impl Broker {
     }
 
     async fn commit_access(&self, change: Change) -> Result<(), BrokerError> {
-        let local = self.local()?;
+        let local = self.gate.local()?;
         match local.writer.propose(&Command::ChangeAccess(change)).await? {
             (_, Outcome::Refused(refusal)) => Err(refusal.into()),
             (index, _) => {

@@ -38,7 +38,7 @@ impl AdminService for AdminApi {
         let (caller, request) = split(request);
         let only = request.validate_only;
         let topic = translate::topic_request(request);
-        let created = self.broker.create_topic(&caller, topic, only).await;
+        let created = self.broker.topics().create_topic(&caller, topic, only).await;
         answered(created.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -49,7 +49,7 @@ impl AdminService for AdminApi {
         let (caller, request) = split(request);
         let only = request.validate_only;
         let edit = translate::topic_edit(request);
-        let altered = self.broker.alter_topic(&caller, &edit, only).await;
+        let altered = self.broker.topics().alter_topic(&caller, &edit, only).await;
         answered(altered.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -60,7 +60,7 @@ impl AdminService for AdminApi {
         let (caller, request) = split(request);
         let deleted = async {
             let id = translate::topic_id(&request.id)?;
-            self.broker.delete_topic(&caller, &request.name, id).await
+            self.broker.topics().delete_topic(&caller, &request.name, id).await
         };
         let response =
             |index: MetadataIndex| v1::DeleteTopicResponse { metadata_index: index.get() };
@@ -73,7 +73,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<v1::ListTopicsResponse>, Status> {
         let (caller, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let listed = self.broker.list_topics(&caller, index).await;
+        let listed = self.broker.topics().list_topics(&caller, index).await;
         answered(listed.map(|(topics, index)| topic_page(topics, &request.after, index)))
     }
 
@@ -83,7 +83,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<v1::TopicReply>, Status> {
         let (caller, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let described = self.broker.describe_topic(&caller, &request.name, index).await;
+        let described = self.broker.topics().describe_topic(&caller, &request.name, index).await;
         answered(described.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -100,7 +100,7 @@ impl AdminService for AdminApi {
             cancel: request.cancel,
             metadata_index: MetadataIndex::new(request.metadata_index),
         };
-        let moved = self.broker.move_replica(&caller, &request).await;
+        let moved = self.broker.admin().move_replica(&caller, &request).await;
         answered(moved.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -134,7 +134,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<v1::DescribeClusterResponse>, Status> {
         let (caller, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let described = self.broker.describe_cluster(&caller, index).await;
+        let described = self.broker.admin().describe_cluster(&caller, index).await;
         answered(described.map(|cluster| translate::cluster(&cluster)))
     }
 
@@ -143,7 +143,7 @@ impl AdminService for AdminApi {
         request: Request<v1::DescribeNodeRequest>,
     ) -> Result<Response<v1::DescribeNodeResponse>, Status> {
         let (caller, request) = split(request);
-        answered(self.broker.describe_node(&caller, request.probe).await.map(report::node))
+        answered(self.broker.admin().describe_node(&caller, request.probe).await.map(report::node))
     }
 
     async fn finalize_cluster(
@@ -151,7 +151,7 @@ impl AdminService for AdminApi {
         request: Request<v1::FinalizeClusterRequest>,
     ) -> Result<Response<v1::FinalizeClusterResponse>, Status> {
         let (caller, _) = split(request);
-        let finalized = self.broker.finalize_cluster(&caller).await;
+        let finalized = self.broker.admin().finalize_cluster(&caller).await;
         answered(finalized.map(|finalized| v1::FinalizeClusterResponse {
             level: finalized.level.get(),
             previous: finalized.previous.get(),
@@ -164,7 +164,7 @@ impl AdminService for AdminApi {
         request: Request<v1::KeepNodeRequest>,
     ) -> Result<Response<v1::KeepNodeResponse>, Status> {
         let (caller, request) = split(request);
-        let kept = self.broker.keep_node(&caller, NodeId::new(request.node_id)).await;
+        let kept = self.broker.admin().keep_node(&caller, NodeId::new(request.node_id)).await;
         answered(kept.map(|index| v1::KeepNodeResponse { metadata_index: index.get() }))
     }
 
@@ -173,7 +173,7 @@ impl AdminService for AdminApi {
         request: Request<v1::PauseBalanceRequest>,
     ) -> Result<Response<v1::PauseBalanceResponse>, Status> {
         let (caller, request) = split(request);
-        let set = self.broker.pause_balance(&caller, request.paused).await;
+        let set = self.broker.admin().pause_balance(&caller, request.paused).await;
         answered(set.map(|index| v1::PauseBalanceResponse { metadata_index: index.get() }))
     }
 
@@ -182,7 +182,9 @@ impl AdminService for AdminApi {
         request: Request<v1::ListTransactionsRequest>,
     ) -> Result<Response<v1::ListTransactionsResponse>, Status> {
         let (caller, _) = split(request);
-        answered(self.broker.list_transactions(&caller).await.map(transactions::response))
+        answered(
+            self.broker.transactions().list_transactions(&caller).await.map(transactions::response),
+        )
     }
 
     async fn abort_transaction(
@@ -199,7 +201,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<v1::DescribeBalanceResponse>, Status> {
         let (caller, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let described = self.broker.describe_balance(&caller, request.plan, index).await;
+        let described = self.broker.admin().describe_balance(&caller, request.plan, index).await;
         answered(described.map(balance::response))
     }
 
@@ -209,7 +211,7 @@ impl AdminService for AdminApi {
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
         let (caller, request) = split(request);
         let node = NodeId::new(request.node_id);
-        let removed = self.broker.remove_node(&caller, node).await;
+        let removed = self.broker.admin().remove_node(&caller, node).await;
         answered(removed.map(|index| v1::RemoveNodeResponse { metadata_index: index.get() }))
     }
 }

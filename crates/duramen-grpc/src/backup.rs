@@ -71,7 +71,7 @@ impl BackupService for BackupApi {
     ) -> Reply<v1::ListCatalogResponse> {
         let (caller, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let page = self.broker.catalog(&caller, &request.after, index).await;
+        let page = self.broker.backup().catalog(&caller, &request.after, index).await;
         answered(page.map(|page| v1::ListCatalogResponse {
             topics: page.topics.iter().map(|topic| topic_to_wire(topic)).collect(),
             metadata_index: page.index.get(),
@@ -85,7 +85,7 @@ impl BackupService for BackupApi {
     ) -> Reply<v1::DescribePartitionResponse> {
         let (caller, request) = split(request);
         let name = partition_name(Some(request)).map_err(|it| status(&it))?;
-        let state = self.broker.partition_state(&caller, &name).await;
+        let state = self.broker.backup().partition_state(&caller, &name).await;
         answered(state.map(|state| v1::DescribePartitionResponse {
             log_start_offset: state.log_start_offset.get(),
             last_stable_offset: state.last_stable_offset.get(),
@@ -113,7 +113,7 @@ impl BackupService for BackupApi {
             request.topic.unwrap_or_default();
         let result = if request.finish {
             let index = MetadataIndex::new(request.metadata_index);
-            self.broker.finish_restore(&caller, &name, &backup, index).await
+            self.broker.backup().finish_restore(&caller, &name, &backup, index).await
         } else {
             let settings = settings.into_iter().collect();
             let topic = TopicRequest {
@@ -123,7 +123,10 @@ impl BackupService for BackupApi {
                 settings,
                 ..Default::default()
             };
-            self.broker.begin_restore(&caller, topic, &backup, request.producer_id_end).await
+            self.broker
+                .backup()
+                .begin_restore(&caller, topic, &backup, request.producer_id_end)
+                .await
         };
         answered(result.map(|(topic, index)| v1::RestoreTopicResponse {
             topic: Some(topic_to_wire(&topic)),
@@ -143,7 +146,7 @@ impl BackupService for BackupApi {
         request: Request<v1::ExportSecurityRequest>,
     ) -> Reply<v1::ExportSecurityResponse> {
         let (caller, request) = split(request);
-        let page = self.broker.export_security(&caller, request.skip as usize).await;
+        let page = self.broker.backup().export_security(&caller, request.skip as usize).await;
         answered(page.map(|page| v1::ExportSecurityResponse {
             items: page.changes.iter().map(|change| change.encode().into()).collect(),
             more: page.has_more,
@@ -156,7 +159,7 @@ impl BackupService for BackupApi {
         request: Request<v1::RestoreSecurityRequest>,
     ) -> Reply<v1::RestoreSecurityResponse> {
         let (caller, request) = split(request);
-        let added = self.broker.restore_security(&caller, &request.item).await;
+        let added = self.broker.backup().restore_security(&caller, &request.item).await;
         answered(added.map(|is_added| v1::RestoreSecurityResponse { conflict: !is_added }))
     }
 }
@@ -169,7 +172,7 @@ async fn export(
 ) -> Result<Charged<v1::ExportLedgerResponse>, BrokerError> {
     let name = partition_name(request.partition)?;
     let (exported, start) =
-        broker.export_ledger(caller, &name, &request.queue, request.cursor).await?;
+        broker.backup().export_ledger(caller, &name, &request.queue, request.cursor).await?;
     let charge = account.take_now(exported.page.len()).ok_or(BrokerError::Overloaded)?;
     Quota::new(broker, caller, FetchBytes).admit(exported.page.len()).await?;
     let (page, cursor) = (exported.page.into(), exported.cursor.into());
@@ -191,7 +194,10 @@ async fn restore(
             delete_before: Offset::new(it.delete_before),
         },
     };
-    let end = broker.restore_partition(caller, &partition_name(request.partition)?, step).await?;
+    let end = broker
+        .backup()
+        .restore_partition(caller, &partition_name(request.partition)?, step)
+        .await?;
     Ok(v1::RestorePartitionResponse { end_offset: end.get() })
 }
 

@@ -36,7 +36,8 @@ pub(crate) async fn once(
     let quota = Quota::new(broker, caller, FetchBytes);
     quota.check()?;
     loop {
-        let fetched = broker.fetch_anywhere(caller, (&name, position), limits, account).await?;
+        let fetched =
+            broker.log().fetch_anywhere(caller, (&name, position), limits, account).await?;
         position = Position::Offset(fetched.start_offset);
         let form = (request.partition, request.format());
         if let Some(answer) = answer(broker, form, fetched, account).await? {
@@ -79,7 +80,7 @@ async fn answer(
             Data::Batches(joined(&fetched.batches))
         }
         v1::FetchFormat::Records => {
-            let plain = broker.plain_records(&fetched).await?;
+            let plain = broker.log().plain_records(&fetched).await?;
             next_offset = plain.next_offset;
             // Plain records can need many times the memory of their batches.
             drop((charge, fetched.charge, fetched.batches));
@@ -175,7 +176,7 @@ impl Session {
     ) -> Result<(), BrokerError> {
         let position = translate::position(self.start.position)?;
         let name = partition_name(&self.start)?;
-        let mut reader = broker.reader(caller, &name).await?;
+        let mut reader = broker.log().reader(caller, &name).await?;
         // Plain records have no checksum.
         reader.set_verified_by_client(self.start.format() != v1::FetchFormat::Records);
         let mut offset = reader.locate(position).await?.offset;
@@ -285,13 +286,13 @@ async fn fetch_next(
         // There is a new leader, the same leader has a later term, or the topic was deleted. Look
         // up the topic again.
         Err(BrokerError::NoLeader) => {
-            reader.replace(broker.reader(caller, name).await?);
+            reader.replace(broker.log().reader(caller, name).await?);
             reader.fetch(offset, wanted, account).await
         }
         fetched => {
             // Checks whether the topic still exists and the caller is still authorized.
             if fetched.as_ref().is_ok_and(|fetched| fetched.batches.is_empty()) {
-                reader.replace(broker.reader(caller, name).await?);
+                reader.replace(broker.log().reader(caller, name).await?);
             }
             fetched
         }

@@ -26,7 +26,7 @@ const CLIENT_ID: &str = "duramen-client-id";
 
 /// Puts the layer in front of the routes, unless security is off.
 pub(crate) fn protect(routes: Routes, broker: &Arc<Broker>) -> Routes {
-    if broker.security_mode() == Mode::Off {
+    if broker.gate().security_mode() == Mode::Off {
         return routes;
     }
     let gate = Gate { routes: routes.prepare(), broker: Arc::clone(broker) };
@@ -54,7 +54,7 @@ pub(crate) async fn until_withdrawn<T>(
 ) -> Result<T, BrokerError> {
     tokio::select! {
         biased;
-        error = broker.withdrawn(caller) => Err(error),
+        error = broker.gate().withdrawn(caller) => Err(error),
         done = work => Ok(done),
     }
 }
@@ -99,8 +99,8 @@ impl Gate {
         let remote: &Arc<Remote> = head.extensions.get().expect("the server adds it to requests");
         let header = head.headers.remove(AUTHORIZATION);
         let header = header.as_ref().map(HeaderValue::as_bytes);
-        let user = self.broker.login_with_header(remote, header).await?;
-        self.broker.require_identity(&user)?;
+        let user = self.broker.gate().login_with_header(remote, header).await?;
+        self.broker.gate().require_identity(&user)?;
         let client_id =
             head.headers.get(CLIENT_ID).and_then(|id| str::from_utf8(id.as_bytes()).ok());
         let caller = user.for_call(client_id.unwrap_or_default());

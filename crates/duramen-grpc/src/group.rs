@@ -84,7 +84,7 @@ impl GroupApi {
         request: v1::FindCoordinatorRequest,
     ) -> Result<v1::FindCoordinatorResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let found = self.broker.find_coordinator(caller, &group).await?;
+        let found = self.broker.groups().find_coordinator(caller, &group).await?;
         let coordinator = Some(node(&found.node));
         Ok(v1::FindCoordinatorResponse { coordinator, shard: found.shard.get() })
     }
@@ -97,7 +97,7 @@ impl GroupApi {
         let group = group_name(&request.group)?;
         let offsets = translate::commits(&self.broker, caller, request.offsets)?;
         let fence = request.fence.map(MemberEpoch::new);
-        let refused = self.broker.commit_offsets(caller, &group, offsets, fence).await?;
+        let refused = self.broker.groups().commit_offsets(caller, &group, offsets, fence).await?;
         Ok(v1::CommitOffsetsResponse { refused: translate::refused(&self.broker, &refused) })
     }
 
@@ -109,7 +109,7 @@ impl GroupApi {
         let group = group_name(&request.group)?;
         let after = request.after.map(|after| partition_from_wire(&self.broker, caller, &after));
         let after = after.transpose()?;
-        let (described, own) = self.broker.describe_group(caller, &group).await?;
+        let (described, own) = self.broker.groups().describe_group(caller, &group).await?;
         let own = own.as_ref().map(node);
         let response = move || translate::description(&described, own, after);
         Ok(self.env.tasks.compute("group-description", response).await)
@@ -123,7 +123,7 @@ impl GroupApi {
         let group = group_name(&request.group)?;
         let offsets = translate::commits(&self.broker, caller, request.offsets)?;
         let fence = request.fence.map(MemberEpoch::new);
-        let fence = self.broker.reset_offsets(caller, &group, offsets, fence).await?;
+        let fence = self.broker.groups().reset_offsets(caller, &group, offsets, fence).await?;
         Ok(v1::ResetOffsetsResponse { fence: fence.get() })
     }
 
@@ -137,7 +137,7 @@ impl GroupApi {
         let partitions =
             partitions.map(|partition| partition_from_wire(&self.broker, caller, partition));
         let partitions = partitions.collect::<Result<_, _>>()?;
-        let refused = self.broker.delete_offsets(caller, &group, partitions).await?;
+        let refused = self.broker.groups().delete_offsets(caller, &group, partitions).await?;
         Ok(v1::DeleteOffsetsResponse { refused: translate::refused(&self.broker, &refused) })
     }
 
@@ -146,7 +146,7 @@ impl GroupApi {
         caller: &Caller,
         request: v1::DeleteGroupRequest,
     ) -> Result<v1::DeleteGroupResponse, BrokerError> {
-        self.broker.delete_group(caller, &group_name(&request.group)?).await?;
+        self.broker.groups().delete_group(caller, &group_name(&request.group)?).await?;
         Ok(v1::DeleteGroupResponse {})
     }
 
@@ -156,7 +156,7 @@ impl GroupApi {
         request: v1::RemoveMemberRequest,
     ) -> Result<v1::RemoveMemberResponse, BrokerError> {
         let (group, member) = (group_name(&request.group)?, member_id(&request.member_id)?);
-        self.broker.remove_member(caller, &group, member).await?;
+        self.broker.groups().remove_member(caller, &group, member).await?;
         Ok(v1::RemoveMemberResponse {})
     }
 }
@@ -205,7 +205,7 @@ impl GroupService for GroupApi {
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
         let (caller, request) = split(request);
         let after = request.after;
-        let groups = self.broker.list_groups(&caller);
+        let groups = self.broker.groups().list_groups(&caller);
         answered(groups.map(|groups| translate::list(groups, &after)))
     }
 

@@ -84,7 +84,7 @@ impl LogHandler for BrokerHandler {
                 metadata_index: MetadataIndex::new(request.metadata_index),
             };
             let position = translate::position(asked.position)?;
-            let outcome = match self.broker.offset_reader(caller, &name).await {
+            let outcome = match self.broker.log().offset_reader(caller, &name).await {
                 Ok(reader) => {
                     named = reader.topic_id();
                     reader.locate(position).await
@@ -105,6 +105,6 @@ impl LogHandler for BrokerHandler {
     }
 
     async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
-        self.broker.init_producer(caller).await
+        self.broker.log().init_producer(caller).await
     }
 }

@@ -29,7 +29,7 @@ pub(crate) async fn queue(
     request: v1::ProduceRequest,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
-    broker.queue_produce(caller, ProduceRequest { refused_for, ..from_wire(request)? }).await
+    broker.log().queue_produce(caller, ProduceRequest { refused_for, ..from_wire(request)? }).await
 }
 
 fn from_wire(mut request: v1::ProduceRequest) -> Result<ProduceRequest, BrokerError> {
@@ -67,7 +67,7 @@ pub(crate) async fn once(
     let quota = Quota::new(broker, caller, ProduceBytes);
     quota.admit(quota.size(&request)).await.map_err(|error| error::status(&error))?;
     let request = from_wire(request).map_err(|error| error::status(&error))?;
-    let outcome = broker.produce_anywhere(caller, request).await;
+    let outcome = broker.log().produce_anywhere(caller, request).await;
     outcome.as_ref().map_err(error::status)?;
     Ok(response(correlation_id, &outcome))
 }
@@ -95,7 +95,7 @@ async fn serve(
     let mut refusals = Refusals::default();
     let mut open = true;
     let stopping = broker.stopping();
-    let (withdrawn, mut last_error) = (broker.withdrawn(&caller), None);
+    let (withdrawn, mut last_error) = (broker.gate().withdrawn(&caller), None);
     let requests = paced(&broker, &caller, requests);
     tokio::pin!(stopping, withdrawn, requests);
     while open || !waiting.is_empty() {

@@ -109,14 +109,15 @@ impl QueueService for QueueApi {
             return answered(Err(invalid("remove_topics", "must be empty for a new queue")));
         }
         let id = request.request_id;
-        let created = self.broker.create_queue(&caller, translate::edit(request), id).await;
+        let created =
+            self.broker.queues().create_queue(&caller, translate::edit(request), id).await;
         answered(created.map(translate::queue))
     }
 
     async fn alter_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
         let (caller, request) = split(request);
         let edit = translate::edit(request);
-        answered(self.broker.alter_queue(&caller, edit).await.map(translate::queue))
+        answered(self.broker.queues().alter_queue(&caller, edit).await.map(translate::queue))
     }
 
     async fn delete_queue(
@@ -124,7 +125,7 @@ impl QueueService for QueueApi {
         request: Request<v1::DeleteQueueRequest>,
     ) -> Reply<v1::DeleteQueueResponse> {
         let (caller, request) = split(request);
-        let deleted = self.broker.delete_queue(&caller, &request.queue).await;
+        let deleted = self.broker.queues().delete_queue(&caller, &request.queue).await;
         answered(deleted.map(|()| v1::DeleteQueueResponse {}))
     }
 
@@ -133,7 +134,7 @@ impl QueueService for QueueApi {
         request: Request<v1::ListQueuesRequest>,
     ) -> Reply<v1::ListQueuesResponse> {
         let (caller, request) = split(request);
-        let listed = self.broker.list_queues(&caller, &request.after);
+        let listed = self.broker.queues().list_queues(&caller, &request.after);
         answered(listed.map(|(queues, has_more)| v1::ListQueuesResponse {
             queues: queues.into_iter().map(translate::listed_queue).collect(),
             has_more,
@@ -146,11 +147,13 @@ impl QueueService for QueueApi {
     ) -> Reply<v1::DescribeQueueResponse> {
         let (caller, request) = split(request);
         let described = async {
-            let (definition, _) = self.broker.find_queue(&caller, &request.queue).await?;
+            let (definition, _) = self.broker.queues().find_queue(&caller, &request.queue).await?;
             let partitions = if request.definition_only {
                 Vec::new()
             } else {
-                translate::partitions(self.broker.describe_queue(&caller, &request.queue).await?)
+                translate::partitions(
+                    self.broker.queues().describe_queue(&caller, &request.queue).await?,
+                )
             };
             Ok(v1::DescribeQueueResponse { queue: Some(translate::queue(definition)), partitions })
         };
@@ -163,7 +166,8 @@ impl QueueService for QueueApi {
         let quota = Quota::new(&self.broker, &caller, FetchBytes);
         let page = async {
             quota.check()?;
-            let page = translate::page(self.broker.peek(&caller, &request.queue, peek).await?);
+            let page =
+                translate::page(self.broker.queues().peek(&caller, &request.queue, peek).await?);
             quota.admit(quota.size(&page)).await.map(|()| page)
         };
         answered(page.await)
@@ -172,7 +176,8 @@ impl QueueService for QueueApi {
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Reply<v1::ExplainResponse> {
         let (caller, request) = split(request);
         let message = request.message.map(translate::message_id);
-        let explained = self.broker.explain(&caller, &request.queue, message.as_ref()).await;
+        let explained =
+            self.broker.queues().explain(&caller, &request.queue, message.as_ref()).await;
         answered(explained.map(translate::explanations))
     }
 
@@ -181,7 +186,7 @@ impl QueueService for QueueApi {
         let Some(message) = request.message.map(translate::message_id) else {
             return answered(Err(invalid("message", "must be set")));
         };
-        let canceled = self.broker.cancel_message(&caller, &request.queue, &message).await;
+        let canceled = self.broker.queues().cancel_message(&caller, &request.queue, &message).await;
         answered(canceled.map(|canceled| v1::CancelResponse { canceled }))
     }
 
@@ -192,7 +197,8 @@ impl QueueService for QueueApi {
         let (caller, request) = split(request);
         let start = translate::start(request.to).map_err(|it| status(&it))?;
         let id = (!request.dry_run).then_some(request.request_id);
-        let reset = self.broker.reset_queue(&caller, &request.queue, |_| Some(start), id).await;
+        let reset =
+            self.broker.queues().reset_queue(&caller, &request.queue, |_| Some(start), id).await;
         answered(reset.map(translate::reset))
     }
 
@@ -202,7 +208,7 @@ impl QueueService for QueueApi {
     ) -> Reply<v1::StartJobResponse> {
         let (caller, request) = split(request);
         let job = translate::job_request(&request).map_err(|it| status(&it))?;
-        let started = self.broker.start_job(&caller, &request.queue, job).await;
+        let started = self.broker.queues().start_job(&caller, &request.queue, job).await;
         answered(started.map(|job| v1::StartJobResponse {
             id: job.id,
             total: job.total,
@@ -212,7 +218,7 @@ impl QueueService for QueueApi {
 
     async fn stop_job(&self, request: Request<v1::StopJobRequest>) -> Reply<v1::StopJobResponse> {
         let (caller, request) = split(request);
-        let stopped = self.broker.stop_job(&caller, &request.queue).await;
+        let stopped = self.broker.queues().stop_job(&caller, &request.queue).await;
         answered(stopped.map(|()| v1::StopJobResponse {}))
     }
 }

@@ -29,7 +29,7 @@ impl<'a> Quota<'a> {
 
     /// Returns the size of a message, or 0 if security is off.
     pub(crate) fn size(self, message: &impl Message) -> usize {
-        if self.broker.security_mode() == Mode::Off { 0 } else { message.encoded_len() }
+        if self.broker.gate().security_mode() == Mode::Off { 0 } else { message.encoded_len() }
     }
 
     /// Returns the debt, or an error if it is too long for a call to wait.
@@ -91,11 +91,11 @@ impl<'a> Quota<'a> {
 
     /// Counts work that can no longer be delayed or rejected.
     pub(crate) fn count(self, amount: usize) {
-        self.broker.charge_quota(self.caller, self.kind, amount as u64);
+        self.broker.gate().charge_quota(self.caller, self.kind, amount as u64);
     }
 
     fn debt(self) -> Duration {
-        self.broker.quota_delay(self.caller, self.kind)
+        self.broker.gate().quota_delay(self.caller, self.kind)
     }
 }
 
@@ -119,7 +119,7 @@ impl ProducePacer {
         caller: &Caller,
         request: &v1::ProduceRequest,
     ) -> Result<(), BrokerError> {
-        if broker.security_mode() == Mode::Off {
+        if broker.gate().security_mode() == Mode::Off {
             return Ok(());
         }
         let now = Instant::now();

@@ -39,7 +39,7 @@ fn changed(result: Result<(), BrokerError>) -> Reply<v1::AccessChanged> {
 impl SecurityService for SecurityApi {
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
         let (caller, _) = split(request);
-        let mode = match self.broker.security_mode() {
+        let mode = match self.broker.gate().security_mode() {
             Mode::Off => "off",
             Mode::Permissive => "permissive",
             Mode::Enforce => "enforce",
@@ -47,7 +47,7 @@ impl SecurityService for SecurityApi {
         Ok(Response::new(v1::WhoAmIResponse {
             user: caller.name().to_owned(),
             credential: caller.identity().proof.to_string(),
-            admin: self.broker.is_admin(&caller),
+            admin: self.broker.gate().is_admin(&caller),
             mode: mode.to_owned(),
         }))
     }
@@ -58,7 +58,9 @@ impl SecurityService for SecurityApi {
     ) -> Reply<v1::AccessChanged> {
         let (caller, request) = split(request);
         let password = request.password.map(Secret::new);
-        changed(self.broker.create_user(&caller, &request.name, password, request.admin).await)
+        changed(
+            self.broker.users().create_user(&caller, &request.name, password, request.admin).await,
+        )
     }
 
     async fn set_password(
@@ -67,7 +69,7 @@ impl SecurityService for SecurityApi {
     ) -> Reply<v1::AccessChanged> {
         let (caller, request) = split(request);
         let password = Secret::new(request.password);
-        changed(self.broker.set_password(&caller, &request.name, password).await)
+        changed(self.broker.users().set_password(&caller, &request.name, password).await)
     }
 
     async fn delete_user(
@@ -75,7 +77,7 @@ impl SecurityService for SecurityApi {
         request: Request<v1::DeleteUserRequest>,
     ) -> Reply<v1::AccessChanged> {
         let (caller, request) = split(request);
-        changed(self.broker.change_access(&caller, Change::DeleteUser(request.name)).await)
+        changed(self.broker.users().change_access(&caller, Change::DeleteUser(request.name)).await)
     }
 
     async fn list_users(
@@ -83,7 +85,9 @@ impl SecurityService for SecurityApi {
         request: Request<v1::ListUsersRequest>,
     ) -> Reply<v1::ListUsersResponse> {
         let (caller, _) = split(request);
-        answered(self.broker.access(&caller, Describe).map(|access| translate::users(&access)))
+        answered(
+            self.broker.users().access(&caller, Describe).map(|access| translate::users(&access)),
+        )
     }
 
     async fn create_key(
@@ -91,7 +95,7 @@ impl SecurityService for SecurityApi {
         request: Request<v1::CreateKeyRequest>,
     ) -> Reply<v1::CreateKeyResponse> {
         let (caller, request) = split(request);
-        let created = self.broker.create_key(&caller, &request.user, request.signing).await;
+        let created = self.broker.users().create_key(&caller, &request.user, request.signing).await;
         answered(created.map(|(id, key)| v1::CreateKeyResponse {
             id: id.to_string(),
             key: key.expose().to_owned(),
@@ -103,7 +107,7 @@ impl SecurityService for SecurityApi {
         let Some(id) = KeyId::parse(&request.id) else {
             return changed(Err(invalid("id", "must be 16 hexadecimal digits")));
         };
-        changed(self.broker.change_access(&caller, Change::DeleteKey(id)).await)
+        changed(self.broker.users().change_access(&caller, Change::DeleteKey(id)).await)
     }
 
     async fn add_acls(&self, request: Request<v1::AclList>) -> Reply<v1::AccessChanged> {
@@ -113,17 +117,17 @@ impl SecurityService for SecurityApi {
         if acls.iter().any(|acl| acl.kind == kind && !acl.matches_name(name)) {
             return changed(Err(invalid("name", "must be empty or kafka-cluster for the cluster")));
         }
-        changed(self.broker.change_access(&caller, Change::AddAcls(acls)).await)
+        changed(self.broker.users().change_access(&caller, Change::AddAcls(acls)).await)
     }
 
     async fn remove_acls(&self, request: Request<v1::AclList>) -> Reply<v1::AclList> {
         let (caller, request) = split(request);
         let removed = async {
-            let access = self.broker.access(&caller, Alter)?;
+            let access = self.broker.users().access(&caller, Alter)?;
             let acls = translate::acls_from_wire(request)?;
             let existing = translate::acls(acls.iter().filter(|acl| access.acls().contains(acl)));
             // This node may be behind, so it also removes the ACLs that it does not know.
-            self.broker.change_access(&caller, Change::RemoveAcls(acls)).await?;
+            self.broker.users().change_access(&caller, Change::RemoveAcls(acls)).await?;
             Ok(existing)
         };
         answered(removed.await)
@@ -134,19 +138,19 @@ impl SecurityService for SecurityApi {
         request: Request<v1::ListAclsRequest>,
     ) -> Reply<v1::ListAclsResponse> {
         let (caller, request) = split(request);
-        let access = self.broker.access(&caller, Describe);
+        let access = self.broker.users().access(&caller, Describe);
         answered(access.and_then(|access| translate::acl_page(&access, request)))
     }
 
     async fn test_acl(&self, request: Request<v1::TestAclRequest>) -> Reply<v1::TestAclResponse> {
         let (caller, request) = split(request);
-        let access = self.broker.access(&caller, Describe);
+        let access = self.broker.users().access(&caller, Describe);
         answered(access.and_then(|access| translate::decision(&access, &request)))
     }
 
     async fn set_quota(&self, request: Request<v1::Quota>) -> Reply<v1::AccessChanged> {
         let (caller, request) = split(request);
-        changed(self.broker.change_access(&caller, translate::quota_change(request)).await)
+        changed(self.broker.users().change_access(&caller, translate::quota_change(request)).await)
     }
 
     async fn list_quotas(
@@ -154,7 +158,7 @@ impl SecurityService for SecurityApi {
         request: Request<v1::ListQuotasRequest>,
     ) -> Reply<v1::ListQuotasResponse> {
         let (caller, request) = split(request);
-        let access = self.broker.access(&caller, DescribeConfigs);
+        let access = self.broker.users().access(&caller, DescribeConfigs);
         answered(
             access.map(|access| translate::quota_page(access.quotas(), request.after.as_ref())),
         )

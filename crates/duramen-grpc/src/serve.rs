@@ -114,7 +114,7 @@ pub fn serve_with<'a>(
             Err(error) => tracing::error!(%error, "could not build the reflection service"),
         }
         let routes = protect(routes.routes(), &broker);
-        let acceptor = broker.acceptor().clone();
+        let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
         let admission = Admission::Clients(Arc::clone(broker.places()), Share::All);
         let options = ServerOptions { admission, memory, acceptor, external };

@@ -72,8 +72,8 @@ impl Api {
         let (head, body) = request.into_parts();
         origin::check(&head, client.is_encrypted)?;
         let caller = client.caller?;
-        broker.require_identity(&caller)?;
-        broker.pass_quota(&caller, QuotaKind::Requests, 1).await?;
+        broker.gate().require_identity(&caller)?;
+        broker.gate().pass_quota(&caller, QuotaKind::Requests, 1).await?;
         let (broker, account) = (Arc::clone(broker), client.account);
         let body = read_body(body, limits::BODY_BYTES_MAX, &account).await?;
         let query = head.uri.query().unwrap_or_default().to_owned();

@@ -64,7 +64,7 @@ impl JsonApi {
     }
 
     pub(crate) fn answer_other_nodes(broker: &Arc<Broker>) {
-        broker.set_relay(Arc::new(peers::Answerer(Arc::downgrade(broker))));
+        broker.housekeeping().set_relay(Arc::new(peers::Answerer(Arc::downgrade(broker))));
     }
 
     pub(crate) async fn answer(
@@ -82,8 +82,8 @@ impl JsonApi {
         let (account, bytes_max) = if head.uri.path() == SESSION {
             (Account::open(&self.login_memory), limits::LOGIN_BYTES_MAX)
         } else {
-            broker.require_identity(&caller)?;
-            broker.pass_quota(&caller, QuotaKind::Requests, 1).await?;
+            broker.gate().require_identity(&caller)?;
+            broker.gate().pass_quota(&caller, QuotaKind::Requests, 1).await?;
             (client.account, limits::BODY_BYTES_MAX)
         };
         let context = Context {

@@ -169,7 +169,7 @@ impl Server {
                     Received::Frame(frame) => self.handle(frame).await?,
                     Received::End => return Ok(()),
                 },
-                error = self.context.broker.withdrawn(self.login.caller()) => {
+                error = self.context.broker.gate().withdrawn(self.login.caller()) => {
                     self.finish_produces().await?;
                     return Err(error.into());
                 }
@@ -220,7 +220,7 @@ impl Server {
             tokio::select! {
                 biased;
                 () = throttle::wait_for_turn(&self.context, Api::Produce, length) => {}
-                error = self.context.broker.withdrawn(&self.context.caller) => {
+                error = self.context.broker.gate().withdrawn(&self.context.caller) => {
                     return Err(error.into());
                 }
             }
@@ -257,7 +257,7 @@ impl Server {
             biased;
             () = throttle::wait_for_turn(&self.context, api, bytes) => Ok(()),
             () = self.frames.closed(), if is_awaited => Err(Ended::Abandoned),
-            error = self.context.broker.withdrawn(&self.context.caller) => Err(error.into()),
+            error = self.context.broker.gate().withdrawn(&self.context.caller) => Err(error.into()),
         }
     }
 
@@ -320,7 +320,7 @@ impl Server {
         let answer = tokio::select! {
             answer = calls::answer(&self.context, api, &header, message) => answer?,
             () = self.frames.closed() => return Ok(()),
-            error = self.context.broker.withdrawn(&self.context.caller) => return Err(error.into()),
+            error = self.context.broker.gate().withdrawn(&self.context.caller) => return Err(error.into()),
         };
         if matches!(api, Api::Fetch | Api::ShareFetch) {
             // The charge of the request covers the part of the response that is not records.

@@ -71,7 +71,8 @@ fn known_partitions(
 ) -> Vec<TopicPartition> {
     let mut partitions = Vec::new();
     for ConsumerTopic { topic, partitions: assigned } in topics {
-        let found = broker.group_partition(caller, &topic, TopicId::NIL, PartitionId::ZERO);
+        let found =
+            broker.groups().group_partition(caller, &topic, TopicId::NIL, PartitionId::ZERO);
         let Ok(TopicPartition { topic, .. }) = found else { continue };
         let known = assigned.into_iter().filter_map(|partition| u32::try_from(partition).ok());
         let known =
@@ -89,7 +90,7 @@ pub(crate) fn subscription(topics: &BTreeSet<Arc<str>>) -> Bytes {
 
 /// Encodes an assignment from the coordinator.
 pub(crate) fn assignment(broker: &Broker, partitions: &[TopicPartition]) -> Bytes {
-    let names = broker.topic_names(partitions.iter().map(|partition| partition.topic));
+    let names = broker.topics().topic_names(partitions.iter().map(|partition| partition.topic));
     let mut topics: BTreeMap<&String, Vec<i32>> = BTreeMap::new();
     for TopicPartition { topic, partition } in partitions {
         if let (Some(name), Ok(partition)) = (names.get(topic), i32::try_from(partition.get())) {

@@ -49,21 +49,21 @@ impl Context {
     }
 
     pub(crate) fn is_secured(&self) -> bool {
-        self.broker.security_mode() != Mode::Off
+        self.broker.gate().security_mode() != Mode::Off
     }
 
-    /// See [`Broker::authorize`].
+    /// See [`duramen_broker::Gate::authorize`].
     pub(crate) fn authorize(
         &self,
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<(), BrokerError> {
-        self.broker.authorize(&self.caller, operation, resource)
+        self.broker.gate().authorize(&self.caller, operation, resource)
     }
 
-    /// See [`Broker::allows`].
+    /// See [`duramen_broker::Gate::allows`].
     pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.broker.allows(&self.caller, operation, resource)
+        self.broker.gate().allows(&self.caller, operation, resource)
     }
 
     pub(crate) fn is_topic_visible(&self, name: &str) -> bool {

@@ -43,7 +43,7 @@ impl ResponseFault {
 /// Returns the name of a topic in a request, which contains the name or the id. Fault plans contain
 /// names.
 fn name(context: &Context, (name, id): (&str, TopicId)) -> String {
-    match context.broker.topic_names([id]).remove(&id) {
+    match context.broker.topics().topic_names([id]).remove(&id) {
         Some(known) if name.is_empty() => known,
         _ => name.to_owned(),
     }
@@ -77,7 +77,10 @@ pub(crate) async fn fetch_many(
     let (broker, caller, account) = (&context.broker, context.caller(), &context.account);
     let mut fault = ResponseFault::default();
     let Some(faults) = &context.options.faults else {
-        return (broker.fetch_many(&caller, &targets, wanted, account, interrupted).await, fault);
+        return (
+            broker.log().fetch_many(&caller, &targets, wanted, account, interrupted).await,
+            fault,
+        );
     };
     let mut places = Vec::with_capacity(targets.len());
     for target in &mut targets {
@@ -86,7 +89,7 @@ pub(crate) async fn fetch_many(
         let refusal = faults.refusal(Call::Fetch, Some((&topic, partition.partition.get())));
         let again = faults.records_again(&topic, partition.partition.get());
         if again > 0
-            && let Ok(reader) = broker.reader(&caller, partition).await
+            && let Ok(reader) = broker.log().reader(&caller, partition).await
             && let Ok(first) = reader.locate(Position::First).await
         {
             let before = target.offset.saturating_sub(again).max(first.offset);
@@ -97,7 +100,8 @@ pub(crate) async fn fetch_many(
         }
         places.push((topic, partition.partition.get(), refusal));
     }
-    let mut fetched = broker.fetch_many(&caller, &targets, wanted, account, interrupted).await;
+    let mut fetched =
+        broker.log().fetch_many(&caller, &targets, wanted, account, interrupted).await;
     for (part, (topic, partition, refusal)) in fetched.iter_mut().zip(places) {
         if let Some(refusal) = refusal {
             *part = Err(refusal);

@@ -67,7 +67,7 @@ impl Login {
     /// Whether the client must complete a login before it may send other requests.
     pub(crate) fn is_pending(&self, context: &Context) -> bool {
         self.expects_token()
-            || context.broker.security_mode() == Mode::Enforce && self.caller.is_anonymous()
+            || context.broker.gate().security_mode() == Mode::Enforce && self.caller.is_anonymous()
     }
 
     pub(crate) const fn expects_raw_token(&self) -> bool {
@@ -90,7 +90,7 @@ impl Login {
                 Ok(())
             }
             (State::New | State::Serving, _) => {
-                context.broker.require_identity(&self.caller)?;
+                context.broker.gate().require_identity(&self.caller)?;
                 self.state = State::Serving;
                 Ok(())
             }
@@ -169,18 +169,20 @@ impl Login {
         let (mechanism, (caller, answer)) = match std::mem::replace(&mut self.state, State::Failed)
         {
             State::Started(it @ Mechanism::Scram(hash)) => {
-                let (login, answer) = broker.start_scram(remote, hash, token)?;
+                let (login, answer) = broker.gate().start_scram(remote, hash, token)?;
                 self.state = State::Challenged(it, Box::new(login));
                 return Ok(answer);
             }
             State::Started(it) => (it, (verify(context, it, token).await?, Vec::new())),
-            State::Challenged(it, login) => (it, broker.finish_scram(remote, *login, token)?),
+            State::Challenged(it, login) => {
+                (it, broker.gate().finish_scram(remote, *login, token)?)
+            }
             State::New | State::Serving | State::Failed => {
                 return Err(reject(context, OUT_OF_ORDER));
             }
         };
         if self.proved_by.is_some() && caller.name() != self.caller.name() {
-            return Err(broker.reject_login(
+            return Err(broker.gate().reject_login(
                 remote,
                 caller.name(),
                 "a connection cannot change its user",
@@ -196,7 +198,7 @@ pub(crate) fn reject(context: &Context, reason: &'static str) -> BrokerError {
     if !context.is_secured() {
         return BrokerError::Unauthenticated { reason };
     }
-    context.broker.reject_login(&context.remote, "", reason)
+    context.broker.gate().reject_login(&context.remote, "", reason)
 }
 
 /// Verifies the only token of PLAIN or OAUTHBEARER.
@@ -208,10 +210,10 @@ async fn verify(
     let parse = if mechanism == Mechanism::Plain { parse_plain } else { parse_bearer };
     let parsed = str::from_utf8(token).ok().and_then(parse);
     let (acts_as, credential) = parsed.ok_or_else(|| reject(context, MALFORMED))?;
-    let caller = context.broker.login(&context.remote, credential).await?;
+    let caller = context.broker.gate().login(&context.remote, credential).await?;
     if !acts_as.is_empty() && acts_as != caller.name() {
         let reason = "the authorization id differs from the user name";
-        return Err(context.broker.reject_login(&context.remote, caller.name(), reason));
+        return Err(context.broker.gate().reject_login(&context.remote, caller.name(), reason));
     }
     Ok(caller)
 }

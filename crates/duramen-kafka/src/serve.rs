@@ -82,13 +82,13 @@ async fn serve_connection(
     peer: SocketAddr,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<(), Ended> {
-    let accepting = Box::pin(context.broker.acceptor().accept(connection, peer));
+    let accepting = Box::pin(context.broker.gate().acceptor().accept(connection, peer));
     let (connection, remote) = tokio::select! {
         biased;
         accepted = accepting => accepted.map_err(Ended::Accept)?,
         _ = stopping.wait_for(|stop| *stop) => return Ok(()),
     };
-    context.caller = context.broker.login_with_certificate(&remote)?;
+    context.caller = context.broker.gate().login_with_certificate(&remote)?;
     context.remote = remote;
     let mut server = Server::new(connection, context);
     let served = Box::pin(server.run(stopping.clone())).await;

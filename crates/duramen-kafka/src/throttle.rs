@@ -17,7 +17,7 @@ use crate::context::Context;
 pub(crate) fn delay(context: &Context, api: Api) -> Duration {
     match api {
         Api::Fetch | Api::ShareFetch => {
-            debt(context, api).max(context.broker.quota_delay(&context.caller, FetchBytes))
+            debt(context, api).max(context.broker.gate().quota_delay(&context.caller, FetchBytes))
         }
         _ => debt(context, api),
     }
@@ -51,7 +51,7 @@ pub(crate) fn count_request(context: &Context, api: Api, bytes: usize) {
 }
 
 pub(crate) fn may_fetch(context: &Context) -> bool {
-    context.broker.quota_delay(&context.caller, FetchBytes).is_zero()
+    context.broker.gate().quota_delay(&context.caller, FetchBytes).is_zero()
 }
 
 /// Counts the records of a response. Returns `false` if they must not be sent, because other
@@ -80,5 +80,5 @@ fn charge_request(context: &Context, api: Api, requests: usize, bytes: usize) ->
 }
 
 fn charge(context: &Context, kind: QuotaKind, amount: usize) -> Duration {
-    context.broker.charge_quota(&context.caller, kind, amount as u64)
+    context.broker.gate().charge_quota(&context.caller, kind, amount as u64)
 }

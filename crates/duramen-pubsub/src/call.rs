@@ -48,8 +48,8 @@ impl Call {
         let (head, body) = request.into_parts();
         let remote: &Arc<Remote> = head.extensions.get().expect("the server adds it to requests");
         let header = head.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        let caller = node.broker.login_with_header(remote, header).await?;
-        node.broker.require_identity(&caller)?;
+        let caller = node.broker.gate().login_with_header(remote, header).await?;
+        node.broker.gate().require_identity(&caller)?;
         let timeout = head.headers.get("grpc-timeout").and_then(|it| time::timeout(it.as_bytes()));
         Ok((Self { node, caller, account, timeout }, body))
     }
@@ -85,7 +85,7 @@ impl Call {
         let mut stopping = self.node.stopping.clone();
         tokio::select! {
             biased;
-            error = self.broker().withdrawn(&self.caller) => Err(error.into()),
+            error = self.broker().gate().withdrawn(&self.caller) => Err(error.into()),
             _ = stopping.changed() => Err(BrokerError::ShuttingDown.into()),
             done = Box::pin(work) => done,
         }
@@ -93,16 +93,16 @@ impl Call {
 
     /// Waits until this node knows the topics, subscriptions and snapshots of all earlier calls.
     pub(crate) async fn refresh(&self) -> Result<(), CallError> {
-        Ok(self.broker().refresh_metadata().await?)
+        Ok(self.broker().housekeeping().refresh_metadata().await?)
     }
 
     pub(crate) fn count_usage(&self, kind: QuotaKind, amount: usize) {
-        self.broker().charge_quota(&self.caller, kind, amount as u64);
+        self.broker().gate().charge_quota(&self.caller, kind, amount as u64);
     }
 
     /// Counts a request without a delay, up to a much longer debt than other calls may cause.
     pub(crate) fn admit_urgent(&self) -> Result<(), CallError> {
-        if self.broker().quota_delay(&self.caller, QuotaKind::Requests) >= DELAY_MAX {
+        if self.broker().gate().quota_delay(&self.caller, QuotaKind::Requests) >= DELAY_MAX {
             return Err(BrokerError::Throttled(BURST).into());
         }
         self.count_usage(QuotaKind::Requests, 1);

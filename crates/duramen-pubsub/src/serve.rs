@@ -35,7 +35,7 @@ pub fn serve<'a>(
         let node =
             Arc::new(Node { env: env.clone(), broker: Arc::clone(&broker), windows, stopping });
         let routes = AxumRouter::new().fallback_service(Router(node)).into();
-        let acceptor = broker.acceptor().clone();
+        let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
         let admission = Admission::Clients(Arc::clone(broker.places()), Share::Most);
         let options = ServerOptions { admission, memory, acceptor, external: None };
@@ -79,7 +79,7 @@ async fn answer(node: Arc<Node>, request: Request<Body>) -> Answer {
         };
         return acknowledging.await.map_err(CallError::for_acknowledgement);
     }
-    call.broker().pass_quota(&call.caller, duramen_auth::QuotaKind::Requests, 1).await?;
+    call.broker().gate().pass_quota(&call.caller, duramen_auth::QuotaKind::Requests, 1).await?;
     route(call, method, body).await
 }
 

@@ -54,7 +54,7 @@ async fn run(
     let Some(encoded) = requests.message().await? else { return Ok(()) };
     let (first, charge) = Shape::ACK.decode::<v1::StreamingPullRequest>(encoded, &call.account)?;
     let queue = names::parse(SUBSCRIPTIONS, &first.subscription)?.1.to_owned();
-    let (definition, _) = call.broker().find_queue(&call.caller, &queue).await?;
+    let (definition, _) = call.broker().queues().find_queue(&call.caller, &queue).await?;
     let limit = |limit: i64| usize::try_from(limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
     let limit = Room {
         messages: limit(first.max_outstanding_messages),
@@ -126,7 +126,7 @@ impl Stream<'_> {
             // Nothing is leased while the client has not read the previous response.
             drop(self.responses.reserve().await.map_err(|_| BrokerError::ShuttingDown)?);
             let room = self.wait_for_room(&mut checks).await?;
-            self.call.broker().wait_for_quota(&self.call.caller, FetchBytes).await;
+            self.call.broker().gate().wait_for_quota(&self.call.caller, FetchBytes).await;
             let lease = *self.lease.borrow();
             let leasing = pull::lease(self.call, &self.queue, room, limits::PULL_WAIT, lease);
             let Some(received) = leasing.await? else {
@@ -165,7 +165,8 @@ impl Stream<'_> {
         let probe =
             |it: &Receipt| Receipt { delivery: DeliveryId { number: 0, ..it.delivery }, ..*it };
         let probes = receipts.iter().map(|receipt| (probe(receipt), Outcome::Release)).collect();
-        let results = self.call.broker().settle(&self.call.caller, &self.queue, probes).await?;
+        let results =
+            self.call.broker().queues().settle(&self.call.caller, &self.queue, probes).await?;
         let ended =
             receipts.into_iter().zip(results).filter(|(_, it)| *it == Settled::AlreadyEnded);
         let stream = self.window.id;

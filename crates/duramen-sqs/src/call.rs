@@ -23,7 +23,7 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) async fn open(&self, name: &str) -> Result<Queue, Failure> {
-        let (definition, sources) = self.broker.find_queue(&self.caller, name).await?;
+        let (definition, sources) = self.broker.queues().find_queue(&self.caller, name).await?;
         Queue::new(definition.name, definition.settings, sources)
     }
 
@@ -44,7 +44,7 @@ impl Call {
         unset: Vec<String>,
     ) -> Result<(), Failure> {
         let edit = QueueEdit { name: name.to_owned(), set, unset, ..QueueEdit::default() };
-        self.broker.alter_queue(&self.caller, edit).await?;
+        self.broker.queues().alter_queue(&self.caller, edit).await?;
         Ok(())
     }
 

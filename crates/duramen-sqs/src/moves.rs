@@ -226,7 +226,8 @@ impl Mover {
                 self.save().await?;
                 saved_at = Instant::now();
             }
-            let debt = self.call.broker.quota_delay(&self.call.caller, QuotaKind::ProduceBytes);
+            let debt =
+                self.call.broker.gate().quota_delay(&self.call.caller, QuotaKind::ProduceBytes);
             if !debt.is_zero() {
                 sleep(debt.min(PAUSE)).await;
                 continue;
@@ -258,7 +259,7 @@ impl Mover {
             lease: Some(limits::MOVE_SILENCE_MAX),
         };
         let request = ReceiveRequest { take, preferred: None, partitions: None };
-        Ok(broker.receive(caller, &self.name, &request, account).await?)
+        Ok(broker.queues().receive(caller, &self.name, &request, account).await?)
     }
 
     /// Returns the number of moved messages. The others are released.
@@ -274,7 +275,7 @@ impl Mover {
             }
         }
         if !releases.is_empty() {
-            self.call.broker.settle(&self.call.caller, &self.name, releases).await?;
+            self.call.broker.queues().settle(&self.call.caller, &self.name, releases).await?;
         }
         settled.map(|_| moved)
     }
@@ -298,8 +299,8 @@ impl Mover {
             let done = Outcome::Done { outputs: vec![Output { destination, record }], reply: None };
             settlements.push((received.receipt(delivery.id), done));
         }
-        self.call.broker.charge_quota(&self.call.caller, QuotaKind::ProduceBytes, bytes);
-        Ok(self.call.broker.settle(&self.call.caller, &self.name, settlements).await?)
+        self.call.broker.gate().charge_quota(&self.call.caller, QuotaKind::ProduceBytes, bytes);
+        Ok(self.call.broker.queues().settle(&self.call.caller, &self.name, settlements).await?)
     }
 }
 

@@ -33,7 +33,9 @@ impl Call {
             lease: lease.or((queue.visibility() == 0).then_some(0)).map(Duration::from_secs),
         };
         let mut messages = Vec::new();
-        for part in self.broker.poll_queue(&self.caller, &queue.name, take, &self.account).await? {
+        for part in
+            self.broker.queues().poll_queue(&self.caller, &queue.name, take, &self.account).await?
+        {
             let deliveries = part.taken.deliveries.iter();
             messages.extend(deliveries.map(|it| self.show(&queue, request, &part, it)));
         }
@@ -115,7 +117,7 @@ impl Call {
         entries: Vec<Settlement>,
     ) -> Result<Vec<Result<Value, Failure>>, Failure> {
         let valid = entries.iter().flatten().cloned().collect();
-        let mut settled = self.broker.settle(&self.caller, name, valid).await?.into_iter();
+        let mut settled = self.broker.queues().settle(&self.caller, name, valid).await?.into_iter();
         let queue = self.open(name).await?;
         let result = |entry: Settlement| {
             let (receipt, outcome) = entry?;

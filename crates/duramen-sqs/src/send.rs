@@ -48,8 +48,8 @@ impl Call {
             return Ok(results);
         }
         let stored = records.iter().map(PlainRecord::memory_bytes).sum();
-        self.broker.pass_quota(&self.caller, QuotaKind::ProduceBytes, stored).await?;
-        let positions = self.broker.publish(&self.caller, name, records).await?;
+        self.broker.gate().pass_quota(&self.caller, QuotaKind::ProduceBytes, stored).await?;
+        let positions = self.broker.log().publish(&self.caller, name, records).await?;
         if queue.is_fifo() {
             for (result, position) in results.iter_mut().flatten().zip(positions) {
                 result["SequenceNumber"] = sequence_number(position.offset).into();

@@ -32,7 +32,8 @@ pub fn serve<'a>(
     shutdown: Boxed<'a>,
 ) -> Boxed<'a> {
     Box::pin(async move {
-        let (acceptor, memory) = (broker.acceptor().clone(), Arc::clone(broker.client_memory()));
+        let (acceptor, memory) =
+            (broker.gate().acceptor().clone(), Arc::clone(broker.client_memory()));
         let (moves, unverified) =
             (MoveTasks::default(), Semaphore::new(limits::UNVERIFIED_BYTES_MAX));
         let server = Arc::new(Server { env: env.clone(), broker, moves, unverified });
@@ -101,15 +102,16 @@ impl Server {
         let authorization = request.header("authorization").filter(|_| remote.is_encrypted);
         if !authorization.is_some_and(|it| it.starts_with(ALGORITHM)) {
             let caller =
-                broker.login_with_header(&remote, authorization.map(str::as_bytes)).await?;
-            broker.require_identity(&caller)?;
+                broker.gate().login_with_header(&remote, authorization.map(str::as_bytes)).await?;
+            broker.gate().require_identity(&caller)?;
             return Ok((caller, request.read_body(limits::BODY_BYTES_MAX).await?));
         }
         let signature = signature.ok_or_else(|| {
             let reason = "the signature must be for sqs, and cover Host and X-Amz-Target";
-            broker.reject_login(&remote, "", reason)
+            broker.gate().reject_login(&remote, "", reason)
         })?;
-        let login = broker.start_signed_login(&remote, &signature.key_id, signature.signed_at)?;
+        let login =
+            broker.gate().start_signed_login(&remote, &signature.key_id, signature.signed_at)?;
         let announced = request.header("content-length").and_then(|it| it.parse().ok());
         let bytes = announced.unwrap_or(usize::MAX).min(limits::BODY_BYTES_MAX);
         let verified = remote.attached::<Verified>();
@@ -117,7 +119,7 @@ impl Server {
         // The signature covers the body, which may exceed the limit for anonymous clients.
         remote.mark_authenticated();
         let body = request.read_body(bytes).await?;
-        let caller = broker.finish_signed_login(&remote, login, |key| {
+        let caller = broker.gate().finish_signed_login(&remote, login, |key| {
             signature.verify(key.expose(), &request.head, &body)
         })?;
         verified.0.store(true, Ordering::Relaxed);
@@ -139,7 +141,7 @@ impl Server {
         request: &Request,
         body: &Bytes,
     ) -> Result<Value, Failure> {
-        self.broker.pass_quota(&call.caller, QuotaKind::Requests, 1).await?;
+        self.broker.gate().pass_quota(&call.caller, QuotaKind::Requests, 1).await?;
         let action = request.header("x-amz-target").and_then(|it| it.strip_prefix("AmazonSQS."));
         let Some(action) = action.filter(|_| request.head.method == Method::POST) else {
             return Err(Code::InvalidAction.because(

@@ -197,7 +197,7 @@ async fn hand_over(world: &World, node: &Node, broker: &Broker) {
         let Some(request) = node.hand_over.borrow_mut().take() else { continue };
         let caller = Caller::default();
         let (name, HandOver { topic, partition }) = (&node.name, request);
-        match broker.hand_over(&caller, Some((&topic, partition))).await {
+        match broker.admin().hand_over(&caller, Some((&topic, partition))).await {
             Ok(moved) if moved.iter().any(|(_, is_done)| *is_done) => {
                 world.tally.borrow_mut().count(FaultKind::Transfer, true);
                 world.note(format_args!("{name} handed {topic}-{partition} over"));

@@ -35,7 +35,7 @@ async fn watch_after_a_deletion(broker: &Broker) -> Outcome {
         };
         let (offset, isolation) = (Offset::new(end), Isolation::Uncommitted);
         let target = FetchTarget { partition, leader_epoch: None, offset, bytes_max: 1, isolation };
-        broker.watch_partition(&target, Offset::new(log_start))
+        broker.log().watch_partition(&target, Offset::new(log_start))
     };
     assert!(watch(0, 3).is_none() && watch(2, 2).is_none(), "the client knows too little");
     let mut changed = watch(2, 3).ok_or("the client knows all")?;

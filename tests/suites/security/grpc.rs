@@ -48,7 +48,7 @@ impl GrpcNode {
     async fn start(mode: Mode) -> Self {
         let node = Node::start(mode).await;
         let anonymous = connect(&node);
-        let (_, key) = node.broker.create_key(&node.admin, "admin", false).await.unwrap();
+        let (_, key) = node.broker.users().create_key(&node.admin, "admin", false).await.unwrap();
         let admin = anonymous.with_token(key.expose());
         let ada = anonymous.with_token(&node.create_user("ada").await);
         let this = Self { node, anonymous, admin, ada };

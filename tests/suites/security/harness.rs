@@ -104,8 +104,15 @@ impl Node {
 
     /// Creates a user, and returns its API key.
     pub(crate) async fn create_user(&self, name: &str) -> String {
-        self.broker.create_user(&self.admin, name, None, false).await.unwrap();
-        self.broker.create_key(&self.admin, name, false).await.unwrap().1.expose().to_owned()
+        self.broker.users().create_user(&self.admin, name, None, false).await.unwrap();
+        self.broker
+            .users()
+            .create_key(&self.admin, name, false)
+            .await
+            .unwrap()
+            .1
+            .expose()
+            .to_owned()
     }
 }
 
@@ -168,9 +175,15 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
 }
 
 async fn create_admin(broker: &Broker) -> Caller {
-    let (remote, token) =
-        (Remote::encrypted([127, 0, 0, 1].into(), None), broker.setup_token().await.unwrap());
-    let setup = broker.login(&remote, Credential::Bearer(token.expose())).await.unwrap();
-    broker.create_user(&setup, "admin", Some(Secret::new(ADMIN_PASSWORD)), true).await.unwrap();
-    broker.login(&remote, Credential::Password("admin", ADMIN_PASSWORD)).await.unwrap()
+    let (remote, token) = (
+        Remote::encrypted([127, 0, 0, 1].into(), None),
+        broker.users().setup_token().await.unwrap(),
+    );
+    let setup = broker.gate().login(&remote, Credential::Bearer(token.expose())).await.unwrap();
+    broker
+        .users()
+        .create_user(&setup, "admin", Some(Secret::new(ADMIN_PASSWORD)), true)
+        .await
+        .unwrap();
+    broker.gate().login(&remote, Credential::Password("admin", ADMIN_PASSWORD)).await.unwrap()
 }

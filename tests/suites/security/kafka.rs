@@ -76,7 +76,7 @@ impl KafkaNode {
             partitions: 1,
             ..Default::default()
         };
-        node.broker.create_topic(&node.admin, topic, false).await.unwrap();
+        node.broker.topics().create_topic(&node.admin, topic, false).await.unwrap();
         Self { key: node.create_user("ada").await, node }
     }
 
@@ -103,7 +103,7 @@ impl KafkaNode {
     }
 
     fn acls_of(&self, user: &str) -> BTreeSet<Acl> {
-        let access = self.broker.access(&self.admin, Describe).unwrap();
+        let access = self.broker.users().access(&self.admin, Describe).unwrap();
         access.acls().iter().filter(|acl| acl.user == user).cloned().collect()
     }
 
@@ -111,7 +111,7 @@ impl KafkaNode {
     async fn allow_only(&self, grants: &[Grant]) {
         let new = grants.iter().map(|grant| acl("ada", *grant)).collect();
         for change in [Change::RemoveAcls(self.acls_of("ada")), Change::AddAcls(new)] {
-            self.broker.change_access(&self.admin, change).await.unwrap();
+            self.broker.users().change_access(&self.admin, change).await.unwrap();
         }
     }
 }
@@ -281,7 +281,7 @@ async fn withdrawal_ends_waiting_calls_and_idle_connections() {
     node.allow_only(&[]).await;
     assert!(is_closed(timeout(WAIT, waiting.frame()).await.unwrap()));
     assert_eq!(code_of(&mut idle, &fetch(), 12).await, 29);
-    node.broker.change_access(&node.admin, Change::DeleteUser("ada".into())).await.unwrap();
+    node.broker.users().change_access(&node.admin, Change::DeleteUser("ada".into())).await.unwrap();
     assert!(is_closed(timeout(WAIT, idle.frame()).await.unwrap()));
 }
 

@@ -51,7 +51,7 @@ async fn every_peer_call_needs_the_certificate_of_its_node() {
         PROTO.lines().filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next());
     assert_eq!(defined.collect::<Vec<_>>(), CALLS.map(|(name, _)| name));
     let node = Node::start(Mode::Enforce).await;
-    let (_, key) = node.broker.create_key(&node.admin, "admin", false).await.unwrap();
+    let (_, key) = node.broker.users().create_key(&node.admin, "admin", false).await.unwrap();
     let subject = |id| Subject::Node { id, hosts: vec!["127.0.0.1".into()] };
     let peer = |net| Wire::new(Arc::new(net), &node.peer_address);
     let strangers = [

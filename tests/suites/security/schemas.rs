@@ -86,10 +86,14 @@ async fn user(node: &Node, name: &str, rules: &[(Permission, Needs, &str)]) -> C
         };
         let (user, name, pattern) = (name.into(), resource.into(), Pattern::Literal);
         let acl = Acl { user, kind, name, pattern, operation, host: None, permission };
-        node.broker.change_access(&node.admin, Change::AddAcls([acl].into())).await.unwrap();
+        node.broker
+            .users()
+            .change_access(&node.admin, Change::AddAcls([acl].into()))
+            .await
+            .unwrap();
     }
     let remote = Remote::encrypted([10, 0, 0, 1].into(), None);
-    node.broker.login(&remote, Credential::Bearer(&key)).await.unwrap()
+    node.broker.gate().login(&remote, Credential::Bearer(&key)).await.unwrap()
 }
 
 #[tokio::test]
@@ -148,7 +152,7 @@ async fn requests_to_the_registry_count_against_the_quota() {
     let caller = user(&node, "greedy", &[]).await;
     let entity = QuotaEntity { user: Selector::Each, client_id: Selector::All };
     let change = Change::SetQuotas(entity, [(QuotaKind::Requests, Some(1))].into());
-    node.broker.change_access(&node.admin, change).await.unwrap();
+    node.broker.users().change_access(&node.admin, change).await.unwrap();
     let sending = (0..20).map(|_| send(&node, &caller, "GET /mode", ""));
     let statuses: BTreeSet<_> =
         futures::future::join_all(sending).await.iter().map(|it| it.0).collect();
@@ -180,7 +184,8 @@ async fn abandoned_registration_does_not_share_its_id_with_the_next_one() {
     let versions = send(&node, &node.admin, "GET /subjects/s/versions", "").await.1;
     let versions = serde_json::from_str::<Vec<u32>>(&versions).unwrap().len();
     assert!(versions > acknowledged + 1, "no abandoned request was stored");
-    let topic = node.broker.describe_topic(&node.admin, SCHEMAS_TOPIC, MetadataIndex::ZERO).await;
+    let topic =
+        node.broker.topics().describe_topic(&node.admin, SCHEMAS_TOPIC, MetadataIndex::ZERO).await;
     let end = topic.unwrap().0.partitions[0].offsets.unwrap().1;
     assert_eq!(end.get(), 3 * versions as u64, "a registration has replaced another one");
 }

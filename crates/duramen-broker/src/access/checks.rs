@@ -7,21 +7,21 @@ use duramen_boxed::boxed;
 use duramen_net::Acceptor;
 
 use super::authorize::Caller;
-use crate::broker::Broker;
+use super::gate::Gate;
 use crate::error::BrokerError;
 use crate::limits;
 
-impl Broker {
+impl Gate {
     /// Returns how strictly this node checks its callers.
     #[must_use]
     pub const fn security_mode(&self) -> Mode {
-        self.options.node.security.mode
+        self.options.security.mode
     }
 
     /// Returns the acceptor for the connections of clients.
     #[must_use]
     pub const fn acceptor(&self) -> &Acceptor {
-        &self.options.node.security.clients
+        &self.options.security.clients
     }
 
     /// Whether an operation would be authorized. This is for filters, and is not audited.

@@ -18,8 +18,8 @@ use duramen_types::{FeatureLevel, Timestamp};
 use tokio::time::Instant;
 
 use super::authorize::{Caller, Event};
+use super::gate::Gate;
 use super::logins::{UserConnection, random_digest};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -50,7 +50,7 @@ struct Session {
     users: BTreeMap<String, (UserConnection, Arc<()>)>,
 }
 
-impl Broker {
+impl Gate {
     /// Declares that keys for JWTs will be loaded. Until then, such logins get a retryable error.
     pub fn expect_token_verifier(&self) {
         self.logins.expects_tokens.store(true, Ordering::Relaxed);
@@ -82,7 +82,7 @@ impl Broker {
             if let Some(node) = certificate.node {
                 return Some(Identity { name: format!("node:{node}"), proof: Proof::Node(end) });
             }
-            let name = self.options.node.security.name_rules.name(&certificate.names)?;
+            let name = self.options.security.name_rules.name(&certificate.names)?;
             check_user_name(&name).ok()?;
             Some(Identity { name, proof: Proof::Certificate(end) })
         });
@@ -304,7 +304,7 @@ impl Broker {
         let session = remote.attached::<Mutex<Session>>();
         let users = &mut lock(&session).users;
         if !users.contains_key(&identity.name) && !matches!(identity.proof, Proof::Node(_)) {
-            let most = self.options.node.security.connections_per_user;
+            let most = self.options.security.connections_per_user;
             let connection = self.logins.connect(&identity.name, most);
             let connection = connection.ok_or(BrokerError::TooManyConnections { most })?;
             if users.len() >= limits::USERS_COUNTED_PER_CONNECTION {

@@ -6,7 +6,7 @@ use duramen_net::Remote;
 use duramen_types::Timestamp;
 
 use super::authorize::Caller;
-use crate::broker::Broker;
+use super::gate::Gate;
 use crate::error::BrokerError;
 
 /// A login whose key exists, but whose signature is not verified yet.
@@ -15,7 +15,7 @@ pub struct SignedLogin {
     key: Secret,
 }
 
-impl Broker {
+impl Gate {
     /// Finds the signing key that a request names, and checks the time of its signature.
     ///
     /// # Errors

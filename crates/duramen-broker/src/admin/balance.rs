@@ -5,11 +5,10 @@ use duramen_metadata::{Command, Move, Outcome, Replica, Reports, State, plan_bal
 use duramen_node::reports;
 use duramen_types::{MetadataIndex, NodeId};
 
+use super::Admin;
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, refused};
 use crate::limits;
-use crate::topics::refused;
 
 /// The loads of the nodes, and moves.
 #[derive(Clone, Debug)]
@@ -39,7 +38,7 @@ pub enum MoveKind {
     Manual,
 }
 
-impl Broker {
+impl Admin {
     /// Asks all nodes for their loads. Returns them with the balancer's next moves if `plan` is
     /// set, and otherwise with what is left of the moves under way.
     ///
@@ -52,8 +51,9 @@ impl Broker {
         plan: bool,
         index: MetadataIndex,
     ) -> Result<BalanceDescription, BrokerError> {
-        let local = self.admit_at(caller, Operation::Describe, Resource::Cluster, index).await?;
-        let slot = local.balance_descriptions.reserve().await;
+        let local =
+            self.gate.admit_at(caller, Operation::Describe, Resource::Cluster, index).await?;
+        let slot = self.balance_descriptions.reserve().await;
         let reports = reports::collect(local).await;
         let state = local.metadata().state().clone();
         let paused = state.is_balance_paused();
@@ -79,7 +79,7 @@ impl Broker {
         paused: bool,
     ) -> Result<MetadataIndex, BrokerError> {
         let act = if paused { "pause the balancer" } else { "resume the balancer" };
-        let local = self.admit_operator(caller, act)?;
+        let local = self.gate.admit_operator(caller, act)?;
         match local.writer.propose(&Command::PauseBalance(paused)).await? {
             (index, Outcome::BalanceSet) => Ok(index),
             (_, outcome) => Err(refused(outcome)),

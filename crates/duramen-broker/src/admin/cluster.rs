@@ -8,11 +8,10 @@ use duramen_node::reports;
 use duramen_raft::{ClockState, GroupId};
 use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId};
 
+use super::Admin;
 use super::partition_counts::PartitionCounts;
 use crate::access::authorize::Caller;
-use crate::broker::Broker;
-use crate::error::BrokerError;
-use crate::topics::refused;
+use crate::error::{BrokerError, refused};
 
 /// The state of the cluster, as known to one node.
 #[derive(Clone, Debug)]
@@ -73,7 +72,7 @@ pub struct NodeDescription {
     pub clock_ahead_ms: Option<i64>,
 }
 
-impl Broker {
+impl Admin {
     /// Describes the cluster. Every user may call this, because clients need the nodes.
     ///
     /// # Errors
@@ -84,7 +83,7 @@ impl Broker {
         caller: &Caller,
         index: MetadataIndex,
     ) -> Result<ClusterDescription, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         local.metadata().wait_for(index).await?;
         let state = local.metadata().state().clone();
         let voters = local
@@ -93,7 +92,7 @@ impl Broker {
             .map(|group| group.established_voters())
             .unwrap_or_default();
         let size = (state.applied(), state.partition_count());
-        let counts = local.partition_counts.get(size, || PartitionCounts::of(local, &state));
+        let counts = self.partition_counts.get(size, || PartitionCounts::of(local, &state));
         let clocks = local.clocks();
         let is_time_known = clocks.state != ClockState::Unknown;
         let nodes = state.nodes().map(|node| NodeDescription {
@@ -126,7 +125,7 @@ impl Broker {
     /// [`BrokerError::Finalize`] if a node is too old or cannot be reached.
     #[boxed]
     pub async fn finalize_cluster(&self, caller: &Caller) -> Result<Finalized, BrokerError> {
-        let local = self.admit_operator(caller, "finalize the feature level")?;
+        let local = self.gate.admit_operator(caller, "finalize the feature level")?;
         let state = local.metadata().state().clone();
         let (previous, metadata_index) = (state.level(), state.applied());
         let nodes = state.nodes().map(|node| node.id);
@@ -154,7 +153,8 @@ impl Broker {
         caller: &Caller,
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.admit_operator(caller, &format!("cancel the removal of node {node}"))?;
+        let local =
+            self.gate.admit_operator(caller, &format!("cancel the removal of node {node}"))?;
         match local.writer.propose(&Command::KeepNode(node)).await? {
             (index, Outcome::NodeRegistered { .. }) => Ok(index),
             (_, Outcome::Refused(Refusal::UnknownNode { node })) => {
@@ -175,7 +175,7 @@ impl Broker {
         caller: &Caller,
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.admit_operator(caller, &format!("remove node {node}"))?;
+        let local = self.gate.admit_operator(caller, &format!("remove node {node}"))?;
         let reports = reports::collect(local).await;
         // Another node may just have started or cancelled a removal.
         local.writer.propose(&Command::MarkFormed(Vec::new())).await?;

@@ -11,9 +11,9 @@ use duramen_raft::GroupId;
 use duramen_types::{NodeId, PartitionId, TopicPartition};
 use futures::future::join_all;
 
+use super::Admin;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::log::partition::WriteQueue;
 use crate::log::traffic::Traffic;
@@ -70,7 +70,7 @@ pub struct PartitionReport {
     pub traffic: Traffic,
 }
 
-impl Broker {
+impl Admin {
     /// Reports the state of this node. With `probe`, also examines its file system and calls the
     /// other nodes as a client would.
     ///
@@ -82,7 +82,7 @@ impl Broker {
         caller: &Caller,
         probe: bool,
     ) -> Result<NodeDiagnosis, BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Cluster)?;
+        let local = self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
         let (unreachable_nodes, unsuitable_file_system) = if probe {
             tokio::join!(probe_nodes(local), probe_file_system(local))
         } else {

@@ -10,7 +10,7 @@ use crate::log::partition::WriteQueue;
 use crate::{limits, metrics};
 
 /// Runs forever.
-pub(crate) async fn run(local: &ServingNode) {
+pub(super) async fn run(local: &ServingNode) {
     let mut interval = tokio::time::interval(limits::GAUGES_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut scan, mut leaderless) = (Scan::within(limits::SCAN_ROUNDS_WATCHED), BTreeSet::new());

@@ -15,13 +15,12 @@ use duramen_types::{TopicId, TopicPartition};
 use tokio::time::Instant;
 
 use self::series::{Series, Table};
+use super::Admin;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::groups::Lag;
+use crate::groups::{self, Lag};
 use crate::limits;
-use crate::log::latencies::Latencies;
 use crate::log::partition::WriteQueue;
 use crate::log::traffic::Traffic;
 
@@ -35,8 +34,6 @@ pub type NodeSample = [f32; 6];
 
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// The produce requests of the current step.
-    pub(crate) latencies: Arc<Latencies>,
     node: Mutex<Series<6>>,
     /// Records and bytes per second.
     topics: Mutex<Table<TopicId>>,
@@ -45,7 +42,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn record_groups(&self, step: u64, lags: Vec<(String, Lag)>) {
+    fn record_groups(&self, step: u64, lags: Vec<(String, Lag)>) {
         let sample = |lag: Lag| [float(lag.records), float(lag.millis) / 1_000.0];
         lock(&self.groups).record(step, lags.into_iter().map(|(name, lag)| (name, sample(lag))));
     }
@@ -55,13 +52,13 @@ impl History {
     }
 }
 
-impl Broker {
+impl Admin {
     /// Returns the current step of the history.
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the node is not ready.
     pub fn history_step(&self) -> Result<u64, BrokerError> {
-        Ok(now_ms(self.local()?) / STEP_MS)
+        Ok(now_ms(self.gate.local()?) / STEP_MS)
     }
 
     /// Returns the history of this node.
@@ -69,8 +66,8 @@ impl Broker {
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the node is not ready.
     pub fn node_history(&self, caller: &Caller) -> Result<Samples<6>, BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Cluster)?;
-        Ok(lock(&local.history.node).samples())
+        self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
+        Ok(lock(&self.history.node).samples())
     }
 
     /// Returns the records and the bytes per second that this node has accepted for a topic.
@@ -78,9 +75,9 @@ impl Broker {
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the topic does not exist.
     pub fn topic_history(&self, caller: &Caller, name: &str) -> Result<Samples<2>, BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Topic(name))?;
+        let local = self.gate.admit(caller, Operation::Describe, Resource::Topic(name))?;
         let id = local.find_topic(name, TopicId::NIL)?.id;
-        Ok(lock(&local.history.topics).samples(&id))
+        Ok(lock(&self.history.topics).samples(&id))
     }
 
     /// Returns a group's lag in records and in seconds, for the time that this node coordinated it.
@@ -93,8 +90,8 @@ impl Broker {
         caller: &Caller,
         name: &GroupName,
     ) -> Result<Samples<2>, BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Group(name.as_str()))?;
-        Ok(lock(&local.history.groups).samples(&name.to_string()))
+        self.gate.admit(caller, Operation::Describe, Resource::Group(name.as_str()))?;
+        Ok(lock(&self.history.groups).samples(&name.to_string()))
     }
 }
 
@@ -103,7 +100,7 @@ fn now_ms(local: &ServingNode) -> u64 {
 }
 
 /// Waits until the next step begins, and returns it.
-pub(crate) async fn next_step(local: &ServingNode) -> u64 {
+async fn next_step(local: &ServingNode) -> u64 {
     let now = now_ms(local);
     // The last wait may have ended just before its step.
     let step = (now + STEP_MS / 10) / STEP_MS + 1;
@@ -111,31 +108,44 @@ pub(crate) async fn next_step(local: &ServingNode) -> u64 {
     step
 }
 
-/// Takes the samples of the node and its topics. Never returns.
-pub(crate) async fn run(local: &Arc<ServingNode>) {
-    let (mut totals, mut measured) = (BTreeMap::<TopicPartition, Traffic>::new(), Instant::now());
-    loop {
-        let step = next_step(local).await;
-        let seconds = std::mem::replace(&mut measured, Instant::now()).elapsed().as_secs_f32();
-        let current = local
-            .replicas
-            .all()
-            .into_iter()
-            .map(|(id, it)| (id, WriteQueue::of(&it).traffic.get()));
-        let earlier = std::mem::replace(&mut totals, current.collect());
-        let (mut node, mut topics) = ([0.0; 3], BTreeMap::<TopicId, [f32; 2]>::new());
-        for (id, total) in &totals {
-            let rates = growth(earlier.get(id), total).map(|it| float(it) / seconds.max(1.0));
-            node.iter_mut().zip(rates).for_each(|(sum, rate)| *sum += rate);
-            let topic = topics.entry(id.topic).or_default();
-            topic.iter_mut().zip(rates).for_each(|(sum, rate)| *sum += rate);
+impl Admin {
+    /// Takes the samples of the node and its topics. Never returns.
+    pub(super) async fn record_traffic(&self, local: &Arc<ServingNode>) {
+        let (mut totals, mut measured) =
+            (BTreeMap::<TopicPartition, Traffic>::new(), Instant::now());
+        loop {
+            let step = next_step(local).await;
+            let seconds = std::mem::replace(&mut measured, Instant::now()).elapsed().as_secs_f32();
+            let current = local
+                .replicas
+                .all()
+                .into_iter()
+                .map(|(id, it)| (id, WriteQueue::of(&it).traffic.get()));
+            let earlier = std::mem::replace(&mut totals, current.collect());
+            let (mut node, mut topics) = ([0.0; 3], BTreeMap::<TopicId, [f32; 2]>::new());
+            for (id, total) in &totals {
+                let rates = growth(earlier.get(id), total).map(|it| float(it) / seconds.max(1.0));
+                node.iter_mut().zip(rates).for_each(|(sum, rate)| *sum += rate);
+                let topic = topics.entry(id.topic).or_default();
+                topic.iter_mut().zip(rates).for_each(|(sum, rate)| *sum += rate);
+            }
+            let millis =
+                |time: Option<Duration>| time.map_or(f32::NAN, |it| it.as_secs_f32() * 1e3);
+            let [records, bytes, read] = node;
+            let (produce, sync) =
+                (millis(self.log.latencies.take_p99()), millis(local.host.sync_p99()));
+            let free = local.free_space.bytes().map_or(f32::NAN, float);
+            lock(&self.history.node).record(step, [records, bytes, read, produce, sync, free]);
+            lock(&self.history.topics).record(step, topics.into_iter());
         }
-        let millis = |time: Option<Duration>| time.map_or(f32::NAN, |it| it.as_secs_f32() * 1e3);
-        let (history, [records, bytes, read]) = (&local.history, node);
-        let (produce, sync) = (millis(history.latencies.take_p99()), millis(local.host.sync_p99()));
-        let free = local.free_space.bytes().map_or(f32::NAN, float);
-        lock(&history.node).record(step, [records, bytes, read, produce, sync, free]);
-        lock(&history.topics).record(step, topics.into_iter());
+    }
+
+    /// Records the lag of the groups that this node coordinates. Never returns.
+    pub(super) async fn record_lag(&self, local: &Arc<ServingNode>) {
+        loop {
+            let step = next_step(local).await;
+            self.history.record_groups(step, groups::metrics::report(local).await);
+        }
     }
 }
 

@@ -6,11 +6,11 @@ use duramen_node::{ask_to_lead, lead};
 use duramen_raft::TransferError;
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 
+use super::Admin;
 use crate::access::authorize::Caller;
-use crate::broker::Broker;
 use crate::error::BrokerError;
 
-impl Broker {
+impl Admin {
     /// Transfers the leadership of a partition, or of all partitions, from this node to the
     /// replicas with the smallest lag. Returns the partitions that this node was leading, and
     /// whether each of them has another leader now.
@@ -27,7 +27,7 @@ impl Broker {
             || "hand over all leaderships".to_owned(),
             |(topic, id)| format!("hand over the leadership of {topic:?}/{id}"),
         );
-        let local = self.admit_operator(caller, &act)?;
+        let local = self.gate.admit_operator(caller, &act)?;
         let led = match partition {
             Some((topic, partition)) => {
                 let found = local.find(topic, TopicId::NIL, partition)?;
@@ -64,8 +64,9 @@ impl Broker {
         caller: &Caller,
         (topic, partition): (&str, PartitionId),
     ) -> Result<bool, BrokerError> {
-        let local =
-            self.admit_operator(caller, &format!("elect the preferred leaders of {topic:?}"))?;
+        let local = self
+            .gate
+            .admit_operator(caller, &format!("elect the preferred leaders of {topic:?}"))?;
         let found = local.find(topic, TopicId::NIL, partition)?;
         let preferred = found.topic.partition(partition).and_then(|it| it.replicas.first());
         let preferred = preferred.ok_or(BrokerError::NoLeader)?.node;

@@ -4,13 +4,12 @@ use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome, ReplaceError};
 use duramen_types::{MetadataIndex, NodeId};
 
+use super::Admin;
 use crate::access::authorize::Caller;
-use crate::broker::Broker;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, refused};
 use crate::log::fetch::PartitionName;
-use crate::topics::refused;
 
-impl Broker {
+impl Admin {
     /// Makes the replica on a node the preferred leader, and transfers the leadership to it. Returns
     /// the metadata index of the change.
     ///
@@ -24,7 +23,7 @@ impl Broker {
         to: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
         let act = format!("move the leader of {:?}/{} to node {to}", name.topic, name.partition);
-        let local = self.admit_operator(caller, &act)?;
+        let local = self.gate.admit_operator(caller, &act)?;
         local.metadata().wait_for(name.metadata_index).await?;
         let found = local.find(&name.topic, name.topic_id, name.partition)?;
         if found.topic.partition(name.partition).and_then(|it| it.replica_on(to)).is_none() {

@@ -2,17 +2,15 @@
 
 use duramen_boxed::boxed;
 use duramen_metadata::{
-    Command, Outcome, Replica, plan_cancel_change, plan_cancel_move, plan_move_replica,
-    plan_reassign,
+    Command, Outcome, plan_cancel_change, plan_cancel_move, plan_move_replica, plan_reassign,
 };
 use duramen_types::{MetadataIndex, NodeId, PartitionId, TopicId};
-use serde::{Deserialize, Serialize};
 
+use super::Admin;
 use crate::access::authorize::Caller;
-use crate::access::serving_node::{ResolvedPartition, ServingNode};
-use crate::broker::Broker;
-use crate::error::BrokerError;
-use crate::topics::{TopicDescription, describe, refused};
+use crate::access::serving_node::ServingNode;
+use crate::error::{BrokerError, refused};
+use crate::topics::{TopicDescription, describe};
 
 /// A client's request to move a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,53 +29,7 @@ pub struct MoveRequest {
     pub metadata_index: MetadataIndex,
 }
 
-/// A change of a partition's replicas as seen by this node. If several replicas change at once,
-/// this is the one that is the furthest behind.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplacementDescription {
-    /// The node of the old replica; zero if a replica is added.
-    pub from: NodeId,
-    /// The node of the new replica; zero if a replica is removed. For a repair, it is the same.
-    pub to: NodeId,
-    /// The state of the replacement.
-    pub state: ReplacementState,
-    /// The number of log entries that the new replica lacks. Only known on the leader.
-    pub lag_entries: Option<u64>,
-}
-
-/// The state of a replacement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ReplacementState {
-    /// The new replica has not been created yet.
-    Creating,
-    /// The new replica receives the log.
-    CatchingUp,
-    /// The new replica has caught up and is becoming a voter.
-    Promoting,
-}
-
-impl ReplacementDescription {
-    pub(crate) fn of(local: &ServingNode, found: &ResolvedPartition) -> Option<Self> {
-        let partition = found.topic.partition(found.id.partition)?;
-        let now = partition.replacement.as_ref()?;
-        let replication = local.replicas.get(found.id).and_then(|open| open.group.replication());
-        let lag = |new: &Replica| {
-            let lag = replication.as_ref()?.get(&new.id).copied();
-            lag.filter(|lag| lag.matched.is_some()).map(|lag| lag.entries)
-        };
-        let last = now.new.iter().max_by_key(|new| (!new.formed, lag(new)));
-        let from = now.old.first().and_then(|old| partition.member(*old));
-        let state = match last {
-            Some(new) if !now.promoting && !new.formed => ReplacementState::Creating,
-            Some(_) if !now.promoting => ReplacementState::CatchingUp,
-            _ => ReplacementState::Promoting,
-        };
-        let node = |replica: Option<&Replica>| replica.map_or(NodeId::ZERO, |replica| replica.node);
-        Some(Self { from: node(from), to: node(last), state, lag_entries: last.and_then(lag) })
-    }
-}
-
-impl Broker {
+impl Admin {
     /// Starts or cancels the move of a replica. A started move continues in the background.
     ///
     /// # Errors
@@ -92,7 +44,7 @@ impl Broker {
         let verb = if request.cancel { "cancel the move of" } else { "move" };
         let MoveRequest { partition, from, to, .. } = request;
         let act = format!("{verb} {name:?}/{partition} from node {from} to node {to}");
-        let local = self.admit_operator(caller, &act)?;
+        let local = self.gate.admit_operator(caller, &act)?;
         local.metadata().wait_for(request.metadata_index).await?;
         local.find(name, TopicId::NIL, request.partition)?;
         let (place, nodes) = ((name, request.partition), (request.from, request.to));
@@ -125,7 +77,7 @@ impl Broker {
         (topic, partition): (&str, PartitionId),
         nodes: Option<&[NodeId]>,
     ) -> Result<(), BrokerError> {
-        let local = self.admit_operator(caller, &format!("reassign replicas of {topic:?}"))?;
+        let local = self.gate.admit_operator(caller, &format!("reassign replicas of {topic:?}"))?;
         let command = {
             let state = local.metadata().state();
             let mut random = || local.env.random.next_u64();

@@ -2,8 +2,8 @@
 
 use duramen_types::PartitionId;
 
+use super::Admin;
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::groups::shard::Shard;
 
@@ -18,13 +18,13 @@ pub struct ReplicaSize {
     pub bytes: u64,
 }
 
-impl Broker {
+impl Admin {
     /// Returns the sizes of the replicas on this node, ordered by topic and partition.
     ///
     /// # Errors
     /// [`BrokerError`].
     pub fn replica_sizes(&self, caller: &Caller) -> Result<Vec<ReplicaSize>, BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Cluster)?;
+        let local = self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
         let replicas = local.replicas.all();
         let mut names = local.topic_names(replicas.iter().map(|(id, _)| id.topic));
         names.retain(|_, name| local.is_topic_visible(caller, name));

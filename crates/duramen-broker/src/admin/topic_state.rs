@@ -10,11 +10,11 @@ use duramen_node::is_caught_up;
 use duramen_types::{LogIndex, NodeId, Offset, Term, TopicPartition};
 use serde::{Deserialize, Serialize};
 
-use super::moves::ReplacementDescription;
+use super::Admin;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
-use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::topics::replacement::ReplacementDescription;
 
 /// A topic as one node sees it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ pub struct FollowerState {
     pub silent_ms: Option<u64>,
 }
 
-impl Broker {
+impl Admin {
     /// Reports the topics that `is_wanted` selects and that the caller may describe, by name.
     ///
     /// # Errors
@@ -84,7 +84,7 @@ impl Broker {
         caller: &Caller,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<TopicState>, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let is_operator = local.guard.allows(caller, Operation::Describe, Resource::Cluster);
         let mut topics: Vec<_> = local.metadata().state().topics().cloned().collect();
         topics.retain(|it| {
@@ -99,7 +99,7 @@ impl Broker {
             TopicState {
                 name: topic.name.clone(),
                 replication_factor: topic.replication_factor,
-                rates: local.history.topic_rates(topic.id),
+                rates: self.history.topic_rates(topic.id),
                 partitions: partitions.collect(),
             }
         });

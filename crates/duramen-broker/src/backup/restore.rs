@@ -22,14 +22,13 @@ use duramen_types::{
 };
 use tokio::time::timeout;
 
-use super::find_ledger;
+use super::{Backup, find_ledger};
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, refused};
 use crate::limits;
+use crate::log::Log;
 use crate::log::fetch::PartitionName;
-use crate::topics::refused;
 
 /// The steps that restore a partition, in their order.
 #[derive(Debug)]
@@ -49,7 +48,7 @@ pub enum RestoreStep {
     },
 }
 
-impl Broker {
+impl Backup {
     /// Creates a topic for the restore of a backup, unless an earlier attempt has done so.
     ///
     /// # Errors
@@ -63,7 +62,7 @@ impl Broker {
         producer_id_end: u64,
     ) -> Result<(Arc<Topic>, MetadataIndex), BrokerError> {
         let local =
-            self.admit_operator(caller, &format!("restore the topic {:?}", request.name))?;
+            self.gate.admit_operator(caller, &format!("restore the topic {:?}", request.name))?;
         local.metadata().state().require(FeatureLevel::FOUR)?;
         if backup.len() != 32 || !backup.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(BrokerError::invalid("backup", "must have 32 hexadecimal digits"));
@@ -104,7 +103,7 @@ impl Broker {
         backup: &str,
         index: MetadataIndex,
     ) -> Result<(Arc<Topic>, MetadataIndex), BrokerError> {
-        let local = self.admit_at(caller, Operation::Alter, Resource::Cluster, index).await?;
+        let local = self.gate.admit_at(caller, Operation::Alter, Resource::Cluster, index).await?;
         let topic = local.find_topic(name, TopicId::NIL)?;
         if topic.restored_from() != Some(backup) {
             return Err(BrokerError::invalid("topic", "was not created from this backup"));
@@ -135,10 +134,12 @@ impl Broker {
         name: &PartitionName,
         step: RestoreStep,
     ) -> Result<Offset, BrokerError> {
-        let local =
-            self.admit_at(caller, Operation::Alter, Resource::Cluster, name.metadata_index).await?;
-        let _slot = local.restore_steps.try_acquire().map_err(|_| BrokerError::Overloaded)?;
-        let mut target = Target::open(local, name).await?;
+        let local = self
+            .gate
+            .admit_at(caller, Operation::Alter, Resource::Cluster, name.metadata_index)
+            .await?;
+        let _slot = self.restore_steps.try_acquire().map_err(|_| BrokerError::Overloaded)?;
+        let mut target = Target::open(&self.log, local, name).await?;
         match step {
             RestoreStep::SkipTo(offset) => target.skip_to(offset).await?,
             RestoreStep::Batches(batches) => target.append(batches).await?,
@@ -153,6 +154,7 @@ impl Broker {
 
 /// A partition that is being restored, in the state before the entry at `index`.
 struct Target<'a> {
+    log: &'a Log,
     local: &'a Arc<ServingNode>,
     id: TopicPartition,
     group: Arc<RaftGroup>,
@@ -163,7 +165,11 @@ struct Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    async fn open(local: &'a Arc<ServingNode>, name: &PartitionName) -> Result<Self, BrokerError> {
+    async fn open(
+        log: &'a Log,
+        local: &'a Arc<ServingNode>,
+        name: &PartitionName,
+    ) -> Result<Self, BrokerError> {
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
         let group = Arc::clone(&local.led(&found)?.group);
         let term = group.serving_term().ok_or(BrokerError::NoLeader)?;
@@ -181,7 +187,7 @@ impl<'a> Target<'a> {
         if group.log_end() != index || group.is_disk_behind() {
             return Err(BrokerError::Overloaded);
         }
-        Ok(Self { local, id: found.id, group, term, index, end_offset, ledgers })
+        Ok(Self { log, local, id: found.id, group, term, index, end_offset, ledgers })
     }
 
     async fn commit(&mut self, entry: Restored) -> Result<(), BrokerError> {
@@ -259,14 +265,14 @@ impl<'a> Target<'a> {
         }
         if is_whole {
             // The topic's limit may have been higher when the batch was produced.
-            return Ok(local.checks.check(batch.bytes(), usize::MAX).await?.max_timestamp);
+            return Ok(self.log.checks.check(batch.bytes(), usize::MAX).await?.max_timestamp);
         }
         // The backup also has an empty batch for each marker and each aborted batch.
         if header.record_count == 0 && header.attributes.compression()? == Compression::None {
             return check_compacted(batch);
         }
         let batch = batch.clone();
-        local
+        self.log
             .opening_reads
             .reserve()
             .await
@@ -290,8 +296,7 @@ impl<'a> Target<'a> {
                 topic.restored_from().map(|_| Destination { topic: topic.id, partitions })
             }),
         };
-        let entry =
-            self.local.opening_reads.reserve().await.run("ledger-import", importing).await?;
+        let entry = self.log.opening_reads.reserve().await.run("ledger-import", importing).await?;
         self.commit(Restored::Ledger(entry.into())).await
     }
 

@@ -6,8 +6,8 @@ use duramen_boxed::boxed;
 use duramen_metadata::Refusal;
 use duramen_node::find_fresh;
 
+use super::Backup;
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -22,7 +22,7 @@ pub struct SecurityPage {
     pub signing_keys: usize,
 }
 
-impl Broker {
+impl Backup {
     /// Returns the page after `skip` changes. It includes everything that was committed before the
     /// call. Passwords can be guessed from their hashes, so the caller must be allowed to set them.
     ///
@@ -34,9 +34,9 @@ impl Broker {
         caller: &Caller,
         skip: usize,
     ) -> Result<SecurityPage, BrokerError> {
-        self.access(caller, Operation::Alter)?;
-        find_fresh(self.local()?, |_| None::<()>).await?;
-        let access = self.access(caller, Operation::Alter)?;
+        self.users.access(caller, Operation::Alter)?;
+        find_fresh(self.gate.local()?, |_| None::<()>).await?;
+        let access = self.users.access(caller, Operation::Alter)?;
         let signing_keys = access.keys().values().filter(|key| key.is_signing).count();
         let (mut page, mut bytes) = (SecurityPage { signing_keys, ..SecurityPage::default() }, 0);
         for change in access.export().skip(skip) {
@@ -48,7 +48,8 @@ impl Broker {
             page.changes.push(change);
         }
         if !page.changes.is_empty() {
-            self.guard
+            self.gate
+                .guard
                 .audit(caller, "export the users with the hashes of their passwords and keys")?;
         }
         Ok(page)
@@ -65,7 +66,7 @@ impl Broker {
         caller: &Caller,
         item: &[u8],
     ) -> Result<bool, BrokerError> {
-        let access = self.access(caller, Operation::Alter)?;
+        let access = self.users.access(caller, Operation::Alter)?;
         let change = (item.len() <= limits::SECURITY_PAGE_BYTES)
             .then(|| Change::decode_exported(item).ok())
             .flatten()
@@ -73,7 +74,7 @@ impl Broker {
         if access.conflicts_with(&change) {
             return Ok(false);
         }
-        match self.change_access(caller, change).await {
+        match self.users.change_access(caller, change).await {
             // This node did not know the user yet.
             Err(BrokerError::Refused(Refusal::Access(AccessError::UserExists))) => Ok(false),
             result => result.map(|()| true),

@@ -7,7 +7,6 @@ use duramen_metadata::State;
 use duramen_node::catch_up;
 
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::error::BrokerError;
 
 /// A planned deletion. It contains its bound, and the settings from which it was derived.
@@ -40,17 +39,4 @@ pub(crate) async fn confirm<D: Deletion>(
     }
     let state = local.metadata().state();
     Ok(planned.into_iter().filter(|it| it.is_allowed(&state)).map(Confirmed).collect())
-}
-
-impl Broker {
-    /// Returns those of the planned deletions that the cluster's current metadata allows.
-    ///
-    /// # Errors
-    /// [`BrokerError`] if the metadata group is not available. Nothing may be deleted then.
-    pub async fn confirm<D: Deletion>(
-        &self,
-        planned: Vec<D>,
-    ) -> Result<Vec<Confirmed<D>>, BrokerError> {
-        confirm(self.local()?, planned).await
-    }
 }

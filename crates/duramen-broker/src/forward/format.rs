@@ -17,11 +17,9 @@ use duramen_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::values::{Fetched, ListedTransaction, Position, Produced, TransactionCall};
 use crate::access::authorize::{Operation, Origin, ResourceKind};
 use crate::error::BrokerError;
-use crate::log::fetch::{Fetched, Position};
-use crate::log::partition::Produced;
-use crate::transactions::{ListedTransaction, TransactionCall};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum PeerCall {

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_node::{Unanswered, choose_node, forward, note_leader};
 use duramen_types::{FeatureLevel, MetadataIndex, NodeId, TopicPartition};
@@ -14,23 +13,6 @@ use crate::access::authorize::Caller;
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::limits;
-use crate::log::partition::Produced;
-use crate::log::produce;
-
-/// Appends batches at their partition's leader. They are not sent again if the outcome is unknown.
-pub(crate) async fn produce(
-    local: &ServingNode,
-    caller: Option<&Caller>,
-    id: TopicPartition,
-    batches: Bytes,
-) -> Result<Produced, BrokerError> {
-    let here = || async { produce::append(local, id, batches.clone()).await.map(Answer::Produced) };
-    let call = LeaderCall::Produce(batches.clone());
-    match route(local, caller, id, &call, limits::LEADER_WAIT, here).await? {
-        Answer::Produced(produced) => Ok(produced),
-        _ => Err(BrokerError::UnexpectedAnswer),
-    }
-}
 
 /// Sends a call to the leader of a partition, or runs `here` if this node leads it. Repeats the
 /// call for up to `leader_wait` while there is no leader. A node's own work has no caller.

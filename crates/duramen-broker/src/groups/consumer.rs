@@ -16,9 +16,8 @@ use duramen_types::{Term, TopicPartition};
 
 use super::permissions::{authorize_change, authorize_subscription};
 use super::shard::Shard;
-use super::{Led, check_pattern};
+use super::{Groups, Led, check_pattern};
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -85,7 +84,7 @@ pub struct ConsumerDescription {
     pub members: Vec<(MemberId, GroupMember, [BTreeSet<TopicPartition>; 2])>,
 }
 
-impl Broker {
+impl Groups {
     /// Handles a heartbeat. The answer to a new member contains its first assignment, if that can
     /// be computed quickly.
     ///
@@ -130,7 +129,7 @@ impl Broker {
         group: &GroupName,
     ) -> Result<ConsumerDescription, BrokerError> {
         let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
-        let assignor = local.groups.assignor.name();
+        let assignor = self.options.assignor.name();
         let mut described = shard
             .inspect(group, move |found, _, _| ConsumerDescription::of(found, assignor))
             .await??;

@@ -13,10 +13,9 @@ use duramen_node::bounds::{self, Answers, Bounds, Questions};
 use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 
 use super::shard::Shard;
-use super::{find, shard_of};
+use super::{Groups, find, shard_of};
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -139,7 +138,7 @@ pub(super) async fn describe(
     describe_with(local, shard, name, bounds::ask(local, &questions).await).await
 }
 
-impl Broker {
+impl Groups {
     /// Describes groups with one query for all their partitions. Leaves out the groups that this
     /// node does not coordinate, that the caller may not describe, or that exceed the limit.
     ///
@@ -151,7 +150,7 @@ impl Broker {
         caller: &Caller,
         names: &[GroupName],
     ) -> Result<Vec<GroupDescription>, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let (mut asked, mut room) = (Vec::new(), limits::LAG_METRICS_MAX);
         for name in names {
             tokio::task::coop::consume_budget().await;

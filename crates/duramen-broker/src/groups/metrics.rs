@@ -1,4 +1,4 @@
-//! Reports the lag of groups as metrics and to the history.
+//! Reports the lag of groups as metrics.
 
 use std::sync::Arc;
 
@@ -7,21 +7,13 @@ use duramen_node::bounds::{self, Questions};
 
 use super::describe::{Lag, by_partition, lag, questions};
 use super::shard::Shard;
+use super::shards;
 use crate::access::serving_node::ServingNode;
-use crate::admin::history;
-use crate::transactions::sweep::shards;
 use crate::{limits, metrics};
 
-/// Runs forever. If a group was deleted or has another coordinator, its gauges expire.
-pub(crate) async fn run(local: &Arc<ServingNode>) {
-    loop {
-        let step = history::next_step(local).await;
-        local.history.record_groups(step, report(local).await);
-    }
-}
-
-/// Returns the lag of each group whose partitions have all answered.
-async fn report(local: &Arc<ServingNode>) -> Vec<(String, Lag)> {
+/// Returns the lag of each group whose partitions have all answered. If a group was deleted or has
+/// another coordinator, its gauges expire.
+pub(crate) async fn report(local: &Arc<ServingNode>) -> Vec<(String, Lag)> {
     let mut totals = Vec::new();
     let asked = select_groups(local);
     // Query the bounds for all groups together, because groups share partitions, and an

@@ -21,12 +21,12 @@ use duramen_raft::{
 use duramen_types::{FeatureLevel, MetadataIndex, PartitionId, Term, Timestamp, TopicPartition};
 use tokio::sync::{Notify, watch};
 
+use super::claims::Claims;
 use super::classic::ClassicGroups;
 use super::transactions::finished_verdict;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::options::GroupOptions;
-use crate::transactions::outputs::Claims;
 use crate::{limits, metrics};
 
 /// The applied state of a shard.
@@ -238,7 +238,7 @@ impl Shard {
     }
 
     /// Checks that the cluster has at least this feature level.
-    pub(super) fn require(&self, level: FeatureLevel) -> Result<(), BrokerError> {
+    pub(crate) fn require(&self, level: FeatureLevel) -> Result<(), BrokerError> {
         Ok(self.metadata.state().require(level)?)
     }
 

@@ -3,52 +3,17 @@
 use std::collections::BTreeSet;
 
 use duramen_boxed::boxed;
-use duramen_group::{
-    Change, GroupName, InstanceId, MemberId, OffsetCommit, Outcome, Stage, State, TransactionChange,
-};
+use duramen_group::{Change, GroupName, Outcome, State, TransactionChange};
 use duramen_transaction::{Action, Reply, TransactionalId, Verdict};
-use duramen_types::{FeatureLevel, TopicPartition};
+use duramen_types::TopicPartition;
 
 use super::shard::Shard;
-use super::{Led, shard_of, unexpected};
-use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
+use super::{Groups, Led, unexpected};
+use crate::access::authorize::{Caller, Operation};
 use crate::error::BrokerError;
 use crate::limits;
-use crate::transactions::Membership;
-use crate::transactions::participant::join;
 
-impl Broker {
-    /// Stores offsets that take effect if the producer's transaction commits. `sender` is the member
-    /// that has read the records, with its instance id and its generation or epoch.
-    ///
-    /// # Errors
-    /// [`BrokerError`], also if this node is not the group's coordinator.
-    #[boxed]
-    pub async fn stage_offsets(
-        &self,
-        caller: &Caller,
-        (membership, group): (&Membership, &GroupName),
-        sender: (Option<&MemberId>, Option<&InstanceId>, i32),
-        offsets: Vec<OffsetCommit>,
-    ) -> Result<(), BrokerError> {
-        self.admit(caller, Operation::Write, Resource::TransactionalId(membership.id.as_str()))?;
-        let Led { shard, term, local } = self.group_led(caller, Operation::Read, group).await?;
-        shard.require(FeatureLevel::FIVE)?;
-        local.authorize_topics(
-            caller,
-            Operation::Read,
-            offsets.iter().map(|it| it.partition.topic),
-        )?;
-        let transaction = join(&local, membership, shard_of(&local, group.as_str())?).await?;
-        let committer = match sender {
-            (None, None, ..0) => None,
-            _ => Some(shard.committer(term, group, sender)?),
-        };
-        let stage = Box::new(Stage { transaction, group: group.clone(), committer, offsets });
-        shard.change_transaction(TransactionChange::Stage(stage)).await.map(drop)
-    }
-
+impl Groups {
     /// Returns the partitions whose committed offsets an open transaction may still change.
     ///
     /// # Errors

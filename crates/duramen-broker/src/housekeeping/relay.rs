@@ -11,22 +11,32 @@ use duramen_boxed::boxed;
 use duramen_types::{FeatureLevel, NodeId};
 use futures::future::BoxFuture;
 
+use super::Housekeeping;
 use crate::access::authorize::Caller;
-use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::forward::format::{Answer, PeerCall};
+use crate::forward::format::{Answer, Failure, PeerCall};
 use crate::forward::send::send;
 
-/// Answers the questions of [`Broker::relay`].
+/// Answers the questions of [`Housekeeping::relay`].
 pub trait Relay: fmt::Debug + Send + Sync {
     /// Returns the encoded answer or error. The future is dropped if the asking node gives up.
     fn answer(&self, caller: Caller, question: Bytes) -> BoxFuture<'_, Bytes>;
 }
 
-impl Broker {
-    /// Sets the receiver of questions from other nodes. Call this once, before [`Self::run`].
+impl Housekeeping {
+    /// Sets the receiver of questions from other nodes. Call this once, before [`crate::Broker::run`].
     pub fn set_relay(&self, relay: Arc<dyn Relay>) {
         self.relay.get_or_init(|| relay);
+    }
+
+    /// Answers the question of another node.
+    pub(crate) async fn answer_relayed(
+        &self,
+        caller: Caller,
+        question: Bytes,
+    ) -> Result<Answer, Failure> {
+        let relay = self.relay.get().ok_or(Failure::NotLeader(None))?;
+        Ok(Answer::Relayed(relay.answer(caller, question).await))
     }
 
     /// Returns the id of this node, and those of all nodes.
@@ -34,7 +44,7 @@ impl Broker {
     /// # Errors
     /// Returns a [`BrokerError`] if the caller has no identity or the node is not ready.
     pub fn node_ids(&self, caller: &Caller) -> Result<(NodeId, Vec<NodeId>), BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let all = local.metadata().state().nodes().map(|node| node.id).collect();
         Ok((local.host.identity().node, all))
     }
@@ -51,7 +61,7 @@ impl Broker {
         node: NodeId,
         question: Bytes,
     ) -> Result<Bytes, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         local.metadata().state().require(FeatureLevel::SIX)?;
         if !local.host.is_node_up(node) {
             return Err(BrokerError::NoLeader);

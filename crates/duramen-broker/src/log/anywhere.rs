@@ -9,19 +9,17 @@ use duramen_node::find_fresh;
 use duramen_types::{FeatureLevel, PartitionId, TopicId};
 use tokio::time::Instant;
 
-use super::fetch::{FetchLimits, Fetched, PartitionName, Position, Reader};
-use super::partition::Produced;
+use super::Log;
+use super::fetch::{FetchLimits, PartitionName, Reader};
 use super::produce::{ProducePayload, ProduceRequest, effective_timeout};
 use crate::access::authorize::{Caller, Operation};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
-use crate::broker::Broker;
-use crate::dispatch::calls::at_leader;
 use crate::error::BrokerError;
-use crate::forward::format::{Answer, LeaderCall};
-use crate::forward::send;
+use crate::forward::format::Answer;
+use crate::forward::values::{Fetched, Position, Produced};
 use crate::limits;
 
-impl Broker {
+impl Log {
     /// Appends records to a partition, and forwards them if another node leads it.
     ///
     /// # Errors
@@ -32,7 +30,7 @@ impl Broker {
         caller: &Caller,
         mut request: ProduceRequest,
     ) -> Result<Produced, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let batches = request.payload.into_batches(local.host.time().now())?;
         request.payload = ProducePayload::Batches(batches.clone());
         local.metadata().wait_for(request.metadata_index).await?;
@@ -42,12 +40,12 @@ impl Broker {
             drop(batches);
             return self.produce(caller, request).await;
         }
-        let checked = local.checks.check(&batches, found.batch_bytes_max()).await?;
+        let checked = self.checks.check(&batches, found.batch_bytes_max()).await?;
         checked.check_keys(&found.topic)?;
         if let Some(run) = checked.producer {
             local.metadata().check_issued(run.producer).await?;
         }
-        let producing = send::produce(local, Some(caller), found.id, batches);
+        let producing = self.produce_at_leader(local, Some(caller), found.id, batches);
         let produced = tokio::time::timeout(effective_timeout(request.timeout), producing).await;
         produced.map_err(|_| BrokerError::UnknownOutcome)?
     }
@@ -65,21 +63,20 @@ impl Broker {
         wanted: FetchLimits,
         account: &Account,
     ) -> Result<Fetched, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         local.metadata().wait_for(name.metadata_index).await?;
         local.authorize_topic(caller, Operation::Read, &name.topic, name.topic_id)?;
         let found = find(local, &name.topic, name.topic_id, name.partition).await?;
         if !is_forwarded(local, &found) {
-            let reader = Reader::open(local, &found)?;
+            let reader = Reader::open(self, local, &found)?;
             let fetched =
                 reader.fetch(reader.locate(position).await?.offset, wanted, account).await?;
             return Ok(fetched.cut(wanted.most_bytes())?.0);
         }
-        let ask = |call| at_leader(local, Some(caller), found.id, call, limits::LEADER_WAIT);
         let deadline = Instant::now() + wanted.wait_max.min(limits::FETCH_WAIT_MAX);
         let offset = loop {
             let wait = deadline.saturating_duration_since(Instant::now()).min(limits::WAIT_SLICE);
-            match ask(LeaderCall::Locate(position, wait)).await? {
+            match self.locate_at_leader(local, caller, found.id, position, wait).await? {
                 Answer::Located { offset, has_records: false } if Instant::now() < deadline => {
                     position = Position::Offset(offset);
                 }
@@ -90,12 +87,13 @@ impl Broker {
         let mut needed = usize::try_from(wanted.most_bytes()).unwrap_or(usize::MAX);
         loop {
             let mut charge = account.take(needed, needed).await;
-            let (mut fetched, unstable) =
-                match ask(LeaderCall::Fetch(offset, wanted.bytes_max)).await? {
-                    Answer::Fetched(fetched) => (fetched, 0),
-                    Answer::Unstable(fetched, count) => (fetched, count),
-                    _ => return Err(BrokerError::UnexpectedAnswer),
-                };
+            let fetching =
+                self.fetch_at_leader(local, Some(caller), found.id, offset, wanted.bytes_max);
+            let (mut fetched, unstable) = match fetching.await? {
+                Answer::Fetched(fetched) => (fetched, 0),
+                Answer::Unstable(fetched, count) => (fetched, count),
+                _ => return Err(BrokerError::UnexpectedAnswer),
+            };
             fetched.stability.last_stable_offset = fetched.high_watermark;
             fetched.stability.high_watermark = fetched.high_watermark.saturating_add(unstable);
             needed = fetched.batches.iter().map(Bytes::len).sum();

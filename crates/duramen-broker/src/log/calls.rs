@@ -3,15 +3,15 @@
 use duramen_boxed::boxed;
 use duramen_types::{Offset, Term, TopicId};
 
-use super::fetch::{Fetched, Isolation, ListedOffset, PartitionName, Position, Reader};
-use super::partition::Produced;
-use super::produce::{ProduceRequest, Queued, Source, queue};
+use super::Log;
+use super::fetch::{Isolation, ListedOffset, PartitionName, Reader};
+use super::produce::{ProduceRequest, Queued, Source};
 use super::record::{PlainRecords, plain_records};
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::forward::values::{Fetched, Position, Produced};
 
-impl Broker {
+impl Log {
     /// Appends records to a partition that this node leads.
     ///
     /// # Errors
@@ -37,7 +37,7 @@ impl Broker {
         request: ProduceRequest,
     ) -> Result<Queued, BrokerError> {
         let started = tokio::time::Instant::now();
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         // Plain records need many times the memory of a batch, so they must not wait.
         let batches = request.payload.into_batches(local.host.time().now())?;
         local.metadata().wait_for(request.metadata_index).await?;
@@ -45,11 +45,11 @@ impl Broker {
         let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
         let transactional_id = request.transactional_id.as_ref();
         if let Some(id) = transactional_id {
-            self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+            self.gate.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         }
-        let queued =
-            queue(local, &found, (batches, transactional_id), Source::Client, request.refused_for)
-                .await?;
+        let queued = self
+            .queue(local, &found, (batches, transactional_id), Source::Client, request.refused_for)
+            .await?;
         Ok(queued.with_timeout(started, request.timeout))
     }
 
@@ -85,11 +85,11 @@ impl Broker {
         operation: Operation,
         name: &PartitionName,
     ) -> Result<Reader, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         local.metadata().wait_for(name.metadata_index).await?;
         local.authorize_topic(caller, operation, &name.topic, name.topic_id)?;
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
-        Reader::open(local, &found)
+        Reader::open(self, local, &found)
     }
 
     /// Returns the records of fetched batches in plain form, as many as fit into a response.
@@ -100,7 +100,8 @@ impl Broker {
     pub async fn plain_records(&self, fetched: &Fetched) -> Result<PlainRecords, BrokerError> {
         let (from, below) = (fetched.start_offset, fetched.next_offset);
         let batches = fetched.batches.clone();
-        let slot = self.local()?.opening_reads.reserve().await;
+        self.gate.local()?;
+        let slot = self.opening_reads.reserve().await;
         slot.run("open-batches", move || plain_records(&batches, from, below)).await
     }
 }

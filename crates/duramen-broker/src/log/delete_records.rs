@@ -7,13 +7,12 @@ use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome};
 use duramen_types::{Offset, TopicPartition};
 
+use super::Log;
 use super::fetch::PartitionName;
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
-use crate::error::BrokerError;
-use crate::topics::refused;
+use crate::error::{BrokerError, refused};
 
-impl Broker {
+impl Log {
     /// Deletes the records of a partition before an offset, or all of them. This node must be the
     /// leader. Returns the first remaining offset.
     ///
@@ -27,7 +26,7 @@ impl Broker {
         before: Option<Offset>,
     ) -> Result<Offset, BrokerError> {
         let reader = self.open_reader(caller, Operation::Delete, name).await?;
-        let local = self.local()?;
+        let local = self.gate.local()?;
         local.find("", reader.topic_id(), name.partition)?.check_writable()?;
         reader.lease()?;
         let now = reader.progress();

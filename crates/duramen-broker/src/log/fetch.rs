@@ -12,32 +12,18 @@ use duramen_net::{Account, Charge};
 use duramen_node::OpenReplica;
 use duramen_raft::{Checksums, FetchedBatches, Progress, RaftGroup};
 use duramen_record::split_batches;
-use duramen_transaction::AbortedRanges;
 use duramen_types::{
     ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
 };
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::Log;
 use super::partition::WriteQueue;
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
+use crate::forward::values::{Fetched, Position, Stability};
 use crate::{limits, metrics};
-
-/// The position to read from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Position {
-    /// The record with this offset. At the high watermark, the next record.
-    Offset(Offset),
-    /// The first record with this timestamp or a later one.
-    Timestamp(Timestamp),
-    /// The first record with the latest timestamp of all.
-    LatestTimestamp,
-    /// The first retained record.
-    First,
-    /// This many records before the high watermark.
-    Last(u64),
-}
 
 /// What a reader sees of transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,17 +37,6 @@ pub enum Isolation {
     Committed,
     /// All batches (Kafka's `read_uncommitted`).
     Uncommitted,
-}
-
-/// The transactions of a partition at the time of a fetch.
-#[derive(Clone, Debug, Default)]
-pub struct Stability {
-    /// The high watermark, regardless of the reader's isolation.
-    pub high_watermark: Offset,
-    /// The first offset of the oldest open transaction, or else the high watermark.
-    pub last_stable_offset: Offset,
-    /// The aborted transactions among the batches; only for [`Isolation::Committed`].
-    pub aborted: AbortedRanges,
 }
 
 /// The partition to read.
@@ -97,32 +72,6 @@ impl FetchLimits {
             bytes => bytes.min(limits::FETCH_BYTES_MAX),
         }
     }
-}
-
-/// The result of a fetch.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Fetched {
-    /// The topic's id.
-    pub topic_id: TopicId,
-    /// The leader's term.
-    pub leader_epoch: Term,
-    /// The first retained offset.
-    pub log_start_offset: Offset,
-    /// The offset after the last record that the reader may see.
-    pub high_watermark: Offset,
-    /// The offset of the first requested record. The first batch may contain earlier ones, which
-    /// must be skipped.
-    pub start_offset: Offset,
-    /// The offset after the last returned record.
-    pub next_offset: Offset,
-    /// Concatenated batches, one item per log entry; empty if there were none in time.
-    pub batches: Vec<Bytes>,
-    /// The memory of the batches, which is charged to the client's connection.
-    #[serde(skip)]
-    pub charge: Option<Arc<Charge>>,
-    /// The state of transactions.
-    #[serde(skip)]
-    pub stability: Stability,
 }
 
 impl Fetched {
@@ -185,6 +134,7 @@ pub struct ListedOffset {
 #[derive(Debug)]
 pub struct Reader {
     local: Arc<ServingNode>,
+    timestamp_searches: Arc<ComputeSlots>,
     id: TopicPartition,
     handle: Arc<OpenReplica>,
     topic_id: TopicId,
@@ -195,6 +145,7 @@ pub struct Reader {
 
 impl Reader {
     pub(crate) fn open(
+        log: &Log,
         local: &Arc<ServingNode>,
         found: &ResolvedPartition,
     ) -> Result<Self, BrokerError> {
@@ -204,6 +155,7 @@ impl Reader {
         let local = Arc::clone(local);
         Ok(Self {
             local,
+            timestamp_searches: Arc::clone(&log.timestamp_searches),
             id: found.id,
             handle,
             topic_id: found.id.topic,
@@ -343,7 +295,7 @@ impl Reader {
     ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
         let (group, begin) = (Arc::clone(self.group()), progress.log_start_offset);
         let search = move || timestamp::search(&group, time, begin);
-        let slot = self.local.timestamp_searches.reserve().await;
+        let slot = self.timestamp_searches.reserve().await;
         slot.run("find-timestamp", search).await.map_err(|error| self.storage(&error))?
     }
 

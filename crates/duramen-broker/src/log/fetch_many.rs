@@ -12,10 +12,11 @@ use futures::FutureExt as _;
 use futures::future::select_all;
 use tokio::time::Instant;
 
-use super::fetch::{FetchLimits, Fetched, Isolation, PartitionName, Reader};
+use super::Log;
+use super::fetch::{FetchLimits, Isolation, PartitionName, Reader};
 use crate::access::authorize::Caller;
-use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::forward::values::Fetched;
 use crate::{limits, metrics};
 
 /// A partition to read.
@@ -33,7 +34,7 @@ pub struct FetchTarget {
     pub isolation: Isolation,
 }
 
-impl Broker {
+impl Log {
     /// Reads from partitions in the given order, up to a total size. Waits if there are not enough
     /// records. Returns a result for each partition, without empty batches. An error ends the wait,
     /// and so does `interrupted`.
@@ -105,9 +106,9 @@ impl Broker {
         target: &FetchTarget,
         log_start: Offset,
     ) -> Option<Boxed<'static>> {
-        let (local, name) = (self.local().ok()?, &target.partition);
+        let (local, name) = (self.gate.local().ok()?, &target.partition);
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition).ok()?;
-        let reader = Reader::open(local, &found).ok()?;
+        let reader = Reader::open(self, local, &found).ok()?;
         reader.check_epoch(target.leader_epoch).ok()?;
         let known = (target.offset, reader.leader_epoch());
         // The log itself starts before `log_start` while it still has deleted records.

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use duramen_env::{Env, TaskHandle, Tasks};
 use duramen_node::OpenReplica;
 use duramen_raft::{BatchId, BatchSummary, RaftGroup};
-use duramen_types::{Offset, Term, Timestamp};
-use serde::{Deserialize, Serialize};
+use duramen_types::Timestamp;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::traffic::TrafficCounters;
 use crate::error::BrokerError;
+use crate::forward::values::Produced;
 use crate::limits;
 
 /// Validated batches of one produce request.
@@ -37,27 +37,6 @@ pub(crate) struct ProduceItem {
     /// The idempotence triple of all batches, if they come from an idempotent producer.
     pub(crate) producer: Option<BatchId>,
     pub(crate) reply: oneshot::Sender<Result<Produced, BrokerError>>,
-}
-
-/// The result of a produce request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Produced {
-    /// Offset of the first record.
-    pub base_offset: Offset,
-    /// Offset of the last record.
-    pub last_offset: Offset,
-    /// When the leader appended the records.
-    pub append_time: Timestamp,
-    /// The leader's term.
-    pub leader_epoch: Term,
-    /// Offset of the first record that is still stored.
-    pub log_start_offset: Offset,
-    /// Whether an earlier attempt had appended them.
-    pub duplicate: bool,
-    /// Number of voters that are known to have the records on disk.
-    pub synced_replicas: u32,
-    /// Number of voters of the partition.
-    pub replicas: u32,
 }
 
 /// The pending writes of all partitions of a node.

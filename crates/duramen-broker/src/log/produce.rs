@@ -8,17 +8,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
+use duramen_raft::{BatchSummary, RaftGroup};
 use duramen_record::{BatchBuilder, Compression, HeaderRef, PlainRecord, ProducerStamp, RecordRef};
-use duramen_transaction::TransactionalId;
+use duramen_transaction::{Transaction, TransactionError, TransactionalId};
 use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId, TopicPartition};
 use tokio::sync::oneshot;
 
 use self::checks::Checked;
+use super::Log;
 use super::latencies::Latencies;
-use super::partition::{ProduceItem, Produced, WriteQueue};
+use super::partition::{ProduceItem, WriteQueue};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
 use crate::error::BrokerError;
-use crate::transactions::participant::check_batches;
+use crate::forward::values::Produced;
 use crate::{limits, metrics};
 
 #[cfg(feature = "fuzz")]
@@ -50,7 +52,7 @@ pub struct ProduceRequest {
     /// The records to append.
     pub payload: ProducePayload,
     /// The transactional id, if the batches belong to a transaction. The partition must have joined
-    /// it; see [`Broker::join_transaction`](crate::Broker::join_transaction).
+    /// it; see [`crate::Transactions::join_transaction`](crate::Broker::join_transaction).
     pub transactional_id: Option<TransactionalId>,
     /// Timeout of the request; zero means 30 s.
     pub timeout: Duration,
@@ -106,53 +108,58 @@ pub(crate) enum Source {
     Node,
 }
 
-/// Appends batches whose size was checked before, in a partition that this node leads.
-pub(crate) async fn append(
-    local: &ServingNode,
-    id: TopicPartition,
-    batches: Bytes,
-) -> Result<Produced, BrokerError> {
-    queue(local, &local.find_by_id(id)?, (batches, None), Source::Node, Duration::ZERO)
-        .await?
-        .answer()
-        .await
-}
+impl Log {
+    /// Appends batches whose size was checked before, in a partition that this node leads.
+    pub(crate) async fn append(
+        &self,
+        local: &ServingNode,
+        id: TopicPartition,
+        batches: Bytes,
+    ) -> Result<Produced, BrokerError> {
+        self.queue(local, &local.find_by_id(id)?, (batches, None), Source::Node, Duration::ZERO)
+            .await?
+            .answer()
+            .await
+    }
 
-pub(crate) async fn queue(
-    local: &ServingNode,
-    found: &ResolvedPartition,
-    (batches, transactional_id): (Bytes, Option<&TransactionalId>),
-    source: Source,
-    refused_for: Duration,
-) -> Result<Queued, BrokerError> {
-    found.check_writable()?;
-    found.check_complete()?;
-    let handle = local.led(found)?;
-    if !local.host.may_lead_records(&handle.group) {
-        return Err(BrokerError::DiskFull);
+    pub(crate) async fn queue(
+        &self,
+        local: &ServingNode,
+        found: &ResolvedPartition,
+        (batches, transactional_id): (Bytes, Option<&TransactionalId>),
+        source: Source,
+        refused_for: Duration,
+    ) -> Result<Queued, BrokerError> {
+        found.check_writable()?;
+        found.check_complete()?;
+        let handle = local.led(found)?;
+        if !local.host.may_lead_records(&handle.group) {
+            return Err(BrokerError::DiskFull);
+        }
+        // Check for room first, so that rejected requests are not validated.
+        if !WriteQueue::of(&handle).has_room(batches.len(), refused_for) {
+            return Err(BrokerError::Overloaded);
+        }
+        let bytes_max = if source == Source::Client { found.batch_bytes_max() } else { usize::MAX };
+        let checked = self.checks.check(&batches, bytes_max).await?;
+        if source == Source::Client {
+            checked.check_keys(&found.topic)?;
+        }
+        let Checked { summaries, records, max_timestamp, producer, .. } = checked;
+        if let Some(run) = producer {
+            local.metadata().check_issued(run.producer).await?;
+        }
+        check_batches(&handle.group, transactional_id, &summaries)?;
+        let (reply, answer) = oneshot::channel();
+        let bytes = batches.len();
+        let item =
+            ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
+        WriteQueue::of(&handle).queue(item, refused_for)?;
+        WriteQueue::of(&handle).traffic.add_produced(records, bytes);
+        let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
+        let latencies = Arc::clone(&self.latencies);
+        Ok(Queued { answer, timeout, started, bytes, records, latencies })
     }
-    // Check for room first, so that rejected requests are not validated.
-    if !WriteQueue::of(&handle).has_room(batches.len(), refused_for) {
-        return Err(BrokerError::Overloaded);
-    }
-    let bytes_max = if source == Source::Client { found.batch_bytes_max() } else { usize::MAX };
-    let checked = local.checks.check(&batches, bytes_max).await?;
-    if source == Source::Client {
-        checked.check_keys(&found.topic)?;
-    }
-    let Checked { summaries, records, max_timestamp, producer, .. } = checked;
-    if let Some(run) = producer {
-        local.metadata().check_issued(run.producer).await?;
-    }
-    check_batches(&handle.group, transactional_id, &summaries)?;
-    let (reply, answer) = oneshot::channel();
-    let bytes = batches.len();
-    let item = ProduceItem { batches, summaries, bytes, records, max_timestamp, producer, reply };
-    WriteQueue::of(&handle).queue(item, refused_for)?;
-    WriteQueue::of(&handle).traffic.add_produced(records, bytes);
-    let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
-    let latencies = Arc::clone(&local.history.latencies);
-    Ok(Queued { answer, timeout, started, bytes, records, latencies })
 }
 
 /// Applies the default and the limit to a client's timeout.
@@ -191,4 +198,26 @@ pub(crate) fn build(
             .map_err(|error| BrokerError::invalid("records", error.to_string()))?;
     }
     builder.finish(producer).map_err(|error| BrokerError::invalid("records", error.to_string()))
+}
+
+/// Checks that the transactional batches of a request belong to the open transaction of this id.
+/// The append checks again that it is open.
+fn check_batches(
+    group: &RaftGroup,
+    id: Option<&TransactionalId>,
+    batches: &[BatchSummary],
+) -> Result<(), BrokerError> {
+    let Some(batch) = batches.iter().find(|it| it.is_transactional()).and_then(BatchSummary::id)
+    else {
+        return Ok(());
+    };
+    let Some(id) = id.filter(|_| batches.iter().all(BatchSummary::is_transactional)) else {
+        let rule =
+            "must not be transactional, unless all are and the request has a transactional id";
+        return Err(BrokerError::invalid("batches", rule));
+    };
+    let is_own = |open: &Transaction| open.id == *id && open.producer.epoch == batch.epoch;
+    // The retry learns from the coordinator why the transaction has ended.
+    let is_open = group.with_transactions(|it| it.open_of(batch.producer).is_some_and(is_own));
+    if is_open { Ok(()) } else { Err(TransactionError::Busy.into()) }
 }

@@ -1,34 +1,32 @@
 //! Allocates unique producer ids in blocks from the metadata group.
 
+use duramen_boxed::boxed;
 use duramen_metadata::{Command, Outcome};
-use duramen_node::MetadataWriter;
 use duramen_types::ProducerId;
 use tokio::sync::Mutex;
 
+use super::Log;
+use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::limits;
 
 /// This node's block of producer ids. Ids that remain when the node stops are never used.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ProducerIds {
-    writer: MetadataWriter,
     /// The next id and the end of the block, exclusive.
     block: Mutex<(u64, u64)>,
 }
 
 impl ProducerIds {
-    pub(crate) fn new(writer: MetadataWriter) -> Self {
-        Self { writer, block: Mutex::new((0, 0)) }
-    }
-
     /// Returns an unused producer id.
-    pub(crate) async fn next(&self) -> Result<ProducerId, BrokerError> {
+    pub(crate) async fn next(&self, local: &ServingNode) -> Result<ProducerId, BrokerError> {
         let mut block = self.block.lock().await;
         // A restore from a recovered cluster outdates the block.
-        let is_outdated = self.writer.copy.state().predates_recovery(ProducerId::new(block.0));
+        let is_outdated = local.metadata().state().predates_recovery(ProducerId::new(block.0));
         if block.0 >= block.1 || is_outdated {
             let command = Command::AllocateProducers { count: limits::PRODUCER_BLOCK };
-            match self.writer.propose(&command).await?.1 {
+            match local.writer.propose(&command).await?.1 {
                 Outcome::ProducersAllocated { first, count } => {
                     // In a request with plain records, an id of 0 means that there is no producer.
                     *block = (first.get().max(1), first.get().saturating_add(count));
@@ -43,5 +41,20 @@ impl ProducerIds {
         let id = ProducerId::new(block.0);
         block.0 += 1;
         Ok(id)
+    }
+}
+
+impl Log {
+    /// Returns an unused producer id.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
+        let local = self.gate.admit_user(caller)?;
+        if !local.guard.allows(caller, Operation::IdempotentWrite, Resource::Cluster) {
+            local.guard.authorize_any(caller, Operation::Write, ResourceKind::Topic)?;
+        }
+        self.producer_ids.next(local).await
     }
 }

@@ -10,22 +10,22 @@ use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_env::panics::lock;
 use duramen_metadata::Topic;
+use duramen_queue::Destination;
 use duramen_record::{PlainRecord, ProducerStamp};
 use duramen_types::{
     FeatureLevel, Offset, PartitionId, ProducerEpoch, Sequence, Timestamp, TopicPartition,
 };
 use tokio::time::{Instant, sleep};
 
-use super::partition::Produced;
+use super::Log;
 use super::produce::build;
+use super::produce::checks::Checks;
 use crate::access::authorize::{Caller, Operation};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::forward::send;
+use crate::forward::values::Produced;
 use crate::limits;
 use crate::parallel::in_parallel;
-use crate::queues::view::destination;
 
 /// Where and when a record was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct Published {
     pub append_time: Timestamp,
 }
 
-impl Broker {
+impl Log {
     /// Stores records in a topic, and returns their positions in the order of the records.
     ///
     /// A key selects its partition; all records without a key share a random one. Each record is
@@ -53,10 +53,10 @@ impl Broker {
         topic: &str,
         records: Vec<PlainRecord>,
     ) -> Result<Vec<Published>, BrokerError> {
-        let topic = self.open_topic(caller, Operation::Write, topic).await?;
-        let local = self.local()?;
+        let topic = self.gate.open_topic(caller, Operation::Write, topic).await?;
+        let local = self.gate.local()?;
         local.metadata().state().require(FeatureLevel::TWO)?;
-        check_records(local, &topic, &records).await?;
+        check_records(&self.checks, &topic, &records).await?;
         let any = PartitionId::new(u32::try_from(local.env.random.next_u64() >> 32).unwrap_or(0));
         let mut parts: BTreeMap<_, (Vec<usize>, Vec<PlainRecord>)> = BTreeMap::new();
         for (index, record) in records.into_iter().enumerate() {
@@ -65,7 +65,7 @@ impl Broker {
             part.1.push(record);
         }
         let deadline = Instant::now() + limits::PRODUCE_TIMEOUT_DEFAULT;
-        let call = Publication { local, caller, topic: &topic, deadline };
+        let call = Publication { log: self, local, caller, topic: &topic, deadline };
         let stored = in_parallel(parts.iter().map(|(id, part)| call.store(*id, &part.1))).await;
         let mut all = Vec::new();
         for ((indexes, _), positions) in parts.values().zip(stored) {
@@ -78,7 +78,7 @@ impl Broker {
 
 /// Rejects an invalid record before any other record is stored.
 async fn check_records(
-    local: &ServingNode,
+    checks: &Checks,
     topic: &Topic,
     records: &[PlainRecord],
 ) -> Result<(), BrokerError> {
@@ -86,7 +86,7 @@ async fn check_records(
     let large = records.iter().filter(|record| record.memory_bytes() > bytes_max);
     for record in large.chain(records.iter().find(|record| record.key.is_none())) {
         let batch = build(std::slice::from_ref(record), None, Timestamp::EPOCH)?;
-        local.checks.check(&batch, bytes_max).await?.check_keys(topic)?;
+        checks.check(&batch, bytes_max).await?.check_keys(topic)?;
     }
     Ok(())
 }
@@ -103,6 +103,7 @@ pub(crate) fn fitting(records: &[PlainRecord], bytes_max: usize) -> usize {
 }
 
 struct Publication<'a> {
+    log: &'a Log,
     local: &'a ServingNode,
     caller: &'a Caller,
     topic: &'a Topic,
@@ -115,15 +116,15 @@ impl Publication<'_> {
         id: TopicPartition,
         mut records: &[PlainRecord],
     ) -> Result<Vec<Published>, BrokerError> {
-        let mut stamp = match self.local.idle_producers.take(id) {
+        let mut stamp = match self.log.idle_producers.take(id) {
             Some(stamp) => stamp,
             None => ProducerStamp {
-                id: self.local.producer_ids.next().await?,
+                id: self.log.producer_ids.next(self.local).await?,
                 epoch: ProducerEpoch::ZERO,
                 base_sequence: Sequence::ZERO,
             },
         };
-        let mut loan = Loan { idle: &self.local.idle_producers, id, next: next_epoch(stamp) };
+        let mut loan = Loan { idle: &self.log.idle_producers, id, next: next_epoch(stamp) };
         let bytes_max = self.topic.config().max_message_bytes as usize;
         let mut positions = Vec::with_capacity(records.len());
         while !records.is_empty() {
@@ -146,7 +147,8 @@ impl Publication<'_> {
     async fn send(&self, id: TopicPartition, batch: Bytes) -> Result<Produced, BrokerError> {
         let mut may_be_stored = false;
         loop {
-            let sending = send::produce(self.local, Some(self.caller), id, batch.clone());
+            let sending =
+                self.log.produce_at_leader(self.local, Some(self.caller), id, batch.clone());
             let error = match tokio::time::timeout_at(self.deadline, sending).await {
                 Ok(Ok(produced)) => return Ok(produced),
                 Ok(Err(error)) => error,
@@ -215,6 +217,11 @@ impl IdleProducers {
         }
         idle.insert((partition, stamp.id.get()), (stamp, Instant::now()));
     }
+}
+
+pub(crate) fn destination(topic: &Topic) -> Destination {
+    let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    Destination { topic: topic.id, partitions }
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use duramen_boxed::boxed;
 use duramen_types::{PartitionId, TopicId};
 use tokio::time::Instant;
 
+use super::Log;
 use super::partition::WriteQueue;
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
 use crate::limits;
 
-impl Broker {
+impl Log {
     /// Waits until the queue of a partition has room for a request, or until the deadline. Returns
     /// immediately if this node has no replica of the partition.
     ///
@@ -27,7 +27,7 @@ impl Broker {
     ) -> Duration {
         let started = Instant::now();
         while Instant::now() < deadline {
-            let found = self.local().and_then(|local| {
+            let found = self.gate.local().and_then(|local| {
                 let found = local.find_for_clients(name, id, partition)?;
                 Ok(local.replicas.get(found.id))
             });
@@ -38,6 +38,7 @@ impl Broker {
             }
             // The duration must not tell other callers that the topic exists.
             if self
+                .gate
                 .local()
                 .and_then(|local| local.authorize_topic(caller, Operation::Write, name, id))
                 .is_err()

@@ -19,6 +19,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::Queues;
 use super::outputs::Outputs;
 use super::shared::{ActorHandle, PendingCall, ReplicaQueues};
 use super::view::{Parsed, View};
@@ -27,78 +28,90 @@ use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::{limits, metrics};
 
-/// Executes a call in a partition that this node leads.
-pub(crate) async fn call(
-    local: &Arc<ServingNode>,
-    caller: Option<&Caller>,
-    id: TopicPartition,
-    ledger: LedgerId,
-    call: Call,
-) -> Result<Reply, BrokerError> {
-    call.check()?;
-    local.metadata().wait_for(MetadataIndex::new(ledger.get())).await?;
-    // The worker should try other partitions while this one cannot commit.
-    let is_stalled = || local.replicas.get(id).is_some_and(|it| it.group.is_disk_behind());
-    if matches!(call, Call::Take(_) | Call::Watch(_)) && is_stalled() {
-        return Err(BrokerError::Overloaded);
-    }
-    let bytes = match &call {
-        Call::Settle(all) => {
-            all.iter().map(|it| size_of::<Settlement>() + it.outcome.bytes()).sum()
+impl Queues {
+    /// Executes a call in a partition that this node leads.
+    pub(crate) async fn call_dispatcher(
+        &self,
+        local: &Arc<ServingNode>,
+        caller: Option<&Caller>,
+        id: TopicPartition,
+        ledger: LedgerId,
+        call: Call,
+    ) -> Result<Reply, BrokerError> {
+        call.check()?;
+        local.metadata().wait_for(MetadataIndex::new(ledger.get())).await?;
+        // The worker should try other partitions while this one cannot commit.
+        let is_stalled = || local.replicas.get(id).is_some_and(|it| it.group.is_disk_behind());
+        if matches!(call, Call::Take(_) | Call::Watch(_)) && is_stalled() {
+            return Err(BrokerError::Overloaded);
         }
-        _ => 0,
-    };
-    let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-    let bytes = Arc::clone(&local.queues.call_bytes).try_acquire_many_owned(bytes);
-    let (reply, answer) = oneshot::channel();
-    let worker = caller.filter(|_| matches!(call, Call::Settle(_) | Call::StartJob(_))).cloned();
-    let pending =
-        PendingCall { ledger, worker, reply, _bytes: bytes.map_err(|_| BrokerError::Overloaded)? };
-    let timeout = call.wait() + limits::LEADER_CALL_TIMEOUT;
-    calls_of(local, id)?.try_send((call, pending)).map_err(|error| match error {
-        TrySendError::Full(_) => BrokerError::Overloaded,
-        TrySendError::Closed(_) => BrokerError::NoLeader,
-    })?;
-    match tokio::time::timeout(timeout, answer).await {
-        Ok(Ok(reply)) => reply,
-        Ok(Err(_)) | Err(_) => Err(BrokerError::UnknownOutcome),
+        let bytes = match &call {
+            Call::Settle(all) => {
+                all.iter().map(|it| size_of::<Settlement>() + it.outcome.bytes()).sum()
+            }
+            _ => 0,
+        };
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let bytes = Arc::clone(&self.shared.call_bytes).try_acquire_many_owned(bytes);
+        let (reply, answer) = oneshot::channel();
+        let worker =
+            caller.filter(|_| matches!(call, Call::Settle(_) | Call::StartJob(_))).cloned();
+        let pending = PendingCall {
+            ledger,
+            worker,
+            reply,
+            _bytes: bytes.map_err(|_| BrokerError::Overloaded)?,
+        };
+        let timeout = call.wait() + limits::LEADER_CALL_TIMEOUT;
+        self.calls_of(local, id)?.try_send((call, pending)).map_err(|error| match error {
+            TrySendError::Full(_) => BrokerError::Overloaded,
+            TrySendError::Closed(_) => BrokerError::NoLeader,
+        })?;
+        match tokio::time::timeout(timeout, answer).await {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(_)) | Err(_) => Err(BrokerError::UnknownOutcome),
+        }
     }
-}
 
-/// Starts the actor of a partition that this node leads, unless it is running.
-pub(crate) fn start(local: &Arc<ServingNode>, id: TopicPartition) {
-    drop(calls_of(local, id));
-}
+    /// Starts the actor of a partition that this node leads, unless it is running.
+    pub(crate) fn start_dispatcher(&self, local: &Arc<ServingNode>, id: TopicPartition) {
+        drop(self.calls_of(local, id));
+    }
 
-fn calls_of(
-    local: &Arc<ServingNode>,
-    id: TopicPartition,
-) -> Result<mpsc::Sender<(Call, PendingCall)>, BrokerError> {
-    let found = local.find_by_id(id)?;
-    found.check_complete()?;
-    let handle = local.led(&found)?;
-    // A disconnected leader keeps its term, but calls must not wait for it.
-    if handle.group.led_ago().is_none_or(|ago| ago > duramen_raft::limits::MAJORITY_SILENCE_MAX) {
-        return Err(BrokerError::NoLeader);
+    fn calls_of(
+        &self,
+        local: &Arc<ServingNode>,
+        id: TopicPartition,
+    ) -> Result<mpsc::Sender<(Call, PendingCall)>, BrokerError> {
+        let found = local.find_by_id(id)?;
+        found.check_complete()?;
+        let handle = local.led(&found)?;
+        // A disconnected leader keeps its term, but calls must not wait for it.
+        if handle.group.led_ago().is_none_or(|ago| ago > duramen_raft::limits::MAJORITY_SILENCE_MAX)
+        {
+            return Err(BrokerError::NoLeader);
+        }
+        let mut actor = lock(&ReplicaQueues::of(&handle).actor);
+        let term = handle.group.serving_term().ok_or(BrokerError::NoLeader)?;
+        if let Some(running) = actor.as_ref().filter(|it| it.term == term && !it.calls.is_closed())
+        {
+            return Ok(running.calls.clone());
+        }
+        let view = Arc::new(View {
+            queues: self.clone(),
+            local: Arc::clone(local),
+            group: Arc::clone(&handle.group),
+            id,
+            topic: found.topic.name.clone(),
+            next_start: ReplicaQueues::of(&handle).next_start.clone(),
+            started: Instant::now(),
+            workers: Mutex::default(),
+            job_sponsors: Mutex::default(),
+        });
+        let (calls, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
+        let task = local.env.tasks.critical("queues", Actor::new(view, term, received).run());
+        Ok(actor.insert(ActorHandle { term, calls, _task: task }).calls.clone())
     }
-    let mut actor = lock(&ReplicaQueues::of(&handle).actor);
-    let term = handle.group.serving_term().ok_or(BrokerError::NoLeader)?;
-    if let Some(running) = actor.as_ref().filter(|it| it.term == term && !it.calls.is_closed()) {
-        return Ok(running.calls.clone());
-    }
-    let view = Arc::new(View {
-        local: Arc::clone(local),
-        group: Arc::clone(&handle.group),
-        id,
-        topic: found.topic.name.clone(),
-        next_start: ReplicaQueues::of(&handle).next_start.clone(),
-        started: Instant::now(),
-        workers: Mutex::default(),
-        job_sponsors: Mutex::default(),
-    });
-    let (calls, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
-    let task = local.env.tasks.critical("queues", Actor::new(view, term, received).run());
-    Ok(actor.insert(ActorHandle { term, calls, _task: task }).calls.clone())
 }
 
 struct Actor {
@@ -117,7 +130,7 @@ impl Actor {
     fn new(view: Arc<View>, term: Term, calls: mpsc::Receiver<(Call, PendingCall)>) -> Self {
         Self {
             metadata: view.local.metadata().changes(),
-            outputs: Outputs::new(Arc::clone(&view.local), view.id.topic),
+            outputs: Outputs::new(view.queues.clone(), Arc::clone(&view.local), view.id.topic),
             view,
             term,
             calls,
@@ -154,7 +167,7 @@ impl Actor {
             let deciding = move || (dispatcher.round(view.now(), &*view), dispatcher);
             let decisions;
             (decisions, dispatcher) =
-                self.view.local.queue_rounds.reserve().await.run("queue-round", deciding).await;
+                self.view.queues.rounds.reserve().await.run("queue-round", deciding).await;
             let mut decisions = decisions.map_err(unreadable)?;
             if let Some(entry) = decisions.entry.take() {
                 if is_planted(Planted::SendBeforeCommit) {
@@ -190,7 +203,7 @@ impl Actor {
         let reading = move || view.checked(view.group.read_next_start_offset());
         let next_start = local.env.tasks.blocking("queue-start", reading).await;
         self.view.next_start.raise(next_start.map_err(unreadable)?.unwrap_or_default());
-        let cache_bytes = Arc::clone(&local.queues.cache_bytes);
+        let cache_bytes = Arc::clone(&self.view.queues.shared.cache_bytes);
         Ok(Box::new(Dispatcher::new(ledgers, self.parsed.definitions.clone(), cache_bytes)))
     }
 

@@ -11,15 +11,14 @@ use duramen_metadata::{
 use duramen_queue::{Policy, Setting};
 use duramen_types::{FeatureLevel, QueueId, label};
 
-use super::owners;
 use super::sources::{OpenQueue, Source, authorize_definition};
+use super::{Queues, owners};
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
-use crate::error::BrokerError;
+use crate::error::{BrokerError, refused};
+use crate::labels::{self, EXCHANGE_PREFIX};
+use crate::limits;
 use crate::parallel::in_parallel;
-use crate::topics::refused;
-use crate::{labels, limits};
 
 /// The topics and settings of a new queue, or their changes.
 #[derive(Clone, Debug, Default)]
@@ -68,7 +67,7 @@ impl QueueDefinition {
     }
 }
 
-impl Broker {
+impl Queues {
     /// Creates a queue and waits until each partition has its ledger. A repeated call with the same
     /// `request_id` succeeds; 0 stands for a random one. A queue may have no topics.
     ///
@@ -81,7 +80,7 @@ impl Broker {
         edit: QueueEdit,
         request_id: u64,
     ) -> Result<QueueDefinition, BrokerError> {
-        let local = self.admit(caller, Operation::Create, Resource::Queue(&edit.name))?;
+        let local = self.gate.admit(caller, Operation::Create, Resource::Queue(&edit.name))?;
         if GroupName::new(&edit.name).is_none() {
             return Err(BrokerError::invalid(
                 "queue",
@@ -97,7 +96,7 @@ impl Broker {
         let created = creating.await;
         // Clients ignore this error and produce. The queue must have begun before their records.
         if matches!(created, Err(BrokerError::Refused(Refusal::QueueExists))) {
-            await_ledgers(local, &edit.name).await?;
+            self.await_ledgers(local, &edit.name).await?;
         }
         created
     }
@@ -114,7 +113,7 @@ impl Broker {
     ) -> Result<QueueDefinition, BrokerError> {
         let has_settings = !edit.set.is_empty() || !edit.unset.is_empty();
         if has_settings && !edit.topics.is_empty() {
-            self.admit(caller, Operation::Alter, Resource::Queue(&edit.name))?;
+            self.gate.admit(caller, Operation::Alter, Resource::Queue(&edit.name))?;
         }
         let operation = if has_settings { Operation::AlterConfigs } else { Operation::Alter };
         let OpenQueue { local, queue: old, .. } =
@@ -146,7 +145,7 @@ impl Broker {
         caller: &Caller,
         after: &str,
     ) -> Result<(Vec<QueueDefinition>, bool), BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let state = local.metadata().state();
         let (mut page, mut bytes) = (Vec::new(), 0);
         for queue in state.queues().iter().skip_while(|queue| queue.name.as_str() <= after) {
@@ -174,11 +173,11 @@ impl Broker {
         count: usize,
         is_listed: impl Fn(&Queue) -> bool,
     ) -> Result<(Vec<Arc<Queue>>, bool), BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let state = local.metadata().state();
         let mut selected = state.queues().iter().filter(|queue| {
             queue.name.as_str() > after
-                && !queue.name.starts_with(crate::EXCHANGE_PREFIX)
+                && !queue.name.starts_with(EXCHANGE_PREFIX)
                 && is_listed(queue)
                 && local.guard.allows(caller, Operation::Describe, Resource::Queue(&queue.name))
         });
@@ -211,7 +210,7 @@ impl Broker {
         caller: &Caller,
         name: &str,
     ) -> Result<Option<Arc<Queue>>, BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Queue(name))?;
+        let local = self.gate.admit(caller, Operation::Describe, Resource::Queue(name))?;
         Ok(local.metadata().state().queues().get(name).cloned())
     }
 
@@ -224,12 +223,12 @@ impl Broker {
         caller: &Caller,
         name: &str,
     ) -> Result<Option<Arc<Topic>>, BrokerError> {
-        let local = self.admit(caller, Operation::Describe, Resource::Topic(name))?;
+        let local = self.gate.admit(caller, Operation::Describe, Resource::Topic(name))?;
         Ok(local.metadata().state().topic(name).filter(|topic| !topic.is_reserved()).cloned())
     }
 
     pub(super) fn or_random(&self, request_id: u64) -> u64 {
-        if request_id == 0 { self.env.random.next_u64() } else { request_id }
+        if request_id == 0 { self.gate.env.random.next_u64() } else { request_id }
     }
 
     async fn plan(
@@ -253,11 +252,11 @@ impl Broker {
             if *weight > WEIGHT_MAX {
                 return Err(BrokerError::invalid("weight", format!("must be 1 to {WEIGHT_MAX}")));
             }
-            topics.push((self.open_topic(caller, Operation::Read, name).await?.id, *weight));
+            topics.push((self.gate.open_topic(caller, Operation::Read, name).await?.id, *weight));
         }
         let (name, set) = (edit.name.clone(), edit.set.clone());
         let change = QueueChange { name, id, topics, set, unset, author: None };
-        Ok(QueueChange { author: owners::author(self.local()?, caller, &change), ..change })
+        Ok(QueueChange { author: owners::author(self.gate.local()?, caller, &change), ..change })
     }
 
     async fn check_policy(
@@ -269,9 +268,9 @@ impl Broker {
     ) -> Result<Policy, BrokerError> {
         let policy = Policy::parse(&queue.name, &queue.settings)?;
         if label::bytes(&queue.settings) > 0 {
-            self.local()?.metadata().state().require(FeatureLevel::SIX)?;
+            self.gate.local()?.metadata().state().require(FeatureLevel::SIX)?;
         }
-        let local = self.local()?;
+        let local = self.gate.local()?;
         authorize_definition(local, caller, queue)?;
         labels::authorize_routes(local, caller, before, queue)?;
         if !edit.owns_topics {
@@ -279,7 +278,7 @@ impl Broker {
         }
         let is_affected = edit.set.contains_key("dead.letters") || !edit.topics.is_empty();
         if let Some(name) = policy.dead_letter_topic.as_ref().filter(|_| is_affected) {
-            let topic = self.open_topic(caller, Operation::Write, name).await?;
+            let topic = self.gate.open_topic(caller, Operation::Write, name).await?;
             if queue.topics.contains_key(&topic.id) {
                 return Err(BrokerError::invalid("dead.letters", "the queue reads this topic"));
             }
@@ -293,30 +292,46 @@ impl Broker {
         planned: &Queue,
         command: Option<Command>,
     ) -> Result<QueueDefinition, BrokerError> {
-        let local = self.local()?;
+        let local = self.gate.local()?;
         if let Some(command) = command {
             propose(local, &command).await?;
-            await_ledgers(local, &planned.name).await?;
+            self.await_ledgers(local, &planned.name).await?;
         }
         Ok(QueueDefinition::of(planned, &local.metadata().state()))
     }
 }
 
-/// Waits until the leader of each partition of a queue has its current definition.
-async fn await_ledgers(local: &Arc<ServingNode>, name: &str) -> Result<(), BrokerError> {
-    let open = OpenQueue::find(local, None, name).await?;
-    let mut sources = open.sources();
-    // A restore creates the ledgers of its topics.
-    sources.retain(|it| !local.find_by_id(it.id).is_ok_and(|it| it.topic.is_restoring()));
-    for summary in in_parallel(sources.iter().map(|it| open.summary(it))).await {
-        summary?;
+impl Queues {
+    /// Waits until the leader of each partition of a queue has its current definition.
+    async fn await_ledgers(&self, local: &Arc<ServingNode>, name: &str) -> Result<(), BrokerError> {
+        let open = OpenQueue::find(self, local, None, name).await?;
+        let mut sources = open.sources();
+        // A restore creates the ledgers of its topics.
+        sources.retain(|it| !local.find_by_id(it.id).is_ok_and(|it| it.topic.is_restoring()));
+        for summary in in_parallel(sources.iter().map(|it| open.summary(it))).await {
+            summary?;
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 async fn propose(local: &ServingNode, command: &Command) -> Result<(), BrokerError> {
     match local.writer.propose(command).await?.1 {
         Outcome::QueueChanged { .. } => Ok(()),
         outcome => Err(refused(outcome)),
+    }
+}
+
+impl Queues {
+    /// Returns the queues that this node knows and that the caller may describe.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the caller has no identity or the node is not ready.
+    pub fn known_queues(&self, caller: &Caller) -> Result<Vec<Arc<Queue>>, BrokerError> {
+        let local = self.gate.admit_user(caller)?;
+        let mut queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
+        queues
+            .retain(|it| self.gate.allows(caller, Operation::Describe, Resource::Queue(&it.name)));
+        Ok(queues)
     }
 }

@@ -8,28 +8,38 @@ use duramen_queue::{Call, Reply};
 use duramen_types::{FeatureLevel, LedgerId, TopicPartition};
 use tokio::time::sleep;
 
-use super::actor;
+use super::Queues;
 use crate::access::serving_node::ServingNode;
 use crate::parallel::in_parallel;
 use crate::{limits, metrics};
 
-/// Never returns.
-pub(crate) async fn run(local: &Arc<ServingNode>) {
-    let starting = async {
-        let mut scan = Scan::default();
-        loop {
-            sleep(limits::QUEUES_INTERVAL).await;
-            let led = led_with_queues(local, scan.next(local));
-            led.into_iter().for_each(|id| actor::start(local, id));
+impl Queues {
+    /// Never returns.
+    pub(crate) async fn run(&self, local: &Arc<ServingNode>) {
+        let starting = async {
+            let mut scan = Scan::default();
+            loop {
+                sleep(limits::QUEUES_INTERVAL).await;
+                let led = led_with_queues(local, scan.next(local));
+                led.into_iter().for_each(|id| self.start_dispatcher(local, id));
+            }
+        };
+        let reporting = async {
+            loop {
+                sleep(limits::LAG_INTERVAL).await;
+                in_parallel(reported(local).into_iter().map(|it| self.report(local, it))).await;
+            }
+        };
+        tokio::join!(starting, reporting);
+    }
+
+    async fn report(&self, local: &Arc<ServingNode>, (id, ledger, labels): Labeled) {
+        if let Ok(Reply::Summary(summary)) =
+            self.call_dispatcher(local, None, id, ledger, Call::Describe).await
+        {
+            metrics::queue(&labels, &summary, local.host.time().now());
         }
-    };
-    let reporting = async {
-        loop {
-            sleep(limits::LAG_INTERVAL).await;
-            in_parallel(reported(local).into_iter().map(|it| report(local, it))).await;
-        }
-    };
-    tokio::join!(starting, reporting);
+    }
 }
 
 fn led_with_queues(local: &ServingNode, replicas: Scanned) -> Vec<TopicPartition> {
@@ -61,11 +71,4 @@ fn reported(local: &ServingNode) -> Vec<Labeled> {
         })
     });
     ledgers.take(limits::QUEUE_METRICS_MAX).collect()
-}
-
-async fn report(local: &Arc<ServingNode>, (id, ledger, labels): Labeled) {
-    if let Ok(Reply::Summary(summary)) = actor::call(local, None, id, ledger, Call::Describe).await
-    {
-        metrics::queue(&labels, &summary, local.host.time().now());
-    }
 }

@@ -4,12 +4,12 @@ use duramen_boxed::boxed;
 use duramen_queue::{Call, Event, Explanation, Filter, Peek, Peeked, Reply, Status, Summary};
 use duramen_types::Offset;
 
+use super::Queues;
 use super::sources::{MessageId, Source};
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
-use crate::dispatch::calls::at_leader;
 use crate::error::BrokerError;
 use crate::forward::format::{Answer, LeaderCall};
+use crate::forward::send::route;
 use crate::limits;
 use crate::parallel::in_parallel;
 
@@ -48,7 +48,7 @@ pub struct Explained {
     pub history: Vec<Event>,
 }
 
-impl Broker {
+impl Queues {
     /// Returns the state of a queue in each of its partitions, or why its leader did not answer.
     ///
     /// # Errors
@@ -108,7 +108,9 @@ impl Broker {
         if let Some(message) = message {
             let source = open.source_of(message)?;
             let call = LeaderCall::History(source.ledger, message.offset);
-            let asking = at_leader(open.local, Some(caller), source.id, call, limits::LEADER_WAIT);
+            let here = || self.history(open.local, source.id, source.ledger, message.offset);
+            let asking =
+                route(open.local, Some(caller), source.id, &call, limits::LEADER_WAIT, here);
             return match asking.await? {
                 Answer::History(it, history) => {
                     Ok(vec![Explained { source, explanation: *it, history }])

@@ -9,9 +9,9 @@ use duramen_queue::{
 use duramen_types::Offset;
 use tokio::time::Instant;
 
+use super::Queues;
 use super::sources::{MessageId, OpenQueue, Source, authorize_definition};
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::parallel::in_parallel;
@@ -48,7 +48,7 @@ pub struct StartedJob {
     pub need_force: u64,
 }
 
-impl Broker {
+impl Queues {
     /// Removes a message from a queue. Returns whether it was open.
     ///
     /// # Errors
@@ -114,10 +114,10 @@ impl Broker {
         let open = self.open_queue(caller, Operation::Alter, name).await?;
         // The number of matches of a filter reveals the contents of records.
         if !request.filter.is_empty() || matches!(request.action, JobAction::MoveTo(_)) {
-            self.admit(caller, Operation::Read, Resource::Queue(name))?;
+            self.gate.admit(caller, Operation::Read, Resource::Queue(name))?;
         }
         if let JobAction::MoveTo(topic) = &request.action {
-            self.open_topic(caller, Operation::Write, topic).await?;
+            self.gate.open_topic(caller, Operation::Write, topic).await?;
         }
         if let Some(message) = &request.message {
             open.source_of(message)?;

@@ -11,14 +11,17 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 
+use super::Queues;
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::forward::format::PeerCall;
 use crate::forward::send;
+use crate::log::Log;
 use crate::{limits, metrics};
 
 /// The tasks that send for one partition. They continue while its actor waits for a commit.
 pub(super) struct Outputs {
+    queues: Queues,
     local: Arc<ServingNode>,
     topic: TopicId,
     sendings: FuturesUnordered<BoxFuture<'static, (TopicPartition, SendOutcome)>>,
@@ -26,15 +29,16 @@ pub(super) struct Outputs {
 }
 
 impl Outputs {
-    pub(super) fn new(local: Arc<ServingNode>, topic: TopicId) -> Self {
-        Self { local, topic, sendings: FuturesUnordered::new(), responses: Vec::new() }
+    pub(super) fn new(queues: Queues, local: Arc<ServingNode>, topic: TopicId) -> Self {
+        Self { queues, local, topic, sendings: FuturesUnordered::new(), responses: Vec::new() }
     }
 
     pub(super) fn send(&mut self, sendings: Vec<Sending>, responses: Vec<WorkerReply>) {
         let (tasks, own) = (&self.local.env.tasks, self.local.host.identity().node);
         for sending in sendings {
             let destination = sending.destination;
-            let task = tasks.critical("queue-outputs", produce(Arc::clone(&self.local), sending));
+            let producing = produce(Arc::clone(&self.queues.log), Arc::clone(&self.local), sending);
+            let task = tasks.critical("queue-outputs", producing);
             let outcome =
                 task.join().map(move |it| (destination, it.unwrap_or(SendOutcome::Failed)));
             self.sendings.push(outcome.boxed());
@@ -45,7 +49,7 @@ impl Outputs {
         let mut by_node: BTreeMap<NodeId, Vec<WorkerReply>> = BTreeMap::new();
         for response in responses {
             if response.node == own {
-                self.local.queues.respond(source, response);
+                self.queues.shared.respond(source, response);
             } else if has_room && self.local.host.is_node_up(response.node) {
                 by_node.entry(response.node).or_default().push(response);
             } else {
@@ -75,6 +79,7 @@ impl Outputs {
 }
 
 async fn produce(
+    log: Arc<Log>,
     local: Arc<ServingNode>,
     Sending { destination, batches }: Sending,
 ) -> SendOutcome {
@@ -83,12 +88,12 @@ async fn produce(
         return SendOutcome::Deleted;
     }
     let produced = match batches.filter(|batches| !has_outdated_producer(&local, batches)) {
-        Some(batches) => send::produce(&local, None, destination, batches).await,
+        Some(batches) => log.produce_at_leader(&local, None, destination, batches).await,
         None => Err(BrokerError::UnknownProducer),
     };
     let outcome = match produced {
         Err(BrokerError::UnknownProducer) => {
-            local.producer_ids.next().await.map(SendOutcome::NewProducer)
+            log.producer_ids.next(&local).await.map(SendOutcome::NewProducer)
         }
         produced => produced.map(|_| SendOutcome::Stored),
     };

@@ -4,15 +4,16 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use duramen_boxed::boxed;
-use duramen_metadata::{PlanError, Refusal, Settings, Topic, TopicRequest};
+use duramen_metadata::{PlanError, Refusal, Settings, TopicRequest};
 use duramen_node::find_fresh;
 use duramen_types::Timestamp;
 
+use super::Queues;
 use super::admin::QueueEdit;
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
+use crate::access::serving_node::shown;
 use crate::error::BrokerError;
-use crate::labels::CREATED_FOR;
+use crate::labels::{CREATED_FOR, EXCHANGE_PREFIX, is_topic_of};
 use crate::limits;
 
 /// Retention never deletes the backlog, and a message of 1 MiB fits with its headers.
@@ -23,7 +24,7 @@ const TOPIC_SETTINGS: [(&str, &str); 2] =
 const QUEUE_SETTINGS: [(&str, &str); 3] =
     [("retry", "none"), ("max.deliveries", "1000"), ("max.in.flight", "100000")];
 
-impl Broker {
+impl Queues {
     /// Creates a queue that reads the topic with its name, and that topic if it is missing. Returns
     /// `false` if the queue existed before. In both cases, the queue receives all later records.
     ///
@@ -36,7 +37,7 @@ impl Broker {
         name: &str,
         settings: Settings,
     ) -> Result<bool, BrokerError> {
-        let local = self.admit(caller, Operation::Create, Resource::Queue(name))?;
+        let local = self.gate.admit(caller, Operation::Create, Resource::Queue(name))?;
         let exists = || local.metadata().state().queues().get(name).is_some();
         if exists() || local.metadata().state().topic(name).is_some() {
             // Another node may have deleted them a moment ago.
@@ -47,7 +48,7 @@ impl Broker {
             set.extend(settings);
             let mut edit = QueueEdit { name: name.to_owned(), set, ..QueueEdit::default() };
             // A rejected call must not leave a topic behind.
-            self.admit(caller, Operation::Read, Resource::Topic(name))?;
+            self.gate.admit(caller, Operation::Read, Resource::Topic(name))?;
             let checked = self.create_queue(caller, QueueEdit { dry_run: true, ..edit.clone() }, 0);
             if is_new(checked.await)? {
                 let is_new_topic =
@@ -77,14 +78,14 @@ impl Broker {
         queue: &str,
         further: Settings,
     ) -> Result<bool, BrokerError> {
-        if self.local()?.metadata().state().topic(topic).is_some() {
+        if self.gate.local()?.metadata().state().topic(topic).is_some() {
             return Ok(false);
         }
         let mut settings = to_settings(TOPIC_SETTINGS);
         settings.extend(further);
         settings.insert(CREATED_FOR.to_owned(), queue.to_owned());
         let request = TopicRequest { name: topic.to_owned(), settings, ..TopicRequest::default() };
-        is_new(self.create_topic(caller, request, false).await)
+        is_new(self.topics.create_topic(caller, request, false).await)
     }
 
     /// Returns the setting `start` for a new queue, given those of its topics that existed before.
@@ -99,7 +100,7 @@ impl Broker {
         queue: &str,
         existing: impl IntoIterator<Item = &'a str>,
     ) -> Result<String, BrokerError> {
-        let local = self.local()?;
+        let local = self.gate.local()?;
         let state = local.metadata().state();
         // Another client may be creating the same queue.
         let is_own = |name| state.topic(name).is_none_or(|topic| is_topic_of(topic, queue));
@@ -123,9 +124,9 @@ impl Broker {
         caller: &Caller,
         name: &str,
     ) -> Result<(), BrokerError> {
-        let local = self.admit(caller, Operation::Delete, Resource::Queue(name))?;
-        if name.starts_with(crate::EXCHANGE_PREFIX) {
-            return Err(BrokerError::UnknownQueue { name: super::sources::shown(name) });
+        let local = self.gate.admit(caller, Operation::Delete, Resource::Queue(name))?;
+        if name.starts_with(EXCHANGE_PREFIX) {
+            return Err(BrokerError::UnknownQueue { name: shown(name) });
         }
         // Another node may have added a reader a moment ago.
         find_fresh(local, |_| None::<()>).await?;
@@ -137,16 +138,10 @@ impl Broker {
         };
         // The queue is deleted last, so that an interrupted call can be repeated.
         if let Some(topic) = own {
-            self.delete_topic(caller, name, topic).await?;
+            self.topics.delete_topic(caller, name, topic).await?;
         }
         self.delete_queue(caller, name).await
     }
-}
-
-/// Returns whether a topic was created for a queue of this name.
-#[must_use]
-pub fn is_topic_of(topic: &Topic, queue: &str) -> bool {
-    topic.settings.get(CREATED_FOR).is_some_and(|it| it == queue)
 }
 
 fn to_settings<const N: usize>(pairs: [(&str, &str); N]) -> Settings {

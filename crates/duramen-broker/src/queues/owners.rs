@@ -6,9 +6,9 @@ use duramen_metadata::{
 };
 use duramen_types::FeatureLevel;
 
+use super::Queues;
 use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -23,7 +23,7 @@ pub struct DeadLetterReport {
     pub refusal: Option<String>,
 }
 
-impl Broker {
+impl Queues {
     /// Checks that the owner of a queue's dead-letter exchange may still read its messages.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl Broker {
         owner: &Caller,
         queue: &Queue,
     ) -> Result<(), BrokerError> {
-        authorize_reading(self.local()?, owner, queue)
+        authorize_reading(self.gate.local()?, owner, queue)
     }
 }
 

@@ -9,16 +9,16 @@ use duramen_queue::limits::LEASE_MIN;
 use duramen_queue::{Outcome, Take, headers};
 use duramen_record::PlainRecord;
 
+use super::Queues;
 use super::receive::{ReceiveRequest, Received};
 use super::sources::Source;
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 
 /// The longest `message-id` that is shown as an id, as in AMQP.
 const MESSAGE_ID_BYTES: usize = 255;
 
-impl Broker {
+impl Queues {
     /// Like [`Self::receive`], but fills the response from several partitions, applies the quota,
     /// and ends early if the node stops. A lease of zero expires before the call returns.
     ///
@@ -32,14 +32,14 @@ impl Broker {
         take: Take,
         account: &Account,
     ) -> Result<Vec<Received>, BrokerError> {
-        self.pass_quota(caller, QuotaKind::FetchBytes, 0).await?;
+        self.gate.pass_quota(caller, QuotaKind::FetchBytes, 0).await?;
         let stays_visible = take.lease == Some(Duration::ZERO);
         let take = Take { lease: take.lease.map(|lease| lease.max(LEASE_MIN)), ..take };
         let all = tokio::select! {
             biased;
-            error = self.withdrawn(caller) => return Err(error),
+            error = self.gate.withdrawn(caller) => return Err(error),
             all = Box::pin(self.collect(caller, name, take, account)) => all?,
-            () = self.stopping() => Vec::new(),
+            () = self.gate.lifecycle.stopping() => Vec::new(),
         };
         let (mut bytes, mut expiries) = (0, Vec::new());
         for part in &all {
@@ -51,7 +51,7 @@ impl Broker {
                 }
             }
         }
-        self.charge_quota(caller, QuotaKind::FetchBytes, bytes);
+        self.gate.charge_quota(caller, QuotaKind::FetchBytes, bytes);
         if !expiries.is_empty() {
             self.settle(caller, name, expiries).await?;
         }

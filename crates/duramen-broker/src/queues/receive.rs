@@ -13,11 +13,11 @@ use duramen_types::{ErrorKind, PartitionId, TopicPartition};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
+use super::Queues;
 use super::actor::release;
 use super::format::Receipt;
 use super::sources::{OpenQueue, Source};
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -51,7 +51,7 @@ impl Received {
     }
 }
 
-impl Broker {
+impl Queues {
     /// Leases messages of a queue. Returns `None` if there were none in time.
     ///
     /// # Errors

@@ -10,15 +10,14 @@ use duramen_record::PlainRecord;
 use duramen_types::{FeatureLevel, PartitionId};
 use tokio::sync::oneshot;
 
+use super::Queues;
 use super::shared::NodeQueues;
-use super::view::destination;
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
 use crate::error::BrokerError;
-use crate::forward::send;
 use crate::log::produce::{build, effective_timeout};
+use crate::log::publish::destination;
 
-impl Broker {
+impl Queues {
     /// Appends a record and returns the reply with which a worker settles it. The record expires
     /// with the timeout; zero means 30 s. The charge for its memory ends when it is stored.
     ///
@@ -33,8 +32,8 @@ impl Broker {
         timeout: Duration,
         charge: Charge,
     ) -> Result<PlainRecord, BrokerError> {
-        let topic = self.open_topic(caller, Operation::Write, topic).await?;
-        let local = self.local()?;
+        let topic = self.gate.open_topic(caller, Operation::Write, topic).await?;
+        let local = self.gate.local()?;
         local.metadata().state().require(FeatureLevel::TWO)?;
         let (id, timeout) = (local.env.random.next_u64(), effective_timeout(timeout));
         record
@@ -43,17 +42,17 @@ impl Broker {
         let any = PartitionId::new(u32::try_from(id >> 32).unwrap_or(0));
         let partition = destination(&topic).partition_for(&record, any);
         let batch = build(&[record], None, local.host.time().now())?;
-        local
+        self.log
             .checks
             .check(&batch, topic.config().max_message_bytes as usize)
             .await?
             .check_keys(&topic)?;
 
         let (sender, reply) = oneshot::channel();
-        lock(&local.queues.requests).insert(id, (topic.id, sender));
-        let _registration = Registration { queues: &local.queues, id };
+        lock(&self.shared.requests).insert(id, (topic.id, sender));
+        let _registration = Registration { queues: &self.shared, id };
         let replied = async {
-            match send::produce(local, Some(caller), partition, batch).await {
+            match self.log.produce_at_leader(local, Some(caller), partition, batch).await {
                 // A reply tells that the request was stored.
                 Ok(_) | Err(BrokerError::UnknownOutcome) => {}
                 Err(error) => return Err(error),
@@ -65,7 +64,7 @@ impl Broker {
             biased;
             replied = replied => replied,
             () = tokio::time::sleep(timeout) => Err(BrokerError::NoReply(timeout)),
-            () = self.stopping() => Err(BrokerError::NoReply(timeout)),
+            () = self.gate.lifecycle.stopping() => Err(BrokerError::NoReply(timeout)),
         }
     }
 }

@@ -9,12 +9,13 @@ use duramen_queue::{Call, Destination, Outcome, Output, QueueError, Reply, Settl
 use duramen_record::PlainRecord;
 use duramen_types::{PartitionId, Timestamp, TopicPartition};
 
+use super::Queues;
 use super::format::Receipt;
-use super::view::destination;
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
+use crate::access::gate::Gate;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::log::publish::destination;
 use crate::parallel::in_parallel;
 
 /// Where a worker or a member of a group sends an output.
@@ -26,7 +27,7 @@ pub struct OutputTopic {
     pub partition: Option<PartitionId>,
 }
 
-impl Broker {
+impl Queues {
     /// Records the outcomes of deliveries. Returns one result for each, in the same order.
     ///
     /// # Errors
@@ -46,13 +47,13 @@ impl Broker {
             return Err(BrokerError::invalid("settlements", rule));
         }
         // Another node may have issued the receipts of a ledger that this one does not know yet.
-        let local = self.admit(caller, Operation::Read, Resource::Queue(name))?;
+        let local = self.gate.admit(caller, Operation::Read, Resource::Queue(name))?;
         let newest = settlements.iter().map(|(receipt, _)| receipt.ledger.get()).max();
         find_fresh(local, |state| (Some(state.applied().get()) >= newest).then_some(())).await?;
         let open = self.open_queue(caller, Operation::Read, name).await?;
 
         let mut results = vec![Settled::LeaseLost; settlements.len()];
-        let mut resolver = Resolver::new(self, caller);
+        let mut resolver = Resolver::new(&self.gate, caller);
         let mut by_ledger: BTreeMap<_, (Vec<_>, Vec<_>)> = BTreeMap::new();
         for (place, (receipt, outcome)) in settlements.into_iter().enumerate() {
             let Receipt { partition, ledger, delivery: id } = receipt;
@@ -87,15 +88,15 @@ impl Broker {
 
 /// Authorizes and checks the outputs of one call, and chooses their partitions.
 pub(crate) struct Resolver<'a> {
-    broker: &'a Broker,
+    gate: &'a Gate,
     caller: &'a Caller,
     /// The topics so far, each with its `max.message.bytes`.
     topics: BTreeMap<String, (Destination, usize)>,
 }
 
 impl<'a> Resolver<'a> {
-    pub(crate) const fn new(broker: &'a Broker, caller: &'a Caller) -> Self {
-        Self { broker, caller, topics: BTreeMap::new() }
+    pub(crate) const fn new(gate: &'a Gate, caller: &'a Caller) -> Self {
+        Self { gate, caller, topics: BTreeMap::new() }
     }
 
     async fn outcome(
@@ -129,7 +130,7 @@ impl<'a> Resolver<'a> {
         let (topic, bytes_max) = match self.topics.get(&name) {
             Some(known) => *known,
             None => {
-                let topic = self.broker.open_topic(self.caller, Operation::Write, &name).await?;
+                let topic = self.gate.open_topic(self.caller, Operation::Write, &name).await?;
                 let bytes_max = topic.config().max_message_bytes as usize;
                 *self.topics.entry(name.clone()).or_insert((destination(&topic), bytes_max))
             }
@@ -140,7 +141,7 @@ impl<'a> Resolver<'a> {
         }
         let destination = match partition {
             None => topic.partition_for(&record, source),
-            Some(partition) => self.broker.local()?.find(&name, topic.topic, partition)?.id,
+            Some(partition) => self.gate.local()?.find(&name, topic.topic, partition)?.id,
         };
         self.set_timestamp(&mut record)?;
         Ok(Output { destination, record })
@@ -149,7 +150,7 @@ impl<'a> Resolver<'a> {
     /// Replaces a timestamp of 0 with the node's time, as a produce request does.
     fn set_timestamp(&self, record: &mut PlainRecord) -> Result<(), BrokerError> {
         if record.timestamp == Timestamp::EPOCH {
-            record.timestamp = self.broker.local()?.host.time().now();
+            record.timestamp = self.gate.local()?.host.time().now();
         }
         Ok(())
     }

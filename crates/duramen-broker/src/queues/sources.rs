@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_boxed::boxed;
-use duramen_metadata::{Queue, Topic};
+use duramen_metadata::Queue;
 use duramen_node::find_fresh;
 use duramen_queue::{Call, Outcome, Policy, Reply, Settlement, Summary};
 use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicPartition};
 
+use super::Queues;
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
-use crate::dispatch::calls::at_leader;
+use crate::access::serving_node::{ServingNode, shown};
 use crate::error::BrokerError;
 use crate::forward::format::{Answer, LeaderCall};
+use crate::forward::send::route;
 use crate::limits;
 
 /// A partition that a queue reads.
@@ -41,46 +41,35 @@ pub struct MessageId {
 
 /// A queue for which a call is authorized.
 pub(super) struct OpenQueue<'a> {
+    queues: &'a Queues,
     pub(super) local: &'a Arc<ServingNode>,
     pub(super) queue: Arc<Queue>,
     /// `None` if the node calls the dispatchers for itself.
     caller: Option<Caller>,
 }
 
-impl Broker {
+impl Queues {
     pub(super) async fn open_queue(
         &self,
         caller: &Caller,
         operation: Operation,
         name: &str,
     ) -> Result<OpenQueue<'_>, BrokerError> {
-        let local = self.admit(caller, operation, Resource::Queue(name))?;
-        OpenQueue::find(local, Some(caller.clone()), name).await
-    }
-
-    /// Authorizes an operation on a topic that a queue reads or writes, and finds the topic.
-    pub(crate) async fn open_topic(
-        &self,
-        caller: &Caller,
-        operation: Operation,
-        name: &str,
-    ) -> Result<Arc<Topic>, BrokerError> {
-        let local = self.admit(caller, operation, Resource::Topic(name))?;
-        let topic = find_fresh(local, |state| state.topic(name).cloned()).await?;
-        let topic = topic.filter(|topic| !topic.is_reserved());
-        topic.ok_or_else(|| BrokerError::UnknownTopic { name: shown(name) })
+        let local = self.gate.admit(caller, operation, Resource::Queue(name))?;
+        OpenQueue::find(self, local, Some(caller.clone()), name).await
     }
 }
 
 impl<'a> OpenQueue<'a> {
     pub(super) async fn find(
+        queues: &'a Queues,
         local: &'a Arc<ServingNode>,
         caller: Option<Caller>,
         name: &str,
     ) -> Result<Self, BrokerError> {
         let queue = find_fresh(local, |state| state.queues().get(name).cloned()).await?;
         let queue = queue.ok_or_else(|| BrokerError::UnknownQueue { name: shown(name) })?;
-        Ok(Self { local, queue, caller })
+        Ok(Self { queues, local, queue, caller })
     }
 
     /// Returns the partitions, ordered by the names of their topics.
@@ -130,8 +119,10 @@ impl<'a> OpenQueue<'a> {
             Call::Take(_) | Call::Watch(_) | Call::Settle(_) => MetadataIndex::ZERO,
             _ => self.local.metadata().applied(),
         };
-        let call = LeaderCall::Queue(ledger, index, call);
-        match at_leader(self.local, self.caller.as_ref(), id, call, leader_wait).await? {
+        let (local, caller) = (self.local, self.caller.as_ref());
+        let here = || self.queues.execute(local, caller, (id, ledger), index, call.clone());
+        let forwarded = LeaderCall::Queue(ledger, index, call.clone());
+        match route(local, caller, id, &forwarded, leader_wait, here).await? {
             Answer::Queue(reply) => Ok(reply),
             _ => Err(BrokerError::UnexpectedAnswer),
         }
@@ -167,8 +158,4 @@ pub(super) fn authorize_definition(
         Some(topic) => local.guard.authorize(caller, Operation::Write, Resource::Topic(topic)),
         None => Ok(()),
     }
-}
-
-pub(super) fn shown(name: &str) -> String {
-    name.chars().take(limits::SHOWN_NAME_CHARS).collect()
 }

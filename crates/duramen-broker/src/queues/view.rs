@@ -9,7 +9,7 @@ use bytes::Bytes;
 use duramen_auth::QuotaKind;
 use duramen_env::panics::lock;
 use duramen_log::LogError;
-use duramen_metadata::{Queue, Topic, dead_topic};
+use duramen_metadata::{Queue, dead_topic};
 use duramen_queue::{
     Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Sponsor, Start,
     StoredBatches, Ticket,
@@ -20,14 +20,17 @@ use duramen_types::{
 };
 use tokio::time::Instant;
 
+use super::Queues;
 use super::shared::NextStart;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
 use crate::limits;
+use crate::log::publish::destination;
 
 #[derive(Debug)]
 pub(super) struct View {
+    pub(super) queues: Queues,
     pub(super) local: Arc<ServingNode>,
     pub(super) group: Arc<RaftGroup>,
     pub(super) id: TopicPartition,
@@ -188,9 +191,4 @@ impl Partition for View {
             self.local.guard.charge(&caller, QuotaKind::ProduceBytes, bytes as u64);
         }
     }
-}
-
-pub(crate) fn destination(topic: &Topic) -> Destination {
-    let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-    Destination { topic: topic.id, partitions }
 }

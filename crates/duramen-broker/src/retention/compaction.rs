@@ -26,8 +26,8 @@ use crate::forward::send::send;
 use crate::{limits, metrics};
 
 /// Never returns.
-pub(crate) async fn run(local: &ServingNode) {
-    tokio::join!(advance_plans(local), execute_plans(local));
+pub(super) async fn run(local: &ServingNode, rate: u64) {
+    tokio::join!(advance_plans(local), execute_plans(local, rate));
 }
 
 /// A compacted partition that this node leads.
@@ -141,7 +141,7 @@ async fn clean_offset(local: &ServingNode, led: &Led, replica: ReplicaId) -> Opt
 }
 
 /// Gives one round to each replica that has work, in turn.
-async fn execute_plans(local: &ServingNode) {
+async fn execute_plans(local: &ServingNode, rate: u64) {
     let (mut scan, mut failed_at) = (Scan::default(), BTreeMap::<TopicPartition, Instant>::new());
     let mut due = Vec::<TopicPartition>::new();
     loop {
@@ -157,7 +157,7 @@ async fn execute_plans(local: &ServingNode) {
             let Some(group) = local.replicas.get(id).map(|it| Arc::clone(&it.group)) else {
                 continue;
             };
-            let Err(error) = execute_round(local, id, &group).await else { continue };
+            let Err(error) = execute_round(local, id, &group, rate).await else { continue };
             if error.kind() == ErrorKind::Corrupt {
                 local.replicas.take_out(id, group.replica(), error.to_string());
             } else if !group.status().stopped {
@@ -174,8 +174,9 @@ async fn execute_round(
     local: &ServingNode,
     id: TopicPartition,
     group: &Arc<RaftGroup>,
+    rate: u64,
 ) -> Result<(), CompactionError> {
-    let (tasks, rate) = (&local.env.tasks, local.compaction_bytes_per_second);
+    let tasks = &local.env.tasks;
     let is_full = || local.host.disk_room() == DiskRoom::Exhausted;
     if rate == 0 || is_full() {
         return Ok(());

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use crate::access::serving_node::ServingNode;
 use crate::deletion::{Confirmed, Deletion as _, Trim, confirm};
 use crate::error::BrokerError;
-use crate::queues::actor;
+use crate::queues::Queues;
 use crate::queues::shared::ReplicaQueues;
 use crate::{limits, metrics};
 
@@ -66,7 +66,7 @@ impl Failures {
 
 /// Never returns. The trims of one tick share a confirmation. A partition that cannot commit does
 /// not delay the others: each partition has at most one trim in flight, which has a deadline.
-pub(crate) async fn run(local: &Arc<ServingNode>) {
+pub(super) async fn run(queues: &Queues, local: &Arc<ServingNode>) {
     let mut interval = tokio::time::interval(limits::RETENTION_INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut under_way, mut failures) = (BTreeSet::new(), Failures::default());
@@ -86,7 +86,7 @@ pub(crate) async fn run(local: &Arc<ServingNode>) {
                 match confirmed {
                     Ok(all) => for trim in all {
                         under_way.insert(trim.id);
-                        trims.push(execute_in_time(local, trim));
+                        trims.push(execute_in_time(queues, local, trim));
                     },
                     Err(error) => failures.note(None, &TrimError::Confirm(error)),
                 }
@@ -185,16 +185,22 @@ fn deleted_target(segments: &[SegmentInfo], first_offset: Offset) -> Option<Trim
 }
 
 async fn execute_in_time(
+    queues: &Queues,
     local: &Arc<ServingNode>,
     trim: Confirmed<Trim>,
 ) -> (TopicPartition, Result<(), TrimError>) {
-    let executed = tokio::time::timeout(limits::RETENTION_TIMEOUT, execute(local, &trim)).await;
+    let executed =
+        tokio::time::timeout(limits::RETENTION_TIMEOUT, execute(queues, local, &trim)).await;
     (trim.id, executed.unwrap_or(Err(TrimError::TimedOut)))
 }
 
 /// Trims as much of a confirmed bound as the queues allow now. A queue may have begun during the
 /// confirmation.
-async fn execute(local: &Arc<ServingNode>, trim: &Confirmed<Trim>) -> Result<(), TrimError> {
+async fn execute(
+    queues: &Queues,
+    local: &Arc<ServingNode>,
+    trim: &Confirmed<Trim>,
+) -> Result<(), TrimError> {
     let id = trim.id;
     if let Some(target) = local_trim(local, trim) {
         tracing::info!(partition = %id, bytes = target.bytes, "trimming the log of this replica");
@@ -203,7 +209,7 @@ async fn execute(local: &Arc<ServingNode>, trim: &Confirmed<Trim>) -> Result<(),
     let Some((QueueTrim { target, carry }, term)) = replicated_trim(local, trim) else {
         return Ok(());
     };
-    prepare_queues(local, trim, carry).await?;
+    prepare_queues(queues, local, trim, carry).await?;
     // The copies may have taken long. If the retention was raised meanwhile, the records stay.
     if !trim.is_allowed(&local.metadata().state()) {
         return Ok(());
@@ -220,6 +226,7 @@ async fn execute(local: &Arc<ServingNode>, trim: &Confirmed<Trim>) -> Result<(),
 /// Returns when no queue of the partition needs anything before the new log start. The queues skip
 /// the records before it that they have not examined.
 async fn prepare_queues(
+    queues: &Queues,
     local: &Arc<ServingNode>,
     trim: &Confirmed<Trim>,
     carry: Carry,
@@ -238,7 +245,11 @@ async fn prepare_queues(
                 return Err(failed(BrokerError::DiskFull));
             }
             let call = Call::Carry(Carry { from, ..carry });
-            next = match actor::call(local, None, trim.id, ledger, call).await.map_err(failed)? {
+            next = match queues
+                .call_dispatcher(local, None, trim.id, ledger, call)
+                .await
+                .map_err(failed)?
+            {
                 Reply::Carried(next) => next,
                 _ => return Err(failed(BrokerError::UnexpectedAnswer)),
             };

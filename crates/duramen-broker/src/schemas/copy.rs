@@ -8,13 +8,13 @@ use duramen_schema::{Record, Registry};
 use duramen_types::{Offset, TopicId, TopicPartition};
 use tokio::time::Instant;
 
+use super::Schemas;
 use crate::access::serving_node::ServingNode;
-use crate::dispatch::calls::fetch;
 use crate::error::BrokerError;
-use crate::forward::format::{Answer, LeaderCall};
-use crate::forward::send::route;
+use crate::forward::format::Answer;
+use crate::forward::values::Fetched;
 use crate::limits;
-use crate::log::fetch::Fetched;
+use crate::log::Log;
 use crate::log::record::plain_records;
 
 #[derive(Debug, Default)]
@@ -27,48 +27,51 @@ pub(super) struct RegistryCopy {
     current_at: Option<Instant>,
 }
 
-/// Returns the state with all changes that were acknowledged before the call, and the offset after
-/// its last record. Calls that wait together share one read. Cancellation keeps the progress.
-pub(super) async fn catch_up(
-    local: &Arc<ServingNode>,
-    id: TopicPartition,
-) -> Result<(Arc<Registry>, Offset), BrokerError> {
-    let arrived = Instant::now();
-    let mut copy = local.schemas.copy.lock().await;
-    let empty = || RegistryCopy { topic: id.topic, ..RegistryCopy::default() };
-    if copy.topic != id.topic {
-        *copy = empty();
-    }
-    if copy.current_at.is_none_or(|at| at <= arrived) {
-        let started = Instant::now();
-        copy.current_at = None;
-        Box::pin(copy.read_to_end(local, id)).await?;
-        // Compaction has removed a tombstone that this node has not read.
-        if !copy.registry.is_complete() {
+impl Schemas {
+    /// Returns the state with all changes that were acknowledged before the call, and the offset after
+    /// its last record. Calls that wait together share one read. Cancellation keeps the progress.
+    pub(super) async fn catch_up(
+        &self,
+        local: &Arc<ServingNode>,
+        id: TopicPartition,
+    ) -> Result<(Arc<Registry>, Offset), BrokerError> {
+        let arrived = Instant::now();
+        let mut copy = self.copy.lock().await;
+        let empty = || RegistryCopy { topic: id.topic, ..RegistryCopy::default() };
+        if copy.topic != id.topic {
             *copy = empty();
-            Box::pin(copy.read_to_end(local, id)).await?;
-            Arc::make_mut(&mut copy.registry).accept_recovered(&local.writer.cluster.to_string());
         }
-        if !copy.registry.is_complete() {
-            let reason = "the records of the schema registry are incomplete".to_owned();
-            return Err(BrokerError::Storage { reason });
+        if copy.current_at.is_none_or(|at| at <= arrived) {
+            let started = Instant::now();
+            copy.current_at = None;
+            Box::pin(copy.read_to_end(&self.log, local, id)).await?;
+            // Compaction has removed a tombstone that this node has not read.
+            if !copy.registry.is_complete() {
+                *copy = empty();
+                Box::pin(copy.read_to_end(&self.log, local, id)).await?;
+                Arc::make_mut(&mut copy.registry)
+                    .accept_recovered(&local.writer.cluster.to_string());
+            }
+            if !copy.registry.is_complete() {
+                let reason = "the records of the schema registry are incomplete".to_owned();
+                return Err(BrokerError::Storage { reason });
+            }
+            copy.current_at = Some(started);
         }
-        copy.current_at = Some(started);
+        Ok((Arc::clone(&copy.registry), copy.next_offset))
     }
-    Ok((Arc::clone(&copy.registry), copy.next_offset))
 }
 
 impl RegistryCopy {
     async fn read_to_end(
         &mut self,
+        log: &Log,
         local: &Arc<ServingNode>,
         id: TopicPartition,
     ) -> Result<(), BrokerError> {
         loop {
             let (offset, bytes) = (self.next_offset, limits::FETCH_BYTES_DEFAULT);
-            let (call, here) =
-                (LeaderCall::Fetch(offset, bytes), || fetch(local, id, offset, bytes));
-            let fetched = match route(local, None, id, &call, limits::LEADER_WAIT, here).await {
+            let fetched = match log.fetch_at_leader(local, None, id, offset, bytes).await {
                 Ok(Answer::Fetched(fetched)) => fetched,
                 Ok(_) => return Err(BrokerError::UnexpectedAnswer),
                 // The log may start after records that compaction has removed.
@@ -82,7 +85,7 @@ impl RegistryCopy {
             };
             let end = fetched.high_watermark;
             if offset < end {
-                let slot = local.opening_reads.reserve().await;
+                let slot = log.opening_reads.reserve().await;
                 let (records, next) = slot.run("schema-records", move || decode(&fetched)).await?;
                 let registry = Arc::make_mut(&mut self.registry);
                 records.into_iter().for_each(|record| registry.apply(record));

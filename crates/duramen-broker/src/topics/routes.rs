@@ -10,9 +10,9 @@ use duramen_node::bounds::find_leaders;
 use duramen_node::wait_formed;
 use duramen_types::{ClusterId, MetadataIndex, NodeId, PartitionId, Term, TopicId, TopicPartition};
 
+use super::Topics;
 use crate::access::authorize::{Caller, Operation};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -53,13 +53,13 @@ pub struct PartitionRoute {
     pub reachable: Vec<NodeId>,
 }
 
-impl Broker {
+impl Topics {
     /// Returns the nodes of the cluster.
     ///
     /// # Errors
     /// [`BrokerError`].
     pub fn cluster_routes(&self, caller: &Caller) -> Result<ClusterRoutes, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let (state, this_node) = (local.metadata().state(), local.host.identity().node);
         let is_listed =
             |node: &&Node| !local.host.is_node_down_for(node.id, limits::ABSENT_NODE_LISTED);
@@ -76,7 +76,7 @@ impl Broker {
     /// # Errors
     /// [`BrokerError`].
     pub fn topic_ids(&self, caller: &Caller) -> Result<Vec<(String, TopicId)>, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let state = local.metadata().state();
         let topics = state.topics().filter(|topic| !topic.is_reserved());
         let topics = topics.filter(|topic| local.is_topic_visible(caller, &topic.name));
@@ -94,7 +94,7 @@ impl Broker {
         topics: &[(String, TopicId)],
     ) -> Result<Vec<Result<TopicRoutes, BrokerError>>, BrokerError> {
         let mut found = Vec::with_capacity(topics.len());
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         for (name, id) in topics {
             let unknown = || BrokerError::UnknownTopic { name: name.clone() };
             let allowed = local.authorize_topic(caller, Operation::Describe, name, *id);
@@ -119,7 +119,7 @@ impl Broker {
 
     /// Prefers the elections of a topic's partitions, for a client that only waits for new routes.
     pub fn hurry_elections(&self, topic: &TopicRoutes) {
-        let Ok(local) = self.local() else { return };
+        let Ok(local) = self.gate.local() else { return };
         for route in &topic.partitions {
             if !route.leader.is_some_and(|(node, _)| route.reachable.contains(&node))
                 && let Some(handle) =

@@ -4,37 +4,19 @@ use std::sync::Arc;
 
 use duramen_boxed::boxed;
 use duramen_raft::ProducerState;
-use duramen_transaction::{
-    Coordinator, Session, Transaction, TransactionError, TransactionalId, Verdict,
-};
-use duramen_types::{FeatureLevel, Timestamp};
-use serde::{Deserialize, Serialize};
+use duramen_transaction::{Coordinator, Session, TransactionError, TransactionalId};
+use duramen_types::FeatureLevel;
 
-use super::sweep::shards;
-use super::{TransactionCall, ask, send};
+use super::Transactions;
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::forward::format::Answer;
+use crate::forward::values::{ListedTransaction, TransactionCall};
 use crate::groups::shard::Shard;
+use crate::groups::{self, shards};
+use crate::limits;
 use crate::log::fetch::PartitionName;
 use crate::parallel::in_parallel;
-use crate::{groups, limits};
-
-/// A transaction that has not finished.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct ListedTransaction {
-    /// The transaction.
-    pub transaction: Transaction,
-    /// The verdict; `None` while the transaction is open.
-    pub verdict: Option<Verdict>,
-    /// When its first participant was added.
-    pub started_at: Timestamp,
-    /// Its timeout in milliseconds.
-    pub timeout_ms: u32,
-    /// The number of its partitions, including shards of groups.
-    pub participants: u32,
-}
 
 /// The transactional ids that a node coordinates.
 #[derive(Clone, Debug, Default)]
@@ -51,7 +33,7 @@ impl TransactionList {
     }
 }
 
-impl Broker {
+impl Transactions {
     /// Returns the transactional ids that this node coordinates.
     ///
     /// # Errors
@@ -60,7 +42,7 @@ impl Broker {
         &self,
         caller: &Caller,
     ) -> Result<TransactionList, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let mut list = TransactionList::default();
         for id in shards(local).into_iter().filter(|id| local.replicas.get(*id).is_some()) {
             match groups::find(local, id.partition) {
@@ -104,7 +86,7 @@ impl Broker {
         caller: &Caller,
         name: &PartitionName,
     ) -> Result<Vec<ProducerState>, BrokerError> {
-        Ok(self.reader(caller, name).await?.group().producers())
+        Ok(self.log.reader(caller, name).await?.group().producers())
     }
 
     /// Returns the unfinished transactions of the cluster that the caller may describe, the oldest
@@ -117,13 +99,14 @@ impl Broker {
         &self,
         caller: &Caller,
     ) -> Result<Vec<ListedTransaction>, BrokerError> {
-        let local = self.admit_user(caller)?;
+        let local = self.gate.admit_user(caller)?;
         let mut all = Vec::new();
         if local.metadata().level() < FeatureLevel::FIVE {
             return Ok(all);
         }
-        let lists =
-            shards(local).into_iter().map(|shard| send(local, shard, TransactionCall::List));
+        let lists = shards(local)
+            .into_iter()
+            .map(|shard| self.send(local, None, shard, TransactionCall::List));
         for list in in_parallel(lists).await {
             let Answer::Transactions(list) = list? else {
                 return Err(BrokerError::UnexpectedAnswer);
@@ -148,12 +131,13 @@ impl Broker {
         id: &TransactionalId,
         number: u64,
     ) -> Result<(), BrokerError> {
-        let local = self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        let local =
+            self.gate.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         local.metadata().state().require(FeatureLevel::FIVE)?;
         if shards(local).is_empty() {
             return Err(TransactionError::UnknownId.into());
         }
-        ask(local, id, TransactionCall::Abort(id.clone(), number)).await?;
+        self.ask(local, id, TransactionCall::Abort(id.clone(), number)).await?;
         tracing::info!(transactional_id = %id, user = caller.name(), "aborted a transaction on request");
         Ok(())
     }

@@ -13,21 +13,21 @@ use duramen_transaction::{
 use duramen_types::{FeatureLevel, TopicPartition};
 use tokio::time::timeout;
 
-use super::{Membership, TransactionCall, send};
+use super::Transactions;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::forward::values::{Membership, TransactionCall};
 use crate::groups::shard::Shard;
 use crate::groups::{self, Coordinator};
 use crate::limits;
 use crate::parallel::in_parallel;
 
-impl Broker {
+impl Transactions {
     /// Whether the cluster's feature level allows transactions.
     #[must_use]
     pub fn has_transactions(&self) -> bool {
-        self.local().is_ok_and(|local| local.metadata().level() >= FeatureLevel::FIVE)
+        self.gate.local().is_ok_and(|local| local.metadata().level() >= FeatureLevel::FIVE)
     }
 
     /// Returns the coordinator of a transactional id.
@@ -41,9 +41,9 @@ impl Broker {
         id: &TransactionalId,
     ) -> Result<Coordinator, BrokerError> {
         let local =
-            self.admit(caller, Operation::Describe, Resource::TransactionalId(id.as_str()))?;
+            self.gate.admit(caller, Operation::Describe, Resource::TransactionalId(id.as_str()))?;
         local.metadata().state().require(FeatureLevel::FIVE)?;
-        self.coordinator_of(local, id.as_str()).await
+        self.groups.coordinator_of(local, id.as_str()).await
     }
 
     /// Fences the previous producer of a transactional id, and returns the next one. The previous
@@ -60,9 +60,9 @@ impl Broker {
         expected: Option<Producer>,
     ) -> Result<Producer, BrokerError> {
         let (local, shard) = self.coordinated(caller, Operation::Write, id).await?;
-        let spare = local.producer_ids.next().await?;
+        let spare = self.log.producer_ids.next(local).await?;
         let reply = shard.coordinate(id, Action::Init { timeout_ms, expected, spare }).await?;
-        if !try_finish(local, &shard, id).await {
+        if !self.try_finish(local, &shard, id).await {
             return Err(TransactionError::Busy.into());
         }
         producer_in(&reply)
@@ -96,7 +96,7 @@ impl Broker {
         group: &GroupName,
     ) -> Result<(), BrokerError> {
         let (local, shard) = self.coordinated(caller, Operation::Write, &id).await?;
-        self.admit(caller, Operation::Read, Resource::Group(group.as_str()))?;
+        self.gate.admit(caller, Operation::Read, Resource::Group(group.as_str()))?;
         let participant = groups::shard_of(local, group.as_str())?;
         include(&shard, &Membership { id, producer, may_add: true }, vec![participant])
             .await
@@ -118,9 +118,9 @@ impl Broker {
     ) -> Result<Producer, BrokerError> {
         let (local, shard) = self.coordinated(caller, Operation::Write, &id).await?;
         let is_last = shard.state().coordinator().session(&id).is_some_and(Session::is_last_epoch);
-        let spare = if is_last { Some(local.producer_ids.next().await?) } else { None };
+        let spare = if is_last { Some(self.log.producer_ids.next(local).await?) } else { None };
         let reply = shard.coordinate(&id, Action::End { producer, verdict, renews, spare }).await?;
-        try_finish(local, &shard, &id).await;
+        self.try_finish(local, &shard, &id).await;
         producer_in(&reply)
     }
 
@@ -131,9 +131,9 @@ impl Broker {
         operation: Operation,
         id: &TransactionalId,
     ) -> Result<(&Arc<ServingNode>, Arc<Shard>), BrokerError> {
-        let local = self.admit(caller, operation, Resource::TransactionalId(id.as_str()))?;
+        let local = self.gate.admit(caller, operation, Resource::TransactionalId(id.as_str()))?;
         local.metadata().state().require(FeatureLevel::FIVE)?;
-        groups::make_topic(local).await?;
+        self.groups.make_topic(local).await?;
         Ok((local, groups::find(local, groups::shard_of(local, id.as_str())?.partition)?))
     }
 }
@@ -165,33 +165,44 @@ pub(super) async fn include(
     }
 }
 
-/// Finishes a transaction within the time that a client waits. The sweep continues otherwise.
-async fn try_finish(local: &Arc<ServingNode>, shard: &Shard, id: &TransactionalId) -> bool {
-    matches!(timeout(limits::LEADER_WAIT, finish(local, shard, id)).await, Ok(Ok(())))
-}
+impl Transactions {
+    /// Finishes a transaction within the time that a client waits. The sweep continues otherwise.
+    async fn try_finish(
+        &self,
+        local: &Arc<ServingNode>,
+        shard: &Shard,
+        id: &TransactionalId,
+    ) -> bool {
+        matches!(timeout(limits::LEADER_WAIT, self.finish(local, shard, id)).await, Ok(Ok(())))
+    }
 
-/// Sends the verdict of a transactional id to all participants, if there is one to send.
-pub(super) async fn finish(
-    local: &Arc<ServingNode>,
-    shard: &Shard,
-    id: &TransactionalId,
-) -> Result<(), BrokerError> {
-    let ongoing = shard.state().coordinator().session(id).and_then(|it| it.ongoing.clone());
-    let Some(Ongoing { transaction, participants, verdict: Some(verdict), .. }) = ongoing else {
-        return Ok(());
-    };
-    let number = transaction.number;
-    let sent = participants.into_iter().map(|participant| {
-        let call = TransactionCall::End(transaction.clone(), verdict);
-        async move {
-            // The topic may have been deleted.
-            match find_fresh(local, |state| state.partition(participant).map(drop)).await? {
-                Some(()) => send(local, participant, call).await.map(drop),
-                None => Ok(()),
+    /// Sends the verdict of a transactional id to all participants, if there is one to send.
+    pub(super) async fn finish(
+        &self,
+        local: &Arc<ServingNode>,
+        shard: &Shard,
+        id: &TransactionalId,
+    ) -> Result<(), BrokerError> {
+        let ongoing = shard.state().coordinator().session(id).and_then(|it| it.ongoing.clone());
+        let Some(Ongoing { transaction, participants, verdict: Some(verdict), .. }) = ongoing
+        else {
+            return Ok(());
+        };
+        let number = transaction.number;
+        let sent = participants.into_iter().map(|participant| {
+            let call = TransactionCall::End(transaction.clone(), verdict);
+            async move {
+                // The topic may have been deleted.
+                match find_fresh(local, |state| state.partition(participant).map(drop)).await? {
+                    Some(()) => self.send(local, None, participant, call).await.map(drop),
+                    None => Ok(()),
+                }
             }
-        }
-    });
-    let results = in_parallel(sent).await.into_iter();
-    results.filter(|_| !is_planted(Planted::FinishWithoutMarkers)).collect::<Result<(), _>>()?;
-    shard.coordinate(id, Action::Finish(number)).await.map(drop)
+        });
+        let results = in_parallel(sent).await.into_iter();
+        results
+            .filter(|_| !is_planted(Planted::FinishWithoutMarkers))
+            .collect::<Result<(), _>>()?;
+        shard.coordinate(id, Action::Finish(number)).await.map(drop)
+    }
 }

@@ -9,12 +9,11 @@
 //! A call claims its transactional id in memory. The sweep aborts a transaction without a claim,
 //! whose call was cancelled or ran at an earlier coordinator.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use duramen_boxed::boxed;
-use duramen_env::panics::lock;
 use duramen_group::{Advance, TransactionChange};
 use duramen_queue::Output;
 use duramen_record::{BatchBuilder, BuildError, Compression, PlainRecord, ProducerStamp};
@@ -24,13 +23,11 @@ use duramen_transaction::{
 use duramen_types::{FeatureLevel, Sequence, TopicPartition};
 use tokio::time::{Instant, timeout_at};
 
-use super::{TransactionCall, coordinator};
+use super::Transactions;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
-use crate::dispatch::calls::at_leader;
 use crate::error::BrokerError;
-use crate::forward::format::LeaderCall;
+use crate::forward::values::TransactionCall;
 use crate::groups::shard::Shard;
 use crate::log::publish::fitting;
 use crate::parallel::in_parallel;
@@ -41,7 +38,7 @@ use crate::{groups, limits};
 /// The outputs of a commit, by partition.
 type Outputs = BTreeMap<TopicPartition, Vec<PlainRecord>>;
 
-impl Broker {
+impl Transactions {
     /// Commits the offsets of a member and stores its outputs: either all of them or none. Returns
     /// `false` if the offsets were already committed, and this call has stored nothing.
     ///
@@ -55,20 +52,21 @@ impl Broker {
         mut advance: Advance,
         outputs: Vec<Output<OutputTopic>>,
     ) -> Result<bool, BrokerError> {
-        let local = self.admit(caller, Operation::Read, Resource::Group(advance.group.as_str()))?;
+        let local =
+            self.gate.admit(caller, Operation::Read, Resource::Group(advance.group.as_str()))?;
         local.metadata().state().require(FeatureLevel::SIX)?;
         advance.offsets.sort_unstable_by_key(|it| it.partition);
         let first = check_offsets(&advance)?;
         let topics = advance.offsets.iter().map(|it| it.partition.topic);
         local.authorize_topics(caller, Operation::Read, topics)?;
         let outputs = self.resolve_outputs(caller, outputs, first).await?;
-        groups::make_topic(local).await?;
+        self.groups.make_topic(local).await?;
         let shard =
             groups::find(local, groups::shard_of(local, advance.group.as_str())?.partition)?;
 
         let id = TransactionalId::of_group(advance.group.as_str(), first);
         let _claim = shard.claims.claim(&id).ok_or(TransactionError::Busy)?;
-        let commit = Commit { local, caller, shard: &shard, id: &id };
+        let commit = Commit { transactions: self, local, caller, shard: &shard, id: &id };
         let deadline = Instant::now() + limits::COMMIT_OUTPUTS_WAIT;
         let result = timeout_at(deadline, Box::pin(commit.run(advance, outputs))).await;
         // The sweep continues if this fails.
@@ -88,7 +86,7 @@ impl Broker {
             let rule = format!("must have at most {bytes_max} bytes together");
             return Err(BrokerError::invalid("outputs", rule));
         }
-        let (mut resolver, mut resolved) = (Resolver::new(self, caller), Outputs::new());
+        let (mut resolver, mut resolved) = (Resolver::new(&self.gate, caller), Outputs::new());
         for output in outputs {
             let Output { destination, record } = resolver.output(output, source.partition).await?;
             resolved.entry(destination).or_default().push(record);
@@ -97,7 +95,7 @@ impl Broker {
             return Err(TransactionError::TooLarge.into());
         }
         for (destination, records) in &resolved {
-            let found = self.local()?.find_by_id(*destination)?;
+            let found = self.gate.local()?.find_by_id(*destination)?;
             found.check_complete()?;
             if found.topic.compaction().is_some() && records.iter().any(|it| it.key.is_none()) {
                 return Err(BrokerError::KeyMissing);
@@ -131,6 +129,7 @@ fn for_member(error: BrokerError) -> BrokerError {
 
 /// A call that has claimed its transactional id.
 struct Commit<'a> {
+    transactions: &'a Transactions,
     local: &'a Arc<ServingNode>,
     caller: &'a Caller,
     shard: &'a Shard,
@@ -152,9 +151,10 @@ impl Commit<'_> {
     /// Opens a transaction, and returns it when all outputs are committed in their logs.
     async fn append(&self, outputs: Outputs) -> Result<Transaction, BrokerError> {
         let needs_spare = self.shard.state().coordinator().needs_spare(self.id);
+        let ids = &self.transactions.log.producer_ids;
         let open = Action::Open {
             timeout_ms: limits::COMMIT_TRANSACTION_MS,
-            spare: if needs_spare { Some(self.local.producer_ids.next().await?) } else { None },
+            spare: if needs_spare { Some(ids.next(self.local).await?) } else { None },
             participants: outputs.keys().copied().collect(),
         };
         let Reply::Open(transaction) = self.shard.coordinate(self.id, open).await? else {
@@ -176,9 +176,7 @@ impl Commit<'_> {
             .map_err(|error| BrokerError::invalid("outputs", error.to_string()))?;
         drop(records);
         let write = TransactionCall::Write(transaction.clone(), batches);
-        let call = LeaderCall::Transaction(Box::new(write));
-        let writing = at_leader(self.local, Some(self.caller), to, call, limits::LEADER_WAIT);
-        Box::pin(writing).await.map(drop)
+        self.transactions.send(self.local, Some(self.caller), to, write).await.map(drop)
     }
 
     /// Finishes the last transaction of the id, and aborts it first if it has no verdict.
@@ -194,7 +192,7 @@ impl Commit<'_> {
                 Err(error) => return Err(error),
             }
         }
-        coordinator::finish(self.local, self.shard, self.id).await
+        self.transactions.finish(self.local, self.shard, self.id).await
     }
 }
 
@@ -215,28 +213,4 @@ fn build(
         records = rest;
     }
     Ok(batches.freeze())
-}
-
-/// The transactional ids that running calls use in a shard.
-#[derive(Debug, Default)]
-pub(crate) struct Claims(Mutex<BTreeSet<TransactionalId>>);
-
-struct Claim<'a>(&'a Claims, &'a TransactionalId);
-
-impl Claims {
-    fn claim<'a>(&'a self, id: &'a TransactionalId) -> Option<Claim<'a>> {
-        let is_free = lock(&self.0).insert(id.clone());
-        is_free.then(|| Claim(self, id))
-    }
-
-    /// Whether the id belongs to a group, and no call uses it.
-    pub(super) fn is_abandoned(&self, id: &TransactionalId) -> bool {
-        id.group().is_some() && !lock(&self.0).contains(id)
-    }
-}
-
-impl Drop for Claim<'_> {
-    fn drop(&mut self) {
-        lock(&self.0.0).remove(self.1);
-    }
 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_group::TransactionChange;
-use duramen_raft::{BatchSummary, Proposal, RaftGroup};
-use duramen_transaction::{Reply, Step, Transaction, TransactionError, TransactionalId, Verdict};
+use duramen_raft::{Proposal, RaftGroup};
+use duramen_transaction::{Reply, Step, Transaction, Verdict};
 use duramen_types::{FeatureLevel, TopicPartition};
 
-use super::{Membership, TransactionCall, ask};
+use super::Transactions;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
-use crate::broker::Broker;
 use crate::error::BrokerError;
+use crate::forward::values::{Membership, TransactionCall};
 use crate::groups::shard::Shard;
 use crate::limits;
 use crate::log::fetch::PartitionName;
-use crate::log::produce::{self, Source};
+use crate::log::produce::Source;
 
-impl Broker {
+impl Transactions {
     /// Prepares a partition that this node leads for the batches of a producer's transaction.
     ///
     /// # Errors
@@ -33,7 +33,8 @@ impl Broker {
         name: &PartitionName,
     ) -> Result<(), BrokerError> {
         let Membership { id, producer, .. } = membership;
-        let local = self.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        let local =
+            self.gate.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         local.authorize_topic(caller, Operation::Write, &name.topic, name.topic_id)?;
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
         found.check_writable()?;
@@ -47,7 +48,7 @@ impl Broker {
         if !local.host.may_lead_records(&group) {
             return Err(BrokerError::DiskFull);
         }
-        begin(&group, &join(local, membership, found.id).await?).await
+        begin(&group, &self.join(local, membership, found.id).await?).await
     }
 }
 
@@ -56,34 +57,40 @@ async fn begin(group: &RaftGroup, transaction: &Transaction) -> Result<(), Broke
     Ok(group.with_transactions(|it| it.check_open(transaction))?)
 }
 
-/// Executes [`TransactionCall::Write`]. The sequence numbers of the batches make it repeatable.
-pub(super) async fn write(
-    local: &ServingNode,
-    id: TopicPartition,
-    transaction: &Transaction,
-    batches: Bytes,
-) -> Result<(), BrokerError> {
-    let found = local.find_by_id(id)?;
-    let group = Arc::clone(&local.led(&found)?.group);
-    if !local.host.may_lead_records(&group) {
-        return Err(BrokerError::DiskFull);
+impl Transactions {
+    /// Executes [`TransactionCall::Write`]. The sequence numbers of the batches make it repeatable.
+    pub(super) async fn write(
+        &self,
+        local: &ServingNode,
+        id: TopicPartition,
+        transaction: &Transaction,
+        batches: Bytes,
+    ) -> Result<(), BrokerError> {
+        let found = local.find_by_id(id)?;
+        let group = Arc::clone(&local.led(&found)?.group);
+        if !local.host.may_lead_records(&group) {
+            return Err(BrokerError::DiskFull);
+        }
+        begin(&group, transaction).await?;
+        let batches = (batches, Some(&transaction.id));
+        let queued = self.log.queue(local, &found, batches, Source::Node, Duration::ZERO).await?;
+        queued.answer().await.map(drop)
     }
-    begin(&group, transaction).await?;
-    let batches = (batches, Some(&transaction.id));
-    let queued = produce::queue(local, &found, batches, Source::Node, Duration::ZERO).await?;
-    queued.answer().await.map(drop)
-}
 
-/// Asks the coordinator for the open transaction that includes a participant.
-pub(crate) async fn join(
-    local: &Arc<ServingNode>,
-    membership: &Membership,
-    participant: TopicPartition,
-) -> Result<Transaction, BrokerError> {
-    match ask(local, &membership.id, TransactionCall::Join(membership.clone(), participant)).await?
-    {
-        Reply::Open(transaction) => Ok(transaction),
-        _ => Err(BrokerError::UnexpectedAnswer),
+    /// Asks the coordinator for the open transaction that includes a participant.
+    pub(crate) async fn join(
+        &self,
+        local: &Arc<ServingNode>,
+        membership: &Membership,
+        participant: TopicPartition,
+    ) -> Result<Transaction, BrokerError> {
+        match self
+            .ask(local, &membership.id, TransactionCall::Join(membership.clone(), participant))
+            .await?
+        {
+            Reply::Open(transaction) => Ok(transaction),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
     }
 }
 
@@ -116,26 +123,4 @@ async fn commit(group: &RaftGroup, step: Step) -> Result<(), BrokerError> {
     let committed = tokio::time::timeout(limits::LEADER_WAIT, committing).await;
     committed.map_err(|_| BrokerError::UnknownOutcome)??;
     Ok(())
-}
-
-/// Checks that the transactional batches of a request belong to the open transaction of this id.
-/// The append checks again that it is open.
-pub(crate) fn check_batches(
-    group: &RaftGroup,
-    id: Option<&TransactionalId>,
-    batches: &[BatchSummary],
-) -> Result<(), BrokerError> {
-    let Some(batch) = batches.iter().find(|it| it.is_transactional()).and_then(BatchSummary::id)
-    else {
-        return Ok(());
-    };
-    let Some(id) = id.filter(|_| batches.iter().all(BatchSummary::is_transactional)) else {
-        let rule =
-            "must not be transactional, unless all are and the request has a transactional id";
-        return Err(BrokerError::invalid("batches", rule));
-    };
-    let is_own = |open: &Transaction| open.id == *id && open.producer.epoch == batch.epoch;
-    // The retry learns from the coordinator why the transaction has ended.
-    let is_open = group.with_transactions(|it| it.open_of(batch.producer).is_some_and(is_own));
-    if is_open { Ok(()) } else { Err(TransactionError::Busy.into()) }
 }

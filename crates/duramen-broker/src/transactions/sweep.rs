@@ -4,35 +4,75 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use duramen_metadata::GROUPS_TOPIC;
 use duramen_transaction::{Action, Reply, Transaction};
-use duramen_types::{FeatureLevel, PartitionId, TopicPartition};
+use duramen_types::{FeatureLevel, TopicPartition};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{TransactionCall, ask, coordinator, participant};
+use super::{Transactions, participant};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
+use crate::forward::values::TransactionCall;
 use crate::groups::shard::Shard;
-use crate::{groups, limits, metrics};
+use crate::groups::{self, shards};
+use crate::{limits, metrics};
 
 /// A transaction in a shard or partition that this node leads.
 type Found = (TopicPartition, Transaction);
 
-/// Never returns.
-pub(crate) async fn run(local: &Arc<ServingNode>) {
-    let finishing = repeat(local, limits::TRANSACTION_SWEEP_INTERVAL, overdue, finish);
-    let inquiring = repeat(local, limits::TRANSACTION_INQUIRY_INTERVAL, open, inquire);
-    tokio::join!(finishing, inquiring);
+impl Transactions {
+    /// Never returns.
+    pub(crate) async fn run(&self, local: &Arc<ServingNode>) {
+        let finish = |found| self.end_overdue(local, found);
+        let inquire = |found| self.inquire(local, found);
+        let finishing = repeat(local, limits::TRANSACTION_SWEEP_INTERVAL, overdue, finish);
+        let inquiring = repeat(local, limits::TRANSACTION_INQUIRY_INTERVAL, open, inquire);
+        tokio::join!(finishing, inquiring);
+    }
+
+    async fn end_overdue(
+        &self,
+        local: &Arc<ServingNode>,
+        (at, transaction): Found,
+    ) -> Result<(), BrokerError> {
+        let (shard, id) = (groups::find(local, at.partition)?, &transaction.id);
+        if shard.state().coordinator().verify(id, transaction.producer, &[]) == Ok(&transaction) {
+            let now = local.host.time().now();
+            let is_expired =
+                shard.state().coordinator().session(id).is_some_and(|it| it.is_expired(now));
+            shard.coordinate(id, Action::Abort(transaction.number)).await?;
+            if is_expired {
+                tracing::info!(transactional_id = %id, "aborted a transaction after its timeout");
+                metrics::transaction_timed_out();
+            }
+        }
+        self.finish(local, &shard, id).await
+    }
+
+    async fn inquire(
+        &self,
+        local: &Arc<ServingNode>,
+        (at, transaction): Found,
+    ) -> Result<(), BrokerError> {
+        // A recovery may have lost the shards.
+        self.groups.make_topic(local).await?;
+        match self
+            .ask(local, &transaction.id, TransactionCall::Inquire(transaction.clone()))
+            .await?
+        {
+            Reply::Decided(verdict) => participant::end(local, at, transaction, verdict).await,
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Starts `work` for the transactions that `find` returns twice in a row. Most end in between.
-async fn repeat<'a, F: Future<Output = Result<(), BrokerError>>>(
-    local: &'a Arc<ServingNode>,
+async fn repeat<F: Future<Output = Result<(), BrokerError>>>(
+    local: &ServingNode,
     period: std::time::Duration,
     find: fn(&ServingNode) -> Vec<Found>,
-    work: fn(&'a Arc<ServingNode>, Found) -> F,
+    work: impl Fn(Found) -> F,
 ) {
     let key = |(at, it): &Found| (*at, it.producer.id, it.number);
     let (mut seen, mut started) = (BTreeSet::new(), BTreeSet::new());
@@ -45,7 +85,8 @@ async fn repeat<'a, F: Future<Output = Result<(), BrokerError>>>(
         {
             let key = key(&found);
             started.insert(key);
-            running.push(async move { (key, work(local, found).await) });
+            let working = work(found);
+            running.push(async move { (key, working.await) });
         }
         tokio::select! {
             biased;
@@ -102,29 +143,6 @@ pub(crate) fn report(local: &ServingNode) {
     metrics::open_transactions(count, age_ms);
 }
 
-/// Returns all shards.
-pub(crate) fn shards(local: &ServingNode) -> Vec<TopicPartition> {
-    let state = local.metadata().state();
-    let Some(topic) = state.topic(GROUPS_TOPIC) else { return Vec::new() };
-    let ids = (0..).map(PartitionId::new).take(topic.partitions.len());
-    ids.map(|partition| TopicPartition { topic: topic.id, partition }).collect()
-}
-
-async fn finish(local: &Arc<ServingNode>, (at, transaction): Found) -> Result<(), BrokerError> {
-    let (shard, id) = (groups::find(local, at.partition)?, &transaction.id);
-    if shard.state().coordinator().verify(id, transaction.producer, &[]) == Ok(&transaction) {
-        let now = local.host.time().now();
-        let is_expired =
-            shard.state().coordinator().session(id).is_some_and(|it| it.is_expired(now));
-        shard.coordinate(id, Action::Abort(transaction.number)).await?;
-        if is_expired {
-            tracing::info!(transactional_id = %id, "aborted a transaction after its timeout");
-            metrics::transaction_timed_out();
-        }
-    }
-    coordinator::finish(local, &shard, id).await
-}
-
 /// Returns the open transactions of the participants that this node leads.
 fn open(local: &ServingNode) -> Vec<Found> {
     let mut found = Vec::new();
@@ -138,13 +156,4 @@ fn open(local: &ServingNode) -> Vec<Found> {
         }
     }
     found
-}
-
-async fn inquire(local: &Arc<ServingNode>, (at, transaction): Found) -> Result<(), BrokerError> {
-    // A recovery may have lost the shards.
-    groups::make_topic(local).await?;
-    match ask(local, &transaction.id, TransactionCall::Inquire(transaction.clone())).await? {
-        Reply::Decided(verdict) => participant::end(local, at, transaction, verdict).await,
-        _ => Ok(()),
-    }
 }

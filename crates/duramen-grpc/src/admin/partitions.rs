@@ -12,10 +12,10 @@ pub(super) async fn add_partitions(
     caller: &Caller,
     request: v1::AddPartitionsRequest,
 ) -> Result<v1::AddPartitionsResponse, BrokerError> {
-    broker.wait_for_metadata(caller, MetadataIndex::new(request.metadata_index)).await?;
+    broker.topics().wait_for_metadata(caller, MetadataIndex::new(request.metadata_index)).await?;
     let (name, total) = (request.topic, request.partitions);
     let request = PartitionsRequest { name, total, ..PartitionsRequest::default() };
-    let index = broker.add_partitions(caller, request, false).await?;
+    let index = broker.topics().add_partitions(caller, request, false).await?;
     Ok(v1::AddPartitionsResponse { metadata_index: index.get() })
 }
 
@@ -30,7 +30,7 @@ pub(super) async fn move_leader(
         partition: PartitionId::new(request.partition),
         metadata_index: MetadataIndex::new(request.metadata_index),
     };
-    let index = broker.move_leader(caller, &name, NodeId::new(request.to)).await?;
+    let index = broker.admin().move_leader(caller, &name, NodeId::new(request.to)).await?;
     Ok(v1::MoveLeaderResponse { metadata_index: index.get() })
 }
 
@@ -45,7 +45,8 @@ pub(super) async fn delete_records(
         partition: PartitionId::new(request.partition),
         metadata_index: MetadataIndex::new(request.metadata_index),
     };
-    let first = broker.delete_records(caller, &name, Some(Offset::new(request.before))).await?;
-    let index = broker.wait_for_metadata(caller, name.metadata_index).await?;
+    let first =
+        broker.log().delete_records(caller, &name, Some(Offset::new(request.before))).await?;
+    let index = broker.topics().wait_for_metadata(caller, name.metadata_index).await?;
     Ok(v1::DeleteRecordsResponse { log_start_offset: first.get(), metadata_index: index.get() })
 }

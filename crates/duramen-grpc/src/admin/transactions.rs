@@ -35,6 +35,6 @@ pub(super) async fn abort(
 ) -> Result<v1::AbortTransactionResponse, BrokerError> {
     let id = TransactionalId::new(&request.transactional_id);
     let id = id.ok_or_else(|| translate::invalid("transactional_id", "is empty or invalid"))?;
-    broker.abort_transaction(caller, &id, request.number).await?;
+    broker.transactions().abort_transaction(caller, &id, request.number).await?;
     Ok(v1::AbortTransactionResponse {})
 }

@@ -74,7 +74,7 @@ async fn serve_all(
     else {
         return Err(invalid("join", "must be the first message"));
     };
-    let session = broker.join_group(caller, translate::join(join)?).await?;
+    let session = broker.groups().join_group(caller, translate::join(join)?).await?;
     let mut stream = MemberStream {
         broker,
         caller,

@@ -42,6 +42,6 @@ pub(super) async fn commit(
         offsets: request.offsets.into_iter().map(offset).collect::<Result<_, BrokerError>>()?,
     };
     let outputs = request.outputs.into_iter().map(output).collect::<Result<_, _>>()?;
-    let is_new = broker.commit_with_outputs(caller, advance, outputs).await?;
+    let is_new = broker.transactions().commit_with_outputs(caller, advance, outputs).await?;
     Ok(v1::CommitWithOutputsResponse { duplicate: !is_new })
 }

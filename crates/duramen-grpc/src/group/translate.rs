@@ -71,7 +71,7 @@ pub(super) fn partition_from_wire(
     wire: &v1::TopicPartition,
 ) -> Result<TopicPartition, BrokerError> {
     let id = topic_id(&wire.topic_id)?;
-    broker.group_partition(caller, &wire.topic, id, PartitionId::new(wire.partition))
+    broker.groups().group_partition(caller, &wire.topic, id, PartitionId::new(wire.partition))
 }
 
 pub(super) fn partition_to_wire(
@@ -110,7 +110,7 @@ pub(super) fn refused(
     broker: &Broker,
     refused: &[(TopicPartition, Refusal)],
 ) -> Vec<v1::PartitionError> {
-    let names = broker.topic_names(refused.iter().map(|(partition, _)| partition.topic));
+    let names = broker.topics().topic_names(refused.iter().map(|(partition, _)| partition.topic));
     let to_wire = |(partition, refusal): &(TopicPartition, Refusal)| v1::PartitionError {
         partition: Some(partition_to_wire(&names, *partition)),
         error: Some(error::group_refusal(*refusal)),

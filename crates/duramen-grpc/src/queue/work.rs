@@ -44,7 +44,8 @@ pub(super) async fn receive(
     let wanted = ReceiveRequest { take, preferred, partitions: None };
     let quota = Quota::new(broker, caller, FetchBytes);
     quota.check()?;
-    let Some(received) = broker.receive(caller, &request.queue, &wanted, account).await? else {
+    let Some(received) = broker.queues().receive(caller, &request.queue, &wanted, account).await?
+    else {
         return Ok(Charged { message: v1::ReceiveResponse::default(), charge: None });
     };
     let response = response(received);
@@ -53,7 +54,7 @@ pub(super) async fn receive(
         let receipts =
             response.message.messages.iter().filter_map(|it| Receipt::decode(&it.receipt));
         let releases = receipts.map(|receipt| (receipt, Outcome::Release)).collect();
-        broker.settle(caller, &request.queue, releases).await?;
+        broker.queues().settle(caller, &request.queue, releases).await?;
         return Err(error);
     }
     Ok(response)
@@ -93,7 +94,7 @@ pub(super) async fn settle(
     let (request, _charge) = request.charge(account)?;
     admit_outputs(Quota::new(broker, caller, ProduceBytes), &request.settlements).await?;
     let settlements = request.settlements.into_iter().map(settlement).collect::<Result<_, _>>()?;
-    let results = broker.settle(caller, &request.queue, settlements).await?;
+    let results = broker.queues().settle(caller, &request.queue, settlements).await?;
     let results = results.into_iter().map(|settled| match settled {
         Settled::Accepted => v1::SettleResult::Accepted,
         Settled::AlreadyEnded => v1::SettleResult::AlreadyEnded,
@@ -161,7 +162,8 @@ pub(super) async fn request(
     quota.admit(quota.size(&request)).await?;
     let record = required(request.record)?;
     let timeout = Duration::from_millis(request.timeout_ms.into());
-    let mut reply = broker.request(caller, &request.topic, record, timeout, charge).await?;
+    let mut reply =
+        broker.queues().request(caller, &request.topic, record, timeout, charge).await?;
     // `Overloaded` would make the client repeat a request that a worker has processed.
     let charge = account.take_now(reply.memory_bytes()).ok_or(BrokerError::UnknownOutcome)?;
     // The reply is a slice of a worker's call, which may be much larger.

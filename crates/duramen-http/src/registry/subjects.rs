@@ -15,12 +15,18 @@ use crate::error::Failure;
 type VersionPath = Path<(String, String)>;
 
 pub(super) async fn list(Extension(call): Admitted) -> Reply {
-    let (reader, prefix) = (call.broker.schemas(&call.caller).await?, format::prefix(&call));
+    let (reader, prefix) =
+        (call.broker.schemas().reader(&call.caller).await?, format::prefix(&call));
     call.reply(&call.page(reader.subjects(&prefix, format::shown(&call)))?.collect::<Vec<_>>())
 }
 
 pub(super) async fn versions(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {
-    let all = call.broker.schemas(&call.caller).await?.versions(&subject, format::shown(&call))?;
+    let all = call
+        .broker
+        .schemas()
+        .reader(&call.caller)
+        .await?
+        .versions(&subject, format::shown(&call))?;
     call.reply(&call.page(all)?.collect::<Vec<_>>())
 }
 
@@ -36,7 +42,7 @@ pub(super) async fn text(Extension(call): Admitted, path: VersionPath) -> Reply 
 
 async fn find(call: &Call, Path((subject, version)): VersionPath) -> Result<Registered, Failure> {
     let (version, shown) = (format::version(&version)?, format::shown(call));
-    Ok(call.broker.schemas(&call.caller).await?.version(&subject, version, shown)?)
+    Ok(call.broker.schemas().reader(&call.caller).await?.version(&subject, version, shown)?)
 }
 
 pub(super) async fn referrers(
@@ -44,24 +50,29 @@ pub(super) async fn referrers(
     Path((subject, version)): VersionPath,
 ) -> Reply {
     let version = format::version(&version)?;
-    let ids = call.broker.schemas(&call.caller).await?.referrers(&subject, version)?;
+    let ids = call.broker.schemas().reader(&call.caller).await?.referrers(&subject, version)?;
     call.reply(&call.page(ids)?.collect::<Vec<_>>())
 }
 
 pub(super) async fn look_up(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {
     let (schema, shown) = (format::schema(&call.body)?.schema, format::shown(&call));
-    let found = call.broker.look_up_schema(&call.caller, subject, schema, shown).await?;
+    let found = call.broker.schemas().look_up_schema(&call.caller, subject, schema, shown).await?;
     call.reply(&format::version_json(&found))
 }
 
 pub(super) async fn register(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {
     // A serializer fails if its registration is rejected, so only later records are delayed.
-    call.broker.charge_quota(&call.caller, QuotaKind::ProduceBytes, call.body.len() as u64);
+    call.broker.gate().charge_quota(&call.caller, QuotaKind::ProduceBytes, call.body.len() as u64);
     let sent = format::schema(&call.body)?;
     if sent.has_numbers {
         return Err(Failure::new(42205, "the registry chooses ids and versions: omit them"));
     }
-    match call.broker.change_schemas(&call.caller, Change::Register(subject, sent.schema)).await? {
+    match call
+        .broker
+        .schemas()
+        .change_schemas(&call.caller, Change::Register(subject, sent.schema))
+        .await?
+    {
         Outcome::Registered(id) => call.reply(&json!({"id": id})),
         _ => Err(BrokerError::UnexpectedAnswer.into()),
     }
@@ -86,7 +97,12 @@ async fn delete_versions(
     version: Option<Version>,
 ) -> Result<Vec<Version>, Failure> {
     let how = if call.flag("permanent") { Deletion::Permanent } else { Deletion::Soft };
-    match call.broker.change_schemas(&call.caller, Change::Delete(subject, version, how)).await? {
+    match call
+        .broker
+        .schemas()
+        .change_schemas(&call.caller, Change::Delete(subject, version, how))
+        .await?
+    {
         Outcome::Deleted(versions) => Ok(versions),
         _ => Err(BrokerError::UnexpectedAnswer.into()),
     }

@@ -53,10 +53,10 @@ pub(super) async fn get(
         return Err(ApiError::invalid("use only one of key, offset and time"));
     }
     let (broker, caller) = (&context.broker, &context.caller);
-    broker.authorize(caller, Operation::Read, Resource::Topic(name))?;
+    broker.gate().authorize(caller, Operation::Read, Resource::Topic(name))?;
     let _slot = context.shared.start_read(caller.name())?;
     let group = Box::pin(groups::describe(&context, &question.group)).await?;
-    let finding = match broker.known_topic(caller, name)? {
+    let finding = match broker.queues().known_topic(caller, name)? {
         None => Finding::UnknownTopic,
         Some(topic) => match Box::pin(find(&context, &topic, &question, group.as_ref())).await {
             Err(error) if error.is_without_leader() => Finding::NoLeader(error.body.text),

@@ -135,9 +135,9 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Group
 
 pub(super) async fn describe(context: &Context, name: &str) -> Reply<Option<GroupJson>> {
     let (broker, caller, group) = (&context.broker, &context.caller, group_name(name)?);
-    broker.authorize(caller, Operation::Describe, Resource::Group(name))?;
+    broker.gate().authorize(caller, Operation::Describe, Resource::Group(name))?;
     // The search for a coordinator would create the shards.
-    if broker.list_groups(caller)?.shard_count == 0 {
+    if broker.groups().list_groups(caller)?.shard_count == 0 {
         return Ok(None);
     }
     context.ask_coordinator(&group, &Describe(name.to_owned())).await
@@ -165,7 +165,7 @@ impl Question for List {
     type Answer = Coordinated;
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Coordinated> {
-        let list = broker.list_groups(caller)?;
+        let list = broker.groups().list_groups(caller)?;
         let groups = list.groups.into_iter().map(|listed| GroupRow {
             group: listed.group.to_string(),
             phase: phase(listed.phase),
@@ -189,7 +189,7 @@ impl Question for Health {
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Self::Answer> {
         let names: Vec<_> = self.0.iter().filter_map(|name| GroupName::new(name)).collect();
-        let mut groups = broker.describe_groups(caller, &names).await?;
+        let mut groups = broker.groups().describe_groups(caller, &names).await?;
         // If a leader has not answered, the lag would be too low.
         groups.retain(|group| {
             let mut unknown = group.partitions.iter().filter(|it| it.lag.is_none());
@@ -205,7 +205,7 @@ impl Question for Describe {
     type Answer = Option<GroupJson>;
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Self::Answer> {
-        match broker.describe_group(caller, &group_name(&self.0)?).await {
+        match broker.groups().describe_group(caller, &group_name(&self.0)?).await {
             Ok((group, node)) => Ok(Some(group_json(&group, node.map(|node| node.id.get())))),
             Err(BrokerError::Group(Refusal::UnknownGroup)) => Ok(None),
             Err(error) => Err(error.into()),
@@ -222,7 +222,7 @@ impl Question for IsClassic {
     type Answer = bool;
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<bool> {
-        Ok(broker.has_classic_members(caller, &group_name(&self.0)?).await?)
+        Ok(broker.groups().has_classic_members(caller, &group_name(&self.0)?).await?)
     }
 }
 
@@ -232,11 +232,13 @@ impl Question for Act {
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<()> {
         match self {
-            Self::Delete(group) => broker.delete_group(caller, &group_name(group)?).await?,
+            Self::Delete(group) => {
+                broker.groups().delete_group(caller, &group_name(group)?).await?
+            }
             Self::RemoveMember(group, member) => {
                 let member =
                     MemberId::new(member).ok_or(BrokerError::Group(Refusal::UnknownMember))?;
-                broker.remove_member(caller, &group_name(group)?, member).await?;
+                broker.groups().remove_member(caller, &group_name(group)?, member).await?;
             }
         }
         Ok(())

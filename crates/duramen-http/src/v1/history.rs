@@ -102,7 +102,7 @@ pub(super) async fn group(context: Context, _: Nothing, _: Nothing) -> Reply<Gro
 
 async fn collect(context: &Context, question: &History) -> Reply<(Axis, Vec<(u64, Rows)>)> {
     let survey = context.ask_all(question).await?;
-    let first = context.broker.history_step()?.saturating_sub(HISTORY_STEPS as u64 - 1);
+    let first = context.broker.admin().history_step()?.saturating_sub(HISTORY_STEPS as u64 - 1);
     let (start, nodes_missing) = (first * u64::from(HISTORY_STEP_MS), survey.nodes_missing());
     Ok((Axis { start, step_ms: HISTORY_STEP_MS, nodes_missing }, survey.answers))
 }
@@ -131,9 +131,9 @@ impl Question for History {
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Rows> {
         Ok(match self {
-            Self::Node => rows(broker.node_history(caller)?),
-            Self::Topic(name) => rows(broker.topic_history(caller, name)?),
-            Self::Group(name) => rows(broker.group_history(caller, &group_name(name)?)?),
+            Self::Node => rows(broker.admin().node_history(caller)?),
+            Self::Topic(name) => rows(broker.admin().topic_history(caller, name)?),
+            Self::Group(name) => rows(broker.admin().group_history(caller, &group_name(name)?)?),
         })
     }
 }

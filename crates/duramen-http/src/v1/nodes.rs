@@ -65,11 +65,13 @@ pub(super) struct Status {}
 pub(super) struct HandOver {}
 
 pub(super) async fn cluster(context: Context, _: Nothing, _: Nothing) -> Reply<ClusterJson> {
-    Ok(cluster_json(context.broker.describe_cluster(&context.caller, MetadataIndex::ZERO).await?))
+    Ok(cluster_json(
+        context.broker.admin().describe_cluster(&context.caller, MetadataIndex::ZERO).await?,
+    ))
 }
 
 pub(super) async fn list(context: Context, _: Nothing, _: Nothing) -> Reply<NodeList> {
-    context.broker.authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
+    context.broker.gate().authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
     let _turn = context.shared.start_survey().await?;
     let mut reports = context.ask_all(&Status {}).await?.answers;
     let ClusterJson { this_node, controller, nodes, .. } =
@@ -86,19 +88,19 @@ pub(super) async fn list(context: Context, _: Nothing, _: Nothing) -> Reply<Node
 
 pub(super) async fn remove(context: Context, _: Nothing, _: Nothing) -> Reply<Leaving> {
     let node = context.path("node")?;
-    context.broker.remove_node(&context.caller, NodeId::new(node)).await?;
+    context.broker.admin().remove_node(&context.caller, NodeId::new(node)).await?;
     Ok(Leaving { node, leaving: true })
 }
 
 pub(super) async fn keep(context: Context, _: Nothing, _: Nothing) -> Reply<Leaving> {
     let node = context.path("node")?;
-    context.broker.keep_node(&context.caller, NodeId::new(node)).await?;
+    context.broker.admin().keep_node(&context.caller, NodeId::new(node)).await?;
     Ok(Leaving { node, leaving: false })
 }
 
 pub(super) async fn hand_over(context: Context, _: Nothing, _: Nothing) -> Reply<HandedOver> {
     let node = NodeId::new(context.path("node")?);
-    if !context.broker.node_ids(&context.caller)?.1.contains(&node) {
+    if !context.broker.housekeeping().node_ids(&context.caller)?.1.contains(&node) {
         return Err(ApiError::invalid(format_args!("the cluster has no node {node}")));
     }
     context.ask(node, &HandOver {}).await
@@ -109,10 +111,10 @@ impl Question for Status {
     type Answer = NodeStatus;
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<NodeStatus> {
-        let own = broker.describe_node(caller, false).await?;
-        let nodes = broker.describe_cluster(caller, MetadataIndex::ZERO).await?.nodes;
+        let own = broker.admin().describe_node(caller, false).await?;
+        let nodes = broker.admin().describe_cluster(caller, MetadataIndex::ZERO).await?.nodes;
         let partitions = || own.topics.iter().flat_map(|(_, partitions)| partitions);
-        let latest = broker.node_history(caller)?.pop().map(|(_, sample)| sample);
+        let latest = broker.admin().node_history(caller)?.pop().map(|(_, sample)| sample);
         Ok(NodeStatus {
             reaches: nodes.iter().filter(|it| it.alive).map(|it| it.node.id.get()).collect(),
             leaders: count(partitions().filter(|it| !it.in_sync.is_empty()).count()),
@@ -130,9 +132,13 @@ impl Question for HandOver {
     type Answer = HandedOver;
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<HandedOver> {
-        let led = broker.hand_over(caller, None).await?;
+        let led = broker.admin().hand_over(caller, None).await?;
         let moved = led.iter().filter(|(_, is_moved)| *is_moved).count();
-        Ok(HandedOver { node: broker.node_ids(caller)?.0.get(), moved, failed: led.len() - moved })
+        Ok(HandedOver {
+            node: broker.housekeeping().node_ids(caller)?.0.get(),
+            moved,
+            failed: led.len() - moved,
+        })
     }
 
     fn timeout(&self) -> Duration {

@@ -45,7 +45,7 @@ pub(super) type Offsets = BTreeMap<u32, Located>;
 impl Context {
     pub(super) fn topic(&self, name: &str) -> Reply<Arc<Topic>> {
         let unknown = || BrokerError::UnknownTopic { name: name.to_owned() }.into();
-        self.broker.known_topic(&self.caller, name)?.ok_or_else(unknown)
+        self.broker.queues().known_topic(&self.caller, name)?.ok_or_else(unknown)
     }
 
     /// Returns the position in the partitions whose leaders answer.
@@ -129,7 +129,7 @@ impl Question for Locate {
         for &partition in &self.partitions {
             let locating = async {
                 let name = partition_name(&self.topic, self.id, partition);
-                let reader = broker.offset_reader(caller, &name).await?;
+                let reader = broker.log().offset_reader(caller, &name).await?;
                 let at = reader.locate(self.position).await?;
                 let all =
                     reader.with_isolation(Isolation::Uncommitted).locate(Position::First).await?;

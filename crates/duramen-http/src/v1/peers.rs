@@ -54,11 +54,12 @@ impl<A> Survey<A> {
 impl Context {
     pub(super) async fn ask<Q: Question>(&self, node: NodeId, question: &Q) -> Reply<Q::Answer> {
         let (broker, caller) = (&self.broker, &self.caller);
-        if node == broker.node_ids(caller)?.0 {
+        if node == broker.housekeeping().node_ids(caller)?.0 {
             return Box::pin(question.answer(broker, caller)).await;
         }
         let json = serde_json::to_string(question).map_err(ApiError::invalid)?;
-        let asking = broker.relay(caller, node, format!("{}\n{json}", Q::NAME).into());
+        let asking =
+            broker.housekeeping().relay(caller, node, format!("{}\n{json}", Q::NAME).into());
         let answer = match timeout(question.timeout(), asking).await {
             Ok(Err(BrokerError::NoLeader)) => {
                 return Err(ApiError::new(
@@ -73,7 +74,7 @@ impl Context {
 
     /// Asks all nodes at the same time. Fails only if this node's own answer is an error.
     pub(super) async fn ask_all<Q: Question>(&self, question: &Q) -> Reply<Survey<Q::Answer>> {
-        let (own, mut nodes) = self.broker.node_ids(&self.caller)?;
+        let (own, mut nodes) = self.broker.housekeeping().node_ids(&self.caller)?;
         nodes.retain(|node| *node != own);
         nodes.insert(0, own);
         let asked: Vec<_> = nodes.iter().map(|node| self.ask(*node, question)).collect();
@@ -96,7 +97,7 @@ impl Context {
     ) -> Reply<Q::Answer> {
         let deadline = Instant::now() + limits::LEADER_WAIT;
         loop {
-            let answer = match self.broker.find_coordinator(&self.caller, group).await {
+            let answer = match self.broker.groups().find_coordinator(&self.caller, group).await {
                 Ok(coordinator) if Q::HAS_LARGE_ANSWER => {
                     let _turn = self.shared.start_survey().await?;
                     self.ask(coordinator.node.id, question).await

@@ -25,7 +25,7 @@ pub(super) struct Diagnosis {
 }
 
 pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<FindingsJson> {
-    context.broker.authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
+    context.broker.gate().authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
     let _turn = context.shared.start_survey().await?;
     let surveying = async {
         let first = survey(&context).await?;
@@ -81,8 +81,8 @@ impl Question for Diagnose {
     type Answer = Diagnosis;
 
     async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Diagnosis> {
-        let own = broker.describe_node(caller, true).await?;
-        let cluster = broker.describe_cluster(caller, MetadataIndex::ZERO).await?;
+        let own = broker.admin().describe_node(caller, true).await?;
+        let cluster = broker.admin().describe_cluster(caller, MetadataIndex::ZERO).await?;
         let partition = |it: duramen_broker::PartitionReport| PartitionReport {
             id: it.id.get(),
             replicas: ids(&it.replicas),

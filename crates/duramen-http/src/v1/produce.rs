@@ -82,7 +82,11 @@ struct StoredRecord {
 
 pub(super) fn authorize(context: &Context) -> Reply<()> {
     let topic: String = context.path("topic")?;
-    Ok(context.broker.authorize(&context.caller, Operation::Write, Resource::Topic(&topic))?)
+    Ok(context.broker.gate().authorize(
+        &context.caller,
+        Operation::Write,
+        Resource::Topic(&topic),
+    )?)
 }
 
 pub(super) async fn raw(context: Context, query: RawQuery, Raw(value): Raw) -> Reply<Stored> {
@@ -144,11 +148,11 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
     }
     // The query may have the key.
     let bytes = context.body.len() + context.query.len();
-    broker.pass_quota(caller, QuotaKind::ProduceBytes, bytes).await?;
+    broker.gate().pass_quota(caller, QuotaKind::ProduceBytes, bytes).await?;
     let mut places = BTreeMap::new();
     for (partition, (indexes, records)) in parts {
         let Some(partition) = partition else {
-            let published = broker.publish(caller, &topic, records).await?.into_iter();
+            let published = broker.log().publish(caller, &topic, records).await?.into_iter();
             places.extend(
                 indexes.into_iter().zip(published.map(|it| (it.partition.get(), it.offset.get()))),
             );
@@ -164,7 +168,7 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
             refused_for: Duration::ZERO,
             metadata_index: MetadataIndex::ZERO,
         };
-        let first = broker.produce_anywhere(caller, request).await?.base_offset.get();
+        let first = broker.log().produce_anywhere(caller, request).await?.base_offset.get();
         places.extend(indexes.into_iter().zip((first..).map(|offset| (partition, offset))));
     }
     let stored = |(partition, offset)| StoredRecord { topic: topic.clone(), partition, offset };

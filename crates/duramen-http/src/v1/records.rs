@@ -182,7 +182,7 @@ fn parse_position(text: &str) -> Option<BTreeMap<u32, u64>> {
 
 fn open_topic(context: &Context) -> Reply<Arc<Topic>> {
     let name: String = context.path("topic")?;
-    context.broker.authorize(&context.caller, Operation::Read, Resource::Topic(&name))?;
+    context.broker.gate().authorize(&context.caller, Operation::Read, Resource::Topic(&name))?;
     context.topic(&name)
 }
 

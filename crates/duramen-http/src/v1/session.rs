@@ -70,7 +70,7 @@ impl Sessions {
         let Some(earlier) = sent_token(broker, headers).and_then(|hash| self.find(hash)) else {
             return Ok(None);
         };
-        match broker.resume_login(remote, &earlier) {
+        match broker.gate().resume_login(remote, &earlier) {
             Err(BrokerError::Unauthenticated { .. }) => Ok(None),
             resumed => resumed.map(Some),
         }
@@ -120,7 +120,7 @@ fn sent_token(broker: &Broker, headers: &HeaderMap) -> Option<Digest> {
 }
 
 fn session(broker: &Broker, caller: &Caller) -> Session {
-    let (mode, node) = (broker.security_mode(), broker.identify());
+    let (mode, node) = (broker.gate().security_mode(), broker.identify());
     Session {
         security: match mode {
             Mode::Off => "off",
@@ -128,7 +128,7 @@ fn session(broker: &Broker, caller: &Caller) -> Session {
             Mode::Enforce => "enforce",
         },
         user: (!caller.is_anonymous()).then(|| caller.name().to_owned()),
-        admin: mode == Mode::Off || broker.is_admin(caller),
+        admin: mode == Mode::Off || broker.gate().is_admin(caller),
         needs_login: mode == Mode::Enforce && caller.is_anonymous(),
         node: node.node_id,
         version: node.version,
@@ -147,7 +147,7 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Sessi
 
 pub(super) async fn log_in(context: Context, _: Nothing, body: Credentials) -> Reply<WithCookie> {
     let Context { broker, shared, .. } = &context;
-    if broker.security_mode() == Mode::Off {
+    if broker.gate().security_mode() == Mode::Off {
         return Err(BrokerError::SecurityDisabled.into());
     }
     let credential = match (&body.user, &body.password, &body.token) {
@@ -155,7 +155,7 @@ pub(super) async fn log_in(context: Context, _: Nothing, body: Credentials) -> R
         (None, None, Some(token)) => Credential::Bearer(token),
         _ => return Err(ApiError::invalid("send either user and password, or token")),
     };
-    let caller = broker.login(&context.remote, credential).await?;
+    let caller = broker.gate().login(&context.remote, credential).await?;
     let mut token = Digest([0; 32]);
     shared.env.random.fill(&mut token.0);
     let token = token.to_hex();

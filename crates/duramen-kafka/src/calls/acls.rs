@@ -62,7 +62,7 @@ pub(super) async fn describe_acls(
     filter: DescribeAclsRequest,
 ) -> DescribeAclsResponse {
     let access =
-        context.broker.access(&context.caller, Operation::Describe).map_err(access_failure);
+        context.broker.users().access(&context.caller, Operation::Describe).map_err(access_failure);
     let mut resources = BTreeMap::<_, Vec<_>>::new();
     let all = access.iter().flat_map(|access| access.acls().iter());
     for acl in all.filter(|acl| matches(&filter, acl)).map(encode) {
@@ -88,7 +88,8 @@ pub(super) async fn create_acls(
     _: &RequestHeader,
     request: CreateAclsRequest,
 ) -> CreateAclsResponse {
-    let access = context.broker.access(&context.caller, Operation::Alter).map_err(access_failure);
+    let access =
+        context.broker.users().access(&context.caller, Operation::Alter).map_err(access_failure);
     let acls: Vec<_> =
         request.creations.iter().map(|it| access.clone().and_then(|_| decode(it))).collect();
     let added = change(context, Change::AddAcls, acls.iter().flatten().cloned().collect()).await;
@@ -122,7 +123,7 @@ async fn delete(
     filters: &[AclFilter],
 ) -> Result<Vec<DeleteAclsFilterResult>, Failure> {
     let access =
-        context.broker.access(&context.caller, Operation::Alter).map_err(access_failure)?;
+        context.broker.users().access(&context.caller, Operation::Alter).map_err(access_failure)?;
     if filters.len() > ACL_FILTERS_MAX {
         return Err(invalid(&format!("a request has at most {ACL_FILTERS_MAX} filters")));
     }
@@ -149,7 +150,12 @@ async fn change(
     if acls.is_empty() {
         return Ok(());
     }
-    context.broker.change_access(&context.caller, command(acls)).await.map_err(access_failure)
+    context
+        .broker
+        .users()
+        .change_access(&context.caller, command(acls))
+        .await
+        .map_err(access_failure)
 }
 
 fn matches(filter: &AclFilter, acl: &Acl) -> bool {

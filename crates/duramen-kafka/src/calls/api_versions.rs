@@ -33,7 +33,7 @@ pub(super) async fn api_versions(
         min_version: 1,
         max_version: 2,
     });
-    if context.broker.has_transactions() {
+    if context.broker.transactions().has_transactions() {
         answer.finalized_features_epoch = 0;
         answer.finalized_features.push(FinalizedFeatureKey {
             name: name(),

@@ -122,21 +122,21 @@ async fn find_settings(
     authorize(context, Operation::DescribeConfigs, resource.resource_type, name)?;
     match resource.resource_type {
         TOPIC => {
-            let found = context.broker.topic_settings(&caller, name);
+            let found = context.broker.topics().topic_settings(&caller, name);
             found.map(|topic| settings::of_topic(&topic)).map_err(|error| failure(&error))
         }
         // An empty name stands for the cluster-wide dynamic settings. There are none.
         NODE if name.is_empty() => Ok(Vec::new()),
         NODE => {
             let cluster =
-                context.broker.cluster_routes(&caller).map_err(|error| failure(&error))?;
+                context.broker.topics().cluster_routes(&caller).map_err(|error| failure(&error))?;
             let own = cluster.nodes.iter().find(|node| node.id == cluster.this_node);
             let id = node_id(cluster.this_node);
             if name != id.to_string() {
                 let reason = format!("this is node {id}: send the request to node {name}");
                 return Err((code::INVALID_REQUEST, reason));
             }
-            let retention_minutes = context.broker.group_retention().as_secs() / 60;
+            let retention_minutes = context.broker.groups().group_retention().as_secs() / 60;
             Ok(settings::of_node(&NodeFacts {
                 id,
                 address: own
@@ -147,13 +147,16 @@ async fn find_settings(
                 nodes: cluster.nodes.len(),
                 auto_create_topics: context.options.auto_create_topics,
                 partitions: context.options.default_partitions.max(1),
-                initial_delay_ms: context.broker.group_initial_delay().as_millis(),
+                initial_delay_ms: context.broker.groups().group_initial_delay().as_millis(),
                 group_retention_minutes: i32::try_from(retention_minutes).unwrap_or(i32::MAX),
             }))
         }
         GROUP => {
-            let queue =
-                context.broker.known_queue(&caller, name).map_err(|error| failure(&error))?;
+            let queue = context
+                .broker
+                .queues()
+                .known_queue(&caller, name)
+                .map_err(|error| failure(&error))?;
             Ok(settings::of_group(queue.as_deref()))
         }
         kind => Err((code::INVALID_REQUEST, format!("resources of type {kind} have no settings"))),
@@ -216,11 +219,11 @@ async fn alter(
             let reason = "only topics and groups have settings that clients can change";
             return Err((code::INVALID_REQUEST, reason.to_owned()));
         }
-        let found = context.broker.topic_settings(&caller, name);
+        let found = context.broker.topics().topic_settings(&caller, name);
         let topic = found.map_err(|error| failure(&error))?;
         let (set, unset) = plan(&settings::of_topic(&topic))?;
         let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
-        let altered = context.broker.alter_topic(&caller, &edit, validate_only).await;
+        let altered = context.broker.topics().alter_topic(&caller, &edit, validate_only).await;
         altered.map(drop).map_err(|error| failure(&error))
     };
     let (error_code, error_message) = error_fields(&altered.await);

@@ -44,7 +44,7 @@ pub(super) async fn heartbeat(
         Err(failure) => return refused(failure),
     };
     let member = beat.member.as_str().to_owned();
-    let answer = context.broker.heartbeat_consumer(&context.caller(), beat).await;
+    let answer = context.broker.groups().heartbeat_consumer(&context.caller(), beat).await;
     let ConsumerAnswer { epoch: current, assigned } = match answer {
         Ok(answer) => answer,
         Err(error) => return refused(failure(&error)),
@@ -159,7 +159,9 @@ pub(super) async fn describe(
     let mut groups = Vec::with_capacity(group_ids.len());
     for group_id in group_ids {
         let found = match GroupName::new(&group_id) {
-            Some(group) => context.broker.describe_consumer(&context.caller(), &group).await,
+            Some(group) => {
+                context.broker.groups().describe_consumer(&context.caller(), &group).await
+            }
             None => Err(BrokerError::Group(Refusal::UnknownGroup)),
         };
         let includes_operations = request.include_authorized_operations;
@@ -196,7 +198,7 @@ fn described(
     found: ConsumerDescription,
 ) -> DescribedConsumerGroup {
     let topics = found.members.iter().flat_map(|(_, _, sets)| sets.iter().flatten());
-    let names = context.broker.topic_names(topics.map(|partition| partition.topic));
+    let names = context.broker.topics().topic_names(topics.map(|partition| partition.topic));
     let named = |partitions: &BTreeSet<TopicPartition>| {
         let topic = |(topic_id, partitions): (TopicId, Vec<i32>)| NamedTopic {
             topic_id,

@@ -64,7 +64,10 @@ async fn read_session(
         let topics = match request.min_bytes {
             ..=1 => session.partitions_to_read(|(id, name), asked, log_start| {
                 let target = target((name, *id), asked, Isolation::Uncommitted);
-                context.broker.watch_partition(&target, Offset::new(u64::try_from(log_start).ok()?))
+                context
+                    .broker
+                    .log()
+                    .watch_partition(&target, Offset::new(u64::try_from(log_start).ok()?))
             }),
             _ => session.all_partitions(),
         };

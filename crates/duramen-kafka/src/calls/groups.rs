@@ -32,7 +32,8 @@ pub(super) fn authorize(
 pub(super) fn find(context: &Context, topic: &str, partition: i32) -> Result<TopicPartition, i16> {
     // A negative number maps to a partition that does not exist.
     let partition = PartitionId::new(partition.cast_unsigned());
-    let found = context.broker.group_partition(&context.caller, topic, TopicId::NIL, partition);
+    let found =
+        context.broker.groups().group_partition(&context.caller, topic, TopicId::NIL, partition);
     found.map_err(|error| match error {
         BrokerError::Denied { .. } | BrokerError::Unauthenticated { .. } => group_code(&error),
         _ => code::UNKNOWN_TOPIC_OR_PARTITION,
@@ -105,12 +106,13 @@ async fn commit(
     let generation = request.generation_id_or_member_epoch;
     let (caller, who) = (context.caller(), (member.as_ref(), instance.as_ref(), generation));
     for part in cleared.chunks(duramen_broker::limits::COMMIT_OFFSETS_MAX) {
-        let done = context.broker.clear_offsets(&caller, &group, who, part.to_vec()).await;
+        let done = context.broker.groups().clear_offsets(&caller, &group, who, part.to_vec()).await;
         done.map_err(|error| group_code(&error))?;
     }
     let mut refused = BTreeMap::new();
     for part in offsets.chunks(duramen_broker::limits::COMMIT_OFFSETS_MAX) {
-        let committed = context.broker.commit_classic(&caller, &group, who, part.to_vec()).await;
+        let committed =
+            context.broker.groups().commit_classic(&caller, &group, who, part.to_vec()).await;
         refused.extend(committed.map_err(|error| group_code(&error))?);
     }
     Ok(refused)
@@ -191,10 +193,10 @@ async fn read_offsets(
     let (broker, caller) = (&context.broker, context.caller());
     // In this order, the offsets include each transaction that has ended before the first call.
     let unstable = match require_stable {
-        true => broker.unstable_offsets(&caller, &group).await?,
+        true => broker.groups().unstable_offsets(&caller, &group).await?,
         false => BTreeSet::new(),
     };
-    let committed = broker.committed_offsets(&caller, &group, partitions).await?;
+    let committed = broker.groups().committed_offsets(&caller, &group, partitions).await?;
     let committed = committed.into_iter().map(|(id, offset)| (id, Some(offset)));
     Ok(committed.chain(unstable.into_iter().map(|id| (id, None))).collect())
 }
@@ -225,7 +227,7 @@ fn committed_partition(
 
 /// Returns all offsets of a group whose topics exist.
 fn all_offsets(context: &Context, found: &Offsets) -> Vec<OffsetFetchResponseTopic> {
-    let names = context.broker.topic_names(found.keys().map(|id| id.topic));
+    let names = context.broker.topics().topic_names(found.keys().map(|id| id.topic));
     let mut topics: BTreeMap<&String, Vec<OffsetFetchResponsePartition>> = BTreeMap::new();
     for (id, committed) in found {
         if let (Some(name), Ok(index)) = (names.get(&id.topic), i32::try_from(id.partition.get())) {
@@ -261,7 +263,7 @@ pub(super) async fn offset_delete(
     };
     let found: Vec<_> = request.topics.iter().map(find_all).collect();
     let asked = found.iter().flatten().filter_map(|(_, id)| id.ok()).collect();
-    let deleted = context.broker.delete_offsets(&context.caller(), &group, asked).await;
+    let deleted = context.broker.groups().delete_offsets(&context.caller(), &group, asked).await;
     let in_use: BTreeSet<TopicPartition> = match deleted {
         Ok(refused) => refused.into_iter().map(|(partition, _)| partition).collect(),
         Err(error) => return refused(group_code(&error)),
@@ -297,7 +299,7 @@ pub(super) async fn list_groups(
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let refused = |error_code| ListGroupsResponse { error_code, ..Default::default() };
-    let list = match context.broker.list_groups(&context.caller()) {
+    let list = match context.broker.groups().list_groups(&context.caller()) {
         // Clients combine the lists of all nodes, and cannot notice that groups are missing.
         Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
@@ -335,7 +337,9 @@ pub(super) async fn describe_groups(
     let mut groups = Vec::with_capacity(group_ids.len());
     for group_id in group_ids {
         let found = match GroupName::new(&group_id) {
-            Some(group) => context.broker.describe_classic(&context.caller(), &group).await,
+            Some(group) => {
+                context.broker.groups().describe_classic(&context.caller(), &group).await
+            }
             None => Err(BrokerError::Group(Refusal::UnknownGroup)),
         };
         let includes_operations = request.include_authorized_operations;
@@ -398,10 +402,10 @@ fn described(
 async fn delete_group(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
     let may_delete_queue = context.allows(Operation::Delete, Resource::Queue(group.as_str()));
     if may_delete_queue && !context.allows(Operation::Delete, Resource::Group(group.as_str())) {
-        context.broker.check_coordinator(&context.caller, group).await?;
+        context.broker.groups().check_coordinator(&context.caller, group).await?;
         return share::admin::delete(context, group).await;
     }
-    match context.broker.delete_group(&context.caller(), group).await {
+    match context.broker.groups().delete_group(&context.caller(), group).await {
         Err(BrokerError::Group(Refusal::UnknownGroup)) if may_delete_queue => {
             share::admin::delete(context, group).await
         }

@@ -91,7 +91,7 @@ async fn open(
     known_epoch: i32,
 ) -> Result<OffsetReader, BrokerError> {
     let name = partition_name(topic, partition);
-    let reader = context.broker.offset_reader(&context.caller(), &name).await?;
+    let reader = context.broker.log().offset_reader(&context.caller(), &name).await?;
     reader.check_epoch(term(known_epoch))?;
     Ok(reader)
 }
@@ -150,7 +150,7 @@ pub(super) async fn delete_records(
                 -1 => None,
                 offset => Some(Offset::new(u64::try_from(offset).unwrap_or(u64::MAX))),
             };
-            let deleted = context.broker.delete_records(&caller, &partition, before).await;
+            let deleted = context.broker.log().delete_records(&caller, &partition, before).await;
             let error_code = deleted.as_ref().err().map_or(code::NONE, partition_code);
             let low_watermark = deleted.map_or(-1, |first| signed(first.get()));
             let result =

@@ -47,6 +47,7 @@ fn find(
 ) -> Result<Vec<DescribedQuotas>, Failure> {
     let access = context
         .broker
+        .users()
         .access(&context.caller, Operation::DescribeConfigs)
         .map_err(access_failure)?;
     let mut unused = vec![USER, CLIENT_ID, ADDRESS];
@@ -100,8 +101,11 @@ async fn alter_entity(
     entry: &QuotaChanges,
     validate_only: bool,
 ) -> Result<(), Failure> {
-    let access =
-        context.broker.access(&context.caller, Operation::AlterConfigs).map_err(access_failure)?;
+    let access = context
+        .broker
+        .users()
+        .access(&context.caller, Operation::AlterConfigs)
+        .map_err(access_failure)?;
     let mut rates = BTreeMap::new();
     for QuotaChange { key, value, remove } in &entry.ops {
         let kind = KEYS.decode(key.as_str()).filter(|kind| !rates.contains_key(kind));
@@ -116,7 +120,7 @@ async fn alter_entity(
     if validate_only {
         return access.check(&change).map_err(|error| access_failure(error.into()));
     }
-    context.broker.change_access(&context.caller, change).await.map_err(access_failure)
+    context.broker.users().change_access(&context.caller, change).await.map_err(access_failure)
 }
 
 fn decode_entity(parts: &[EntityPart], is_removal: bool) -> Result<QuotaEntity, Failure> {

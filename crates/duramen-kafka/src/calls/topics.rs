@@ -57,7 +57,7 @@ pub(super) async fn create_topics(
     }
     // The partitions of all topics are formed at the same time.
     let created = topics.iter().filter(|it| it.error_code == code::NONE && !request.validate_only);
-    join_all(created.map(|topic| context.broker.wait_for_topic(topic.topic_id))).await;
+    join_all(created.map(|topic| context.broker.topics().wait_for_topic(topic.topic_id))).await;
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
@@ -93,7 +93,8 @@ async fn create(
         settings: settings.collect(),
         ..NewTopic::default()
     };
-    let created = context.broker.register_topic(&context.caller(), request, validate_only).await;
+    let created =
+        context.broker.topics().register_topic(&context.caller(), request, validate_only).await;
     created.map(|(topic, _)| topic).map_err(|error| failure(&error))
 }
 
@@ -115,7 +116,7 @@ async fn delete(context: &Context, name: Option<String>, id: TopicId) -> Deletab
     let is_by_id = name.is_none();
     let known = match name {
         Some(name) => Some(name),
-        None => context.broker.topic_names([id]).remove(&id),
+        None => context.broker.topics().topic_names([id]).remove(&id),
     };
     let Some(name) = known else {
         let error_code = code::UNKNOWN_TOPIC_ID;
@@ -129,7 +130,7 @@ async fn delete(context: &Context, name: Option<String>, id: TopicId) -> Deletab
             ..Default::default()
         };
     }
-    let deleted = context.broker.delete_topic(&context.caller(), &name, id).await;
+    let deleted = context.broker.topics().delete_topic(&context.caller(), &name, id).await;
     let failed = deleted.err().map(|error| failure(&error));
     let (error_code, error_message) =
         failed.map_or((code::NONE, None), |(it, why)| (it, Some(why)));
@@ -150,7 +151,7 @@ pub(super) async fn create_partitions(
             ..PartitionsRequest::default()
         };
         let (caller, validate_only) = (context.caller(), request.validate_only);
-        let added = context.broker.add_partitions(&caller, more, validate_only).await;
+        let added = context.broker.topics().add_partitions(&caller, more, validate_only).await;
         let (error_code, error_message) = match added {
             Ok(_) => (code::NONE, None),
             Err(error) => (admin_code(&error), Some(error.describe())),

@@ -67,7 +67,11 @@ pub(super) async fn init(
         let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
         let (caller, expected) =
             (context.caller(), producer(request.producer_id, request.producer_epoch));
-        let issued = context.broker.init_transactions(&caller, &id, timeout_ms, expected).await;
+        let issued = context
+            .broker
+            .transactions()
+            .init_transactions(&caller, &id, timeout_ms, expected)
+            .await;
         issued.map_err(|error| coordinator_code(&error, header.version >= 4))
     };
     let (error_code, producer_id, producer_epoch) = response_fields(issued.await);
@@ -108,7 +112,7 @@ async fn join_partition(
     let name =
         PartitionName { topic_id: topic.topic_id, ..partition_name(&topic.name, partition.index) };
     let membership = Membership { id: id.clone(), producer, may_add };
-    context.broker.join_transaction(&context.caller(), &membership, &name).await
+    context.broker.transactions().join_transaction(&context.caller(), &membership, &name).await
 }
 
 /// The partitions of a request by topic, or the reason why they are rejected.
@@ -153,8 +157,11 @@ pub(super) async fn add_partitions(
     let ids: Result<Vec<_>, _> = found.iter().flat_map(|(_, all)| all).map(|(_, id)| *id).collect();
     let result = match (who, ids) {
         (Ok(who), Ok(ids)) => {
-            let added =
-                context.broker.add_transaction_partitions(&context.caller(), who, ids).await;
+            let added = context
+                .broker
+                .transactions()
+                .add_transaction_partitions(&context.caller(), who, ids)
+                .await;
             added.map_err(|error| coordinator_code(&error, header.version >= 2))
         }
         _ => Err(code::OPERATION_NOT_ATTEMPTED),
@@ -175,7 +182,11 @@ pub(super) async fn add_offsets(
             request.producer_epoch,
         )?;
         let group = GroupName::new(&request.group_id).ok_or(code::INVALID_GROUP_ID)?;
-        let added = context.broker.add_transaction_group(&context.caller(), who, &group).await;
+        let added = context
+            .broker
+            .transactions()
+            .add_transaction_group(&context.caller(), who, &group)
+            .await;
         added.map_err(|error| coordinator_code(&error, header.version >= 2))
     };
     AddOffsetsToTxnResponse {
@@ -198,7 +209,11 @@ pub(super) async fn end(
         )?;
         let verdict = if request.committed { Verdict::Commit } else { Verdict::Abort };
         let renews = header.version >= END_RENEWS;
-        let ended = context.broker.end_transaction(&context.caller(), who, verdict, renews).await;
+        let ended = context
+            .broker
+            .transactions()
+            .end_transaction(&context.caller(), who, verdict, renews)
+            .await;
         ended.map_err(|error| coordinator_code(&error, header.version >= 2))
     };
     let (error_code, producer_id, producer_epoch) = response_fields(ended.await);
@@ -244,8 +259,12 @@ pub(super) async fn commit_offsets(
         let (caller, sender) =
             (context.caller(), (member.as_ref(), instance.as_ref(), request.generation_id));
         for part in offsets.chunks(duramen_broker::limits::COMMIT_OFFSETS_MAX) {
-            let staged =
-                context.broker.stage_offsets(&caller, (&membership, &group), sender, part.to_vec());
+            let staged = context.broker.transactions().stage_offsets(
+                &caller,
+                (&membership, &group),
+                sender,
+                part.to_vec(),
+            );
             staged.await.map_err(|error| stage_code(&error))?;
         }
         Ok(())

@@ -96,7 +96,7 @@ async fn hand_over(
     partition: Option<(String, u32)>,
 ) {
     let named = partition.as_ref().map(|(topic, id)| (topic.as_str(), PartitionId::new(*id)));
-    let partitions = match broker.hand_over(&Caller::default(), named).await {
+    let partitions = match broker.admin().hand_over(&Caller::default(), named).await {
         Ok(partitions) => partitions,
         Err(error) => {
             tracing::info!(%error, "could not transfer the leadership");

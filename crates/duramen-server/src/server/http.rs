@@ -198,9 +198,10 @@ impl Session {
             return text(StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n".into());
         };
         let header = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        let caller = broker.login_with_header(remote, header).await;
+        let caller = broker.gate().login_with_header(remote, header).await;
         let (operation, cluster) = (Operation::Describe, Resource::Cluster);
-        let is_trusted = caller.as_ref().is_ok_and(|it| broker.allows(it, operation, cluster));
+        let is_trusted =
+            caller.as_ref().is_ok_and(|it| broker.gate().allows(it, operation, cluster));
         self.is_trusted.store(is_trusted, Ordering::Relaxed);
         let is_console = Console::serves(path);
         if is_console || self.pages.api.serves(path) {
@@ -214,7 +215,8 @@ impl Session {
             return self.pages.api.answer(broker, client, request).await;
         }
         if !Page::at(path).is_some_and(Page::is_open)
-            && let Err(error) = caller.and_then(|it| broker.authorize(&it, operation, cluster))
+            && let Err(error) =
+                caller.and_then(|it| broker.gate().authorize(&it, operation, cluster))
         {
             return refusal(&error);
         }

@@ -73,11 +73,11 @@ impl Security {
             env.tasks.critical("setup-token", setup),
         ];
         if let Some(jwks) = config.security.jwks.clone() {
-            broker.expect_token_verifier();
+            broker.gate().expect_token_verifier();
             let (broker, own) = (Arc::clone(broker), env.clone());
             let refresh = async move {
-                let apply = |keys, as_of| broker.set_token_verifier_as_of(keys, as_of);
-                jwks.refresh(own, || broker.unknown_token_key(), apply).await;
+                let apply = |keys, as_of| broker.gate().set_token_verifier_as_of(keys, as_of);
+                jwks.refresh(own, || broker.gate().unknown_token_key(), apply).await;
             };
             tasks.push(env.tasks.critical("jwks-refresh", refresh));
         }
@@ -87,7 +87,7 @@ impl Security {
 
 /// Stores and prints a setup token if the cluster has no administrator. The token is never logged.
 async fn offer_setup(env: Env, broker: Arc<Broker>, path: PathBuf) {
-    let token = broker.setup_token().await;
+    let token = broker.users().setup_token().await;
     let offer = move || {
         let Some(token) = token else {
             // The file of an earlier start is useless, and usually missing.

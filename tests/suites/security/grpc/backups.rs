@@ -41,6 +41,7 @@ async fn pages_of_an_export_contain_every_item_once() {
     assert!(first.more && !second.more);
     let items = first.items.iter().chain(&second.items);
     let changes = items.map(|item| Change::decode_exported(item).unwrap());
-    let access = node.node.broker.access(&node.node.admin, duramen_auth::Operation::Alter).unwrap();
+    let access =
+        node.node.broker.users().access(&node.node.admin, duramen_auth::Operation::Alter).unwrap();
     assert!(changes.eq(access.export()));
 }

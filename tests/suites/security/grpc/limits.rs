@@ -37,8 +37,9 @@ async fn sdk_lists_all_pages_of_acls() {
 #[tokio::test]
 async fn connection_with_many_users_counts_for_each_one_with_an_open_call() {
     let node = Node::start(Mode::Enforce).await;
-    let log_in =
-        async |remote: &Remote, key: &str| node.broker.login(remote, Credential::Bearer(key)).await;
+    let log_in = async |remote: &Remote, key: &str| {
+        node.broker.gate().login(remote, Credential::Bearer(key)).await
+    };
     let open = || Remote::encrypted([10, 0, 0, 1].into(), None);
     let (key, mut calls) = (node.create_user("ada").await, Vec::new());
     let remotes: Vec<_> = (0..CONNECTIONS_PER_USER).map(|_| open()).collect();

@@ -91,7 +91,7 @@ async fn stream_ends_when_its_token_expires() {
     let Node { broker, clock, .. } = &node.node;
     let [issuer, audience, name_claim] = ["issuer", "duramen", "sub"].map(str::to_owned);
     let expected = Expected { issuer, audience, name_claim };
-    broker.set_token_verifier(Verifier::new(JWKS.as_bytes(), expected).unwrap());
+    broker.gate().set_token_verifier(Verifier::new(JWKS.as_bytes(), expected).unwrap());
     let wire = node.anonymous.with_token(JWT);
     let fetch = stalled_fetch(&node, &wire).await;
     clock.set_skew_millis(JWT_EXPIRES_MS - clock.now().as_millis());
@@ -102,7 +102,8 @@ async fn stream_ends_when_its_token_expires() {
 #[tokio::test]
 async fn setup_token_creates_one_administrator() {
     let node = Node::without_users(Mode::Enforce).await;
-    let token = tokio::time::timeout(WAIT, node.broker.setup_token()).await.unwrap().unwrap();
+    let token =
+        tokio::time::timeout(WAIT, node.broker.users().setup_token()).await.unwrap().unwrap();
     let setup = connect(&node).with_token(token.expose());
     let create = |name: &str| {
         let user = CreateUserRequest {
@@ -149,6 +150,6 @@ async fn token_is_retried_while_the_keys_are_loading() {
     let node = Node::start(Mode::Enforce).await;
     let wire = connect(&node).with_token(JWT);
     assert_eq!(wire.code("Security/WhoAmI", ()).await, Code::Unauthenticated);
-    node.broker.expect_token_verifier();
+    node.broker.gate().expect_token_verifier();
     assert_eq!(wire.code("Security/WhoAmI", ()).await, Code::Unavailable);
 }

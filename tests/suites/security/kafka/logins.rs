@@ -84,7 +84,7 @@ async fn client_cannot_act_as_another_user() {
 async fn session_is_renewed_only_as_the_same_user() {
     let node = KafkaNode::start(Mode::Enforce).await;
     let [issuer, audience, name_claim] = ["test", "test", "sub"].map(str::to_owned);
-    node.broker.set_token_verifier(
+    node.broker.gate().set_token_verifier(
         jwt::Verifier::new(JWKS.as_bytes(), jwt::Expected { issuer, audience, name_claim })
             .unwrap(),
     );

@@ -13,7 +13,7 @@ async fn throttled_producers_stay_connected_and_leave_memory_to_others() {
     let entity = QuotaEntity { user: Selector::Named("ada".into()), client_id: Selector::All };
     let quota = Change::SetQuotas(entity, [(QuotaKind::ProduceBytes, Some(1_000))].into());
     for change in [Change::AddAcls(write.into()), quota] {
-        node.broker.change_access(&node.admin, change).await.unwrap();
+        node.broker.users().change_access(&node.admin, change).await.unwrap();
     }
     let (request, mut bob) = (&produce(-1, 1_000_000), node.connect_as("bob").await);
     let mut wires = Vec::new();

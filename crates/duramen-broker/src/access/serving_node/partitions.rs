@@ -156,3 +156,7 @@ impl ServingNode {
         Some((node.id, status.term))
     }
 }
+
+pub(crate) fn shown(name: &str) -> String {
+    name.chars().take(limits::SHOWN_NAME_CHARS).collect()
+}

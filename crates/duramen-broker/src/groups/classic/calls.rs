@@ -13,10 +13,9 @@ use duramen_group::{
 use duramen_types::{Term, TopicPartition};
 
 use crate::access::authorize::{Caller, Operation};
-use crate::broker::Broker;
 use crate::error::BrokerError;
 use crate::groups::shard::Shard;
-use crate::groups::{Led, unexpected};
+use crate::groups::{Groups, Led, unexpected};
 
 /// A group in the terms of the classic protocol.
 #[derive(Clone, Debug)]
@@ -32,7 +31,7 @@ pub struct ClassicDescription {
     pub members: BTreeMap<MemberId, GenerationMember>,
 }
 
-impl Broker {
+impl Groups {
     /// Handles a member's request to join. Waits until the group has its next generation. The
     /// number of the call is assigned here.
     ///
@@ -275,7 +274,7 @@ impl Broker {
 
 impl Shard {
     /// Identifies the Kafka client that commits offsets.
-    pub(in crate::groups) fn committer(
+    pub(crate) fn committer(
         &self,
         term: Term,
         group: &GroupName,

@@ -10,8 +10,9 @@ use duramen_record::{BatchView, Marker, stamp};
 use duramen_types::{Offset, ProducerEpoch, ProducerId};
 
 use crate::error::BrokerError;
+use crate::forward::values::Fetched;
 use crate::limits;
-use crate::log::fetch::{Fetched, Reader};
+use crate::log::fetch::Reader;
 
 impl Reader {
     /// Like [`Self::read_part`], but continues to the next batch with records. `skip_bytes` is what

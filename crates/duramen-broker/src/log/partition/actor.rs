@@ -21,8 +21,9 @@ use tokio::time::Instant;
 
 use super::gathering::{self, Gathering};
 use super::overlay::{Overlay, Verdict};
-use super::{ProduceItem, Produced, QueuedBytes};
+use super::{ProduceItem, QueuedBytes};
 use crate::error::BrokerError;
+use crate::forward::values::Produced;
 use crate::limits;
 
 /// A completed entry: its outcome, and the requests that wait for it.

@@ -163,10 +163,10 @@ async fn page(
     size: Size,
 ) -> Reply<Page> {
     let queue: String = context.path("queue")?;
-    let page = context.broker.peek(&context.caller, &queue, request).await?;
+    let page = context.broker.queues().peek(&context.caller, &queue, request).await?;
     let records: Vec<_> = page.messages.iter().map(|message| message.record.clone()).collect();
     let bytes = records.iter().map(|record| record.memory_bytes()).sum();
-    context.broker.pass_quota(&context.caller, QuotaKind::FetchBytes, bytes).await?;
+    context.broker.gate().pass_quota(&context.caller, QuotaKind::FetchBytes, bytes).await?;
     let known = decoders.load(context, &records).await;
     let formatting = move || {
         let Some(source) = page.source else { return Vec::new() };
@@ -212,7 +212,7 @@ pub(in crate::v1) async fn explain(
 ) -> Reply<MessageExplanations> {
     let (queue, message): (String, _) =
         (context.path("queue")?, query.message.as_deref().map(message_id).transpose()?);
-    let all = context.broker.explain(&context.caller, &queue, message.as_ref()).await?;
+    let all = context.broker.queues().explain(&context.caller, &queue, message.as_ref()).await?;
     let explanations =
         all.into_iter().map(|Explained { source, explanation, history }| MessageExplanation {
             topic: source.topic.to_string(),

@@ -18,7 +18,7 @@ use crate::{limits, settings};
 
 /// Lists the queues that this node coordinates. Clients combine the lists of all nodes.
 pub(crate) fn list(context: &Context) -> impl Iterator<Item = ListedGroup> {
-    let groups = context.broker.coordinated_queues(&context.caller()).unwrap_or_default();
+    let groups = context.broker.groups().coordinated_queues(&context.caller()).unwrap_or_default();
     groups.into_iter().map(|group| ListedGroup {
         group_id: group.to_string(),
         protocol_type: "share".to_owned(),
@@ -32,16 +32,19 @@ pub(crate) fn list(context: &Context) -> impl Iterator<Item = ListedGroup> {
 /// deletion of a consumer group with its name must not remove it.
 pub(crate) async fn delete(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
     let (broker, caller, name) = (&context.broker, context.caller(), group.as_str());
-    let retry = broker.known_queue(&caller, name)?.and_then(|it| it.settings.get("retry").cloned());
+    let retry = broker
+        .queues()
+        .known_queue(&caller, name)?
+        .and_then(|it| it.settings.get("retry").cloned());
     retry.filter(|retry| retry == "none").ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
     let mut is_used = has_members(context, group);
-    for (_, summary) in broker.describe_queue(&caller, name).await? {
+    for (_, summary) in broker.queues().describe_queue(&caller, name).await? {
         is_used |= summary.map(|it| it.leased > 0 || it.dead > 0 || !it.workers.is_empty())?;
     }
     if is_used {
         return Err(BrokerError::Group(Refusal::HasMembers));
     }
-    broker.delete_queue(&caller, name).await
+    broker.queues().delete_queue(&caller, name).await
 }
 
 /// Changes the settings of a group's queue. Setting a value creates a missing queue.
@@ -58,7 +61,8 @@ pub(crate) async fn configure(
     for key in unset {
         edit.unset.extend(settings::queue_key(&key, None)?);
     }
-    let is_missing = matches!(context.broker.known_queue(&context.caller(), name), Ok(None));
+    let is_missing =
+        matches!(context.broker.queues().known_queue(&context.caller(), name), Ok(None));
     edit.dry_run = validate_only || (is_missing && edit.set.is_empty());
     create_or_alter(context, edit).await.map_err(|error| match error {
         BrokerError::Queue(QueueError::Invalid { .. } | QueueError::UnknownSetting { .. }) => {
@@ -94,18 +98,19 @@ async fn find_offsets(
     room: &mut usize,
 ) -> Result<Vec<ShareOffsetsTopic>, Failure> {
     let (broker, caller) = (&context.broker, context.caller());
-    if broker.known_queue(&caller, &asked.group_id).map_err(failure)?.is_none() {
+    if broker.queues().known_queue(&caller, &asked.group_id).map_err(failure)?.is_none() {
         return Ok(Vec::new());
     }
     if *room == 0 {
         return Err((code::INVALID_REQUEST, "describe fewer groups in one request".to_owned()));
     }
-    let mut found = broker.describe_queue(&caller, &asked.group_id).await.map_err(failure)?;
+    let mut found =
+        broker.queues().describe_queue(&caller, &asked.group_id).await.map_err(failure)?;
     *room = room.saturating_sub(found.len());
     if let Some(only) = places(asked.topics.as_ref(), |it| (&it.topic_name, &it.partitions)) {
         found.retain(|(it, _)| only.contains(&(&*it.topic, it.id.partition.get().cast_signed())));
     }
-    let mut names = broker.topic_names(found.iter().map(|(source, _)| source.id.topic));
+    let mut names = broker.topics().topic_names(found.iter().map(|(source, _)| source.id.topic));
     names.retain(|_, name| context.is_topic_visible(name));
     let topics = by_topic(found.into_iter().map(|(source, summary)| (source.id, summary)), offsets);
     let topic = |(topic_id, partitions)| {

@@ -159,7 +159,8 @@ async fn return_messages(
         return;
     }
     let settlements = receipts.iter().map(|receipt| (*receipt, outcome.clone())).collect();
-    if let Err(error) = context.broker.settle(&context.caller(), group.as_str(), settlements).await
+    if let Err(error) =
+        context.broker.queues().settle(&context.caller(), group.as_str(), settlements).await
     {
         tracing::debug!(%group, %error, "could not return the messages of a share session");
     }
@@ -175,7 +176,8 @@ struct SessionCall<'a> {
 
 impl<'a> SessionCall<'a> {
     fn new(context: &'a Context, key: MemberKey) -> Self {
-        let queue = context.broker.known_queue(&context.caller(), key.0.as_str()).ok().flatten();
+        let queue =
+            context.broker.queues().known_queue(&context.caller(), key.0.as_str()).ok().flatten();
         let policy = queue.and_then(|queue| Policy::parse(&queue.name, &queue.settings).ok());
         Self { context, key, lease: policy.map(|policy| policy.lease) }
     }
@@ -215,7 +217,8 @@ impl<'a> SessionCall<'a> {
         };
         let settlements = found.iter().map(|&(receipt, it)| (receipt, outcome(it))).collect();
         let (broker, caller) = (&self.context.broker, self.context.caller());
-        let results = match broker.settle(&caller, self.key.0.as_str(), settlements).await {
+        let results = match broker.queues().settle(&caller, self.key.0.as_str(), settlements).await
+        {
             Ok(results) => results,
             Err(BrokerError::UnknownQueue { .. }) => vec![Settled::LeaseLost; found.len()],
             // The session keeps the receipts, so that the client can retry.
@@ -250,7 +253,11 @@ impl<'a> SessionCall<'a> {
             return None;
         }
         let request = ReceiveRequest { take, preferred: None, partitions: Some(partitions) };
-        match broker.receive(&self.context.caller(), self.key.0.as_str(), &request, account).await {
+        match broker
+            .queues()
+            .receive(&self.context.caller(), self.key.0.as_str(), &request, account)
+            .await
+        {
             Ok(received) => self.deliver(received?).await,
             // An error of one partition is enough for the client to refresh its metadata.
             Err(error) => {

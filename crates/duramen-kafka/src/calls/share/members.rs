@@ -112,9 +112,9 @@ async fn assign(
     let (broker, caller) = (&context.broker, context.caller());
     let mut existing = Vec::new();
     for topic in subscribed {
-        existing.extend(broker.known_topic(&caller, topic)?);
+        existing.extend(broker.queues().known_topic(&caller, topic)?);
     }
-    let queue = broker.known_queue(&caller, name)?;
+    let queue = broker.queues().known_queue(&caller, name)?;
     let is_new = |id| queue.as_ref().is_none_or(|queue| !queue.topics.contains_key(&id));
     let topics: Vec<_> =
         existing.iter().filter(|it| is_new(it.id)).map(|it| (it.name.clone(), 1)).collect();
@@ -131,7 +131,7 @@ async fn assign(
             _ => {}
         }
     }
-    let queue = broker.known_queue(&caller, name)?.unwrap_or_default();
+    let queue = broker.queues().known_queue(&caller, name)?.unwrap_or_default();
     existing.retain(|topic| queue.topics.contains_key(&topic.id));
     Ok(existing.iter().map(|topic| (topic.id, topic.partitions.len())).collect())
 }
@@ -176,10 +176,12 @@ async fn describe_group(
     room: &mut usize,
 ) -> Result<DescribedShareGroup, Failure> {
     let group = coordinated(context, name).await?;
-    let Some(queue) = context.broker.known_queue(&context.caller(), name).map_err(failure)? else {
+    let Some(queue) =
+        context.broker.queues().known_queue(&context.caller(), name).map_err(failure)?
+    else {
         return Err((code::GROUP_ID_NOT_FOUND, "the share group does not exist".to_owned()));
     };
-    let mut names = context.broker.topic_names(queue.topics.keys().copied());
+    let mut names = context.broker.topics().topic_names(queue.topics.keys().copied());
     names.retain(|_, name| context.is_topic_visible(name));
     let mut topic = |&(topic_id, count): &(TopicId, usize)| {
         *room = room.checked_sub(count)?;

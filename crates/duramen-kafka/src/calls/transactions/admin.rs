@@ -45,7 +45,7 @@ pub(in crate::calls) async fn list(
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
     let refused = |error_code| ListTransactionsResponse { error_code, ..Default::default() };
-    let list = match context.broker.coordinated_transactions(&context.caller()) {
+    let list = match context.broker.transactions().coordinated_transactions(&context.caller()) {
         // Clients combine the lists of all nodes, and cannot notice that ids are missing.
         Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
@@ -85,7 +85,9 @@ pub(in crate::calls) async fn describe(
     let mut transaction_states = Vec::new();
     for transactional_id in distinct(request.transactional_ids, String::clone) {
         let found = match TransactionalId::new(&transactional_id) {
-            Some(id) => context.broker.describe_transaction(&context.caller(), &id).await,
+            Some(id) => {
+                context.broker.transactions().describe_transaction(&context.caller(), &id).await
+            }
             None => Err(TransactionError::UnknownId.into()),
         };
         let answer = DescribedTransaction { transactional_id, ..Default::default() };
@@ -107,7 +109,7 @@ fn described(
 ) -> DescribedTransaction {
     let partitions: Vec<TopicPartition> =
         session.ongoing.iter().flat_map(|it| &it.participants).copied().collect();
-    let mut names = context.broker.topic_names(partitions.iter().map(|it| it.topic));
+    let mut names = context.broker.topics().topic_names(partitions.iter().map(|it| it.topic));
     let topics = partitions.chunk_by(|one, next| one.topic == next.topic).filter_map(|run| {
         let partitions = run.iter().map(|it| it.partition.get().cast_signed()).collect();
         Some(TransactionTopic { name: names.remove(&run.first()?.topic)?, partitions })
@@ -142,6 +144,7 @@ pub(in crate::calls) async fn describe_producers(
                 true => {
                     context
                         .broker
+                        .transactions()
                         .describe_producers(
                             &context.caller(),
                             &partition_name(&name, partition_index),

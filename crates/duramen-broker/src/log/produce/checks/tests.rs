@@ -4,7 +4,7 @@ use duramen_record::fuzz::seal_batches;
 use duramen_record::{BatchBuilder, PlainRecord, ProducerStamp, RecordRef};
 use duramen_types::{ProducerEpoch, ProducerId, Sequence};
 
-use super::*;
+use super::{Checks, *};
 use crate::log::produce::build;
 
 fn records(values: &[&str]) -> Vec<PlainRecord> {

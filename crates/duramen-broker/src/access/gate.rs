@@ -1,0 +1,133 @@
+//! The way from a call to the node: it is open only while the node serves, and only for callers
+//! with the permission.
+
+use std::any::Any;
+use std::sync::{Arc, OnceLock};
+
+use duramen_env::{DirLock, Env};
+use duramen_metadata::Topic;
+use duramen_node::{Lifecycle, LocalNode, NodeError, NodeOptions, find_fresh};
+use duramen_types::MetadataIndex;
+
+use super::authorize::{Caller, Guard, Operation, Resource};
+use super::logins::Logins;
+use super::serving_node::{ServingNode, shown};
+use crate::error::BrokerError;
+
+/// Admits the calls of all listeners.
+#[derive(Debug)]
+pub struct Gate {
+    pub(crate) env: Env,
+    pub(crate) options: NodeOptions,
+    pub(crate) guard: Arc<Guard>,
+    pub(crate) logins: Logins,
+    pub(crate) lifecycle: Lifecycle,
+    /// An `Arc<ServingNode>`, whose type is hidden for the same reason as in [`Lifecycle`].
+    serving: OnceLock<Box<dyn Any + Send + Sync>>,
+}
+
+impl Gate {
+    /// Opens and locks the node's data directory: see [`Lifecycle::open`].
+    pub(crate) fn open(
+        env: &Env,
+        options: NodeOptions,
+    ) -> Result<(Arc<Self>, Box<dyn DirLock>), NodeError> {
+        let guard = Guard::new(options.security.mode, Arc::clone(&env.clock));
+        let (lifecycle, lock) = Lifecycle::open(env, options.clone(), guard.access.clone())?;
+        let gate = Self {
+            env: env.clone(),
+            options,
+            guard,
+            logins: Logins::new(env),
+            lifecycle,
+            serving: OnceLock::new(),
+        };
+        Ok((Arc::new(gate), lock))
+    }
+
+    /// Leads later calls to the node, which has opened its metadata.
+    pub(crate) fn serve(&self, node: &Arc<LocalNode>) -> Arc<ServingNode> {
+        let guard = Arc::clone(&self.guard);
+        let serving = Arc::new(ServingNode { node: Arc::clone(node), guard });
+        self.serving.get_or_init(|| Box::new(Arc::clone(&serving)));
+        serving
+    }
+
+    /// Returns the node's state as a member of a running cluster.
+    ///
+    /// # Errors
+    /// Returns [`BrokerError::Starting`] until the node is a member, and
+    /// [`BrokerError::ShuttingDown`] after it was stopped.
+    pub(crate) fn local(&self) -> Result<&Arc<ServingNode>, BrokerError> {
+        self.lifecycle.check_serving()?;
+        let serving = self.serving.get().and_then(|serving| serving.downcast_ref());
+        Ok(serving.expect("a node starts its services before it registers"))
+    }
+
+    /// Authorizes a call and returns the state that serves it. Every operation calls this first.
+    pub(crate) fn admit(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<&Arc<ServingNode>, BrokerError> {
+        // A starting node does not know the permissions, and clients do not retry a refusal.
+        let local = self.local()?;
+        self.guard.authorize(caller, operation, resource)?;
+        Ok(local)
+    }
+
+    /// Like [`Self::admit`], and names the act in the audit log.
+    pub(crate) fn admit_act(
+        &self,
+        caller: &Caller,
+        (operation, resource): (Operation, Resource<'_>),
+        act: &str,
+    ) -> Result<&Arc<ServingNode>, BrokerError> {
+        let local = self.local()?;
+        self.guard.authorize_quietly(caller, operation, resource)?;
+        self.guard.audit(caller, act)?;
+        Ok(local)
+    }
+
+    /// Like [`Self::admit_act`], for acts that need Alter on the cluster.
+    pub(crate) fn admit_operator(
+        &self,
+        caller: &Caller,
+        act: &str,
+    ) -> Result<&Arc<ServingNode>, BrokerError> {
+        self.admit_act(caller, (Operation::Alter, Resource::Cluster), act)
+    }
+
+    /// Like [`Self::admit`], for calls that every authenticated caller may make.
+    pub(crate) fn admit_user(&self, caller: &Caller) -> Result<&Arc<ServingNode>, BrokerError> {
+        self.guard.authenticate(caller)?;
+        self.local()
+    }
+
+    /// Like [`Self::admit`], but also waits until this node knows the metadata up to `index`.
+    pub(crate) async fn admit_at(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        resource: Resource<'_>,
+        index: MetadataIndex,
+    ) -> Result<&Arc<ServingNode>, BrokerError> {
+        let local = self.admit(caller, operation, resource)?;
+        local.metadata().wait_for(index).await?;
+        Ok(local)
+    }
+
+    /// Authorizes an operation on a topic that a queue reads or writes, and finds the topic.
+    pub(crate) async fn open_topic(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        name: &str,
+    ) -> Result<Arc<Topic>, BrokerError> {
+        let local = self.admit(caller, operation, Resource::Topic(name))?;
+        let topic = find_fresh(local, |state| state.topic(name).cloned()).await?;
+        let topic = topic.filter(|topic| !topic.is_reserved());
+        topic.ok_or_else(|| BrokerError::UnknownTopic { name: shown(name) })
+    }
+}

@@ -1,0 +1,57 @@
+//! The services of all features, each created after those that it uses.
+
+use std::sync::Arc;
+
+use crate::access::gate::Gate;
+use crate::admin::Admin;
+use crate::backup::Backup;
+use crate::groups::Groups;
+use crate::housekeeping::Housekeeping;
+use crate::log::Log;
+use crate::options::StartOptions;
+use crate::queues::Queues;
+use crate::retention::Retention;
+use crate::schemas::Schemas;
+use crate::topics::Topics;
+use crate::transactions::Transactions;
+use crate::users::Users;
+
+/// The services of a node.
+#[derive(Debug)]
+pub(crate) struct Features {
+    pub(crate) log: Arc<Log>,
+    pub(crate) topics: Arc<Topics>,
+    pub(crate) users: Arc<Users>,
+    pub(crate) groups: Arc<Groups>,
+    pub(crate) queues: Queues,
+    pub(crate) transactions: Transactions,
+    pub(crate) schemas: Schemas,
+    pub(crate) backup: Backup,
+    pub(crate) retention: Retention,
+    pub(crate) admin: Admin,
+    pub(crate) housekeeping: Housekeeping,
+}
+
+impl Features {
+    pub(crate) fn new(gate: &Arc<Gate>, options: &StartOptions) -> Self {
+        let gate = || Arc::clone(gate);
+        let log = Arc::new(Log::new(gate()));
+        let topics = Arc::new(Topics::new(gate()));
+        let users = Arc::new(Users::new(gate()));
+        let groups = Arc::new(Groups::new(gate(), options.groups));
+        let queues = Queues::new(gate(), Arc::clone(&log), Arc::clone(&topics));
+        Self {
+            transactions: Transactions::new(gate(), Arc::clone(&log), Arc::clone(&groups)),
+            schemas: Schemas::new(gate(), Arc::clone(&log)),
+            backup: Backup::new(gate(), Arc::clone(&log), Arc::clone(&users)),
+            retention: Retention::new(queues.clone(), options.compaction_bytes_per_second),
+            admin: Admin::new(gate(), Arc::clone(&log)),
+            housekeeping: Housekeeping::new(gate()),
+            log,
+            topics,
+            users,
+            groups,
+            queues,
+        }
+    }
+}
