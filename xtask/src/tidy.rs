@@ -1,5 +1,6 @@
 //! Checks rules that neither the compiler nor clippy checks: layers, sizes, names and links.
 
+mod circles;
 mod commands;
 mod deletions;
 mod documents;
@@ -75,6 +76,7 @@ fn run(root: &Path) -> Result<Vec<Finding>, Box<dyn Error>> {
     let sdk = cargo_output(root, "tree --locked -p duramen-client --edges no-dev --prefix none")?;
     findings.extend(packages::check_sdk(&sdk));
     findings.extend(limits::check(&files));
+    findings.extend(circles::check(&files));
     for file in &files {
         findings.extend(source::check_text(file));
         if file.has_extension("rs") {

@@ -108,11 +108,11 @@ fn produced(bytes: &[u8]) -> Verdict {
 }
 
 fn batches() -> Option<Vec<u8>> {
-    let record = crate::PlainRecord {
+    let record = duramen_record::PlainRecord {
         key: Some(Bytes::from_static(b"key")),
         value: Some(Bytes::from_static(b"a value, a value, a value")),
         headers: vec![("h".to_owned(), None)],
-        ..crate::PlainRecord::default()
+        ..duramen_record::PlainRecord::default()
     };
     let now = Timestamp::from_millis(1_700_000_000_000);
     let one = produce::build(&[record.clone(), record], None, now).ok()?;
