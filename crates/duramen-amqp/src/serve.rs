@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use duramen_broker::Broker;
 use duramen_env::{Boxed, Env, Listener};
-use duramen_net::limits::ACCEPT_RETRY_WAIT;
-use tokio::sync::watch;
+use duramen_net::{Admitted, Incoming};
+use futures::future::{FutureExt as _, select};
 
 use crate::node::Node;
 use crate::{connection, limits, usage};
@@ -21,35 +21,17 @@ pub fn serve<'a>(
     Box::pin(async move {
         let node = Node::new(env, broker);
         let sweeper = env.tasks.request("amqp-sweeper", usage::sweep(Arc::clone(&node)));
-        let (stop, stopping) = watch::channel(false);
+        let mut incoming = Incoming::new(listener, None, node.broker.admission());
         // Connections end early, while the broker can still requeue their messages.
         let announced = async {
             while !node.broker.housekeeping().is_stopping() {
                 tokio::time::sleep(limits::RETRY_PAUSE).await;
             }
         };
-        tokio::pin!(shutdown, announced);
-        loop {
-            let accepted = tokio::select! {
-                        biased;
-                        () = &mut shutdown => break,
-            () = &mut announced => break,
-                        accepted = listener.accept() => accepted,
-                    };
-            let (stream, peer) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "could not accept a connection of an AMQP client");
-                    tokio::time::sleep(ACCEPT_RETRY_WAIT).await;
-                    continue;
-                }
-            };
-            let Some(place) = node.broker.take_place() else {
-                tracing::debug!(%peer, "rejected a connection: the node has too many of them");
-                continue;
-            };
-            let stream = place.occupy(stream);
-            let (node, stopping) = (Arc::clone(&node), stopping.clone());
+        let mut ending: Boxed<'_> = Box::pin(select(shutdown, Box::pin(announced)).map(drop));
+        while let Some(admitted) = incoming.next(&mut ending).await {
+            let Admitted { connection: stream, peer, stopping, .. } = admitted;
+            let node = Arc::clone(&node);
             env.tasks.connection("amqp-connection", async move {
                 if let Err(error) = Box::pin(connection::serve(node, stream, peer, stopping)).await
                 {
@@ -57,9 +39,8 @@ pub fn serve<'a>(
                 }
             });
         }
-        drop((listener, stopping, sweeper));
-        stop.send_replace(true);
-        stop.closed().await;
+        drop(sweeper);
+        incoming.close().await;
         node.expirers.stop();
     })
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use duramen_auth::QuotaKind;
 use duramen_broker::{Broker, BrokerError, Caller, random_id};
 use duramen_env::{Boxed, Env, Listener};
-use duramen_net::Place;
+use duramen_net::Incoming;
 use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::Response;
 use http::header::ACCEPT_LANGUAGE;
@@ -30,8 +30,9 @@ pub fn serve<'a>(
     Box::pin(async move {
         let (acceptor, memory) =
             (broker.gate().acceptor().clone(), Arc::clone(broker.client_memory()));
+        let incoming = Incoming::new(listener, None, broker.admission());
         let server = Arc::new(Server { env: env.clone(), broker });
-        http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
+        http1::serve(&env.tasks, incoming, acceptor, memory, server, shutdown).await;
     })
 }
 
@@ -41,10 +42,6 @@ struct Server {
 }
 
 impl Handler for Server {
-    fn take_place(&self) -> Option<Place> {
-        self.broker.take_place()
-    }
-
     async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {
         let mut response = self.try_answer(&mut request).await.unwrap_or_else(|it| it.response());
         set_header(&mut response, "x-ms-request-id", &random_id(&*self.env.random));

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_env::{Boxed, Env, Listener};
+use duramen_net::Admission;
 use duramen_net::{ClientMemory, Place, Places, Share};
 use duramen_node::{LocalNode, NodeError, Services};
 use duramen_proto::v1;
@@ -146,6 +147,12 @@ impl Broker {
     #[must_use]
     pub fn take_place(&self) -> Option<Place> {
         self.places().take(Share::Most)
+    }
+
+    /// Returns how a listener other than gRPC counts its connections: see [`Self::take_place`].
+    #[must_use]
+    pub fn admission(&self) -> Admission {
+        Admission::Clients(Arc::clone(self.places()), Share::Most)
     }
 
     /// Returns the places for the connections of all listeners.

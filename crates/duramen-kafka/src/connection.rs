@@ -121,7 +121,7 @@ impl Server {
     }
 
     /// Serves the connection until the client closes it, an error occurs, or the node stops.
-    pub(crate) async fn run(&mut self, mut stopping: watch::Receiver<bool>) -> Result<(), Ended> {
+    pub(crate) async fn run(&mut self, stopping: &mut watch::Receiver<bool>) -> Result<(), Ended> {
         let (requests, responses) = (self.requests.clone(), self.context.account.clone());
         tokio::select! {
             biased;

@@ -110,9 +110,6 @@ pub(crate) const ROOM_WAIT: Duration = Duration::from_secs(5);
 /// How long a stopping node waits for pending produce requests.
 pub(crate) const STOP_WAIT: Duration = Duration::from_secs(1);
 
-/// Delay after a failed accept, such as one with too many open files, to avoid a busy loop.
-pub(crate) const ACCEPT_RETRY: Duration = Duration::from_millis(50);
-
 /// Maximum size of a response during an import: more than a fetch requests, because a single batch
 /// can be larger.
 pub(crate) const SOURCE_RESPONSE_BYTES_MAX: u64 = 128 << 20;

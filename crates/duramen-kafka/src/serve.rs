@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use duramen_broker::{Broker, Caller};
 use duramen_env::{Boxed, Connection, Env, Listener};
-use duramen_net::{Account, Listeners, Remote};
+use duramen_net::{Account, Admitted, Incoming, Remote};
 use tokio::sync::{Semaphore, watch};
 
 use crate::calls::close_share_sessions;
@@ -21,33 +21,15 @@ pub fn serve<'a>(
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
     mut options: KafkaOptions,
-    shutdown: Boxed<'a>,
+    mut shutdown: Boxed<'a>,
 ) -> Boxed<'a> {
     Box::pin(async move {
-        let (stop, stopping) = watch::channel(false);
-        tokio::pin!(shutdown);
-        let listeners = Listeners { internal: listener, external: options.external.take() };
+        let mut incoming = Incoming::new(listener, options.external.take(), broker.admission());
         let share = Arc::default();
         let session_room = Arc::new(Semaphore::new(limits::FETCH_SESSIONS_PARTITIONS_MAX));
         for number in 0..u64::MAX {
-            let accepted = tokio::select! {
-                biased;
-                () = &mut shutdown => break,
-                accepted = listeners.accept() => accepted,
-            };
-            let (connection, peer, side) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "could not accept a connection of a Kafka client");
-                    tokio::time::sleep(limits::ACCEPT_RETRY).await;
-                    continue;
-                }
-            };
-            let Some(place) = broker.take_place() else {
-                // The client then tries another node.
-                tracing::debug!(%peer, "rejected a connection: the node has too many of them");
-                continue;
-            };
+            let Some(admitted) = incoming.next(&mut shutdown).await else { break };
+            let Admitted { connection, peer, side, stopping, .. } = admitted;
             let context = Context {
                 env: env.clone(),
                 broker: Arc::clone(&broker),
@@ -61,7 +43,7 @@ pub fn serve<'a>(
                 remote: Arc::new(Remote::plaintext(peer.ip())),
                 caller: Caller::anonymous(peer.ip()),
             };
-            let (connection, stopping) = (place.occupy(connection), stopping.clone());
+
             env.tasks.connection("kafka-connection", async move {
                 if let Err(error) =
                     Box::pin(serve_connection(context, connection, peer, stopping)).await
@@ -70,9 +52,7 @@ pub fn serve<'a>(
                 }
             });
         }
-        drop(stopping);
-        stop.send_replace(true);
-        stop.closed().await;
+        incoming.close().await;
     })
 }
 
@@ -91,7 +71,7 @@ async fn serve_connection(
     context.caller = context.broker.gate().login_with_certificate(&remote)?;
     context.remote = remote;
     let mut server = Server::new(connection, context);
-    let served = Box::pin(server.run(stopping.clone())).await;
+    let served = Box::pin(server.run(&mut stopping)).await;
     let (context, is_stopping) = (server.close(), *stopping.borrow());
     Box::pin(close_share_sessions(&context, is_stopping)).await;
     served

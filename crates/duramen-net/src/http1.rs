@@ -8,19 +8,19 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_env::{Connection, Listener, Tasks};
+use duramen_env::{Boxed, Connection, Tasks};
 use http::header::{CONNECTION, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use http_body::Body as _;
 use http_body_util::Full;
-use hyper::body::Incoming;
+pub use hyper::body::Incoming as RequestBody;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::watch;
 
 use crate::acceptor::Acceptor;
-use crate::incoming::Accepted;
+use crate::incoming::{Accepted, Admitted, Incoming};
 use crate::limits;
 use crate::memory::{Account, ClientMemory, charged};
 use crate::places::Place;
@@ -28,9 +28,6 @@ use crate::remote::Remote;
 
 /// The protocol of a listener.
 pub trait Handler: Send + Sync + 'static {
-    /// Reserves a connection until the result is dropped. With `None`, the connection is closed.
-    fn take_place(&self) -> Option<Place>;
-
     /// Answers a request. The future is dropped if the client disconnects.
     fn answer(self: &Arc<Self>, request: Request) -> impl Future<Output = Response<Bytes>> + Send;
 
@@ -80,7 +77,7 @@ pub struct Request {
     pub remote: Arc<Remote>,
     /// The memory of the connection.
     pub account: Account,
-    body: Incoming,
+    body: RequestBody,
 }
 
 impl Request {
@@ -138,36 +135,18 @@ pub fn close_after(response: &mut Response<Bytes>) {
 /// Serves a listener. Returns when `shutdown` has completed and all requests are answered.
 pub async fn serve<H: Handler>(
     tasks: &Tasks,
-    listener: Arc<dyn Listener>,
+    mut incoming: Incoming,
     acceptor: Acceptor,
     memory: Arc<ClientMemory>,
     handler: Arc<H>,
-    shutdown: impl Future<Output = ()> + Send,
+    mut shutdown: Boxed<'_>,
 ) {
-    // Notifies all connections of the shutdown, even if this future is dropped.
-    let (stopping, _) = watch::channel(());
-    tokio::pin!(shutdown);
-    loop {
-        let accepted = tokio::select! {
-            () = &mut shutdown => break,
-            accepted = listener.accept() => accepted,
-        };
-        let (connection, peer) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                tracing::warn!(%error, "could not accept a connection");
-                tokio::time::sleep(limits::ACCEPT_RETRY_WAIT).await;
-                continue;
-            }
-        };
-        let Some(place) = handler.take_place() else {
-            tracing::debug!(%peer, "rejected a connection: the node has too many of them");
-            continue;
-        };
+    while let Some(admitted) = incoming.next(&mut shutdown).await {
+        let Admitted { connection, peer, mut stopping, .. } = admitted;
         let (acceptor, handler) = (acceptor.clone(), Arc::clone(&handler));
-        let (account, mut stopping) = (Account::open(&memory), stopping.subscribe());
+        let account = Account::open(&memory);
         tasks.connection("http1-connection", async move {
-            let connection = Box::new(Accepted::new(place.occupy(connection), Arc::default()));
+            let connection = Box::new(Accepted::new(connection));
             let admitted = tokio::select! {
                 admitted = acceptor.accept(connection, peer) => admitted,
                 _ = stopping.changed() => return,
@@ -177,9 +156,7 @@ pub async fn serve<H: Handler>(
             }
         });
     }
-    drop(listener);
-    stopping.send_replace(());
-    stopping.closed().await;
+    incoming.close().await;
 }
 
 /// Answers the requests of one connection.
@@ -190,7 +167,7 @@ struct Session<H> {
 }
 
 impl<H: Handler> Session<H> {
-    async fn serve(&self, connection: Connection, mut stopping: watch::Receiver<()>) {
+    async fn serve(&self, connection: Connection, mut stopping: watch::Receiver<bool>) {
         let service = service_fn(|request| Box::pin(self.answer(request)));
         let serving = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
@@ -219,7 +196,7 @@ impl<H: Handler> Session<H> {
 
     async fn answer(
         &self,
-        request: http::Request<Incoming>,
+        request: http::Request<RequestBody>,
     ) -> Result<Response<Full<Bytes>>, Infallible> {
         let mut response = self.try_answer(request).await.unwrap_or_else(|error| {
             let mut response = self.handler.reject(error);
@@ -232,7 +209,7 @@ impl<H: Handler> Session<H> {
 
     async fn try_answer(
         &self,
-        request: http::Request<Incoming>,
+        request: http::Request<RequestBody>,
     ) -> Result<Response<Bytes>, RequestError> {
         let (head, body) = request.into_parts();
         if head.headers.contains_key(ORIGIN) || head.headers.contains_key("sec-fetch-site") {
@@ -260,10 +237,6 @@ mod tests {
     struct Measure;
 
     impl Handler for Measure {
-        fn take_place(&self) -> Option<Place> {
-            crate::Places::new(1).take(crate::Share::All)
-        }
-
         async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {
             if request.head.uri == "/never" {
                 std::future::pending::<()>().await;
@@ -287,7 +260,7 @@ mod tests {
         let account = Account::open(&ClientMemory::new(memory));
         let (session, started) =
             (Session { handler: Arc::new(Measure), remote, account }, Instant::now());
-        let (_running, stopping) = watch::channel(());
+        let (_running, stopping) = watch::channel(false);
         session.serve(Box::new(server), stopping).await;
         let mut response = String::new();
         client.read_to_string(&mut response).await.unwrap();

@@ -1,6 +1,7 @@
-//! Accepts connections. Those above the node's limit are closed immediately, so that their
-//! clients try another node.
+//! Accepts the connections of all listeners. Those above the node's limit are closed immediately,
+//! so that their clients try another node.
 
+use std::fmt;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -8,8 +9,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use duramen_env::Connection;
+use duramen_env::{Boxed, Connection, Listener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
 use tokio::time::Sleep;
 
 use crate::limits;
@@ -31,34 +33,72 @@ pub enum Admission {
 }
 
 /// A new connection.
-pub(crate) struct Admitted {
-    pub(crate) connection: Accepted,
-    pub(crate) peer: SocketAddr,
-    pub(crate) side: Side,
+pub struct Admitted {
+    /// The connection, which holds its place.
+    pub connection: Connection,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// The listener that has accepted it.
+    pub side: Side,
+    /// Becomes true when the listener stops, which then waits until this is dropped.
+    pub stopping: watch::Receiver<bool>,
     /// The number of the listener's other connections.
     pub(crate) others: usize,
     /// The place that the first call releases.
     pub(crate) until_call: Option<Place>,
 }
 
-/// The connections of a listener.
-pub(crate) struct Incoming {
+impl fmt::Debug for Admitted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Admitted").field("peer", &self.peer).finish_non_exhaustive()
+    }
+}
+
+/// The connections of a listener. Dropping it also tells them to stop.
+#[derive(Debug)]
+pub struct Incoming {
     listeners: Listeners,
     admission: Admission,
     spare: Arc<Places>,
-    /// Shared by all open connections.
-    open: Arc<()>,
+    /// Has one receiver for each open connection.
+    stop: watch::Sender<bool>,
     log: LogLimit,
 }
 
 impl Incoming {
-    pub(crate) fn new(listeners: Listeners, admission: Admission) -> Self {
-        let spare = Places::new(limits::PEER_SPARE_PLACES);
-        Self { listeners, admission, spare, open: Arc::new(()), log: LogLimit::default() }
+    /// Accepts the connections of `listener`, and of one for another network.
+    #[must_use]
+    pub fn new(
+        listener: Arc<dyn Listener>,
+        external: Option<Arc<dyn Listener>>,
+        admission: Admission,
+    ) -> Self {
+        Self {
+            listeners: Listeners { internal: listener, external },
+            admission,
+            spare: Places::new(limits::PEER_SPARE_PLACES),
+            stop: watch::Sender::new(false),
+            log: LogLimit::default(),
+        }
     }
 
-    /// Waits for the next connection. Failed accepts are logged.
-    pub(crate) async fn next(&mut self) -> Admitted {
+    /// Waits for the next connection. Returns `None` when `shutdown` completes.
+    pub async fn next(&mut self, shutdown: &mut Boxed<'_>) -> Option<Admitted> {
+        tokio::select! {
+            biased;
+            () = shutdown => None,
+            admitted = self.accept() => Some(admitted),
+        }
+    }
+
+    /// Closes the listener, tells its connections to stop, and waits until they have ended.
+    pub async fn close(self) {
+        drop(self.listeners);
+        self.stop.send_replace(true);
+        self.stop.closed().await;
+    }
+
+    async fn accept(&mut self) -> Admitted {
         loop {
             let (connection, peer, side) = match self.listeners.accept().await {
                 Ok(accepted) => accepted,
@@ -68,10 +108,10 @@ impl Incoming {
                     continue;
                 }
             };
-            let others = Arc::strong_count(&self.open) - 1;
+            let others = self.stop.receiver_count();
             if let Some((connection, until_call)) = self.admit(connection).await {
-                let connection = Accepted::new(connection, Arc::clone(&self.open));
-                return Admitted { connection, peer, side, others, until_call };
+                let stopping = self.stop.subscribe();
+                return Admitted { connection, peer, side, stopping, others, until_call };
             }
             if self.log.admit().is_some() {
                 tracing::warn!(
@@ -115,13 +155,11 @@ pub(crate) struct Accepted {
     preface_due: usize,
     /// Completes when the pending operation must fail.
     timeout: Option<Pin<Box<Sleep>>>,
-    /// Counts the connection as open.
-    _open: Arc<()>,
 }
 
 impl Accepted {
-    pub(crate) const fn new(connection: Connection, _open: Arc<()>) -> Self {
-        Self { connection, preface_due: PREFACE_BYTES, timeout: None, _open }
+    pub(crate) const fn new(connection: Connection) -> Self {
+        Self { connection, preface_due: PREFACE_BYTES, timeout: None }
     }
 
     /// Fails if an operation has been pending for too long.
@@ -197,7 +235,7 @@ mod tests {
 
     fn accepted() -> (Accepted, tokio::io::DuplexStream) {
         let (connection, peer) = tokio::io::duplex(1_000);
-        (Accepted::new(Box::new(connection), Arc::new(())), peer)
+        (Accepted::new(Box::new(connection)), peer)
     }
 
     #[tokio::test(start_paused = true)]

@@ -36,7 +36,7 @@ mod tls_error;
 pub use acceptor::{Acceptor, counted_address};
 pub use channel::{Channel, ChannelError};
 #[cfg(feature = "server")]
-pub use incoming::Admission;
+pub use incoming::{Admission, Admitted, Incoming};
 pub use memory::{Account, Charge, ClientMemory, MemoryLimits, charged};
 #[cfg(feature = "server")]
 pub use places::{Place, Places, Share};
@@ -45,5 +45,5 @@ pub use remote::{Certificate, Remote};
 #[cfg(feature = "server")]
 pub use server::{ServerOptions, serve};
 #[cfg(feature = "server")]
-pub use side::{Listeners, Side};
+pub use side::Side;
 pub use tls_error::TlsError;

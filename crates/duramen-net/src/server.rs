@@ -23,7 +23,7 @@ use crate::limits;
 use crate::memory::{Account, ClientMemory};
 use crate::places::Place;
 use crate::remote::Remote;
-use crate::side::{Listeners, Side};
+use crate::side::Side;
 
 /// Limits of one listener. The default is for other nodes, which are trusted.
 #[derive(Clone, Default)]
@@ -61,44 +61,34 @@ fn serve_boxed(
     listener: Arc<dyn Listener>,
     routes: Routes,
     options: ServerOptions,
-    shutdown: Boxed<'_>,
+    mut shutdown: Boxed<'_>,
 ) -> Boxed<'_> {
     Box::pin(async move {
-        // Notifies all connections of the shutdown, even if this future is dropped.
-        let (stopping, _) = watch::channel(());
         let routes = routes.prepare();
-        let listeners = Listeners { internal: listener, external: options.external };
-        let mut incoming = Incoming::new(listeners, options.admission);
-        tokio::pin!(shutdown);
-        loop {
-            let Admitted { connection: accepted, peer, side, others, until_call } = tokio::select! {
-                () = &mut shutdown => break,
-                accepted = incoming.next() => accepted,
-            };
+        let mut incoming = Incoming::new(listener, options.external, options.admission);
+        while let Some(admitted) = incoming.next(&mut shutdown).await {
+            let Admitted { connection, peer, side, mut stopping, others, until_call } = admitted;
             let account = options.memory.as_ref().map(Account::open);
             let window = account.as_ref().map_or(Window::NODE, |_| Window::of_client(others));
             let (acceptor, routes, own_tasks) =
                 (options.acceptor.clone(), routes.clone(), tasks.clone());
-            let mut stopping = stopping.subscribe();
+            let accepted = Box::new(Accepted::new(connection));
             tasks.connection("grpc-connection", async move {
                 let admitted = tokio::select! {
                     biased;
-                    admitted = acceptor.accept_with(Box::new(accepted), peer, Alpn::Http2) => admitted,
+                    admitted = acceptor.accept_with(accepted, peer, Alpn::Http2) => admitted,
                     _ = stopping.changed() => return,
                 };
                 let Ok((mut connection, remote)) = admitted else { return };
                 if remote.is_encrypted {
                     // The layer below TLS has counted the handshake as the preface.
-                    connection = Box::new(Accepted::new(connection, Arc::default()));
+                    connection = Box::new(Accepted::new(connection));
                 }
                 let calls = Calls { routes, account, remote, side, tasks: own_tasks, until_call };
                 serve_connection(connection, window, calls, stopping).await;
             });
         }
-        // Closes the listener while the open calls end.
-        drop(incoming);
-        stopping.send_replace(());
-        stopping.closed().await;
+        incoming.close().await;
     })
 }
 
@@ -131,7 +121,7 @@ async fn serve_connection(
     accepted: Connection,
     window: Window,
     calls: Calls,
-    mut stopping: watch::Receiver<()>,
+    mut stopping: watch::Receiver<bool>,
 ) {
     let account = calls.account.clone();
     // Another node forwards the calls of all its clients, and cancels many of them at once.

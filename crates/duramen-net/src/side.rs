@@ -45,19 +45,16 @@ impl Side {
 
 /// The listeners of one protocol.
 #[derive(Debug)]
-pub struct Listeners {
+pub(crate) struct Listeners {
     /// The listener for the nodes' own network.
-    pub internal: Arc<dyn Listener>,
+    pub(crate) internal: Arc<dyn Listener>,
     /// The listener for another network, if any.
-    pub external: Option<Arc<dyn Listener>>,
+    pub(crate) external: Option<Arc<dyn Listener>>,
 }
 
 impl Listeners {
     /// Waits for the next connection of either listener. Cancel-safe.
-    ///
-    /// # Errors
-    /// See [`Listener::accept`].
-    pub async fn accept(&self) -> io::Result<(Connection, SocketAddr, Side)> {
+    pub(crate) async fn accept(&self) -> io::Result<(Connection, SocketAddr, Side)> {
         let (accepted, side) = match &self.external {
             None => (self.internal.accept().await, Side::Internal),
             Some(external) => tokio::select! {

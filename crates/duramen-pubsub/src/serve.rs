@@ -6,8 +6,8 @@ use std::task::{Context, Poll};
 
 use duramen_broker::Broker;
 use duramen_env::{Boxed, Env, Listener};
+use duramen_net::ServerOptions;
 use duramen_net::grpc::{Charged, Parcel, respond};
-use duramen_net::{Admission, ServerOptions, Share};
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use prost::Message;
@@ -37,7 +37,7 @@ pub fn serve<'a>(
         let routes = AxumRouter::new().fallback_service(Router(node)).into();
         let acceptor = broker.gate().acceptor().clone();
         let memory = Some(Arc::clone(broker.client_memory()));
-        let admission = Admission::Clients(Arc::clone(broker.places()), Share::Most);
+        let admission = broker.admission();
         let options = ServerOptions { admission, memory, acceptor, external: None };
         let shutdown = async {
             shutdown.await;

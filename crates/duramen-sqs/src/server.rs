@@ -7,7 +7,7 @@ use bytes::Bytes;
 use duramen_auth::QuotaKind;
 use duramen_broker::{Broker, Caller, random_id};
 use duramen_env::{Boxed, Env, Listener};
-use duramen_net::Place;
+use duramen_net::Incoming;
 use duramen_net::http1::{self, Handler, Request, RequestError};
 use http::{HeaderValue, Method, Response};
 use serde_json::Value;
@@ -36,8 +36,9 @@ pub fn serve<'a>(
             (broker.gate().acceptor().clone(), Arc::clone(broker.client_memory()));
         let (moves, unverified) =
             (MoveTasks::default(), Semaphore::new(limits::UNVERIFIED_BYTES_MAX));
+        let incoming = Incoming::new(listener, None, broker.admission());
         let server = Arc::new(Server { env: env.clone(), broker, moves, unverified });
-        http1::serve(&env.tasks, listener, acceptor, memory, server, shutdown).await;
+        http1::serve(&env.tasks, incoming, acceptor, memory, server, shutdown).await;
     })
 }
 
@@ -54,10 +55,6 @@ struct Server {
 struct Verified(AtomicBool);
 
 impl Handler for Server {
-    fn take_place(&self) -> Option<Place> {
-        self.broker.take_place()
-    }
-
     async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {
         let signature = Signature::of(&request.head);
         let mut response = match self.log_in(&mut request, signature.as_ref()).await {

@@ -3,29 +3,26 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use duramen_broker::{Broker, BrokerError, Operation, Resource};
+use duramen_env::Boxed;
 use duramen_env::{Connection, Env, Listener, TaskHandle, Tasks};
 use duramen_http::{Api, Body, Client, Console};
+use duramen_net::http1::RequestBody;
 use duramen_net::{Acceptor, Account, Remote, counted_address};
+use duramen_net::{Admission, Admitted, Incoming};
 use duramen_report::escape;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::Semaphore;
 
 use crate::limits;
-
-/// Delay after a failed accept, which may be caused by a lack of file descriptors.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 const ROUTES: [(&str, Page); 3] =
     [("/metrics", Page::Metrics), ("/health/live", Page::Live), ("/health/ready", Page::Ready)];
@@ -79,43 +76,30 @@ pub(super) async fn serve(
     acceptor: Acceptor,
     broker: OpenedBroker,
     pages: Arc<Pages>,
-    shutdown: impl Future<Output = ()> + Send,
+    mut shutdown: Boxed<'_>,
 ) {
     let (mut places, rendering) = (Vec::new(), Arc::new(Semaphore::new(1)));
-    tokio::pin!(shutdown);
-    loop {
-        let accepted = tokio::select! {
-            () = &mut shutdown => break,
-            accepted = listener.accept() => accepted,
+    let mut incoming = Incoming::new(listener, None, Admission::Unlimited);
+    while let Some(Admitted { connection, peer, .. }) = incoming.next(&mut shutdown).await {
+        let reservation = make_room(&mut places, || broker.get()?.take_place());
+        let connection = match reservation.clone() {
+            Some(place) => place.occupy(connection),
+            None => connection,
         };
-        match accepted {
-            Ok((connection, peer)) => {
-                let reservation = make_room(&mut places, || broker.get()?.take_place());
-                let connection = match reservation.clone() {
-                    Some(place) => place.occupy(connection),
-                    None => connection,
-                };
-                let (broker, pages, is_trusted) =
-                    (Arc::clone(&broker), Arc::clone(&pages), Arc::default());
-                let session = Session {
-                    tasks: env.tasks.clone(),
-                    rendering: Arc::clone(&rendering),
-                    acceptor: acceptor.clone(),
-                    account: broker.get().map(|broker| Account::open(broker.client_memory())),
-                    broker,
-                    pages,
-                    is_trusted: Arc::clone(&is_trusted),
-                };
-                let task = env.tasks.request("http-connection", session.serve(connection, peer));
-                places.push(Place { address: peer.ip(), is_trusted, task, reservation });
-                // A displaced connection keeps its file until its task runs.
-                tokio::task::yield_now().await;
-            }
-            Err(error) => {
-                tracing::warn!(%error, "could not accept an HTTP connection");
-                tokio::time::sleep(ACCEPT_RETRY).await;
-            }
-        }
+        let (broker, pages, is_trusted) = (Arc::clone(&broker), Arc::clone(&pages), Arc::default());
+        let session = Session {
+            tasks: env.tasks.clone(),
+            rendering: Arc::clone(&rendering),
+            acceptor: acceptor.clone(),
+            account: broker.get().map(|broker| Account::open(broker.client_memory())),
+            broker,
+            pages,
+            is_trusted: Arc::clone(&is_trusted),
+        };
+        let task = env.tasks.request("http-connection", session.serve(connection, peer));
+        places.push(Place { address: peer.ip(), is_trusted, task, reservation });
+        // A displaced connection keeps its file until its task runs.
+        tokio::task::yield_now().await;
     }
     places.into_iter().for_each(|place| place.task.detach());
 }
@@ -189,7 +173,7 @@ impl Session {
         }
     }
 
-    async fn answer(&self, remote: &Arc<Remote>, request: Request<Incoming>) -> Response<Body> {
+    async fn answer(&self, remote: &Arc<Remote>, request: Request<RequestBody>) -> Response<Body> {
         let path = request.uri().path();
         let Some(broker) = self.broker.get() else {
             if Page::at(path).is_some_and(Page::is_open) {

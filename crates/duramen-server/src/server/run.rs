@@ -176,8 +176,14 @@ fn serve_http(
     pages: Arc<Pages>,
     over: impl Future<Output = ()> + Send + 'static,
 ) -> TaskHandle<()> {
-    let serving =
-        http::serve(env.clone(), listener, acceptor.clone(), Arc::clone(broker), pages, over);
+    let serving = http::serve(
+        env.clone(),
+        listener,
+        acceptor.clone(),
+        Arc::clone(broker),
+        pages,
+        Box::pin(over),
+    );
     env.tasks.critical("http-listener", serving)
 }
 
