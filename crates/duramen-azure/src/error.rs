@@ -110,9 +110,10 @@ impl From<RequestError> for Failure {
         let code = match error {
             RequestError::TooLarge(_) => Code::RequestBodyTooLarge,
             RequestError::FromBrowser => Code::AuthenticationFailed,
-            RequestError::Incomplete | RequestError::NoMemory | RequestError::TimedOut => {
-                Code::ServerBusy
-            }
+            RequestError::Incomplete
+            | RequestError::Stalled
+            | RequestError::NoMemory
+            | RequestError::TimedOut => Code::ServerBusy,
         };
         code.because(error)
     }

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use axum::body::Body;
 use bytes::Bytes;
 use duramen_broker::{Broker, Caller};
+use duramen_net::http1::{self, RequestError};
 use duramen_net::{Account, charged};
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Response, StatusCode};
-use http_body_util::BodyExt as _;
+
 use serde::Serialize;
 
 use crate::error::Failure;
-use crate::limits;
 
 pub(crate) type Reply = Result<Response<Body>, Failure>;
 
@@ -72,28 +72,15 @@ pub(crate) fn respond(status: StatusCode, body: Bytes) -> Response<Body> {
 
 /// Reads a body within the limits for size, time and memory.
 pub(crate) async fn read_body(
-    mut body: Body,
+    body: Body,
     bytes_max: usize,
     account: &Account,
 ) -> Result<Bytes, Failure> {
-    let reading = async {
-        let (mut bytes, mut charge) = (Vec::new(), account.empty());
-        while let Some(frame) = body.frame().await {
-            let frame = frame.map_err(|_| StatusCode::BAD_REQUEST)?;
-            let Some(data) = frame.data_ref() else { continue };
-            let size = bytes.len() + data.len();
-            if size > bytes_max {
-                return Err(StatusCode::PAYLOAD_TOO_LARGE.into());
-            }
-            if !charge.cover(size * limits::MEMORY_PER_BYTE) {
-                return Err(no_memory());
-            }
-            bytes.extend_from_slice(data);
-        }
-        Ok(charged(bytes.into(), charge))
-    };
-    let read = tokio::time::timeout(limits::BODY_TIMEOUT, reading).await;
-    read.map_err(|_| StatusCode::REQUEST_TIMEOUT)?
+    http1::read_body(body, bytes_max, account).await.map_err(|error| match error {
+        RequestError::NoMemory => no_memory(),
+        RequestError::Incomplete => StatusCode::BAD_REQUEST.into(),
+        error => error.status().into(),
+    })
 }
 
 fn no_memory() -> Failure {
@@ -106,6 +93,7 @@ mod tests {
     use duramen_net::ClientMemory;
 
     use super::*;
+    use crate::limits;
 
     async fn read(body: Body, memory: usize) -> Result<usize, u16> {
         let account = Account::open(&ClientMemory::new(memory));

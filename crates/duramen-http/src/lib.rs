@@ -11,6 +11,7 @@ mod console;
 mod error;
 mod files;
 pub mod limits;
+mod listener;
 mod origin;
 mod registry;
 mod v1;
@@ -18,6 +19,7 @@ mod v1;
 pub use api::{Api, Client};
 pub use axum::body::Body;
 pub use console::{Console, ConsoleOptions, HttpAccess};
+pub use listener::{OpenedBroker, Pages, serve};
 #[cfg(feature = "fuzz")]
 pub use registry::read_schema;
 #[cfg(feature = "fuzz")]

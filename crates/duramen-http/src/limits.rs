@@ -11,12 +11,6 @@ pub const SETTINGS_BYTES_MAX: usize = 4 << 10;
 /// Size of the schemas in one list. A longer list must be read in pages.
 pub const LIST_BYTES_MAX: usize = 8 << 20;
 
-/// Memory per byte of a body: the body, its parsed form, and a copy that is sent to the leader.
-pub const MEMORY_PER_BYTE: usize = 4;
-
-/// Time for receiving a body, so that a stalled client does not hold memory.
-pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Size of the body of a login: the largest token and the JSON around it.
 pub const LOGIN_BYTES_MAX: usize = 20 << 10;
 
@@ -134,3 +128,16 @@ pub const SESSIONS_MAX: usize = 4_096;
 
 /// The same for one user, so that one user cannot end the logins of others.
 pub const USER_SESSIONS_MAX: usize = 32;
+
+/// HTTP connections that a node always accepts, so that clients cannot keep health checks out.
+pub const HTTP_CONNECTIONS: usize = 64;
+
+/// HTTP connections while the node has files left for clients. Many applications may start together
+/// and ask for their schemas.
+pub const HTTP_CONNECTIONS_MAX: usize = 1_024;
+
+/// Buffer of an HTTP connection. It must hold the head of a request with the largest token.
+pub const HTTP_BUFFER_BYTES: usize = 64 << 10;
+
+/// Time limit for receiving the head of an HTTP request.
+pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,13 +6,15 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::{Boxed, Connection, Tasks};
+use futures::future::{FutureExt as _, OptionFuture};
 use http::header::{CONNECTION, ORIGIN, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
-use http_body::Body as _;
+use http_body::Body;
 use http_body_util::Full;
 pub use hyper::body::Incoming as RequestBody;
 use hyper::service::service_fn;
@@ -23,7 +25,6 @@ use crate::acceptor::Acceptor;
 use crate::incoming::{Accepted, Admitted, Incoming};
 use crate::limits;
 use crate::memory::{Account, ClientMemory, charged};
-use crate::places::Place;
 use crate::remote::Remote;
 
 /// The protocol of a listener.
@@ -41,9 +42,12 @@ pub enum RequestError {
     /// The body exceeds this number of bytes.
     #[error("the body of the request has more than {0} bytes")]
     TooLarge(usize),
-    /// The body has ended early or was too slow.
+    /// The body has ended early.
     #[error("the body of the request did not arrive completely")]
     Incomplete,
+    /// The body was too slow.
+    #[error("the body of the request did not arrive in time")]
+    Stalled,
     /// There is no memory for the request or its response.
     #[error("the memory for clients is in use: try again")]
     NoMemory,
@@ -61,7 +65,7 @@ impl RequestError {
     pub const fn status(self) -> StatusCode {
         match self {
             Self::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
-            Self::Incomplete => StatusCode::REQUEST_TIMEOUT,
+            Self::Incomplete | Self::Stalled => StatusCode::REQUEST_TIMEOUT,
             Self::NoMemory | Self::TimedOut => StatusCode::SERVICE_UNAVAILABLE,
             Self::FromBrowser => StatusCode::FORBIDDEN,
         }
@@ -95,29 +99,12 @@ impl Request {
         format!("{scheme}://{}", host.unwrap_or("localhost"))
     }
 
-    /// Reads the body. It is charged with its copies until the result is dropped.
+    /// Reads the body: see [`read_body`].
     ///
     /// # Errors
     /// [`RequestError`].
     pub async fn read_body(&mut self, bytes_max: usize) -> Result<Bytes, RequestError> {
-        let reading = async {
-            let (mut bytes, mut charge) = (Vec::new(), self.account.empty());
-            while let Some(frame) = poll_fn(|it| Pin::new(&mut self.body).poll_frame(it)).await {
-                let frame = frame.map_err(|_| RequestError::Incomplete)?;
-                let Some(data) = frame.data_ref() else { continue };
-                let size = bytes.len() + data.len();
-                if size > bytes_max {
-                    return Err(RequestError::TooLarge(bytes_max));
-                }
-                if !charge.cover(size.saturating_mul(limits::HTTP1_MEMORY_PER_BYTE)) {
-                    return Err(RequestError::NoMemory);
-                }
-                bytes.extend_from_slice(data);
-            }
-            Ok(charged(bytes.into(), charge))
-        };
-        let read = tokio::time::timeout(limits::HTTP1_BODY_TIMEOUT, reading).await;
-        read.map_err(|_| RequestError::Incomplete)?
+        read_body(&mut self.body, bytes_max, &self.account).await
     }
 }
 
@@ -125,6 +112,36 @@ impl Request {
 #[must_use]
 pub fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
     str::from_utf8(head.headers.get(name)?.as_bytes()).ok()
+}
+
+/// Reads a body within the limits for size, time and memory.
+/// It is charged with its copies until the result is dropped.
+///
+/// # Errors
+/// [`RequestError`].
+pub async fn read_body(
+    mut body: impl Body<Data = Bytes> + Unpin,
+    bytes_max: usize,
+    account: &Account,
+) -> Result<Bytes, RequestError> {
+    let reading = async {
+        let (mut bytes, mut charge) = (Vec::new(), account.empty());
+        while let Some(frame) = poll_fn(|it| Pin::new(&mut body).poll_frame(it)).await {
+            let frame = frame.map_err(|_| RequestError::Incomplete)?;
+            let Some(data) = frame.data_ref() else { continue };
+            let size = bytes.len() + data.len();
+            if size > bytes_max {
+                return Err(RequestError::TooLarge(bytes_max));
+            }
+            if !charge.cover(size.saturating_mul(limits::HTTP1_MEMORY_PER_BYTE)) {
+                return Err(RequestError::NoMemory);
+            }
+            bytes.extend_from_slice(data);
+        }
+        Ok(charged(bytes.into(), charge))
+    };
+    let read = tokio::time::timeout(limits::HTTP1_BODY_TIMEOUT, reading).await;
+    read.map_err(|_| RequestError::Stalled)?
 }
 
 /// Makes the server close the connection after this response.
@@ -159,7 +176,55 @@ pub async fn serve<H: Handler>(
     incoming.close().await;
 }
 
-/// Answers the requests of one connection.
+/// The limits for the head of a request.
+#[derive(Clone, Copy, Debug)]
+pub struct HeadLimits {
+    /// The time until it is complete, which also ends an idle connection.
+    pub timeout: Duration,
+    /// The size of the read buffer that must hold it.
+    pub bytes: usize,
+}
+
+/// Answers the requests of a connection until it ends, or holds memory that others need. When the
+/// listener stops, the current request is the last one.
+pub async fn serve_connection<B, F>(
+    connection: Connection,
+    head: HeadLimits,
+    account: Option<&Account>,
+    mut stopping: watch::Receiver<bool>,
+    answer: impl Fn(http::Request<RequestBody>) -> F,
+) where
+    B: Body<Data = Bytes> + 'static,
+    B::Error: std::error::Error + Send + Sync,
+    F: Future<Output = Response<B>>,
+{
+    let service = service_fn(|request| Box::pin(answer(request).map(Ok::<_, Infallible>)));
+    let serving = hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(head.timeout)
+        .max_buf_size(head.bytes)
+        .writev(true)
+        .serve_connection(TokioIo::new(connection), service);
+    tokio::pin!(serving);
+    let mut is_stopping = false;
+    loop {
+        tokio::select! {
+            ended = &mut serving => {
+                if let Err(error) = ended {
+                    tracing::debug!(%error, "a connection ended");
+                }
+                return;
+            }
+            Some(()) = OptionFuture::from(account.map(Account::must_close)) => return,
+            _ = stopping.changed(), if !is_stopping => {
+                is_stopping = true;
+                serving.as_mut().graceful_shutdown();
+            }
+        }
+    }
+}
+
+/// Passes the requests of one connection to a handler.
 struct Session<H> {
     handler: Arc<H>,
     remote: Arc<Remote>,
@@ -167,44 +232,21 @@ struct Session<H> {
 }
 
 impl<H: Handler> Session<H> {
-    async fn serve(&self, connection: Connection, mut stopping: watch::Receiver<bool>) {
-        let service = service_fn(|request| Box::pin(self.answer(request)));
-        let serving = hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(limits::HTTP1_HEAD_TIMEOUT)
-            .max_buf_size(limits::HTTP1_BUFFER_BYTES)
-            .writev(true)
-            .serve_connection(TokioIo::new(connection), service);
-        tokio::pin!(serving);
-        let mut is_stopping = false;
-        loop {
-            tokio::select! {
-                ended = &mut serving => {
-                    if let Err(error) = ended {
-                        tracing::debug!(%error, "a connection ended");
-                    }
-                    return;
-                }
-                () = self.account.must_close() => return,
-                _ = stopping.changed(), if !is_stopping => {
-                    is_stopping = true;
-                    serving.as_mut().graceful_shutdown();
-                }
-            }
-        }
+    async fn serve(&self, connection: Connection, stopping: watch::Receiver<bool>) {
+        let head =
+            HeadLimits { timeout: limits::HTTP1_HEAD_TIMEOUT, bytes: limits::HTTP1_BUFFER_BYTES };
+        serve_connection(connection, head, Some(&self.account), stopping, |it| self.answer(it))
+            .await;
     }
 
-    async fn answer(
-        &self,
-        request: http::Request<RequestBody>,
-    ) -> Result<Response<Full<Bytes>>, Infallible> {
+    async fn answer(&self, request: http::Request<RequestBody>) -> Response<Full<Bytes>> {
         let mut response = self.try_answer(request).await.unwrap_or_else(|error| {
             let mut response = self.handler.reject(error);
             close_after(&mut response);
             response
         });
         response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        Ok(response.map(Full::new))
+        response.map(Full::new)
     }
 
     async fn try_answer(
@@ -253,7 +295,7 @@ mod tests {
     }
 
     /// Returns the body of the response, and the time until the server has closed the connection.
-    async fn exchange(request: &str, memory: usize) -> (String, std::time::Duration) {
+    async fn exchange(request: &str, memory: usize) -> (String, Duration) {
         let (server, mut client) = tokio::io::duplex(1 << 20);
         client.write_all(request.as_bytes()).await.unwrap();
         let remote = Arc::new(Remote::plaintext([127, 0, 0, 1].into()));
@@ -295,7 +337,7 @@ mod tests {
     async fn every_step_of_an_http1_request_has_a_deadline() {
         let cases = [
             ("POST / HT".to_owned(), "", limits::HTTP1_HEAD_TIMEOUT),
-            (post("host: h", 2, 1), "Incomplete", limits::HTTP1_BODY_TIMEOUT),
+            (post("host: h", 2, 1), "Stalled", limits::HTTP1_BODY_TIMEOUT),
             ("GET /never HTTP/1.1\r\n\r\n".to_owned(), "TimedOut", limits::HTTP1_ANSWER_TIMEOUT),
             (post("host: h", 1, 1), "http://h 1", limits::HTTP1_HEAD_TIMEOUT),
         ];

@@ -2,19 +2,6 @@
 
 use std::time::Duration;
 
-/// HTTP connections that a node always accepts, so that clients cannot keep health checks out.
-pub(crate) const HTTP_CONNECTIONS: usize = 64;
-
-/// HTTP connections while the node has files left for clients. Many applications may start together
-/// and ask for their schemas.
-pub(crate) const HTTP_CONNECTIONS_MAX: usize = 1_024;
-
-/// Buffer of an HTTP connection. It must hold the head of a request with the largest token.
-pub(crate) const HTTP_BUFFER_BYTES: usize = 64 << 10;
-
-/// Time limit for receiving the head of an HTTP request.
-pub(crate) const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Maximum size of the key set that verifies tokens. Usual ones have a few kilobytes.
 pub(crate) const JWKS_BYTES_MAX: usize = 1 << 20;
 

@@ -6,7 +6,7 @@ mod console;
 mod external;
 mod faults;
 pub(crate) mod health;
-mod http;
+
 mod jwks;
 mod notify;
 mod panics;

@@ -134,9 +134,10 @@ impl From<RequestError> for Failure {
         let code = match error {
             RequestError::TooLarge(_) => Code::InvalidParameterValue,
             RequestError::FromBrowser => Code::AccessDenied,
-            RequestError::Incomplete | RequestError::NoMemory | RequestError::TimedOut => {
-                Code::ServiceUnavailable
-            }
+            RequestError::Incomplete
+            | RequestError::Stalled
+            | RequestError::NoMemory
+            | RequestError::TimedOut => Code::ServiceUnavailable,
         };
         code.because(error)
     }

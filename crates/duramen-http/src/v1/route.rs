@@ -168,7 +168,7 @@ fn json_memory(body: &[u8]) -> Reply<usize> {
 /// Parses a body. The charge covers the memory of the result.
 fn parse<I: Input>(body: &Bytes, account: &Account) -> Reply<(I, Charge)> {
     // The charge of the body already covers its parsed forms up to this size.
-    let covered = body.len() * (limits::MEMORY_PER_BYTE - 1);
+    let covered = body.len() * (duramen_net::limits::HTTP1_MEMORY_PER_BYTE - 1);
     let memory = account.charge(I::memory(body)?.saturating_sub(covered));
     let memory = memory.ok_or_else(ApiError::no_memory)?;
     Ok((I::read(body)?, memory))

@@ -12,7 +12,7 @@ use duramen_command::limits::STOP_TIMEOUT;
 use duramen_command::signals::Signals;
 use duramen_env::{BufferedDisk, Env, Listener, RealNet, TaskHandle};
 use duramen_grpc::GrpcOptions;
-use duramen_http::{Api, Console};
+use duramen_http::{Api, Console, OpenedBroker, Pages};
 use duramen_kafka::KafkaOptions;
 use duramen_net::Acceptor;
 use duramen_types::{FeatureLevel, NodeId};
@@ -28,7 +28,7 @@ use super::Stdin;
 use super::config::ServerConfig;
 use super::external::ExternalConfig;
 use super::faults::{Faults, Orders};
-use super::http::{self, OpenedBroker, Pages};
+
 use super::notify;
 use super::panics;
 use super::protocols::Protocol;
@@ -165,7 +165,8 @@ fn pages(
     let ready = Box::new(move || node.get().ok_or("opening the data directory")?.ready());
     let (api, console) =
         (Api::new(config.schema_registry), Console::new(env, config.console.clone()));
-    Arc::new(Pages { metrics: metrics.clone(), ready, api, console })
+    let metrics = metrics.clone();
+    Arc::new(Pages { metrics: Box::new(move || metrics.render()), ready, api, console })
 }
 
 fn serve_http(
@@ -176,7 +177,7 @@ fn serve_http(
     pages: Arc<Pages>,
     over: impl Future<Output = ()> + Send + 'static,
 ) -> TaskHandle<()> {
-    let serving = http::serve(
+    let serving = duramen_http::serve(
         env.clone(),
         listener,
         acceptor.clone(),

@@ -1,27 +1,27 @@
-//! The HTTP listener of a node: metrics, health checks, and the APIs of `duramen-http`.
+//! The HTTP listener of a node: metrics, health checks, and the way to the APIs.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
+use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use axum::body::Body;
 use duramen_broker::{Broker, BrokerError, Operation, Resource};
 use duramen_env::Boxed;
 use duramen_env::{Connection, Env, Listener, TaskHandle, Tasks};
-use duramen_http::{Api, Body, Client, Console};
-use duramen_net::http1::RequestBody;
+use duramen_net::http1::{self, HeadLimits, RequestBody};
 use duramen_net::{Acceptor, Account, Remote, counted_address};
 use duramen_net::{Admission, Admitted, Incoming};
 use duramen_report::escape;
 use http::header::{AUTHORIZATION, CONTENT_TYPE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::sync::Semaphore;
+use tokio::sync::watch;
 
+use crate::api::{Api, Client};
+use crate::console::Console;
 use crate::limits;
 
 const ROUTES: [(&str, Page); 3] =
@@ -45,19 +45,26 @@ impl Page {
     }
 }
 
-/// Returns an error with the reason if the node is not ready.
-pub(super) type Ready = dyn Fn() -> Result<(), String> + Send + Sync;
-
 /// The contents of the pages.
-pub(super) struct Pages {
-    pub(super) metrics: PrometheusHandle,
-    pub(super) ready: Box<Ready>,
-    pub(super) api: Api,
-    pub(super) console: Console,
+pub struct Pages {
+    /// Returns the metrics in the text format of Prometheus.
+    pub metrics: Box<dyn Fn() -> String + Send + Sync>,
+    /// Returns an error with the reason if the node is not ready.
+    pub ready: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
+    /// The schema registry.
+    pub api: Api,
+    /// The console and the JSON API.
+    pub console: Console,
+}
+
+impl fmt::Debug for Pages {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pages").finish_non_exhaustive()
+    }
 }
 
 /// The broker, once it has opened its data directory. Health checks are answered before that.
-pub(super) type OpenedBroker = Arc<OnceLock<Arc<Broker>>>;
+pub type OpenedBroker = Arc<OnceLock<Arc<Broker>>>;
 
 /// An open connection. Dropping it closes the connection.
 struct Place {
@@ -69,8 +76,8 @@ struct Place {
     reservation: Option<duramen_net::Place>,
 }
 
-/// Serves until `shutdown` completes. Open connections end with the process.
-pub(super) async fn serve(
+/// Serves until `shutdown` completes. It does not wait for open requests, which may be endless.
+pub async fn serve(
     env: Env,
     listener: Arc<dyn Listener>,
     acceptor: Acceptor,
@@ -80,14 +87,15 @@ pub(super) async fn serve(
 ) {
     let (mut places, rendering) = (Vec::new(), Arc::new(Semaphore::new(1)));
     let mut incoming = Incoming::new(listener, None, Admission::Unlimited);
-    while let Some(Admitted { connection, peer, .. }) = incoming.next(&mut shutdown).await {
+    while let Some(admitted) = incoming.next(&mut shutdown).await {
+        let Admitted { connection, peer, stopping, .. } = admitted;
         let reservation = make_room(&mut places, || broker.get()?.take_place());
         let connection = match reservation.clone() {
             Some(place) => place.occupy(connection),
             None => connection,
         };
         let (broker, pages, is_trusted) = (Arc::clone(&broker), Arc::clone(&pages), Arc::default());
-        let session = Session {
+        let requests = Requests {
             tasks: env.tasks.clone(),
             rendering: Arc::clone(&rendering),
             acceptor: acceptor.clone(),
@@ -96,7 +104,7 @@ pub(super) async fn serve(
             pages,
             is_trusted: Arc::clone(&is_trusted),
         };
-        let task = env.tasks.request("http-connection", session.serve(connection, peer));
+        let task = env.tasks.request("http-connection", requests.serve(connection, peer, stopping));
         places.push(Place { address: peer.ip(), is_trusted, task, reservation });
         // A displaced connection keeps its file until its task runs.
         tokio::task::yield_now().await;
@@ -130,7 +138,7 @@ fn make_room(
 }
 
 /// Answers the requests of one connection.
-struct Session {
+struct Requests {
     tasks: Tasks,
     /// Allows one page of metrics at a time.
     rendering: Arc<Semaphore>,
@@ -142,35 +150,20 @@ struct Session {
     account: Option<Account>,
 }
 
-impl Session {
-    async fn serve(self, connection: Connection, peer: SocketAddr) {
+impl Requests {
+    async fn serve(
+        self,
+        connection: Connection,
+        peer: SocketAddr,
+        stopping: watch::Receiver<bool>,
+    ) {
         let Ok((connection, remote)) = self.acceptor.accept(connection, peer).await else {
             return;
         };
-        let (session, remote) = (&self, &remote);
-        let service = service_fn(move |request| async move {
-            Ok::<_, Infallible>(session.answer(remote, request).await)
-        });
-        let serving = hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(limits::HTTP_HEAD_TIMEOUT)
-            .max_buf_size(limits::HTTP_BUFFER_BYTES)
-            .serve_connection(TokioIo::new(connection), service);
-        let served = tokio::select! {
-            served = serving => served,
-            () = self.must_close() => return,
-        };
-        if let Err(error) = served {
-            tracing::debug!(%error, "an HTTP connection ended");
-        }
-    }
-
-    /// Completes if the client holds memory that others need.
-    async fn must_close(&self) {
-        match &self.account {
-            Some(account) => account.must_close().await,
-            None => std::future::pending().await,
-        }
+        let head =
+            HeadLimits { timeout: limits::HTTP_HEAD_TIMEOUT, bytes: limits::HTTP_BUFFER_BYTES };
+        let answer = |request| self.answer(&remote, request);
+        http1::serve_connection(connection, head, self.account.as_ref(), stopping, answer).await;
     }
 
     async fn answer(&self, remote: &Arc<Remote>, request: Request<RequestBody>) -> Response<Body> {
@@ -247,7 +240,7 @@ fn respond(pages: &Pages, method: &Method, path: &str, is_trusted: bool) -> Resp
     }
     match Page::at(path) {
         Some(Page::Metrics) => {
-            text(StatusCode::OK, escape::metrics(&pages.metrics.render()).into_owned())
+            text(StatusCode::OK, escape::metrics(&(pages.metrics)()).into_owned())
         }
         Some(Page::Live) => text(StatusCode::OK, "live\n".into()),
         Some(Page::Ready) => match (pages.ready)() {
@@ -273,14 +266,11 @@ fn text(status: StatusCode, body: String) -> Response<Body> {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt as _;
-    use metrics_exporter_prometheus::PrometheusBuilder;
 
     use super::*;
 
     fn pages(ready: Result<(), String>) -> Pages {
-        let recorder = PrometheusBuilder::new().build_recorder();
-        let metrics = recorder.handle();
-        metrics::with_local_recorder(&recorder, || metrics::counter!("asked_total").increment(3));
+        let metrics = Box::new(|| "asked_total 3\n".to_owned());
         let console = Console::new(&Env::real(), Default::default());
         Pages { metrics, ready: Box::new(move || ready.clone()), api: Api::new(false), console }
     }
