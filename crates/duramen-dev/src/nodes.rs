@@ -219,7 +219,7 @@ impl ClusterPlan {
         };
         let mut command = Command::new(program);
         // Variables that configure the user's own server must not affect these nodes.
-        for variable in duramen_server::variables().chain(IDENTITY_ENVIRONMENT) {
+        for variable in duramen_server::variables().chain(IDENTITY_ENVIRONMENT.map(String::from)) {
             command.env_remove(variable);
         }
         command

@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::Instant;
 
 use super::address::OFF;
-use super::config::Layer;
+use super::options::Options;
 use crate::limits;
 
 const EXAMPLES: &str = "\
@@ -62,14 +62,17 @@ pub struct HealthArgs {
 /// Runs the command.
 pub(crate) async fn run(args: HealthArgs, context: Context) -> Result<(), CliError> {
     let HealthArgs { live, wait, config, listen, http_listen, advertise, tls_dir } = args;
-    let mut flags = Layer { listen, http_listen, advertise, ..Layer::default() };
-    flags.security.tls_dir = tls_dir;
-    let layer = flags.or(Layer::load(config)?);
+    let below = Options::load(config, |name| std::env::var(name).ok())?;
+    let layer = Options {
+        listen: listen.or(below.listen),
+        http_listen: http_listen.or(below.http_listen),
+        advertise: advertise.or(below.advertise),
+        tls_dir: tls_dir.or(below.tls_dir),
+        ..below
+    };
     let address = http_address(&layer)?;
     let mut net: Arc<dyn Net> = Arc::new(Pinned { net: context.env.net, address: address.clone() });
-    if let Some(dir) =
-        layer.security.tls_dir.as_ref().filter(|_| layer.security.mode() != Mode::Off)
-    {
+    if let Some(dir) = layer.tls_dir.as_ref().filter(|_| layer.mode() != Mode::Off) {
         net = Arc::new(secure(net, dir, layer.id)?);
     }
     let name = layer.advertise.or(layer.listen).unwrap_or_else(|| address.clone());
@@ -101,7 +104,7 @@ pub(crate) async fn run(args: HealthArgs, context: Context) -> Result<(), CliErr
 }
 
 /// Returns the address at which this machine reaches the node's HTTP listener.
-fn http_address(layer: &Layer) -> Result<String, CliError> {
+fn http_address(layer: &Options) -> Result<String, CliError> {
     let (address, step) = match layer.http_listen.as_deref() {
         Some(OFF) => {
             let advice = "the node has no health checks: set its http_listen to an address";

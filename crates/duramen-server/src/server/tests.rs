@@ -88,13 +88,8 @@ pub(super) fn resolve(
     let start = ["duramen", "--config", path.to_str().unwrap()];
     let line = Line::try_parse_from(start.iter().chain(flags)).map_err(|it| it.to_string())?;
     let read = |name: &str| variables.iter().find(|it| it.0 == name).map(|it| it.1.into());
-    let combine = || {
-        let file = Layer::from_file(line.server.config.as_ref().unwrap())?;
-        let mut flags = line.server.layer();
-        (flags.log, flags.log_format) = (line.global.log, line.global.log_format);
-        ServerConfig::new(flags.or(Layer::from_environment(read)?).or(file))
-    };
-    combine().map_err(|error| error.to_string())
+    let log = LogOptions { filter: line.global.log, format: line.global.log_format };
+    line.server.resolve(log, read).map_err(|error| error.to_string())
 }
 
 /// Returns the value that an option has in the end, in lower case.
@@ -200,7 +195,7 @@ fn flags_override_variables_and_variables_override_the_file() {
 fn every_variable_is_listed() {
     let keys = OPTIONS.iter().map(|(key, _)| *key).chain(["insecure", "config"]);
     let mut expected: Vec<String> = keys.map(variable).collect();
-    let mut listed: Vec<String> = variables().map(String::from).collect();
+    let mut listed: Vec<String> = variables().collect();
     expected.sort();
     listed.sort();
     assert_eq!(listed, expected);
@@ -324,7 +319,7 @@ fn directory_need_not_be_unicode() {
     let dir = std::ffi::OsStr::from_bytes(b"\xff");
     let flags = ["duramen", "--id=1", "--seed=a:1", "--dir"].map(AsRef::as_ref);
     let line = Line::parse_from(flags.into_iter().chain([dir]));
-    assert_eq!(ServerConfig::new(line.server.layer()).unwrap().dir, dir);
+    assert_eq!(line.server.resolve(LogOptions::default(), |_| None).unwrap().dir, dir);
 }
 
 #[test]
