@@ -14,5 +14,7 @@ mod kafka;
 mod peers;
 #[path = "security/schemas.rs"]
 mod schemas;
+#[path = "security/session.rs"]
+mod session;
 #[path = "security/wire.rs"]
 mod wire;

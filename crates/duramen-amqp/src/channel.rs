@@ -11,7 +11,6 @@ use amq_protocol::protocol::exchange::AMQPMethod as Exchange;
 use amq_protocol::protocol::queue::AMQPMethod as Queue;
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, exchange, queue};
 use amq_protocol::types::ShortString;
-use duramen_auth::QuotaKind;
 use tokio::sync::mpsc;
 
 use crate::client::Client;
@@ -128,8 +127,8 @@ impl Channel {
             if id == format::CHANNEL_CLOSE || self.client.failure().is_some() {
                 return Ok(id == format::CHANNEL_CLOSE);
             }
-            self.client.wait_for_quota(QuotaKind::Requests).await;
-            self.client.charge_quota(QuotaKind::Requests, 1);
+            self.client.session.requests().wait().await;
+            self.client.session.requests().count(1);
             if !is_batched(id) {
                 Box::pin(self.execute(&first.method)).await.map_err(|failure| (failure, id))?;
                 continue;

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use duramen_auth::QuotaKind;
-use duramen_broker::{Caller, Operation, Resource};
+use duramen_broker::{Operation, Resource, Session};
 use duramen_net::Account;
 use tokio::sync::{Semaphore, watch};
 
@@ -28,7 +27,7 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) node: Arc<Node>,
-    pub(crate) caller: Caller,
+    pub(crate) session: Session,
     /// Identifies the connection in the cluster.
     pub(crate) owner: Owner,
     pub(crate) outbox: Outbox,
@@ -46,7 +45,8 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn new(node: Arc<Node>, agreement: Agreement) -> Self {
         Self {
-            caller: agreement.caller,
+            // A message counts with all its copies, and a client is delayed but never rejected.
+            session: agreement.session.self_metered(),
             owner: Owner {
                 node: node.broker.housekeeping().node_id(),
                 connection: node.env.random.next_u64(),
@@ -63,16 +63,7 @@ impl Client {
 
     /// Authorizes an operation on a Duramen queue.
     pub(crate) fn authorize(&self, operation: Operation, queue: &str) -> Result<(), Failure> {
-        Ok(self.node.broker.gate().authorize(&self.caller, operation, Resource::Queue(queue))?)
-    }
-
-    /// Waits until the client is within a quota.
-    pub(crate) async fn wait_for_quota(&self, kind: QuotaKind) {
-        self.node.broker.gate().wait_for_quota(&self.caller, kind).await;
-    }
-
-    pub(crate) fn charge_quota(&self, kind: QuotaKind, amount: usize) {
-        self.node.broker.gate().charge_quota(&self.caller, kind, amount as u64);
+        Ok(self.session.authorize(operation, Resource::Queue(queue))?)
     }
 
     /// Closes the connection. Only the first failure is sent to the client.

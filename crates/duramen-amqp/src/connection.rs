@@ -63,7 +63,7 @@ pub(crate) async fn serve(
         () = stopped(&mut stopping) => Err(Code::ConnectionForced.because("the node is stopping")),
         () = requests.must_close() => abort(stalled()),
         () = client.account.must_close() => abort(stalled()),
-        error = node.broker.gate().withdrawn(&client.caller) => abort(error.into()),
+        error = client.session.ended() => abort(error.into()),
         ended = channels.run(&mut reader) => ended,
     };
     client.phase.send_if_modified(|phase| {

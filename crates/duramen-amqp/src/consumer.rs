@@ -9,8 +9,7 @@ use std::time::Duration;
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::protocol::queue;
 use amq_protocol::types::{AMQPValue, ShortString};
-use duramen_auth::QuotaKind;
-use duramen_broker::{Caller, Operation, ReceiveRequest, Received, Source};
+use duramen_broker::{Operation, ReceiveRequest, Received, Session, Source};
 use duramen_env::TaskHandle;
 use duramen_net::{Account, Charge};
 use duramen_queue::{Outcome, Take};
@@ -81,7 +80,7 @@ impl Channel {
         };
         let queue = client.open_queue(Operation::Read, &name).await?;
         let counted = node.add_consumer(&queue, consume.exclusive).await?;
-        node.expire_messages(&client.caller, &queue);
+        node.expire_messages(&client.session, &queue);
         if !consume.nowait {
             self.send(Basic::ConsumeOk(basic::ConsumeOk { consumer_tag: tag.clone() }));
         }
@@ -149,23 +148,23 @@ impl Channel {
 
     /// Sends the next message of a queue. Returns `false` if there is none.
     pub(crate) async fn get(&self, name: &str, no_ack: bool) -> Result<bool, Failure> {
-        let Client { node, caller, account, .. } = &*self.client;
+        let Client { node, session, account, .. } = &*self.client;
         let queue = self.client.open_queue(Operation::Read, name).await?;
         if self.deliveries.state.borrow().room() == 0 {
             let reason = format!("the channel holds {} messages", limits::UNACKNOWLEDGED_MAX);
             return Err(Code::PreconditionFailed.because(reason));
         }
         node.note_use(&queue).await?;
-        self.client.wait_for_quota(QuotaKind::FetchBytes).await;
-        let request = ready_messages(caller, self.client.owner.connection, 1, None);
+        self.client.session.reads().wait().await;
+        let request = ready_messages(session, self.client.owner.connection, 1, None);
         while let Some(taken) =
-            with_retries(|| node.take(caller, &queue, &request, account)).await?
+            with_retries(|| node.take(session, &queue, &request, account)).await?
         {
             if taken.messages.is_empty() {
                 continue;
             }
             // The count is only a hint.
-            let message_count = node.count_messages(caller, &queue).await.map_or(0, |it| it.ready);
+            let message_count = node.count_messages(session, &queue).await.map_or(0, |it| it.ready);
             let method = |message: &Message, delivery_tag, redelivered| {
                 let (exchange, routing_key) =
                     (short(&message.exchange), short(&message.routing_key));
@@ -216,7 +215,7 @@ impl Feed {
                 false => tokio::select! {
                     biased;
                     () = self.stopping() => break,
-                    found = client.node.broker.queues().wait_for_message(&client.caller, self.queue.name()) => {
+                    found = client.node.broker.queues().wait_for_message(&client.session, self.queue.name()) => {
                         found.map_err(Failure::from)
                     }
                 },
@@ -243,12 +242,12 @@ impl Feed {
     /// Waits for credit and sends the ready messages. Returns whether the queue may have more.
     async fn deliver(&self, is_announced: bool) -> Result<bool, Failure> {
         let client = &self.deliveries.client;
-        let Client { node, caller, account, .. } = &**client;
+        let Client { node, session, account, .. } = &**client;
         let reserving = async {
             let credit = self.needs_ack.then(|| self.deliveries.reserve(self.id));
             let credit = futures::future::OptionFuture::from(credit).await;
             client.outbox.room().await;
-            client.wait_for_quota(QuotaKind::FetchBytes).await;
+            client.session.reads().wait().await;
             credit
         };
         let credit = tokio::select! {
@@ -257,8 +256,8 @@ impl Feed {
             credit = reserving => credit,
         };
         let count = credit.as_ref().map_or(limits::BATCH_MESSAGES, |credit| credit.messages);
-        let request = ready_messages(caller, self.id, count, None);
-        let Some(taken) = node.take(caller, &self.queue, &request, account).await? else {
+        let request = ready_messages(session, self.id, count, None);
+        let Some(taken) = node.take(session, &self.queue, &request, account).await? else {
             drop(credit);
             if is_announced {
                 sleep(limits::EMPTY_TAKE_PAUSE).await;
@@ -267,7 +266,7 @@ impl Feed {
         };
         if self.stopping().now_or_never().is_some() {
             let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
-            return node.settle(caller, releases.collect()).await.map(|()| false);
+            return node.settle(session, releases.collect()).await.map(|()| false);
         }
         let has_more = taken.messages.len() == count;
         let method = |message: &Message, delivery_tag, redelivered| {
@@ -333,8 +332,8 @@ impl Deliveries {
             bytes += properties.len() + message.body.len();
         }
         self.client.outbox.keep(taken.charge);
-        self.client.charge_quota(QuotaKind::FetchBytes, bytes);
-        self.client.node.settle(&self.client.caller, settlements).await.map(|()| bytes > 0)
+        self.client.session.reads().count(bytes);
+        self.client.node.settle(&self.client.session, settlements).await.map(|()| bytes > 0)
     }
 }
 
@@ -343,14 +342,14 @@ impl Node {
     /// their delivery limit are dead-lettered.
     pub(crate) async fn take(
         self: &Arc<Self>,
-        caller: &Caller,
+        session: &Session,
         queue: &Declared,
         request: &ReceiveRequest,
         account: &Account,
     ) -> Result<Option<Taken>, Failure> {
         // Another client may have declared an exclusive queue with the same name.
         self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
-        let receiving = self.broker.queues().receive(caller, queue.name(), request, account);
+        let receiving = self.broker.queues().receive(session, queue.name(), request, account);
         let Some(received) = receiving.await? else { return Ok(None) };
         let (mut messages, mut dead) = (Vec::new(), Vec::new());
         for delivery in &received.taken.deliveries {
@@ -374,12 +373,12 @@ impl Node {
         let leases = || messages.iter().map(|it| &it.lease).chain(&dead_leases).cloned().collect();
         let ended = tokio::select! {
             biased;
-            ended = Box::pin(self.end_dead_letters(caller, queue, dead)) => ended,
-            () = Box::pin(self.renew(caller, leases)) => Ok(()),
+            ended = Box::pin(self.end_dead_letters(session, queue, dead)) => ended,
+            () = Box::pin(self.renew(session, leases)) => Ok(()),
         };
         if let Err(failure) = ended {
             let releases = messages.into_iter().map(|it| (it.lease, Outcome::Release));
-            return self.settle(caller, releases.collect()).await.and(Err(failure));
+            return self.settle(session, releases.collect()).await.and(Err(failure));
         }
         Ok(Some(Taken { messages, charge: received.charge }))
     }
@@ -388,13 +387,13 @@ impl Node {
 /// Returns a request that does not wait, for one partition if `only` names it. Each `worker` may
 /// hold one suspect message.
 pub(crate) fn ready_messages(
-    caller: &Caller,
+    session: &Session,
     worker: u64,
     count: usize,
     only: Option<&Source>,
 ) -> ReceiveRequest {
     let take = Take {
-        worker: format!("amqp {} {worker:016x}", caller.address()),
+        worker: format!("amqp {} {worker:016x}", session.address()),
         messages_max: count,
         bytes_max: limits::OUTPUT_BYTES,
         wait: Duration::ZERO,

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use amq_protocol::types::{AMQPValue, FieldTable};
-use duramen_auth::{Proof, QuotaKind};
+use duramen_auth::Proof;
 use duramen_broker::{
-    BrokerError, Caller, MessageId, Operation, PeekRequest, PlainRecord, Resource,
+    BrokerError, MessageId, Operation, PeekRequest, PlainRecord, Resource, Session,
 };
 use duramen_queue::{Delivery, Outcome};
 use duramen_types::Timestamp;
@@ -79,7 +79,7 @@ impl Node {
     /// messages need no memory.
     pub(crate) async fn dead_letter_rejected(
         self: &Arc<Self>,
-        caller: &Caller,
+        session: &Session,
         lease: &Lease,
     ) -> Result<(), Failure> {
         let (queue, delivery) = (&lease.queue, lease.receipt.delivery);
@@ -91,7 +91,7 @@ impl Node {
                 return Ok(());
             }
             let page =
-                with_retries(|| self.broker.queues().peek(caller, queue.name(), request.clone()))
+                with_retries(|| self.broker.queues().peek(session, queue.name(), request.clone()))
                     .await?;
             // A busy leader returns an empty page that continues at the same message.
             if page.next != request.start {
@@ -102,7 +102,7 @@ impl Node {
         let mut same = page.messages.iter().filter(|it| it.record.offset == delivery.offset);
         let Some(found) = same.find(|it| it.deliveries == delivery.number) else { return Ok(()) };
         self.store_dead_letters(
-            caller,
+            session,
             queue,
             vec![(lease.message(&found.record), Cause::Rejected)],
         )
@@ -112,32 +112,32 @@ impl Node {
     /// Dead-letters leased messages and ends them. After an error they are ready again.
     pub(crate) async fn end_dead_letters(
         self: &Arc<Self>,
-        caller: &Caller,
+        session: &Session,
         queue: &Declared,
         dead: Vec<(Leased, Cause)>,
     ) -> Result<(), Failure> {
         let (leases, messages): (Vec<_>, _) =
             dead.into_iter().map(|(it, cause)| (it.lease, (it.message, cause))).unzip();
-        let stored = self.store_dead_letters(caller, queue, messages).await;
+        let stored = self.store_dead_letters(session, queue, messages).await;
         let outcome = if stored.is_ok() { Outcome::DONE } else { Outcome::Release };
         let settlements = leases.into_iter().map(|lease| (lease, outcome.clone())).collect();
-        stored.and(self.settle(caller, settlements).await)
+        stored.and(self.settle(session, settlements).await)
     }
 
     /// Stores copies. The consumer pays for a message that it rejects, and the owner for any other.
     async fn store_dead_letters(
         self: &Arc<Self>,
-        caller: &Caller,
+        session: &Session,
         queue: &Declared,
         messages: Vec<(Message, Cause)>,
     ) -> Result<(), Failure> {
         let exchange = queue.label(DEAD_EXCHANGE).filter(|_| !messages.is_empty());
         let Some(exchange) = exchange else { return Ok(()) };
-        let owner = queue.dead_letter_owner();
-        let is_node = matches!(caller.identity().proof, Proof::Node(_));
-        let writer = owner.as_ref().filter(|_| is_node).unwrap_or(caller);
+        let owner = self.dead_letter_owner(queue);
+        let is_node = matches!(session.identity().proof, Proof::Node(_));
+        let writer = owner.as_ref().filter(|_| is_node).unwrap_or(session);
         let is_rejected = messages.iter().all(|(_, cause)| *cause == Cause::Rejected);
-        let payer = owner.as_ref().filter(|_| !is_rejected).unwrap_or(caller);
+        let payer = owner.as_ref().filter(|_| !is_rejected).unwrap_or(session);
         let (mut batch, mut meter) = (Batch::default(), Meter::new(self, payer));
         for (mut message, cause) in messages {
             message.make_routable();
@@ -154,7 +154,7 @@ impl Node {
             queues.retain(|queue| !passed.contains(queue.name()));
             batch.add(self, writer, message, &queues)?;
         }
-        self.pay(payer, QuotaKind::ProduceBytes, batch.bytes).await;
+        payer.writes().pay(batch.bytes).await;
         if let Some(owner) = &owner {
             self.authorize_owner(owner, queue, &batch)?;
         }
@@ -163,12 +163,11 @@ impl Node {
 
     fn authorize_owner(
         &self,
-        owner: &Caller,
+        owner: &Session,
         queue: &Declared,
         batch: &Batch,
     ) -> Result<(), Failure> {
-        let write =
-            |topic| self.broker.gate().authorize(owner, Operation::Write, Resource::Topic(topic));
+        let write = |topic| owner.authorize(Operation::Write, Resource::Topic(topic));
         let reading = self.broker.queues().authorize_exchange_owner(owner, &queue.0);
         reading.and_then(|()| batch.topics().try_for_each(write)).map_err(|error| match error {
             BrokerError::Denied { .. } => Code::AccessRefused.because(format!(

@@ -2,7 +2,7 @@
 
 use amq_protocol::protocol::exchange::{Declare, Delete};
 use amq_protocol::types::{FieldTable, ShortString};
-use duramen_broker::{BrokerError, Caller, Operation, QueueEdit};
+use duramen_broker::{BrokerError, Operation, QueueEdit, Session};
 use duramen_metadata::{Refusal, Settings};
 use duramen_types::label;
 
@@ -69,7 +69,7 @@ impl Node {
     /// Creates the queue that stores an exchange, unless it exists.
     async fn store_exchange(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         mut set: Settings,
     ) -> Result<Declared, Failure> {
@@ -77,7 +77,7 @@ impl Node {
         if self.known(&name)?.is_none() {
             set.insert(ID.to_owned(), self.random_id());
             let edit = QueueEdit { name: name.clone(), set, ..QueueEdit::default() };
-            match self.broker.queues().create_queue(caller, edit, 0).await {
+            match self.broker.queues().create_queue(session, edit, 0).await {
                 Ok(_) | Err(BrokerError::Refused(Refusal::QueueExists)) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -148,7 +148,7 @@ impl Client {
         ]));
         self.authorize(Operation::Describe, &exchange_queue(name))?;
         let stored =
-            with_retries(|| node.store_exchange(&self.caller, name, labels.clone())).await?;
+            with_retries(|| node.store_exchange(&self.session, name, labels.clone())).await?;
         check_equivalent(&stored, &labels, &[TYPE, DURABLE, AUTO_DELETE, INTERNAL, ALTERNATE])
     }
 
@@ -167,7 +167,7 @@ impl Client {
         if delete.if_unused && node.stale_bindings(&stored)?.1 > 0 {
             return Err(Code::PreconditionFailed.because(format!("exchange '{name}' in use")));
         }
-        with_retries(|| node.delete_declared(&self.caller, &removal)).await?;
+        with_retries(|| node.delete_declared(&self.session, &removal)).await?;
         with_retries(|| node.remove_bindings_to(stored.name())).await
     }
 
@@ -218,7 +218,7 @@ impl Client {
         let (mut unset, _) = node.stale_bindings(exchange)?;
         if change == Change::Remove {
             unset.push(key);
-            node.relabel(&self.caller, exchange, Settings::new(), unset).await?;
+            node.relabel(&self.session, exchange, Settings::new(), unset).await?;
             if node.delete_if_unbound(exchange).await? {
                 node.remove_bindings_to(exchange.name()).await?;
             }
@@ -231,7 +231,7 @@ impl Client {
             let reason = format!("the bindings of an exchange may have {} bytes", label::BYTES_MAX);
             return Err(Code::PreconditionFailed.because(reason));
         }
-        node.relabel(&self.caller, exchange, set, unset).await
+        node.relabel(&self.session, exchange, set, unset).await
     }
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use duramen_auth::{Mode, Proof, QuotaKind};
-use duramen_broker::{Caller, MessageId, Operation, PeekRequest, Resource, Source};
+use duramen_auth::{Mode, Proof};
+use duramen_broker::{MessageId, Operation, PeekRequest, Resource, Session, Source};
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
 use duramen_net::Account;
@@ -47,13 +47,13 @@ pub(crate) fn expiry(
 
 impl Node {
     /// Starts to dead-letter the expired messages of a queue that a client uses.
-    pub(crate) fn expire_messages(self: &Arc<Self>, client: &Caller, queue: &Declared) {
+    pub(crate) fn expire_messages(self: &Arc<Self>, client: &Session, queue: &Declared) {
         self.start_expirer(Some(client), queue);
     }
 
     /// Starts to dead-letter the expired messages of a queue, unless this node does so already.
-    pub(crate) fn start_expirer(self: &Arc<Self>, client: Option<&Caller>, queue: &Declared) {
-        if self.expiring_caller(client, queue).is_none() {
+    pub(crate) fn start_expirer(self: &Arc<Self>, client: Option<&Session>, queue: &Declared) {
+        if self.expiring_session(client, queue).is_none() {
             return;
         }
         let mut tasks = lock(&self.expirers.0);
@@ -64,16 +64,16 @@ impl Node {
         }
     }
 
-    /// Returns the caller that takes the expired messages of a queue, if there is one.
+    /// Returns the session that takes the expired messages of a queue, if there is one.
     ///
     /// The node takes them if the setting has an owner, who then stores them. Otherwise a client must
     /// lend its permissions. With those of the node, any user who may declare a queue could write to
     /// every other queue.
-    fn expiring_caller<'a>(
+    fn expiring_session<'a>(
         &'a self,
-        client: Option<&'a Caller>,
+        client: Option<&'a Session>,
         queue: &Declared,
-    ) -> Option<&'a Caller> {
+    ) -> Option<&'a Session> {
         if !queue.has(DEAD_EXCHANGE) {
             return None;
         }
@@ -84,14 +84,14 @@ impl Node {
         }
         client.filter(|it| {
             !matches!(it.identity().proof, Proof::Node(_))
-                && self.broker.gate().allows(it, Operation::Read, Resource::Queue(queue.name()))
+                && it.allows(Operation::Read, Resource::Queue(queue.name()))
         })
     }
 
     /// Dead-letters the expired messages at the front of a partition. Returns how long to wait.
     async fn expire_front(
         self: &Arc<Self>,
-        caller: &Caller,
+        session: &Session,
         (queue, source): (&Declared, &Source),
         account: &Account,
     ) -> Result<Duration, Failure> {
@@ -105,7 +105,7 @@ impl Node {
         };
         let mut wait = limits::EXPIRY_INTERVAL;
         loop {
-            let page = self.broker.queues().peek(caller, queue.name(), request.clone()).await?;
+            let page = self.broker.queues().peek(session, queue.name(), request.clone()).await?;
             let (now, mut expired) = (self.env.clock.now(), 0);
             for record in page.messages.into_iter().map(|it| it.record) {
                 let message = Message::from_record(&record, queue.name(), String::new);
@@ -121,20 +121,20 @@ impl Node {
                 return Ok(wait);
             }
             // Waiting messages should not be leased.
-            let payer = queue.dead_letter_owner().unwrap_or_else(|| caller.clone());
-            self.wait_to_pay(&payer, QuotaKind::ProduceBytes).await;
+            let payer = self.dead_letter_owner(queue).unwrap_or_else(|| session.clone());
+            payer.writes().wait_until_close().await;
             // A long backlog must not keep an outdated setting in use.
             if self.current(queue)?.is_none_or(|it| !Arc::ptr_eq(&it.0, &queue.0)) {
                 return Ok(limits::RETRY_PAUSE);
             }
-            let front = ready_messages(caller, 0, expired, Some(source));
-            let taken = self.take(caller, queue, &front, account).await?;
+            let front = ready_messages(session, 0, expired, Some(source));
+            let taken = self.take(session, queue, &front, account).await?;
             let Some(taken) = taken else { return Ok(limits::RETRY_PAUSE) };
             // Another task has taken the expired messages first.
             let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
             let releases: Vec<_> = releases.collect();
             if !releases.is_empty() {
-                return self.settle(caller, releases).await.map(|()| limits::RETRY_PAUSE);
+                return self.settle(session, releases).await.map(|()| limits::RETRY_PAUSE);
             }
             request.messages_max = (2 * expired).min(limits::BATCH_MESSAGES);
         }
@@ -143,18 +143,22 @@ impl Node {
 
 /// Runs until the queue is deleted or the caller lacks a permission. The result is boxed, because a
 /// dead letter can start another such task.
-fn run_expirer(node: Arc<Node>, client: Option<Caller>, queue: Declared) -> BoxFuture<'static, ()> {
+fn run_expirer(
+    node: Arc<Node>,
+    client: Option<Session>,
+    queue: Declared,
+) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let account = Account::open(node.broker.client_memory());
         while let Ok(Some(queue)) = node.current(&queue) {
-            let Some(caller) = node.expiring_caller(client.as_ref(), &queue) else { return };
+            let Some(session) = node.expiring_session(client.as_ref(), &queue) else { return };
             let round = async {
                 let ttl = queue.ttl_ms(None).map(|ms| Duration::from_millis(ms.unsigned_abs()));
                 let mut wait = ttl
                     .unwrap_or(Duration::MAX)
                     .clamp(limits::RETRY_PAUSE, limits::EXPIRY_INTERVAL);
-                for source in node.broker.queues().find_queue(caller, queue.name()).await?.1 {
-                    wait = wait.min(node.expire_front(caller, (&queue, &source), &account).await?);
+                for source in node.broker.queues().find_queue(session, queue.name()).await?.1 {
+                    wait = wait.min(node.expire_front(session, (&queue, &source), &account).await?);
                 }
                 Ok::<_, Failure>(wait)
             };

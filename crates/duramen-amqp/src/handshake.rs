@@ -6,7 +6,7 @@ use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::{AMQPMethod as Method, OpenOk, Start, StartOk, Tune};
 use amq_protocol::types::{AMQPValue, FieldTable};
 use duramen_auth::Mode;
-use duramen_broker::{Broker, Caller, Credential};
+use duramen_broker::{Broker, Credential, Session};
 use duramen_net::Remote;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
@@ -19,7 +19,7 @@ use crate::limits;
 /// The result of a handshake.
 #[derive(Debug)]
 pub(crate) struct Agreement {
-    pub(crate) caller: Caller,
+    pub(crate) session: Session,
     pub(crate) frame_bytes: u32,
     pub(crate) heartbeat: Option<Duration>,
     pub(crate) accepts_cancel: bool,
@@ -39,7 +39,7 @@ pub(crate) async fn run(
     send(stream, start(remote)).await?;
     let Method::StartOk(login) = receive(stream).await? else { return Err(out_of_order()) };
     wait_until_ready(broker).await?;
-    let caller = Box::pin(log_in(broker, remote, &login)).await?;
+    let session = Box::pin(log_in(broker, remote, &login)).await?;
     let (channel_max, frame_max) = (limits::CHANNELS_MAX, limits::FRAME_BYTES_MAX);
     let tune = Tune { channel_max, frame_max, heartbeat: limits::HEARTBEAT_SECONDS };
     send(stream, Method::Tune(tune)).await?;
@@ -58,7 +58,7 @@ pub(crate) async fn run(
     send(stream, Method::OpenOk(OpenOk {})).await?;
     let heartbeat = (tuned.heartbeat > 0).then(|| Duration::from_secs(tuned.heartbeat.into()));
     let accepts_cancel = has_capability(&login.client_properties, "consumer_cancel_notify");
-    Ok(Some(Agreement { caller, frame_bytes, heartbeat, accepts_cancel }))
+    Ok(Some(Agreement { session, frame_bytes, heartbeat, accepts_cancel }))
 }
 
 fn start(remote: &Remote) -> Method {
@@ -103,15 +103,15 @@ async fn wait_until_ready(broker: &Broker) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn log_in(broker: &Broker, remote: &Remote, login: &StartOk) -> Result<Caller, Failure> {
+async fn log_in(broker: &Broker, remote: &Remote, login: &StartOk) -> Result<Session, Failure> {
     // AMQP has no anonymous login, so these clients send a password that nothing can check.
     if broker.gate().security_mode() == Mode::Off || !remote.is_encrypted {
-        let caller = Caller::anonymous(remote.address);
-        return Ok(broker.gate().require_identity(&caller).map(|()| caller)?);
+        let session = broker.gate().anonymous(remote.address);
+        return Ok(session.require_identity().map(|()| session)?);
     }
     let fields = str::from_utf8(login.response.as_bytes()).map(|it| it.splitn(4, '\0'));
     let fields: Vec<_> = fields.into_iter().flatten().collect();
-    let caller = match (login.mechanism.as_str(), fields.as_slice()) {
+    let session = match (login.mechanism.as_str(), fields.as_slice()) {
         ("EXTERNAL", _) => broker.gate().login_with_certificate(remote)?,
         ("PLAIN", &["", "", token]) => {
             broker.gate().login(remote, Credential::Bearer(token)).await?
@@ -126,8 +126,8 @@ async fn log_in(broker: &Broker, remote: &Remote, login: &StartOk) -> Result<Cal
                 .into());
         }
     };
-    broker.gate().require_identity(&caller)?;
-    Ok(caller)
+    session.require_identity()?;
+    Ok(session)
 }
 
 async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> Result<Method, Failure> {

@@ -9,7 +9,6 @@ use std::ops::Bound;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use duramen_broker::Caller;
 use duramen_metadata::{Queue, Settings, is_topic_name};
 use duramen_types::{NodeId, QueueId};
 use xxhash_rust::xxh3::xxh3_64;
@@ -137,11 +136,6 @@ impl Declared {
     pub(crate) fn owner(&self) -> Option<Owner> {
         let (node, connection) = self.label(OWNER)?.split_once(' ')?;
         Some(Owner { node: NodeId::new(node.parse().ok()?), connection: connection.parse().ok()? })
-    }
-
-    /// Returns the user who has set the dead-letter exchange, if that is recorded.
-    pub(crate) fn dead_letter_owner(&self) -> Option<Caller> {
-        self.0.owners.dead_exchange.as_ref().map(Caller::of_owner)
     }
 
     /// Returns the number of the queue's own topics.

@@ -3,8 +3,7 @@
 //! Between two slices, other tasks run. The channels of one user take turns, so more channels do not
 //! get more of a thread.
 
-use duramen_auth::QuotaKind;
-use duramen_broker::Caller;
+use duramen_broker::Session;
 use tokio::sync::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -33,13 +32,13 @@ impl Turns {
 /// The work for one batch of messages. Its first slice is part of the batch's own request.
 pub(crate) struct Meter<'a> {
     node: &'a Node,
-    payer: &'a Caller,
+    payer: &'a Session,
     /// The work of the current slice.
     work: usize,
 }
 
 impl<'a> Meter<'a> {
-    pub(crate) const fn new(node: &'a Node, payer: &'a Caller) -> Self {
+    pub(crate) const fn new(node: &'a Node, payer: &'a Session) -> Self {
         Self { node, payer, work: 0 }
     }
 
@@ -49,7 +48,7 @@ impl<'a> Meter<'a> {
         let slices = self.work / limits::SLICE_WORK;
         if slices > 0 {
             self.work %= limits::SLICE_WORK;
-            self.node.pay(self.payer, QuotaKind::Requests, slices).await;
+            self.payer.requests().pay(slices).await;
             self.node.turns.wait(self.payer.name()).await;
         }
     }

@@ -2,9 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use duramen_auth::QuotaKind;
-use duramen_broker::limits::COPY_DEBT;
-use duramen_broker::{Broker, Caller, QueueEdit};
+use duramen_broker::{Broker, QueueEdit, Session};
 use duramen_env::Env;
 use duramen_env::panics::lock;
 use duramen_metadata::Settings;
@@ -23,7 +21,7 @@ pub(crate) struct Node {
     pub(crate) broker: Arc<Broker>,
     /// The node's identity. It reads labels and cleans up, and never stores a client's message
     /// while permissions are enforced.
-    pub(crate) own: Caller,
+    pub(crate) own: Session,
     pub(crate) usage: Usage,
     pub(crate) expirers: Expirers,
     pub(crate) turns: Turns,
@@ -32,8 +30,11 @@ pub(crate) struct Node {
 
 impl Node {
     pub(crate) fn new(env: &Env, broker: Arc<Broker>) -> Arc<Self> {
-        let (own, usage, expirers) =
-            (broker.housekeeping().own_caller(), Usage::default(), Expirers::default());
+        let (own, usage, expirers) = (
+            broker.housekeeping().own_session().self_metered(),
+            Usage::default(),
+            Expirers::default(),
+        );
         Arc::new(Self {
             env: env.clone(),
             broker,
@@ -91,33 +92,22 @@ impl Node {
     /// Changes labels, and waits until the other nodes know the change.
     pub(crate) async fn relabel(
         &self,
-        caller: &Caller,
+        session: &Session,
         queue: &Declared,
         set: Settings,
         unset: Vec<String>,
     ) -> Result<(), Failure> {
         self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
         let edit = QueueEdit { name: queue.name().to_owned(), set, unset, ..QueueEdit::default() };
-        self.broker.queues().alter_queue(caller, edit).await?;
+        self.broker.queues().alter_queue(session, edit).await?;
         self.broker.housekeeping().spread_metadata().await;
         Ok(())
     }
 
-    /// Waits until a user is close to a quota. Its busy clients may never let the debt reach zero.
-    pub(crate) async fn wait_to_pay(&self, payer: &Caller, kind: QuotaKind) {
-        loop {
-            let excess = self.broker.gate().quota_delay(payer, kind).saturating_sub(COPY_DEBT);
-            if excess.is_zero() {
-                return;
-            }
-            sleep(excess).await;
-        }
-    }
-
-    /// Waits until a user is close to a quota, and then counts usage.
-    pub(crate) async fn pay(&self, payer: &Caller, kind: QuotaKind, amount: usize) {
-        self.wait_to_pay(payer, kind).await;
-        self.broker.gate().charge_quota(payer, kind, amount as u64);
+    /// Returns the session of the user who has set the dead-letter exchange of a queue.
+    pub(crate) fn dead_letter_owner(&self, queue: &Declared) -> Option<Session> {
+        let owner = queue.0.owners.dead_exchange.as_ref()?;
+        Some(self.broker.housekeeping().owner_session(owner).self_metered())
     }
 
     /// Returns a name that cannot be guessed.

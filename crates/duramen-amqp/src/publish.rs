@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::types::ShortString;
-use duramen_auth::{Mode, QuotaKind};
-use duramen_broker::{Caller, Operation, PlainRecord, Resource};
+use duramen_auth::Mode;
+use duramen_broker::{Operation, PlainRecord, Resource, Session};
 use duramen_queue::headers::TTL;
 use futures::StreamExt as _;
 
@@ -41,7 +41,7 @@ impl Batch {
     pub(crate) fn add(
         &mut self,
         node: &Arc<Node>,
-        caller: &Caller,
+        session: &Session,
         mut message: Message,
         queues: &[Declared],
     ) -> Result<(), Failure> {
@@ -50,8 +50,8 @@ impl Batch {
         for queue in queues {
             let topic = topic_name(queue.name(), queue.level(priority));
             if !self.topics.contains_key(&topic) {
-                node.check_destination(caller, queue, &topic)?;
-                node.expire_messages(caller, queue);
+                node.check_destination(session, queue, &topic)?;
+                node.expire_messages(session, queue);
             }
             // The queue would drop an expired message that the listener must dead-letter.
             copies.push((topic, queue.ttl_ms(own_ttl).filter(|_| !queue.has(DEAD_EXCHANGE))));
@@ -72,7 +72,7 @@ impl Batch {
     }
 
     /// Stores all copies on a majority. Returns the error of each message that lacks a copy.
-    pub(crate) async fn store(&self, node: &Node, caller: &Caller) -> BTreeMap<usize, Failure> {
+    pub(crate) async fn store(&self, node: &Node, session: &Session) -> BTreeMap<usize, Failure> {
         let copy = |&(index, ttl): &(usize, Option<i64>)| {
             let mut record = self.records[index].clone();
             ttl.into_iter().for_each(|millis| record.set_header(TTL, millis.to_string()));
@@ -82,7 +82,7 @@ impl Batch {
         for (topic, copies) in &self.topics {
             calls.push(async move {
                 let storing =
-                    node.broker.log().publish(caller, topic, copies.iter().map(copy).collect());
+                    node.broker.log().publish(session, topic, copies.iter().map(copy).collect());
                 // Messages for a queue that was deleted after routing are dropped.
                 (copies, ignore_missing(storing.await))
             });
@@ -103,11 +103,11 @@ impl Batch {
 impl Node {
     fn check_destination(
         &self,
-        caller: &Caller,
+        session: &Session,
         queue: &Declared,
         topic: &str,
     ) -> Result<(), Failure> {
-        self.broker.gate().authorize(caller, Operation::Write, Resource::Topic(topic))?;
+        session.authorize(Operation::Write, Resource::Topic(topic))?;
         let found = self.broker.queues().known_topic(&self.own, topic)?;
         let is_read = found.is_some_and(|it| queue.0.topics.contains_key(&it.id));
         // The queue may have been deleted since the message was routed.
@@ -130,9 +130,9 @@ impl Channel {
             return Ok(0);
         }
         let client = Arc::clone(&self.client);
-        client.wait_for_quota(QuotaKind::ProduceBytes).await;
+        client.session.writes().wait().await;
         let (mut batch, mut returned) = (Batch::default(), Vec::new());
-        let (mut meter, mut result) = (Meter::new(&client.node, &client.caller), Ok(()));
+        let (mut meter, mut result) = (Meter::new(&client.node, &client.session), Ok(()));
         let size = |it: &Command| it.method.len() + it.header.len() + it.body.len();
         let sent: usize = messages.iter().map(|(_, command)| size(command)).sum();
         for (method, command) in messages {
@@ -145,8 +145,8 @@ impl Channel {
             }
         }
         // Other channels may have used up the quota during the routing.
-        client.node.pay(&client.caller, QuotaKind::ProduceBytes, batch.bytes.max(sent)).await;
-        let failures = batch.store(&client.node, &client.caller).await;
+        client.session.writes().pay(batch.bytes.max(sent)).await;
+        let failures = batch.store(&client.node, &client.session).await;
         let (count, mut unconfirmed) = (returned.len(), 0);
         let stored = failures.keys().next().copied().unwrap_or(count);
         for (index, (is_returned, method, command)) in returned.into_iter().enumerate() {
@@ -178,12 +178,12 @@ impl Channel {
         command: &Command,
         meter: &mut Meter<'_>,
     ) -> Result<bool, Failure> {
-        let (node, caller) = (&self.client.node, &self.client.caller);
+        let (node, session) = (&self.client.node, &self.client.session);
         meter.spend(command.header.len()).await;
         let message = self.decode(method, command)?;
         if message.exchange.is_empty() {
             for topic in message.routing_keys()?.into_iter().map(|key| topic_name(key, 0)) {
-                node.broker.gate().authorize(caller, Operation::Write, Resource::Topic(&topic))?;
+                session.authorize(Operation::Write, Resource::Topic(&topic))?;
             }
         } else {
             let name = exchange_queue(&message.exchange);
@@ -199,7 +199,7 @@ impl Channel {
             queues = node.find_queues(&message, needs_fresh_metadata, meter).await?;
         }
         let queues = queues.ok_or_else(|| Failure::no_exchange(&message.exchange))?;
-        batch.add(node, caller, message, &queues)?;
+        batch.add(node, session, message, &queues)?;
         Ok(!queues.is_empty())
     }
 
@@ -216,7 +216,7 @@ impl Channel {
         let mut all = decode_properties(properties)?;
         let is_checked = self.client.node.broker.gate().security_mode() == Mode::Enforce;
         if is_checked
-            && all.user_id().as_ref().is_some_and(|it| it.as_str() != self.client.caller.name())
+            && all.user_id().as_ref().is_some_and(|it| it.as_str() != self.client.session.name())
         {
             return Err(Code::PreconditionFailed.because("user_id must be the name of the login"));
         }

@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
-use duramen_broker::{BrokerError, Caller, Confirmed, Operation, QueueEdit, Resource, is_topic_of};
+use duramen_broker::{
+    BrokerError, Confirmed, Operation, QueueEdit, Resource, Session, is_topic_of,
+};
 use duramen_metadata::{Refusal, Settings, Topic, TopicEdit};
 use duramen_queue::{Outcome, Start};
 use futures::future::try_join_all;
@@ -90,9 +92,9 @@ impl Client {
             name => self.ensure_queue(name, declare).await?,
         };
         // This also waits until the queue has begun, so that it misses no later message.
-        let counts = with_retries(|| node.count_messages(&self.caller, &queue)).await?;
+        let counts = with_retries(|| node.count_messages(&self.session, &queue)).await?;
         node.note_use(&queue).await?;
-        node.expire_messages(&self.caller, &queue);
+        node.expire_messages(&self.session, &queue);
         let consumer_count = node.consumers(&queue).all;
         Ok(DeclareOk { queue: short(queue.name()), message_count: counts.ready, consumer_count })
     }
@@ -137,7 +139,7 @@ impl Client {
         {
             node.delete_abandoned(&left).await?;
         }
-        match node.create_queue(&self.caller, name, wanted).await {
+        match node.create_queue(&self.session, name, wanted).await {
             Ok(()) | Err(BrokerError::Refused(Refusal::QueueExists)) => {}
             Err(error) => ignore_missing(Err::<(), _>(error))?,
         }
@@ -148,24 +150,25 @@ impl Client {
 
     /// Removes the ready messages of a queue, and returns their number.
     pub(crate) async fn purge_queue(&self, name: &str) -> Result<u32, Failure> {
-        let (node, caller) = (&self.node, &self.caller);
+        let (node, session) = (&self.node, &self.session);
         let queue = self.open_queue(Operation::Alter, name).await?;
-        let counts = with_retries(|| node.count_messages(caller, &queue)).await?;
+        let counts = with_retries(|| node.count_messages(session, &queue)).await?;
         if !counts.has_leases {
             let request = Some(node.env.random.next_u64());
-            let reset =
-                || node.broker.queues().reset_queue(caller, name, |_| Some(Start::Latest), request);
+            let reset = || {
+                node.broker.queues().reset_queue(session, name, |_| Some(Start::Latest), request)
+            };
             return with_retries(reset).await.map(|_| counts.ready);
         }
         // A reset would also remove the unacknowledged messages, which may still be requeued.
         let mut left = counts.ready as usize;
         while left > 0 {
-            let request = ready_messages(caller, self.owner.connection, left, None);
-            let receive = || node.broker.queues().receive(caller, name, &request, &self.account);
+            let request = ready_messages(session, self.owner.connection, left, None);
+            let receive = || node.broker.queues().receive(session, name, &request, &self.account);
             let Some(received) = with_retries(receive).await? else { break };
             let ids = received.taken.deliveries.iter().map(|it| received.receipt(it.id));
             let ends: Vec<_> = ids.map(|receipt| (receipt, Outcome::DONE)).collect();
-            with_retries(|| node.broker.queues().settle(caller, name, ends.clone())).await?;
+            with_retries(|| node.broker.queues().settle(session, name, ends.clone())).await?;
             left = left.saturating_sub(ends.len());
         }
         Ok(counts.ready - u32::try_from(left).unwrap_or(0))
@@ -178,7 +181,7 @@ impl Client {
             Ok(queue) => queue,
             missing => return ignore_missing(missing).map(|()| 0),
         };
-        let counts = match with_retries(|| node.count_messages(&self.caller, &queue)).await {
+        let counts = match with_retries(|| node.count_messages(&self.session, &queue)).await {
             Ok(counts) => counts,
             missing => return ignore_missing(missing).map(|()| 0),
         };
@@ -191,7 +194,7 @@ impl Client {
         if delete.if_empty && counts.ready > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' not empty")));
         }
-        with_retries(|| node.delete_queue(&self.caller, &removal, |_| true))
+        with_retries(|| node.delete_queue(&self.session, &removal, |_| true))
             .await
             .map(|()| counts.ready)
     }
@@ -215,7 +218,7 @@ impl Client {
 impl Node {
     async fn create_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         labels: &Settings,
     ) -> Result<(), BrokerError> {
@@ -238,13 +241,13 @@ impl Node {
             QueueEdit { name: name.to_owned(), set, dry_run: true, ..QueueEdit::default() };
         self.broker.queues().create_queue(&self.own, edit.clone(), 0).await?;
         for topic in &topics {
-            self.broker.gate().authorize(caller, Operation::Read, Resource::Topic(topic))?;
+            session.authorize(Operation::Read, Resource::Topic(topic))?;
         }
         let is_temporary = [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it));
         let mut further = labels::flags([(TEMPORARY, is_temporary)]);
         further.insert("max.message.bytes".to_owned(), limits::TOPIC_MESSAGE_BYTES.to_string());
         let create =
-            |topic| self.broker.queues().create_own_topic(caller, topic, name, further.clone());
+            |topic| self.broker.queues().create_own_topic(session, topic, name, further.clone());
         let created = try_join_all(topics.iter().map(String::as_str).map(create)).await?;
         let existing = topics.iter().zip(created).filter(|(_, is_new)| !is_new);
         let existing: Vec<_> = existing.map(|(topic, _)| topic.as_str()).collect();
@@ -253,11 +256,7 @@ impl Node {
                 Some(found) if !is_topic_of(&found, name) => {}
                 // The node may delete the topic with the queue, in its own name.
                 _ if is_temporary => {
-                    self.broker.gate().authorize(
-                        caller,
-                        Operation::Delete,
-                        Resource::Topic(topic),
-                    )?;
+                    session.authorize(Operation::Delete, Resource::Topic(topic))?;
                 }
                 Some(found) => self.set_temporary(&found, false).await?,
                 None => {}
@@ -267,7 +266,7 @@ impl Node {
         edit.set.insert("start".to_owned(), start);
         edit.topics = topics.into_iter().zip(limits::PRIORITY_WEIGHTS).collect();
         let edit = QueueEdit { dry_run: false, owns_topics: true, ..edit };
-        self.broker.queues().create_queue(caller, edit, 0).await.map(drop)
+        self.broker.queues().create_queue(session, edit, 0).await.map(drop)
     }
 
     /// Sets whether a node may delete a topic in its own name.
@@ -291,7 +290,7 @@ impl Node {
     /// queue reads. The topics come first, so that the queue names them if this is interrupted.
     async fn delete_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         removal: &Confirmed<Removal>,
         may_delete: fn(&Topic) -> bool,
     ) -> Result<(), Failure> {
@@ -302,7 +301,7 @@ impl Node {
             let is_own = is_topic_of(&topic, queue.name());
             let readers = self.all_known()?.filter(|it| it.0.topics.contains_key(&topic.id));
             if is_own && may_delete(&topic) && readers.map(|it| it.id()).eq([queue.id()]) {
-                self.broker.gate().authorize(caller, Operation::Delete, Resource::Topic(&name))?;
+                session.authorize(Operation::Delete, Resource::Topic(&name))?;
                 topics.push(topic);
             }
         }
@@ -318,21 +317,21 @@ impl Node {
             }
         }
         for it in topics {
-            ignore_missing(self.broker.topics().delete_topic(caller, &it.name, it.id).await)?;
+            ignore_missing(self.broker.topics().delete_topic(session, &it.name, it.id).await)?;
         }
-        self.delete_declared(caller, removal).await?;
+        self.delete_declared(session, removal).await?;
         Box::pin(self.remove_bindings_to(queue.name())).await
     }
 
     /// Deletes a Duramen queue, unless another one has taken its name.
     pub(crate) async fn delete_declared(
         &self,
-        caller: &Caller,
+        session: &Session,
         removal: &Confirmed<Removal>,
     ) -> Result<(), Failure> {
         let it = &removal.queue;
         if self.current(it)?.is_some() {
-            ignore_missing(self.broker.queues().delete_queue(caller, it.name()).await)?;
+            ignore_missing(self.broker.queues().delete_queue(session, it.name()).await)?;
             self.broker.housekeeping().spread_metadata().await;
         }
         Ok(())
@@ -340,11 +339,11 @@ impl Node {
 
     pub(crate) async fn count_messages(
         &self,
-        caller: &Caller,
+        session: &Session,
         queue: &Declared,
     ) -> Result<Counts, Failure> {
         let mut counts = Counts::default();
-        for (_, summary) in self.broker.queues().describe_queue(caller, queue.name()).await? {
+        for (_, summary) in self.broker.queues().describe_queue(session, queue.name()).await? {
             let summary = summary?;
             let ready = u32::try_from(summary.backlog.saturating_add(summary.ready));
             counts.ready = counts.ready.saturating_add(ready.unwrap_or(u32::MAX));

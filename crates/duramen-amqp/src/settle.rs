@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use duramen_broker::{Caller, OutputTopic};
+use duramen_broker::{OutputTopic, Session};
 use duramen_queue::Outcome;
 use duramen_queue::limits::CALL_MESSAGES_MAX;
 use futures::StreamExt as _;
@@ -66,7 +66,7 @@ impl Deliveries {
                 Ok(())
             });
         });
-        let (node, caller) = (&self.client.node, &self.client.caller);
+        let (node, session) = (&self.client.node, &self.client.session);
         // Acknowledged leases are no longer extended, so they must not wait for dead letters.
         let (rejected, others): (Vec<_>, Vec<_>) =
             answered.into_iter().partition(|(_, lease, verdict)| {
@@ -75,7 +75,7 @@ impl Deliveries {
         self.record(others).await?;
         let (mut stored, mut moved) = (Vec::new(), Ok(()));
         for (tag, lease, _) in rejected {
-            moved = Box::pin(node.dead_letter_rejected(caller, &lease)).await;
+            moved = Box::pin(node.dead_letter_rejected(session, &lease)).await;
             if moved.is_err() {
                 // The error closes the channel, which requeues the remaining messages.
                 break;
@@ -94,7 +94,7 @@ impl Deliveries {
             tags.push(tag);
             settlements.push((lease, outcome));
         }
-        self.client.node.settle(&self.client.caller, settlements).await?;
+        self.client.node.settle(&self.client.session, settlements).await?;
         self.state.send_modify(|state| tags.into_iter().for_each(|tag| state.finish(tag)));
         Ok(())
     }
@@ -116,27 +116,27 @@ impl Deliveries {
 
     /// Extends the leases until the task is dropped.
     pub(crate) async fn renew(self: Arc<Self>) {
-        self.client.node.renew(&self.client.caller, || self.state.borrow().leases()).await;
+        self.client.node.renew(&self.client.session, || self.state.borrow().leases()).await;
     }
 }
 
 impl Node {
     /// Extends leases at regular times. Never returns.
-    pub(crate) async fn renew(&self, caller: &Caller, leases: impl Fn() -> Vec<Lease>) {
+    pub(crate) async fn renew(&self, session: &Session, leases: impl Fn() -> Vec<Lease>) {
         let mut ticks = interval_at(Instant::now() + limits::LEASE_RENEWAL, limits::LEASE_RENEWAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let extensions = leases().into_iter().map(|it| (it, Outcome::Extend(None))).collect();
             // A queue without a leader must not delay the next extension in the other queues.
-            drop(timeout(limits::LEASE_RENEWAL, self.settle(caller, extensions)).await);
+            drop(timeout(limits::LEASE_RENEWAL, self.settle(session, extensions)).await);
         }
     }
 
     /// Records outcomes. Messages of deleted queues and lost leases are skipped.
     pub(crate) async fn settle(
         &self,
-        caller: &Caller,
+        session: &Session,
         all: Vec<Settlement>,
     ) -> Result<(), Failure> {
         let mut by_queue = BTreeMap::new();
@@ -148,7 +148,7 @@ impl Node {
             for part in settlements.chunks(CALL_MESSAGES_MAX) {
                 if self.current(&queue)?.is_some() {
                     let settle =
-                        || self.broker.queues().settle(caller, queue.name(), part.to_vec());
+                        || self.broker.queues().settle(session, queue.name(), part.to_vec());
                     ignore_missing(with_retries(settle).await)?;
                 }
             }

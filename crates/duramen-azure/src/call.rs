@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duramen_broker::{Broker, Caller};
+use duramen_broker::{Broker, Session};
 use duramen_env::Env;
 use duramen_net::http1::Request;
 use duramen_types::Timestamp;
@@ -14,7 +14,7 @@ use crate::target::Query;
 pub(crate) struct Call<'a> {
     pub(crate) env: &'a Env,
     pub(crate) broker: &'a Broker,
-    pub(crate) caller: &'a Caller,
+    pub(crate) session: &'a Session,
     pub(crate) request: &'a Request,
     pub(crate) query: &'a Query,
     pub(crate) body: &'a [u8],

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use duramen_auth::QuotaKind;
 use duramen_broker::{BrokerError, PeekRequest, PlainRecord, Receipt, Source, random_id};
 use duramen_queue::limits::LEASE_MAX;
 use duramen_queue::{DeliveryId, Status, Take, headers};
@@ -27,7 +26,7 @@ impl Call<'_> {
         let (id, value) = (random_id(&*self.env.random), Some(message_text(self.body)?.into()));
         let mut record = PlainRecord { value, ..PlainRecord::default() };
         record.set_header(headers::MESSAGE_ID, id.clone());
-        let (_, sources) = self.broker.queues().find_queue(self.caller, name).await?;
+        let (_, sources) = self.broker.queues().find_queue(self.session, name).await?;
         let own = sources.iter().find(|source| *source.topic == *name).ok_or_else(|| {
             Code::InvalidInput.because("the queue does not read the topic with its name")
         })?;
@@ -60,12 +59,9 @@ impl Call<'_> {
             }
         }
         record.timestamp = self.env.clock.now();
-        self.broker
-            .gate()
-            .pass_quota(self.caller, QuotaKind::ProduceBytes, record.memory_bytes())
-            .await?;
+
         let stored =
-            self.broker.log().publish(self.caller, &source.topic, vec![record.clone()]).await?;
+            self.broker.log().publish(self.session, &source.topic, vec![record.clone()]).await?;
         let stored = stored.first().ok_or(BrokerError::UnexpectedAnswer)?;
         Ok(Receipt {
             partition: TopicPartition { topic: source.id.topic, partition: stored.partition },
@@ -88,8 +84,11 @@ impl Call<'_> {
             lease: lease.map(Duration::from_secs),
         };
         let mut messages = Vec::new();
-        let parts =
-            self.broker.queues().poll_queue(self.caller, name, take, &self.request.account).await?;
+        let parts = self
+            .broker
+            .queues()
+            .poll_queue(self.session, name, take, &self.request.account)
+            .await?;
         for part in &parts {
             messages.extend(part.taken.deliveries.iter().map(|it| Message {
                 id: part.source.shown_id(&it.record),
@@ -103,13 +102,15 @@ impl Call<'_> {
 
     pub(crate) async fn peek(&self, name: &str) -> Reply {
         let (count, status) = (self.count()?, Some(Status::Ready));
-        self.broker.gate().pass_quota(self.caller, QuotaKind::FetchBytes, 0).await?;
+        // All pages are one read.
+        let session = self.session.self_metered();
+        session.reads().admit_unknown().await?;
         let (mut messages, mut bytes, mut start) = (Vec::new(), 0, None);
         let mut charge = self.request.account.empty();
         for _ in 0..limits::PEEK_PAGES {
             let messages_max = count - messages.len();
             let request = PeekRequest { status, filter: String::new(), start, messages_max };
-            let page = self.broker.queues().peek(self.caller, name, request).await?;
+            let page = self.broker.queues().peek(&session, name, request).await?;
             let Some(source) = page.source else { break };
             for it in page.messages.into_iter().take(messages_max) {
                 bytes += it.record.memory_bytes();
@@ -122,7 +123,7 @@ impl Call<'_> {
                 break;
             }
         }
-        self.broker.gate().charge_quota(self.caller, QuotaKind::FetchBytes, bytes as u64);
+        session.reads().count(bytes);
         Ok(message::response(StatusCode::OK, &messages))
     }
 }

@@ -25,11 +25,15 @@ impl Call<'_> {
             ));
         }
         let settings = to_settings(&self.request.head.headers)?;
-        if self.broker.queues().create_queue_with_topic(self.caller, name, settings.clone()).await?
+        if self
+            .broker
+            .queues()
+            .create_queue_with_topic(self.session, name, settings.clone())
+            .await?
         {
             return Ok(empty(StatusCode::CREATED));
         }
-        let (existing, _) = self.broker.queues().find_queue(self.caller, name).await?;
+        let (existing, _) = self.broker.queues().find_queue(self.session, name).await?;
         if existing.topics.is_empty() {
             let reason = "the queue exists without a topic: delete the queue, then create it";
             return Err(Code::QueueBeingDeleted.because(reason));
@@ -45,28 +49,29 @@ impl Call<'_> {
         if name == "messages" {
             let account = target::account(self.request.head.uri.path());
             let is_account = |queue: &Queue| queue.name == account;
-            let (queues, _) = self.broker.queues().select_queues(self.caller, "", 1, is_account)?;
+            let (queues, _) =
+                self.broker.queues().select_queues(self.session, "", 1, is_account)?;
             if !queues.is_empty() {
                 let reason = format!("{account:?} is a queue: end the endpoint with an account");
                 return Err(Code::InvalidUri.because(reason));
             }
         }
-        self.broker.queues().delete_queue_with_topic(self.caller, name).await?;
+        self.broker.queues().delete_queue_with_topic(self.session, name).await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
     pub(crate) async fn clear(&self, name: &str) -> Reply {
         self.broker
             .queues()
-            .reset_queue(self.caller, name, |_| Some(Start::Latest), Some(0))
+            .reset_queue(self.session, name, |_| Some(Start::Latest), Some(0))
             .await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
     pub(crate) async fn properties(&self, name: &str) -> Reply {
-        let (queue, _) = self.broker.queues().find_queue(self.caller, name).await?;
+        let (queue, _) = self.broker.queues().find_queue(self.session, name).await?;
         let mut count = 0;
-        for (_, summary) in self.broker.queues().describe_queue(self.caller, name).await? {
+        for (_, summary) in self.broker.queues().describe_queue(self.session, name).await? {
             let it = summary?;
             let parts = [it.backlog, it.ready, it.leased, it.waiting, it.parked];
             count = parts.into_iter().fold(count, u64::saturating_add);
@@ -82,7 +87,7 @@ impl Call<'_> {
     pub(crate) async fn set_metadata(&self, name: &str) -> Reply {
         let set = to_settings(&self.request.head.headers)?;
         let edit = QueueEdit { name: name.to_owned(), set, ..QueueEdit::default() };
-        self.broker.queues().alter_queue(self.caller, edit).await?;
+        self.broker.queues().alter_queue(self.session, edit).await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
@@ -93,7 +98,7 @@ impl Call<'_> {
         let count = most.unwrap_or(usize::MAX).min(limits::LISTED_QUEUES_MAX);
         let is_listed = |queue: &Queue| queue.name.starts_with(prefix);
         let (queues, has_more) =
-            self.broker.queues().select_queues(self.caller, marker, count, is_listed)?;
+            self.broker.queues().select_queues(self.session, marker, count, is_listed)?;
         let has_metadata = self.query.get("include") == Some("metadata");
         let write = |xml: &mut Xml, queue: &Queue| {
             xml.text("Name", &queue.name);

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use duramen_auth::QuotaKind;
-use duramen_broker::{Broker, BrokerError, Caller, random_id};
+use duramen_broker::{Broker, BrokerError, Session, random_id};
 use duramen_env::{Boxed, Env, Listener};
 use duramen_net::Incoming;
 use duramen_net::http1::{self, Handler, Request, RequestError};
@@ -64,14 +63,14 @@ impl Server {
             return Err(Code::MissingRequiredHeader.because(format!("{VERSION} is missing")));
         }
         let query = &Query::parse(&request.head.uri)?;
-        let caller = &self.log_in(request, query).await?;
+        let session = &self.log_in(request, query).await?;
         let body = &request.read_body(limits::BODY_BYTES_MAX).await?;
-        self.broker.gate().pass_quota(caller, QuotaKind::Requests, 1).await?;
-        let call = Call { env: &self.env, broker: &self.broker, caller, request, query, body };
+        session.requests().admit(1).await?;
+        let call = Call { env: &self.env, broker: &self.broker, session, request, query, body };
         Box::pin(execute(&call)).await
     }
 
-    async fn log_in(&self, request: &Request, query: &Query) -> Result<Caller, BrokerError> {
+    async fn log_in(&self, request: &Request, query: &Query) -> Result<Session, BrokerError> {
         let (broker, remote) = (&self.broker, &request.remote);
         // The SDKs cannot omit credentials, so those on a connection without TLS are ignored.
         let authorization = request.header("authorization").filter(|_| remote.is_encrypted);
@@ -92,10 +91,10 @@ impl Server {
                 "shared access signatures are not supported",
             ));
         }
-        let caller =
+        let session =
             broker.gate().login_with_header(remote, authorization.map(str::as_bytes)).await?;
-        broker.gate().require_identity(&caller)?;
-        Ok(caller)
+        session.require_identity()?;
+        Ok(session)
     }
 }
 

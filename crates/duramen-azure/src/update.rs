@@ -61,13 +61,14 @@ impl Call<'_> {
     }
 
     async fn find(&self, name: &str, id: &str, receipt: Receipt) -> Result<Found, Failure> {
-        let (queue, sources) = self.broker.queues().find_queue(self.caller, name).await?;
+        let (queue, sources) = self.broker.queues().find_queue(self.session, name).await?;
         let policy = Policy::parse(name, &queue.settings).map_err(BrokerError::from)?;
         let is_source = |it: &Source| (it.id, it.ledger) == (receipt.partition, receipt.ledger);
         let source = sources.into_iter().find(is_source).ok_or_else(not_found)?;
         let start = Some(position(&source, &receipt));
         let request = PeekRequest { start, messages_max: 1, ..PeekRequest::default() };
-        let page = self.broker.queues().peek(self.caller, name, request).await?;
+        // The client does not receive this page.
+        let page = self.broker.queues().peek(&self.session.self_metered(), name, request).await?;
         // A busy leader may end a page before it has looked at the message.
         if page.messages.is_empty() && page.next == Some(position(&source, &receipt)) {
             return Err(BrokerError::Overloaded.into());
@@ -103,7 +104,7 @@ impl Call<'_> {
             ));
         }
         // The new receipt, and undoing this call, need the permission to cancel messages.
-        self.broker.gate().authorize(self.caller, Operation::Alter, Resource::Queue(name))?;
+        self.session.authorize(Operation::Alter, Resource::Queue(name))?;
         let mut record = old.message.record.clone();
         let (expiry, now) = (message::expires_at(&record), self.env.clock.now());
         let ttl = (expiry != NEVER).then(|| Duration::from_millis(expiry.millis_since(now)));
@@ -119,7 +120,7 @@ impl Call<'_> {
         if self.remove(name, old).await? == Settled::LeaseLost {
             self.broker
                 .queues()
-                .cancel_message(self.caller, name, &position(&old.source, &new))
+                .cancel_message(self.session, name, &position(&old.source, &new))
                 .await?;
             check(Settled::LeaseLost)?;
         }
@@ -131,7 +132,7 @@ impl Call<'_> {
             return self.settle(name, found.receipt, Outcome::DONE).await;
         }
         let position = position(&found.source, &found.receipt);
-        let was_open = self.broker.queues().cancel_message(self.caller, name, &position).await?;
+        let was_open = self.broker.queues().cancel_message(self.session, name, &position).await?;
         Ok(if was_open { Settled::Accepted } else { Settled::AlreadyEnded })
     }
 
@@ -142,7 +143,7 @@ impl Call<'_> {
         outcome: Outcome<OutputTopic>,
     ) -> Result<Settled, Failure> {
         let mut results =
-            self.broker.queues().settle(self.caller, name, vec![(receipt, outcome)]).await?;
+            self.broker.queues().settle(self.session, name, vec![(receipt, outcome)]).await?;
         Ok(results.pop().ok_or(BrokerError::UnexpectedAnswer)?)
     }
 }

@@ -1,9 +1,10 @@
 //! Who may call, and what: logins, permissions, quotas and the audit log.
 
 pub(crate) mod authorize;
-mod checks;
 pub(crate) mod gate;
 pub(crate) mod login;
 pub(crate) mod logins;
+pub(crate) mod meter;
 pub(crate) mod serving_node;
+pub(crate) mod session;
 pub(crate) mod signed;

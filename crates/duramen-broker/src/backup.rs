@@ -15,9 +15,10 @@ use duramen_raft::CompactionPlan;
 use duramen_types::{LedgerId, MetadataIndex, Offset, ProducerId, TopicId, label};
 use tokio::sync::Semaphore;
 
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
 use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::log::Log;
@@ -75,17 +76,17 @@ impl Backup {
     #[boxed]
     pub async fn catalog(
         &self,
-        caller: &Caller,
+        session: &Session,
         after: &str,
         index: MetadataIndex,
     ) -> Result<CatalogPage, BrokerError> {
         let local =
-            self.gate.admit_at(caller, Operation::Describe, Resource::Cluster, index).await?;
+            self.gate.admit_at(session, Operation::Describe, Resource::Cluster, index).await?;
         if after.is_empty() {
             find_fresh(local, |_| None::<()>).await?;
             let queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
             for queue in queues {
-                self.gate.admit(caller, Operation::Read, Resource::Queue(&queue.name))?;
+                self.gate.admit(session, Operation::Read, Resource::Queue(&queue.name))?;
             }
         }
         let page = {
@@ -100,7 +101,7 @@ impl Backup {
             CatalogPage { topics, index: state.applied(), producer_id_end: state.producer_id_end() }
         };
         for operation in [Operation::Read, Operation::DescribeConfigs] {
-            local.authorize_topics(caller, operation, page.topics.iter().map(|topic| topic.id))?;
+            local.authorize_topics(session, operation, page.topics.iter().map(|topic| topic.id))?;
         }
         Ok(page)
     }
@@ -112,11 +113,11 @@ impl Backup {
     #[boxed]
     pub async fn partition_state(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &PartitionName,
     ) -> Result<BackupState, BrokerError> {
-        self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
-        let reader = self.log.reader(caller, name).await?;
+        self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
+        let reader = self.log.reader(session, name).await?;
         let compaction = committed_plan(&reader).await?;
         let open_producer = reader.group().with_transactions(|all| {
             let open = all.open().filter_map(|(it, first)| Some((first?, it.producer.id)));
@@ -141,16 +142,16 @@ impl Backup {
     #[boxed]
     pub async fn export_ledger(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &PartitionName,
         queue: &str,
         cursor: Bytes,
     ) -> Result<(ExportedPage, Offset), BrokerError> {
-        let local = self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
-        let reader = self.log.reader(caller, name).await?;
+        let local = self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
+        let reader = self.log.reader(session, name).await?;
         let mut ledger = None;
         if !queue.is_empty() {
-            self.gate.admit(caller, Operation::Read, Resource::Queue(queue))?;
+            self.gate.admit(session, Operation::Read, Resource::Queue(queue))?;
             ledger = Some(find_ledger(local, queue, reader.topic_id()).await?);
         }
         let (first_index, start) =
@@ -161,7 +162,7 @@ impl Backup {
             let knows_all =
                 |state: &State| ledgers.destinations().all(|id| state.topic_by_id(id).is_some());
             find_fresh(local, |state| knows_all(state).then_some(())).await?;
-            local.authorize_topics(caller, Operation::Read, ledgers.destinations())?;
+            local.authorize_topics(session, Operation::Read, ledgers.destinations())?;
         }
         let (group, names) =
             (Arc::clone(reader.group()), local.topic_names(ledgers.destinations()));

@@ -53,9 +53,9 @@ impl Broker {
         }))
     }
 
-    /// Logins, permissions and quotas.
+    /// The logins, which return the sessions that all features need.
     #[must_use]
-    pub fn gate(&self) -> &Gate {
+    pub const fn gate(&self) -> &Arc<Gate> {
         &self.gate
     }
 

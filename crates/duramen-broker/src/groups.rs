@@ -38,6 +38,7 @@ use self::shard::{Shard, ShardCopy};
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::options::GroupOptions;
 
@@ -138,13 +139,13 @@ impl Groups {
     #[boxed]
     pub async fn find_coordinator(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
     ) -> Result<Coordinator, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         // The name may be that of a share group, which is a queue.
-        if !local.guard.allows(caller, Operation::Describe, Resource::Queue(group.as_str())) {
-            self.gate.admit(caller, Operation::Describe, Resource::Group(group.as_str()))?;
+        if !local.guard.allows(session, Operation::Describe, Resource::Queue(group.as_str())) {
+            self.gate.admit(session, Operation::Describe, Resource::Group(group.as_str()))?;
         }
         self.coordinator_of(local, group.as_str()).await
     }
@@ -182,11 +183,11 @@ impl Groups {
     #[boxed]
     pub async fn check_coordinator(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
     ) -> Result<(), BrokerError> {
         let local =
-            self.gate.admit(caller, Operation::Describe, Resource::Queue(group.as_str()))?;
+            self.gate.admit(session, Operation::Describe, Resource::Queue(group.as_str()))?;
         self.make_topic(local).await?;
         find(local, shard_of(local, group.as_str())?.partition).map(drop)
     }
@@ -195,8 +196,8 @@ impl Groups {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied.
-    pub fn coordinated_queues(&self, caller: &Caller) -> Result<Vec<GroupName>, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+    pub fn coordinated_queues(&self, session: &Session) -> Result<Vec<GroupName>, BrokerError> {
+        let local = self.gate.admit_user(session)?;
         let state = local.metadata().state();
         let mut names: Vec<_> =
             state.queues().iter().filter_map(|it| GroupName::new(&it.name)).collect();
@@ -205,7 +206,7 @@ impl Groups {
         names.retain(|name| {
             shard_of(local, name.as_str()).and_then(|it| find(local, it.partition)).is_ok()
         });
-        names.retain(|name| local.is_listed(caller, Resource::Queue(name.as_str())));
+        names.retain(|name| local.is_listed(session, Resource::Queue(name.as_str())));
         Ok(names)
     }
 
@@ -216,23 +217,23 @@ impl Groups {
     #[boxed]
     pub async fn join_group(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: JoinRequest,
     ) -> Result<GroupSession, BrokerError> {
-        let led = self.group_led(caller, Operation::Read, &request.group).await?;
-        permissions::authorize_subscription(&led.local, caller, &request.join.subscription)?;
+        let led = self.group_led(session, Operation::Read, &request.group).await?;
+        permissions::authorize_subscription(&led.local, session, &request.join.subscription)?;
         if let Some(pattern) = &request.join.subscription.pattern {
             check_pattern(pattern)?;
         }
-        GroupSession::open(&led.local, caller, led.shard, request).await
+        GroupSession::open(&led.local, session, led.shard, request).await
     }
 
     /// Returns the groups that this node coordinates.
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied.
-    pub fn list_groups(&self, caller: &Caller) -> Result<GroupList, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+    pub fn list_groups(&self, session: &Session) -> Result<GroupList, BrokerError> {
+        let local = self.gate.admit_user(session)?;
         let mut list = GroupList::default();
         if let Some(topic) = local.metadata().state().topic(GROUPS_TOPIC) {
             list.shard_count = topic.partitions.len();
@@ -259,7 +260,7 @@ impl Groups {
                 offsets: group.offsets().count(),
             }));
         }
-        list.groups.retain(|it| local.is_listed(caller, Resource::Group(it.group.as_str())));
+        list.groups.retain(|it| local.is_listed(session, Resource::Group(it.group.as_str())));
         Ok(list)
     }
 
@@ -270,12 +271,12 @@ impl Groups {
     #[boxed]
     pub async fn describe_group(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
     ) -> Result<(GroupDescription, Option<Node>), BrokerError> {
-        let led = self.group_led(caller, Operation::Describe, group).await?;
+        let led = self.group_led(session, Operation::Describe, group).await?;
         let mut described = describe::describe(&led.local, &led.shard, group).await?;
-        described.retain_topics(|name| led.local.is_topic_visible(caller, name));
+        described.retain_topics(|name| led.local.is_topic_visible(session, name));
         let own = led.local.metadata().state().node(led.local.host.identity().node).cloned();
         Ok((described, own))
     }
@@ -287,13 +288,13 @@ impl Groups {
     #[boxed]
     pub async fn commit_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         offsets: Vec<OffsetCommit>,
         fence: Option<MemberEpoch>,
     ) -> Result<Vec<(TopicPartition, Refusal)>, BrokerError> {
         let action = Action::Commit { committer: Committer::Standalone { fence }, offsets };
-        match self.act(caller, Operation::Read, group, action).await? {
+        match self.act(session, Operation::Read, group, action).await? {
             Outcome::Committed { refused } => Ok(refused),
             other => Err(unexpected(&other)),
         }
@@ -306,15 +307,15 @@ impl Groups {
     #[boxed]
     pub async fn reset_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         offsets: Vec<OffsetCommit>,
         fence: Option<MemberEpoch>,
     ) -> Result<MemberEpoch, BrokerError> {
         let act = format!("reset offsets of the group {:?}", group.as_str());
-        self.gate.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
+        self.gate.admit_act(session, (Operation::Read, Resource::Group(group.as_str())), &act)?;
         let action = Action::Reset { fence, offsets };
-        match self.act(caller, Operation::Read, group, action).await? {
+        match self.act(session, Operation::Read, group, action).await? {
             Outcome::Reset { fence } => Ok(fence),
             other => Err(unexpected(&other)),
         }
@@ -327,12 +328,12 @@ impl Groups {
     #[boxed]
     pub async fn delete_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         partitions: Vec<TopicPartition>,
     ) -> Result<Vec<(TopicPartition, Refusal)>, BrokerError> {
         let action = Action::DeleteOffsets { partitions };
-        match self.act(caller, Operation::Delete, group, action).await? {
+        match self.act(session, Operation::Delete, group, action).await? {
             Outcome::OffsetsDeleted { refused } => Ok(refused),
             other => Err(unexpected(&other)),
         }
@@ -345,10 +346,10 @@ impl Groups {
     #[boxed]
     pub async fn delete_group(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
     ) -> Result<(), BrokerError> {
-        self.act(caller, Operation::Delete, group, Action::Delete).await.map(drop)
+        self.act(session, Operation::Delete, group, Action::Delete).await.map(drop)
     }
 
     /// Removes a member as if its session had expired.
@@ -358,13 +359,13 @@ impl Groups {
     #[boxed]
     pub async fn remove_member(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         member: MemberId,
     ) -> Result<(), BrokerError> {
         let act = format!("remove {:?} from the group {:?}", member.as_str(), group.as_str());
-        self.gate.admit_act(caller, (Operation::Read, Resource::Group(group.as_str())), &act)?;
-        let led = self.group_led(caller, Operation::Read, group).await?;
+        self.gate.admit_act(session, (Operation::Read, Resource::Group(group.as_str())), &act)?;
+        let led = self.group_led(session, Operation::Read, group).await?;
         let unknown = || BrokerError::Group(Refusal::UnknownMember);
         let (epoch, is_classic) = {
             let state = led.shard.state();
@@ -372,7 +373,7 @@ impl Groups {
             (found.member(&member).ok_or_else(unknown)?.epoch, found.generation().is_some())
         };
         if is_classic {
-            let left = self.leave_classic(caller, group, &[(Some(member), None)]).await?;
+            let left = self.leave_classic(session, group, &[(Some(member), None)]).await?;
             return left.into_iter().collect::<Result<(), _>>().map_err(|_| unknown());
         }
         let action = Action::Expire { member, epoch, cause: ExpiryCause::Session };
@@ -385,15 +386,15 @@ impl Groups {
     /// Returns a [`BrokerError`] if the partition does not exist, or the caller may not know it.
     pub fn group_partition(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         id: TopicId,
         partition: PartitionId,
     ) -> Result<TopicPartition, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         if id.is_nil() {
-            if !local.guard.allows(caller, Operation::Read, Resource::Topic(name)) {
-                self.gate.admit(caller, Operation::Describe, Resource::Topic(name))?;
+            if !local.guard.allows(session, Operation::Read, Resource::Topic(name)) {
+                self.gate.admit(session, Operation::Describe, Resource::Topic(name))?;
             }
             return Ok(local.find_for_clients(name, id, partition)?.id);
         }

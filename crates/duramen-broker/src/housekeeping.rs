@@ -5,6 +5,7 @@ pub(crate) mod relay;
 use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 
+use duramen_auth::Owner;
 use duramen_auth::{Identity, Proof};
 use duramen_boxed::boxed;
 use duramen_node::find_fresh;
@@ -13,6 +14,7 @@ use duramen_types::{NodeId, Timestamp};
 use self::relay::Relay;
 use crate::access::authorize::Caller;
 use crate::access::gate::Gate;
+use crate::access::session::Session;
 use crate::deletion::{Confirmed, Deletion, confirm};
 use crate::error::BrokerError;
 use crate::forward::send::await_applied;
@@ -35,13 +37,19 @@ impl Housekeeping {
         self.gate.options.id
     }
 
-    /// Returns the identity of this node, which has all permissions. A listener must not use it to
+    /// Returns the session of this node, which has all permissions. A listener must not use it to
     /// do for a client what the client may not do itself.
     #[must_use]
-    pub fn own_caller(&self) -> Caller {
+    pub fn own_session(&self) -> Session {
         let name = format!("node:{}", self.gate.options.id);
         let proof = Proof::Node(Timestamp::from_millis(i64::MAX));
-        Caller::new(Identity { name, proof }, Ipv4Addr::LOCALHOST.into())
+        self.gate.session(Caller::new(Identity { name, proof }, Ipv4Addr::LOCALHOST.into()))
+    }
+
+    /// Returns a session with the current permissions and quotas of a setting's owner.
+    #[must_use]
+    pub fn owner_session(&self, owner: &Owner) -> Session {
+        self.gate.session(Caller::of_owner(owner))
     }
 
     /// Whether a node is this one, or has a working connection to it.

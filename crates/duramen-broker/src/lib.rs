@@ -33,6 +33,8 @@ mod users;
 pub use access::authorize::{Caller, Operation, Resource, ResourceKind};
 pub use access::gate::Gate;
 pub use access::login::{Credential, ScramLogin};
+pub use access::meter::Meter;
+pub use access::session::Session;
 pub use access::signed::SignedLogin;
 pub use admin::Admin;
 pub use admin::balance::{BalanceDescription, MoveKind};

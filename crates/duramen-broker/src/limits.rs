@@ -203,7 +203,8 @@ pub const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// How long a change of permissions waits until the other nodes have applied it.
 pub const APPLIED_WAIT: Duration = Duration::from_secs(2);
 
-/// Longest delay of a request by its caller's quota. With a longer debt, it is rejected.
+/// Longest delay of a request by its caller's quota. With a longer debt, it is rejected. It is half
+/// of the SDK's shortest timeout.
 pub const QUOTA_DELAY_MAX: Duration = Duration::from_millis(500);
 
 /// A long wait is split into calls of this length, so that it notices new leaders and partitions.

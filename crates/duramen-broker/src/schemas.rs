@@ -30,6 +30,7 @@ use self::copy::RegistryCopy;
 use crate::access::authorize::{Caller, Operation};
 use crate::access::gate::Gate;
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::compute::{ComputeSlots, Slot};
 use crate::error::{BrokerError, refused};
 use crate::forward::format::{Answer, LeaderCall};
@@ -82,9 +83,16 @@ impl Schemas {
     ///
     /// # Errors
     /// [`BrokerError`] if the registry's partition has no leader.
-    pub async fn reader<'a>(&'a self, caller: &'a Caller) -> Result<SchemaReader<'a>, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
-        Ok(SchemaReader { guard: &self.gate.guard, caller, registry: self.current(local).await? })
+    pub async fn reader<'a>(
+        &'a self,
+        session: &'a Session,
+    ) -> Result<SchemaReader<'a>, BrokerError> {
+        let local = self.gate.admit_user(session)?;
+        Ok(SchemaReader {
+            guard: &self.gate.guard,
+            caller: session,
+            registry: self.current(local).await?,
+        })
     }
 
     /// Finds the version of a subject that has a schema.
@@ -94,12 +102,12 @@ impl Schemas {
     #[boxed]
     pub async fn look_up_schema(
         &self,
-        caller: &Caller,
+        session: &Session,
         subject: String,
         schema: Schema,
         shown: Shown,
     ) -> Result<Registered, SchemaError> {
-        let local = self.admit_schema(caller, &subject, &schema)?;
+        let local = self.admit_schema(session, &subject, &schema)?;
         self.compute(local, move |registry| registry.look_up(&subject, schema, shown)).await
     }
 
@@ -110,12 +118,12 @@ impl Schemas {
     #[boxed]
     pub async fn check_schema(
         &self,
-        caller: &Caller,
+        session: &Session,
         subject: String,
         schema: Schema,
         version: Option<Version>,
     ) -> Result<Vec<String>, SchemaError> {
-        let local = self.admit_schema(caller, &subject, &schema)?;
+        let local = self.admit_schema(session, &subject, &schema)?;
         self.compute(local, move |registry| registry.incompatibilities(&subject, schema, version))
             .await
     }
@@ -127,11 +135,11 @@ impl Schemas {
     #[boxed]
     pub async fn value_decoder(
         &self,
-        caller: &Caller,
+        session: &Session,
         id: SchemaId,
     ) -> Result<Option<ValueDecoder>, SchemaError> {
         let schema = {
-            let reader = self.reader(caller).await?;
+            let reader = self.reader(session).await?;
             let schema = reader.schema(id)?;
             let (mut waiting, mut seen) = (schema.references.clone(), BTreeSet::new());
             while let Some(reference) = waiting.pop() {
@@ -164,13 +172,13 @@ impl Schemas {
     #[boxed]
     pub async fn change_schemas(
         &self,
-        caller: &Caller,
+        session: &Session,
         change: Change,
     ) -> Result<Outcome, SchemaError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         change.check()?;
-        permissions::authorize(&self.gate.guard, caller, &change)?;
-        self.gate.guard.audit(caller, &permissions::describe(&change))?;
+        permissions::authorize(&self.gate.guard, session, &change)?;
+        self.gate.guard.audit(session, &permissions::describe(&change))?;
         let has_old_nodes = local.metadata().state().require(FeatureLevel::SEVEN).is_err();
         if has_old_nodes && let Change::Register(_, schema) = &change {
             let schema = schema.clone();
@@ -191,7 +199,7 @@ impl Schemas {
         };
         let (id, call) = (partition(&topic)?, LeaderCall::Schemas(Box::new(change.clone())));
         let here = || self.execute(local, id, change.clone());
-        match route(local, Some(caller), id, &call, limits::LEADER_WAIT, here).await? {
+        match route(local, Some(session), id, &call, limits::LEADER_WAIT, here).await? {
             Answer::Schemas(result) => Ok(result?),
             _ => Err(BrokerError::UnexpectedAnswer.into()),
         }

@@ -21,6 +21,7 @@ use self::replacement::ReplacementDescription;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::gate::Gate;
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 
 /// A description of a topic.
@@ -92,17 +93,17 @@ impl Topics {
     #[boxed]
     pub async fn create_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: TopicRequest,
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
-        let (topic, index) = self.register_topic(caller, request, validate_only).await?;
+        let (topic, index) = self.register_topic(session, request, validate_only).await?;
         if validate_only {
             return Ok((topic, index));
         }
         let local = self.gate.local()?;
         let index = wait_formed(local, topic.id, index).await;
-        Ok((describe(local, caller, &local.find_topic(&topic.name, topic.id)?), index))
+        Ok((describe(local, session, &local.find_topic(&topic.name, topic.id)?), index))
     }
 
     /// Waits for a limited time until the partitions of a topic are formed, if the topic exists.
@@ -120,12 +121,12 @@ impl Topics {
     #[boxed]
     pub async fn register_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         mut request: TopicRequest,
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.name.clone();
-        let local = self.gate.admit(caller, Operation::Create, Resource::Topic(&name))?;
+        let local = self.gate.admit(session, Operation::Create, Resource::Topic(&name))?;
         let command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_down(&state);
@@ -135,13 +136,13 @@ impl Topics {
         if validate_only {
             let Command::CreateTopic(new) = command else { return Err(unexpected(&command)) };
             let topic = Arc::new(Topic::from(new));
-            return Ok((describe(local, caller, &topic), local.metadata().applied()));
+            return Ok((describe(local, session, &topic), local.metadata().applied()));
         }
         let (index, outcome) = local.writer.propose(&command).await?;
         let Outcome::TopicCreated { topic } = outcome else { return Err(refused(outcome)) };
         local.metadata().wait_for(index).await?;
         let topic = local.find_topic(&name, topic)?;
-        Ok((describe(local, caller, &topic), index))
+        Ok((describe(local, session, &topic), index))
     }
 
     /// Changes a topic's configuration and its number of replicas. Replicas are added and removed
@@ -152,19 +153,19 @@ impl Topics {
     #[boxed]
     pub async fn alter_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         edit: &TopicEdit,
         validate_only: bool,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = edit.name.as_str();
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         if edit.replication_factor > 0 {
             let act = format!("give {name:?} {} replicas", edit.replication_factor);
-            self.gate.admit_operator(caller, &act)?;
+            self.gate.admit_operator(session, &act)?;
         }
         if edit.replication_factor == 0 || !edit.set.is_empty() || !edit.unset.is_empty() {
-            self.gate.admit(caller, Operation::AlterConfigs, Resource::Topic(name))?;
-            crate::labels::authorize_topic_labels(local, caller, name, &edit.set)?;
+            self.gate.admit(session, Operation::AlterConfigs, Resource::Topic(name))?;
+            crate::labels::authorize_topic_labels(local, session, name, &edit.set)?;
         }
         let command = plan_alter_topic(&local.metadata().state(), edit)?;
         let mut index = local.metadata().applied();
@@ -174,7 +175,7 @@ impl Topics {
             index = at;
         }
         let topic = local.find_topic(name, TopicId::NIL)?;
-        Ok((describe(local, caller, &topic), index))
+        Ok((describe(local, session, &topic), index))
     }
 
     /// Adds partitions to a topic, up to a total number. Then waits for a limited time until they
@@ -185,11 +186,11 @@ impl Topics {
     #[boxed]
     pub async fn add_partitions(
         &self,
-        caller: &Caller,
+        session: &Session,
         mut request: PartitionsRequest,
         validate_only: bool,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Alter, Resource::Topic(&request.name))?;
+        let local = self.gate.admit(session, Operation::Alter, Resource::Topic(&request.name))?;
         let mut command = {
             let state = local.metadata().state();
             request.avoid = local.nodes_down(&state);
@@ -216,11 +217,11 @@ impl Topics {
     #[boxed]
     pub async fn delete_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         id: TopicId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Delete, Resource::Topic(name))?;
+        let local = self.gate.admit(session, Operation::Delete, Resource::Topic(name))?;
         let command = plan_delete_topic(&local.metadata().state(), name, id)?;
         let (index, outcome) = local.writer.propose(&command).await?;
         match outcome {
@@ -236,14 +237,14 @@ impl Topics {
     #[boxed]
     pub async fn list_topics(
         &self,
-        caller: &Caller,
+        session: &Session,
         index: MetadataIndex,
     ) -> Result<(Vec<TopicDescription>, MetadataIndex), BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         local.metadata().wait_for(index).await?;
         let mut topics: Vec<_> = local.metadata().state().topics().cloned().collect();
-        topics.retain(|topic| local.is_topic_visible(caller, &topic.name));
-        let described = topics.iter().map(|topic| describe(local, caller, topic)).collect();
+        topics.retain(|topic| local.is_topic_visible(session, &topic.name));
+        let described = topics.iter().map(|topic| describe(local, session, topic)).collect();
         Ok((described, local.metadata().applied()))
     }
 
@@ -254,14 +255,14 @@ impl Topics {
     #[boxed]
     pub async fn describe_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         index: MetadataIndex,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let resource = Resource::Topic(name);
-        let local = self.gate.admit_at(caller, Operation::Describe, resource, index).await?;
+        let local = self.gate.admit_at(session, Operation::Describe, resource, index).await?;
         let topic = local.find_topic(name, TopicId::NIL)?;
-        Ok((describe(local, caller, &topic), local.metadata().applied()))
+        Ok((describe(local, session, &topic), local.metadata().applied()))
     }
 
     /// Returns a topic with its settings, but without its partitions.
@@ -270,10 +271,10 @@ impl Topics {
     /// [`BrokerError`].
     pub fn topic_settings(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
     ) -> Result<TopicDescription, BrokerError> {
-        let local = self.gate.admit(caller, Operation::DescribeConfigs, Resource::Topic(name))?;
+        let local = self.gate.admit(session, Operation::DescribeConfigs, Resource::Topic(name))?;
         let described = describe_all(local, &local.find_topic(name, TopicId::NIL)?);
         Ok(TopicDescription { partitions: Vec::new(), ..described })
     }
@@ -285,10 +286,10 @@ impl Topics {
     #[boxed]
     pub async fn wait_for_metadata(
         &self,
-        caller: &Caller,
+        session: &Session,
         index: MetadataIndex,
     ) -> Result<MetadataIndex, BrokerError> {
-        let metadata = self.gate.admit_user(caller)?.metadata();
+        let metadata = self.gate.admit_user(session)?.metadata();
         metadata.wait_for(index).await?;
         Ok(metadata.applied())
     }

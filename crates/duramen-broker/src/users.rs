@@ -15,6 +15,7 @@ use duramen_types::FeatureLevel;
 use crate::access::authorize::{Caller, Event};
 use crate::access::gate::Gate;
 use crate::access::logins::random_digest;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::send::await_applied;
 use crate::limits;
@@ -37,11 +38,11 @@ impl Users {
     /// [`BrokerError`].
     pub fn access(
         &self,
-        caller: &Caller,
+        session: &Session,
         operation: Operation,
     ) -> Result<Arc<Access>, BrokerError> {
         self.gate.local()?;
-        self.gate.guard.authorize_security(caller, operation)?;
+        self.gate.guard.authorize_security(session, operation)?;
         Ok(self.gate.guard.access())
     }
 
@@ -50,10 +51,14 @@ impl Users {
     /// # Errors
     /// [`BrokerError`].
     #[boxed]
-    pub async fn change_access(&self, caller: &Caller, change: Change) -> Result<(), BrokerError> {
+    pub async fn change_access(
+        &self,
+        session: &Session,
+        change: Change,
+    ) -> Result<(), BrokerError> {
         let is_quota = matches!(change, Change::SetQuotas(..));
-        let access =
-            self.access(caller, if is_quota { Operation::AlterConfigs } else { Operation::Alter })?;
+        let access = self
+            .access(session, if is_quota { Operation::AlterConfigs } else { Operation::Alter })?;
         // These cases are checked here, because the state machine accepts repeated commands.
         match &change {
             Change::DeleteUser(name) if !access.users().contains_key(name) => {
@@ -62,7 +67,7 @@ impl Users {
             Change::DeleteKey(id) if !access.keys().contains_key(id) => {
                 Err(AccessError::UnknownKey.into())
             }
-            _ => self.commit_audited(caller, change).await,
+            _ => self.commit_audited(session, change).await,
         }
     }
 
@@ -73,12 +78,12 @@ impl Users {
     #[boxed]
     pub async fn create_user(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         password: Option<Secret>,
         is_admin: bool,
     ) -> Result<(), BrokerError> {
-        let setup_token = match caller.identity().proof {
+        let setup_token = match session.identity().proof {
             Proof::Setup(hash) if is_admin && password.is_some() => Some(hash),
             Proof::Setup(_) => {
                 return Err(BrokerError::invalid(
@@ -86,15 +91,18 @@ impl Users {
                     "the setup token creates only an administrator with a password",
                 ));
             }
-            _ => self.access(caller, Operation::Alter).map(|_| None)?,
+            _ => self.access(session, Operation::Alter).map(|_| None)?,
         };
         let verifiers = match password {
             Some(password) => self.verifiers(password).await?,
             None => BTreeMap::new(),
         };
         let user = User { is_admin, verifiers, created_at: self.gate.env.clock.now() };
-        self.commit_audited(caller, Change::CreateUser { name: name.to_owned(), user, setup_token })
-            .await
+        self.commit_audited(
+            session,
+            Change::CreateUser { name: name.to_owned(), user, setup_token },
+        )
+        .await
     }
 
     /// Replaces a user's password. The calls that use the old one end.
@@ -104,15 +112,15 @@ impl Users {
     #[boxed]
     pub async fn set_password(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         password: Secret,
     ) -> Result<(), BrokerError> {
-        self.access(caller, Operation::Alter)?;
+        self.access(session, Operation::Alter)?;
         let verifiers = self.verifiers(password).await?.into_iter();
         let verifiers =
             verifiers.map(|(mechanism, verifier)| (mechanism, Some(verifier))).collect();
-        self.commit_audited(caller, Change::SetVerifiers(name.to_owned(), verifiers)).await
+        self.commit_audited(session, Change::SetVerifiers(name.to_owned(), verifiers)).await
     }
 
     /// Creates an API key of a user. The key cannot be read again.
@@ -122,11 +130,11 @@ impl Users {
     #[boxed]
     pub async fn create_key(
         &self,
-        caller: &Caller,
+        session: &Session,
         user: &str,
         is_signing: bool,
     ) -> Result<(KeyId, Secret), BrokerError> {
-        self.access(caller, Operation::Alter)?;
+        self.access(session, Operation::Alter)?;
         let id = KeyId(self.gate.env.random.next_u64());
         let secret = if is_signing {
             self.prepare_access(None).await?;
@@ -137,7 +145,7 @@ impl Users {
         let key = id.key(secret);
         let (hash, created_at) = (Digest::of(key.expose().as_bytes()), self.gate.env.clock.now());
         let stored = ApiKey { user: user.to_owned(), hash, is_signing, created_at };
-        self.commit_audited(caller, Change::CreateKey(id, stored)).await?;
+        self.commit_audited(session, Change::CreateKey(id, stored)).await?;
         Ok((id, key))
     }
 

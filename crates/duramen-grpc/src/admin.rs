@@ -35,10 +35,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::CreateTopicRequest>,
     ) -> Result<Response<v1::TopicReply>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let only = request.validate_only;
         let topic = translate::topic_request(request);
-        let created = self.broker.topics().create_topic(&caller, topic, only).await;
+        let created = self.broker.topics().create_topic(&session, topic, only).await;
         answered(created.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -46,10 +46,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::AlterTopicRequest>,
     ) -> Result<Response<v1::TopicReply>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let only = request.validate_only;
         let edit = translate::topic_edit(request);
-        let altered = self.broker.topics().alter_topic(&caller, &edit, only).await;
+        let altered = self.broker.topics().alter_topic(&session, &edit, only).await;
         answered(altered.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -57,10 +57,10 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let deleted = async {
             let id = translate::topic_id(&request.id)?;
-            self.broker.topics().delete_topic(&caller, &request.name, id).await
+            self.broker.topics().delete_topic(&session, &request.name, id).await
         };
         let response =
             |index: MetadataIndex| v1::DeleteTopicResponse { metadata_index: index.get() };
@@ -71,9 +71,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::ListTopicsRequest>,
     ) -> Result<Response<v1::ListTopicsResponse>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let listed = self.broker.topics().list_topics(&caller, index).await;
+        let listed = self.broker.topics().list_topics(&session, index).await;
         answered(listed.map(|(topics, index)| topic_page(topics, &request.after, index)))
     }
 
@@ -81,9 +81,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::DescribeTopicRequest>,
     ) -> Result<Response<v1::TopicReply>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let described = self.broker.topics().describe_topic(&caller, &request.name, index).await;
+        let described = self.broker.topics().describe_topic(&session, &request.name, index).await;
         answered(described.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -91,7 +91,7 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::MoveReplicaRequest>,
     ) -> Result<Response<v1::TopicReply>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let request = MoveRequest {
             topic: request.topic,
             partition: PartitionId::new(request.partition),
@@ -100,7 +100,7 @@ impl AdminService for AdminApi {
             cancel: request.cancel,
             metadata_index: MetadataIndex::new(request.metadata_index),
         };
-        let moved = self.broker.admin().move_replica(&caller, &request).await;
+        let moved = self.broker.admin().move_replica(&session, &request).await;
         answered(moved.map(|(topic, index)| translate::topic_reply(topic, index)))
     }
 
@@ -108,33 +108,33 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::MoveLeaderRequest>,
     ) -> Result<Response<v1::MoveLeaderResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(partitions::move_leader(&self.broker, &caller, request).await)
+        let (session, request) = split(request);
+        answered(partitions::move_leader(&self.broker, &session, request).await)
     }
 
     async fn add_partitions(
         &self,
         request: Request<v1::AddPartitionsRequest>,
     ) -> Result<Response<v1::AddPartitionsResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(partitions::add_partitions(&self.broker, &caller, request).await)
+        let (session, request) = split(request);
+        answered(partitions::add_partitions(&self.broker, &session, request).await)
     }
 
     async fn delete_records(
         &self,
         request: Request<v1::DeleteRecordsRequest>,
     ) -> Result<Response<v1::DeleteRecordsResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(partitions::delete_records(&self.broker, &caller, request).await)
+        let (session, request) = split(request);
+        answered(partitions::delete_records(&self.broker, &session, request).await)
     }
 
     async fn describe_cluster(
         &self,
         request: Request<v1::DescribeClusterRequest>,
     ) -> Result<Response<v1::DescribeClusterResponse>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let described = self.broker.admin().describe_cluster(&caller, index).await;
+        let described = self.broker.admin().describe_cluster(&session, index).await;
         answered(described.map(|cluster| translate::cluster(&cluster)))
     }
 
@@ -142,16 +142,16 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::DescribeNodeRequest>,
     ) -> Result<Response<v1::DescribeNodeResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(self.broker.admin().describe_node(&caller, request.probe).await.map(report::node))
+        let (session, request) = split(request);
+        answered(self.broker.admin().describe_node(&session, request.probe).await.map(report::node))
     }
 
     async fn finalize_cluster(
         &self,
         request: Request<v1::FinalizeClusterRequest>,
     ) -> Result<Response<v1::FinalizeClusterResponse>, Status> {
-        let (caller, _) = split(request);
-        let finalized = self.broker.admin().finalize_cluster(&caller).await;
+        let (session, _) = split(request);
+        let finalized = self.broker.admin().finalize_cluster(&session).await;
         answered(finalized.map(|finalized| v1::FinalizeClusterResponse {
             level: finalized.level.get(),
             previous: finalized.previous.get(),
@@ -163,8 +163,8 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::KeepNodeRequest>,
     ) -> Result<Response<v1::KeepNodeResponse>, Status> {
-        let (caller, request) = split(request);
-        let kept = self.broker.admin().keep_node(&caller, NodeId::new(request.node_id)).await;
+        let (session, request) = split(request);
+        let kept = self.broker.admin().keep_node(&session, NodeId::new(request.node_id)).await;
         answered(kept.map(|index| v1::KeepNodeResponse { metadata_index: index.get() }))
     }
 
@@ -172,8 +172,8 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::PauseBalanceRequest>,
     ) -> Result<Response<v1::PauseBalanceResponse>, Status> {
-        let (caller, request) = split(request);
-        let set = self.broker.admin().pause_balance(&caller, request.paused).await;
+        let (session, request) = split(request);
+        let set = self.broker.admin().pause_balance(&session, request.paused).await;
         answered(set.map(|index| v1::PauseBalanceResponse { metadata_index: index.get() }))
     }
 
@@ -181,9 +181,13 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::ListTransactionsRequest>,
     ) -> Result<Response<v1::ListTransactionsResponse>, Status> {
-        let (caller, _) = split(request);
+        let (session, _) = split(request);
         answered(
-            self.broker.transactions().list_transactions(&caller).await.map(transactions::response),
+            self.broker
+                .transactions()
+                .list_transactions(&session)
+                .await
+                .map(transactions::response),
         )
     }
 
@@ -191,17 +195,17 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::AbortTransactionRequest>,
     ) -> Result<Response<v1::AbortTransactionResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(transactions::abort(&self.broker, &caller, &request).await)
+        let (session, request) = split(request);
+        answered(transactions::abort(&self.broker, &session, &request).await)
     }
 
     async fn describe_balance(
         &self,
         request: Request<v1::DescribeBalanceRequest>,
     ) -> Result<Response<v1::DescribeBalanceResponse>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let described = self.broker.admin().describe_balance(&caller, request.plan, index).await;
+        let described = self.broker.admin().describe_balance(&session, request.plan, index).await;
         answered(described.map(balance::response))
     }
 
@@ -209,9 +213,9 @@ impl AdminService for AdminApi {
         &self,
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let node = NodeId::new(request.node_id);
-        let removed = self.broker.admin().remove_node(&caller, node).await;
+        let removed = self.broker.admin().remove_node(&session, node).await;
         answered(removed.map(|index| v1::RemoveNodeResponse { metadata_index: index.get() }))
     }
 }

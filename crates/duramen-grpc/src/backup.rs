@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_auth::QuotaKind::FetchBytes;
-use duramen_broker::{Broker, BrokerError, Caller, PartitionName, RestoreStep};
+use duramen_broker::{Broker, BrokerError, PartitionName, RestoreStep, Session};
 use duramen_metadata::{Topic, TopicRequest};
 use duramen_net::Account;
 use duramen_net::grpc::{Charged, Direct, respond};
@@ -16,8 +15,7 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
 use crate::error::status;
-use crate::gate::{caller_of, split};
-use crate::quota::Quota;
+use crate::gate::{session_of, split};
 use crate::service::{answered, messages, one, only, served_directly};
 use crate::{limits, translate};
 
@@ -40,13 +38,13 @@ impl BackupApi {
         request: http::Request<Body>,
     ) -> Result<Direct, Box<http::Request<Body>>> {
         let (broker, account) = (Arc::clone(&self.broker), Account::of(&request));
-        let caller = caller_of(request.extensions());
+        let session = session_of(request.extensions());
         match request.uri().path() {
             "/duramen.v1.BackupService/ExportLedger" => Ok(Box::pin(async move {
                 let answer = async {
                     let mut requests = messages(request, &account, limits::FETCH_REQUEST_BYTES_MAX);
                     let request = only(requests.message().await?)?;
-                    export(&broker, &caller, request, &account).await.map_err(|it| status(&it))
+                    export(&broker, &session, request, &account).await.map_err(|it| status(&it))
                 };
                 respond(answer.await.map(one))
             })),
@@ -54,7 +52,7 @@ impl BackupApi {
                 let answer = async {
                     let mut requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
                     let request = only(requests.message().await?)?;
-                    restore(&broker, &caller, request).await.map_err(|it| status(&it))
+                    restore(&broker, &session, request).await.map_err(|it| status(&it))
                 };
                 respond(answer.await.map(one))
             })),
@@ -69,9 +67,9 @@ impl BackupService for BackupApi {
         &self,
         request: Request<v1::ListCatalogRequest>,
     ) -> Reply<v1::ListCatalogResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let index = MetadataIndex::new(request.metadata_index);
-        let page = self.broker.backup().catalog(&caller, &request.after, index).await;
+        let page = self.broker.backup().catalog(&session, &request.after, index).await;
         answered(page.map(|page| v1::ListCatalogResponse {
             topics: page.topics.iter().map(|topic| topic_to_wire(topic)).collect(),
             metadata_index: page.index.get(),
@@ -83,9 +81,9 @@ impl BackupService for BackupApi {
         &self,
         request: Request<v1::BackupPartition>,
     ) -> Reply<v1::DescribePartitionResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let name = partition_name(Some(request)).map_err(|it| status(&it))?;
-        let state = self.broker.backup().partition_state(&caller, &name).await;
+        let state = self.broker.backup().partition_state(&session, &name).await;
         answered(state.map(|state| v1::DescribePartitionResponse {
             log_start_offset: state.log_start_offset.get(),
             last_stable_offset: state.last_stable_offset.get(),
@@ -108,12 +106,12 @@ impl BackupService for BackupApi {
         &self,
         request: Request<v1::RestoreTopicRequest>,
     ) -> Reply<v1::RestoreTopicResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let v1::CatalogTopic { name, partitions, replication_factor, settings, backup, .. } =
             request.topic.unwrap_or_default();
         let result = if request.finish {
             let index = MetadataIndex::new(request.metadata_index);
-            self.broker.backup().finish_restore(&caller, &name, &backup, index).await
+            self.broker.backup().finish_restore(&session, &name, &backup, index).await
         } else {
             let settings = settings.into_iter().collect();
             let topic = TopicRequest {
@@ -125,7 +123,7 @@ impl BackupService for BackupApi {
             };
             self.broker
                 .backup()
-                .begin_restore(&caller, topic, &backup, request.producer_id_end)
+                .begin_restore(&session, topic, &backup, request.producer_id_end)
                 .await
         };
         answered(result.map(|(topic, index)| v1::RestoreTopicResponse {
@@ -145,8 +143,8 @@ impl BackupService for BackupApi {
         &self,
         request: Request<v1::ExportSecurityRequest>,
     ) -> Reply<v1::ExportSecurityResponse> {
-        let (caller, request) = split(request);
-        let page = self.broker.backup().export_security(&caller, request.skip as usize).await;
+        let (session, request) = split(request);
+        let page = self.broker.backup().export_security(&session, request.skip as usize).await;
         answered(page.map(|page| v1::ExportSecurityResponse {
             items: page.changes.iter().map(|change| change.encode().into()).collect(),
             more: page.has_more,
@@ -158,23 +156,23 @@ impl BackupService for BackupApi {
         &self,
         request: Request<v1::RestoreSecurityRequest>,
     ) -> Reply<v1::RestoreSecurityResponse> {
-        let (caller, request) = split(request);
-        let added = self.broker.backup().restore_security(&caller, &request.item).await;
+        let (session, request) = split(request);
+        let added = self.broker.backup().restore_security(&session, &request.item).await;
         answered(added.map(|is_added| v1::RestoreSecurityResponse { conflict: !is_added }))
     }
 }
 
 async fn export(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: v1::ExportLedgerRequest,
     account: &Account,
 ) -> Result<Charged<v1::ExportLedgerResponse>, BrokerError> {
     let name = partition_name(request.partition)?;
     let (exported, start) =
-        broker.backup().export_ledger(caller, &name, &request.queue, request.cursor).await?;
+        broker.backup().export_ledger(session, &name, &request.queue, request.cursor).await?;
     let charge = account.take_now(exported.page.len()).ok_or(BrokerError::Overloaded)?;
-    Quota::new(broker, caller, FetchBytes).admit(exported.page.len()).await?;
+    session.reads().admit(exported.page.len()).await?;
     let (page, cursor) = (exported.page.into(), exported.cursor.into());
     let message = v1::ExportLedgerResponse { page, cursor, log_start_offset: start.get() };
     Ok(Charged { message, charge: Some(Arc::new(charge)) })
@@ -182,7 +180,7 @@ async fn export(
 
 async fn restore(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: v1::RestorePartitionRequest,
 ) -> Result<v1::RestorePartitionResponse, BrokerError> {
     let step = match request.step.ok_or_else(|| translate::invalid("step", "must be set"))? {
@@ -196,7 +194,7 @@ async fn restore(
     };
     let end = broker
         .backup()
-        .restore_partition(caller, &partition_name(request.partition)?, step)
+        .restore_partition(session, &partition_name(request.partition)?, step)
         .await?;
     Ok(v1::RestorePartitionResponse { end_offset: end.get() })
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use duramen_broker::{BrokerError, Call, CallFaults, Caller, Cut, FetchFault, ProduceFault};
+use duramen_broker::{BrokerError, Call, CallFaults, Cut, FetchFault, ProduceFault, Session};
 use duramen_env::panics::lock;
 use duramen_net::Account;
 use duramen_proto::v1;
@@ -38,7 +38,7 @@ impl<H: LogHandler> WithFaults<H> {
     /// Moves the position of a fetch back if a fault repeats earlier records. Returns the offset
     /// that the client requested in that case. Plain records are never repeated, because they must
     /// start exactly at the requested offset.
-    async fn rewind(&self, caller: &Caller, request: &mut v1::FetchRequest) -> Option<u64> {
+    async fn rewind(&self, session: &Session, request: &mut v1::FetchRequest) -> Option<u64> {
         if request.format() == v1::FetchFormat::Records {
             return None;
         }
@@ -50,7 +50,7 @@ impl<H: LogHandler> WithFaults<H> {
             metadata_index,
         };
         // If the lookup fails, the fetch reports the cause.
-        let mut listed = self.inner.list_offsets(caller, lookup).await.ok()?;
+        let mut listed = self.inner.list_offsets(session, lookup).await.ok()?;
         let listed = listed.partitions.pop().filter(|listed| listed.error.is_none())?;
         let repeated = self.faults.records_again(&request.topic, partition);
         let offset = listed.offset.saturating_sub(repeated).max(listed.log_start_offset);
@@ -65,12 +65,12 @@ impl<H: LogHandler> WithFaults<H> {
     /// Decides on the faults at the start of a fetch.
     async fn start_fetch(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: &mut v1::FetchRequest,
         is_unary: bool,
     ) -> Result<FetchFaults, BrokerError> {
         self.admit(Call::Fetch, Some((&request.topic, request.partition)))?;
-        let first_offset = self.rewind(caller, request).await.unwrap_or(0);
+        let first_offset = self.rewind(session, request).await.unwrap_or(0);
         let (faults, topic) = (Arc::clone(&self.faults), request.topic.clone());
         Ok(FetchFaults { faults, topic, first_offset, is_unary })
     }
@@ -80,12 +80,12 @@ impl<H: LogHandler> WithFaults<H> {
 impl<H: LogHandler> LogHandler for WithFaults<H> {
     async fn produce(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::ProduceRequest,
     ) -> Result<v1::ProduceResponse, Status> {
         let (topic, partition) = (request.topic.clone(), request.partition);
         self.admit(Call::Produce, Some((&topic, partition))).map_err(|error| status(&error))?;
-        let response = self.inner.produce(caller, request).await?;
+        let response = self.inner.produce(session, request).await?;
         let fault = self.faults.produce(&topic, partition);
         sleep(fault.delay).await;
         if fault.lost { Err(connection_reset()) } else { Ok(response) }
@@ -93,7 +93,7 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
 
     fn produce_stream(
         &self,
-        caller: &Caller,
+        session: &Session,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse> {
         let (reject, rejected) = mpsc::channel(1);
@@ -112,7 +112,7 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
         let faults = Arc::clone(&self.faults);
         let responses = self
             .inner
-            .produce_stream(caller, Box::pin(requests))
+            .produce_stream(session, Box::pin(requests))
             // An error overtakes delayed acknowledgements, whose requests must not look refused.
             .map_err(
                 |end| if end.code() == Code::Unauthenticated { connection_reset() } else { end },
@@ -124,13 +124,13 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
 
     async fn fetch(
         &self,
-        caller: &Caller,
+        session: &Session,
         mut request: v1::FetchRequest,
         account: &Account,
     ) -> Result<ChargedFetch, Status> {
         let faults =
-            self.start_fetch(caller, &mut request, true).await.map_err(|error| status(&error))?;
-        let mut response = self.inner.fetch(caller, request, account).await?;
+            self.start_fetch(session, &mut request, true).await.map_err(|error| status(&error))?;
+        let mut response = self.inner.fetch(session, request, account).await?;
         let fault = faults.apply(&mut response.message);
         sleep(fault.delay).await;
         if fault.cut == Cut::Before { Err(connection_reset()) } else { Ok(response) }
@@ -138,7 +138,7 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
 
     async fn fetch_stream(
         &self,
-        caller: &Caller,
+        session: &Session,
         mut requests: MessageStream<v1::FetchStreamRequest>,
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status> {
@@ -146,10 +146,10 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
         let Some(start) = &mut first.start else {
             return self
                 .inner
-                .fetch_stream(caller, Box::pin(stream::iter([Ok(first)])), account)
+                .fetch_stream(session, Box::pin(stream::iter([Ok(first)])), account)
                 .await;
         };
-        let faults = match self.start_fetch(caller, start, false).await {
+        let faults = match self.start_fetch(session, start, false).await {
             Ok(faults) => faults,
             Err(error) => {
                 let rejected = fetch::error_response(start.partition, &error);
@@ -157,7 +157,7 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
             }
         };
         let requests = Box::pin(stream::iter([Ok(first)]).chain(requests));
-        let responses = self.inner.fetch_stream(caller, requests, account).await?;
+        let responses = self.inner.fetch_stream(session, requests, account).await?;
         let responses = responses.and_then(move |mut response| {
             let fault = faults.apply(&mut response.message);
             async move {
@@ -172,16 +172,16 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
 
     async fn list_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsResponse, BrokerError> {
         self.admit(Call::ListOffsets, None)?;
-        self.inner.list_offsets(caller, request).await
+        self.inner.list_offsets(session, request).await
     }
 
-    async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
+    async fn init_producer(&self, session: &Session) -> Result<ProducerId, BrokerError> {
         self.admit(Call::InitProducer, None)?;
-        self.inner.init_producer(caller).await
+        self.inner.init_producer(session).await
     }
 }
 

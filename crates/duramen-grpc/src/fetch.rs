@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use duramen_auth::QuotaKind::FetchBytes;
+use duramen_broker::Meter;
 use duramen_broker::{
-    Broker, BrokerError, Caller, FetchLimits, Fetched, PartitionName, Position, Reader,
+    Broker, BrokerError, FetchLimits, Fetched, PartitionName, Position, Reader, Session,
 };
 use duramen_env::Env;
 use duramen_net::grpc::Charged;
@@ -17,48 +17,47 @@ use futures::{Stream, TryStreamExt as _};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::gate::until_withdrawn;
+use crate::pacing::size;
 use crate::produce::owned;
-use crate::quota::Quota;
 use crate::service::{ChargedFetch, MessageStream, fetch_limits, partition_name};
 use crate::{error, limits, translate};
 
 /// Handles a single fetch request.
 pub(crate) async fn once(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: &v1::FetchRequest,
     account: &Account,
 ) -> Result<ChargedFetch, BrokerError> {
     let mut position = translate::position(request.position)?;
     let name = partition_name(request)?;
     let limits = fetch_limits(request);
-    let quota = Quota::new(broker, caller, FetchBytes);
-    quota.check()?;
+    let meter = session.reads();
+    meter.check()?;
     loop {
         let fetched =
-            broker.log().fetch_anywhere(caller, (&name, position), limits, account).await?;
+            broker.log().fetch_anywhere(session, (&name, position), limits, account).await?;
         position = Position::Offset(fetched.start_offset);
         let form = (request.partition, request.format());
         if let Some(answer) = answer(broker, form, fetched, account).await? {
-            quota.admit(counted_bytes(quota, &answer)).await?;
+            meter.admit(counted_bytes(meter, &answer)).await?;
             return Ok(answer);
         }
     }
 }
 
 /// Returns the bytes that count for the quota. A response without records is free.
-fn counted_bytes(quota: Quota<'_>, Charged { message, .. }: &ChargedFetch) -> usize {
-    if message.next_offset == message.start_offset { 0 } else { quota.size(message) }
+fn counted_bytes(meter: Meter<'_>, Charged { message, .. }: &ChargedFetch) -> usize {
+    if message.next_offset == message.start_offset { 0 } else { size(meter, message) }
 }
 
 /// Delays a response of a stream for the caller's quota, or until the node stops.
-async fn pace(broker: &Broker, caller: &Caller, answer: &ChargedFetch) {
-    let quota = Quota::new(broker, caller, FetchBytes);
-    if let bytes @ 1.. = counted_bytes(quota, answer) {
+async fn pace(broker: &Broker, session: &Session, answer: &ChargedFetch) {
+    let meter = session.reads();
+    if let bytes @ 1.. = counted_bytes(meter, answer) {
         tokio::select! {
             biased;
-            _ = quota.pace(bytes, Duration::MAX) => {}
+            _ = meter.pace(bytes, Duration::MAX) => {}
             () = broker.stopping() => {}
         }
     }
@@ -129,7 +128,7 @@ fn joined(batches: &[Bytes]) -> Bytes {
 pub(crate) async fn stream(
     env: &Env,
     broker: Arc<Broker>,
-    caller: Caller,
+    session: Session,
     mut requests: MessageStream<v1::FetchStreamRequest>,
     account: Account,
 ) -> Result<impl Stream<Item = Result<ChargedFetch, Status>> + Send + use<>, Status> {
@@ -141,28 +140,28 @@ pub(crate) async fn stream(
         )));
     };
     let (out, answers) = mpsc::channel(limits::FETCH_ANSWERS_WAITING);
-    let session = Session { start, credit: credit_bytes, account, out };
-    let serving = Side::of_call().scope(session.serve(broker, caller, requests));
+    let fetching = Fetching { start, credit: credit_bytes, account, out };
+    let serving = Side::of_call().scope(fetching.serve(broker, session, requests));
     let task = env.tasks.request("fetch-stream", serving);
     Ok(owned(answers, task))
 }
 
-struct Session {
+struct Fetching {
     start: v1::FetchRequest,
     credit: u64,
     account: Account,
     out: mpsc::Sender<Result<ChargedFetch, Status>>,
 }
 
-impl Session {
+impl Fetching {
     async fn serve(
         mut self,
         broker: Arc<Broker>,
-        caller: Caller,
+        session: Session,
         requests: MessageStream<v1::FetchStreamRequest>,
     ) {
-        let sending = Box::pin(self.send_all(&broker, &caller, requests));
-        if let Err(error) = until_withdrawn(&broker, &caller, sending).await.flatten() {
+        let sending = Box::pin(self.send_all(&broker, &session, requests));
+        if let Err(error) = session.guard(sending).await.flatten() {
             // The client may have disconnected.
             drop(self.out.send(Ok(error_response(self.start.partition, &error))).await);
         }
@@ -171,12 +170,12 @@ impl Session {
     async fn send_all(
         &mut self,
         broker: &Broker,
-        caller: &Caller,
+        session: &Session,
         mut requests: MessageStream<v1::FetchStreamRequest>,
     ) -> Result<(), BrokerError> {
         let position = translate::position(self.start.position)?;
         let name = partition_name(&self.start)?;
-        let mut reader = broker.log().reader(caller, &name).await?;
+        let mut reader = broker.log().reader(session, &name).await?;
         // Plain records have no checksum.
         reader.set_verified_by_client(self.start.format() != v1::FetchFormat::Records);
         let mut offset = reader.locate(position).await?.offset;
@@ -198,7 +197,7 @@ impl Session {
             let wanted = wanted(&self.start, self.credit);
             let fetched = {
                 let wanted = (offset, wanted, &self.account);
-                let fetching = fetch_next(broker, caller, &name, &mut reader, wanted);
+                let fetching = fetch_next(broker, session, &name, &mut reader, wanted);
                 tokio::pin!(fetching);
                 // Additional credit must not restart the pending read.
                 loop {
@@ -227,7 +226,7 @@ impl Session {
                 let more = more.filter(|_| format != v1::FetchFormat::Records);
                 let answer = answer(broker, (partition, format), part, &self.account).await?;
                 let Some(answer) = answer else { break };
-                pace(broker, caller, &answer).await;
+                pace(broker, session, &answer).await;
                 self.credit = self.credit.saturating_sub(bytes as u64);
                 offset = Offset::new(answer.message.next_offset);
                 if self.out.send(Ok(answer)).await.is_err() {
@@ -277,7 +276,7 @@ fn wanted(start: &v1::FetchRequest, credit: u64) -> FetchLimits {
 /// Reads the next records of a stream, and reopens the reader if the leadership may have changed.
 async fn fetch_next(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     name: &PartitionName,
     reader: &mut Reader,
     (offset, wanted, account): (Offset, FetchLimits, &Account),
@@ -286,13 +285,13 @@ async fn fetch_next(
         // There is a new leader, the same leader has a later term, or the topic was deleted. Look
         // up the topic again.
         Err(BrokerError::NoLeader) => {
-            reader.replace(broker.log().reader(caller, name).await?);
+            reader.replace(broker.log().reader(session, name).await?);
             reader.fetch(offset, wanted, account).await
         }
         fetched => {
             // Checks whether the topic still exists and the caller is still authorized.
             if fetched.as_ref().is_ok_and(|fetched| fetched.batches.is_empty()) {
-                reader.replace(broker.log().reader(caller, name).await?);
+                reader.replace(broker.log().reader(session, name).await?);
             }
             fetched
         }

@@ -1,14 +1,14 @@
-//! The layer in front of all routes of a secured node. It identifies the caller and counts the call
-//! before the body is read. The broker then authorizes the operation.
+//! The layer in front of all routes. It identifies the caller and counts the call before the body
+//! is read. The broker then authorizes the operation.
 
 use std::convert::Infallible;
+use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use duramen_auth::Mode;
-use duramen_auth::QuotaKind::Requests;
-use duramen_broker::{Broker, BrokerError, Caller};
+use duramen_broker::{Broker, BrokerError, Session};
 use duramen_net::Remote;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
@@ -20,43 +20,23 @@ use tonic::service::{AxumBody, AxumRouter, Routes};
 
 use crate::error::status;
 use crate::limits;
-use crate::quota::Quota;
 
 const CLIENT_ID: &str = "duramen-client-id";
 
-/// Puts the layer in front of the routes, unless security is off.
+/// Puts the layer in front of the routes.
 pub(crate) fn protect(routes: Routes, broker: &Arc<Broker>) -> Routes {
-    if broker.gate().security_mode() == Mode::Off {
-        return routes;
-    }
     let gate = Gate { routes: routes.prepare(), broker: Arc::clone(broker) };
     AxumRouter::new().fallback_service(gate).into()
 }
 
-/// Returns the caller of a request. It is anonymous if security is off.
-pub(crate) fn caller_of(extensions: &Extensions) -> Caller {
-    extensions.get().cloned().unwrap_or_default()
+/// Returns the session of a request.
+pub(crate) fn session_of(extensions: &Extensions) -> Session {
+    extensions.get().cloned().expect("the layer adds it to requests")
 }
 
-/// Returns the caller and the message of a request.
-pub(crate) fn split<T>(request: tonic::Request<T>) -> (Caller, T) {
-    (caller_of(request.extensions()), request.into_inner())
-}
-
-/// Runs work until its caller loses its identity or a permission.
-///
-/// The layer does this until a response starts. A stream continues it in its own task, because a
-/// response is not polled while the client does not read.
-pub(crate) async fn until_withdrawn<T>(
-    broker: &Broker,
-    caller: &Caller,
-    work: impl Future<Output = T> + Unpin,
-) -> Result<T, BrokerError> {
-    tokio::select! {
-        biased;
-        error = broker.gate().withdrawn(caller) => Err(error),
-        done = work => Ok(done),
-    }
+/// Returns the session and the message of a request.
+pub(crate) fn split<T>(request: tonic::Request<T>) -> (Session, T) {
+    (session_of(request.extensions()), request.into_inner())
 }
 
 /// How the layer treats a call.
@@ -95,22 +75,23 @@ struct Gate {
 }
 
 impl Gate {
-    async fn admit(&self, head: &mut Parts, kind: Kind) -> Result<Caller, BrokerError> {
+    async fn admit(&self, head: &mut Parts, kind: Kind) -> Result<Session, BrokerError> {
         let remote: &Arc<Remote> = head.extensions.get().expect("the server adds it to requests");
         let header = head.headers.remove(AUTHORIZATION);
         let header = header.as_ref().map(HeaderValue::as_bytes);
         let user = self.broker.gate().login_with_header(remote, header).await?;
-        self.broker.gate().require_identity(&user)?;
+        user.require_identity()?;
         let client_id =
             head.headers.get(CLIENT_ID).and_then(|id| str::from_utf8(id.as_bytes()).ok());
-        let caller = user.for_call(client_id.unwrap_or_default());
-        let quota = Quota::new(&self.broker, &caller, Requests);
+        // This listener counts bytes on the wire, and paces its streams.
+        let session = user.for_call(client_id.unwrap_or_default()).self_metered();
+        let meter = session.requests();
         if kind == Kind::Urgent {
-            quota.admit_urgent(1)?;
+            meter.admit_urgent(1)?;
         } else {
-            quota.admit(1).await?;
+            meter.admit(1).await?;
         }
-        Ok(caller)
+        Ok(session)
     }
 
     async fn serve(
@@ -119,13 +100,15 @@ impl Gate {
         kind: Kind,
     ) -> Result<Response<Body>, BrokerError> {
         let (mut head, body) = request.into_parts();
-        let caller = self.admit(&mut head, kind).await?;
-        head.extensions.insert(caller.clone());
+        let session = self.admit(&mut head, kind).await?;
+        head.extensions.insert(session.clone());
+        // A stream continues to guard its session in its own task, because a response is not polled
+        // while the client does not read.
         let mut call = pin!(self.routes.call(Request::from_parts(head, body)));
-        let Ok(response) = match until_withdrawn(&self.broker, &caller, &mut call).await {
+        let Ok(response) = match session.guard(&mut call).await {
             // The call may have had an effect, so it must not look refused.
             Err(_) if kind != Kind::Reading => {
-                let finished = tokio::time::timeout(limits::WITHDRAWN_GRACE, call).await;
+                let finished = tokio::time::timeout(limits::ENDED_SESSION_GRACE, call).await;
                 finished.map_err(|_| BrokerError::UnknownOutcome)?
             }
             finished => finished?,
@@ -143,9 +126,14 @@ impl Service<Request<AxumBody>> for Gate {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<AxumBody>) -> Self::Future {
+    fn call(&mut self, mut request: Request<AxumBody>) -> Self::Future {
         let kind = Kind::of(request.uri().path());
         if kind == Kind::Open {
+            return Box::pin(self.routes.call(request));
+        }
+        if self.broker.gate().security_mode() == Mode::Off {
+            let session = self.broker.gate().anonymous(Ipv4Addr::UNSPECIFIED.into());
+            request.extensions_mut().insert(session.self_metered());
             return Box::pin(self.routes.call(request));
         }
         let gate = self.clone();

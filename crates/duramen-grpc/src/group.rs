@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, BrokerError, Caller};
+use duramen_broker::{Broker, BrokerError, Session};
 use duramen_env::Env;
 use duramen_group::MemberEpoch;
 use duramen_net::Account;
@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::translate::{group_name, member_id, partition_from_wire};
 use crate::error::{node, status};
-use crate::gate::{caller_of, split};
+use crate::gate::{session_of, split};
 use crate::limits;
 use crate::queue::read;
 use crate::service::{one, served_directly};
@@ -53,11 +53,13 @@ impl GroupApi {
 
     fn serve_outputs(&self, request: http::Request<Body>) -> Direct {
         let (broker, account) = (Arc::clone(&self.broker), Account::of(&request));
-        let caller = caller_of(request.extensions());
+        let session = session_of(request.extensions());
         Box::pin(async move {
             let answer = async {
                 let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
-                outputs::commit(&broker, &caller, request, &account).await.map_err(|it| status(&it))
+                outputs::commit(&broker, &session, request, &account)
+                    .await
+                    .map_err(|it| status(&it))
             };
             respond(answer.await.map(one))
         })
@@ -66,13 +68,13 @@ impl GroupApi {
     fn serve_member(self: &Arc<Self>, request: http::Request<Body>) -> Direct {
         let api = Arc::clone(self);
         Box::pin(async move {
-            let caller = caller_of(request.extensions());
+            let session = session_of(request.extensions());
             let account = Account::of(&request);
             let requests =
                 Messages::of_request(request.into_body(), limits::SMALL_REQUEST_BYTES_MAX);
             let requests = requests.charged_to(&account, MEMORY_PER_BYTE);
             let (env, broker) = (&api.env, Arc::clone(&api.broker));
-            let answers = member::stream(env, broker, caller, requests, account.clone());
+            let answers = member::stream(env, broker, session, requests, account.clone());
             let answers = answers.map(move |answer| Charged::to(&account, answer?));
             respond(Ok(Box::pin(answers)))
         })
@@ -80,36 +82,36 @@ impl GroupApi {
 
     async fn coordinator(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::FindCoordinatorRequest,
     ) -> Result<v1::FindCoordinatorResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let found = self.broker.groups().find_coordinator(caller, &group).await?;
+        let found = self.broker.groups().find_coordinator(session, &group).await?;
         let coordinator = Some(node(&found.node));
         Ok(v1::FindCoordinatorResponse { coordinator, shard: found.shard.get() })
     }
 
     async fn commit(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::CommitOffsetsRequest,
     ) -> Result<v1::CommitOffsetsResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let offsets = translate::commits(&self.broker, caller, request.offsets)?;
+        let offsets = translate::commits(&self.broker, session, request.offsets)?;
         let fence = request.fence.map(MemberEpoch::new);
-        let refused = self.broker.groups().commit_offsets(caller, &group, offsets, fence).await?;
+        let refused = self.broker.groups().commit_offsets(session, &group, offsets, fence).await?;
         Ok(v1::CommitOffsetsResponse { refused: translate::refused(&self.broker, &refused) })
     }
 
     async fn describe(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::DescribeGroupRequest,
     ) -> Result<v1::DescribeGroupResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let after = request.after.map(|after| partition_from_wire(&self.broker, caller, &after));
+        let after = request.after.map(|after| partition_from_wire(&self.broker, session, &after));
         let after = after.transpose()?;
-        let (described, own) = self.broker.groups().describe_group(caller, &group).await?;
+        let (described, own) = self.broker.groups().describe_group(session, &group).await?;
         let own = own.as_ref().map(node);
         let response = move || translate::description(&described, own, after);
         Ok(self.env.tasks.compute("group-description", response).await)
@@ -117,46 +119,46 @@ impl GroupApi {
 
     async fn reset(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::ResetOffsetsRequest,
     ) -> Result<v1::ResetOffsetsResponse, BrokerError> {
         let group = group_name(&request.group)?;
-        let offsets = translate::commits(&self.broker, caller, request.offsets)?;
+        let offsets = translate::commits(&self.broker, session, request.offsets)?;
         let fence = request.fence.map(MemberEpoch::new);
-        let fence = self.broker.groups().reset_offsets(caller, &group, offsets, fence).await?;
+        let fence = self.broker.groups().reset_offsets(session, &group, offsets, fence).await?;
         Ok(v1::ResetOffsetsResponse { fence: fence.get() })
     }
 
     async fn delete_some(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::DeleteOffsetsRequest,
     ) -> Result<v1::DeleteOffsetsResponse, BrokerError> {
         let group = group_name(&request.group)?;
         let partitions = request.partitions.iter();
         let partitions =
-            partitions.map(|partition| partition_from_wire(&self.broker, caller, partition));
+            partitions.map(|partition| partition_from_wire(&self.broker, session, partition));
         let partitions = partitions.collect::<Result<_, _>>()?;
-        let refused = self.broker.groups().delete_offsets(caller, &group, partitions).await?;
+        let refused = self.broker.groups().delete_offsets(session, &group, partitions).await?;
         Ok(v1::DeleteOffsetsResponse { refused: translate::refused(&self.broker, &refused) })
     }
 
     async fn delete(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::DeleteGroupRequest,
     ) -> Result<v1::DeleteGroupResponse, BrokerError> {
-        self.broker.groups().delete_group(caller, &group_name(&request.group)?).await?;
+        self.broker.groups().delete_group(session, &group_name(&request.group)?).await?;
         Ok(v1::DeleteGroupResponse {})
     }
 
     async fn remove(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::RemoveMemberRequest,
     ) -> Result<v1::RemoveMemberResponse, BrokerError> {
         let (group, member) = (group_name(&request.group)?, member_id(&request.member_id)?);
-        self.broker.groups().remove_member(caller, &group, member).await?;
+        self.broker.groups().remove_member(session, &group, member).await?;
         Ok(v1::RemoveMemberResponse {})
     }
 }
@@ -173,8 +175,8 @@ impl GroupService for GroupApi {
         &self,
         request: Request<v1::FindCoordinatorRequest>,
     ) -> Result<Response<v1::FindCoordinatorResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(self.coordinator(&caller, request).await)
+        let (session, request) = split(request);
+        answered(self.coordinator(&session, request).await)
     }
 
     async fn member(
@@ -188,8 +190,8 @@ impl GroupService for GroupApi {
         &self,
         request: Request<v1::CommitOffsetsRequest>,
     ) -> Result<Response<v1::CommitOffsetsResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(self.commit(&caller, request).await)
+        let (session, request) = split(request);
+        answered(self.commit(&session, request).await)
     }
 
     async fn commit_with_outputs(
@@ -203,9 +205,9 @@ impl GroupService for GroupApi {
         &self,
         request: Request<v1::ListGroupsRequest>,
     ) -> Result<Response<v1::ListGroupsResponse>, Status> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let after = request.after;
-        let groups = self.broker.groups().list_groups(&caller);
+        let groups = self.broker.groups().list_groups(&session);
         answered(groups.map(|groups| translate::list(groups, &after)))
     }
 
@@ -213,39 +215,39 @@ impl GroupService for GroupApi {
         &self,
         request: Request<v1::DescribeGroupRequest>,
     ) -> Result<Response<v1::DescribeGroupResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(self.describe(&caller, request).await)
+        let (session, request) = split(request);
+        answered(self.describe(&session, request).await)
     }
 
     async fn reset_offsets(
         &self,
         request: Request<v1::ResetOffsetsRequest>,
     ) -> Result<Response<v1::ResetOffsetsResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(self.reset(&caller, request).await)
+        let (session, request) = split(request);
+        answered(self.reset(&session, request).await)
     }
 
     async fn delete_offsets(
         &self,
         request: Request<v1::DeleteOffsetsRequest>,
     ) -> Result<Response<v1::DeleteOffsetsResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(self.delete_some(&caller, request).await)
+        let (session, request) = split(request);
+        answered(self.delete_some(&session, request).await)
     }
 
     async fn delete_group(
         &self,
         request: Request<v1::DeleteGroupRequest>,
     ) -> Result<Response<v1::DeleteGroupResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(self.delete(&caller, request).await)
+        let (session, request) = split(request);
+        answered(self.delete(&session, request).await)
     }
 
     async fn remove_member(
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::RemoveMemberResponse>, Status> {
-        let (caller, request) = split(request);
-        answered(self.remove(&caller, request).await)
+        let (session, request) = split(request);
+        answered(self.remove(&session, request).await)
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, BrokerError, Caller, PartitionName};
+use duramen_broker::{Broker, BrokerError, PartitionName, Session};
 use duramen_env::Env;
 use duramen_net::Account;
 use duramen_proto::v1;
@@ -29,44 +29,44 @@ impl BrokerHandler {
 impl LogHandler for BrokerHandler {
     async fn produce(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::ProduceRequest,
     ) -> Result<v1::ProduceResponse, Status> {
-        produce::once(&self.broker, caller, request).await
+        produce::once(&self.broker, session, request).await
     }
 
     fn produce_stream(
         &self,
-        caller: &Caller,
+        session: &Session,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse> {
-        Box::pin(produce::stream(&self.env, Arc::clone(&self.broker), caller.clone(), requests))
+        Box::pin(produce::stream(&self.env, Arc::clone(&self.broker), session.clone(), requests))
     }
 
     async fn fetch(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::FetchRequest,
         account: &Account,
     ) -> Result<ChargedFetch, Status> {
-        fetch::once(&self.broker, caller, &request, account).await.map_err(|error| status(&error))
+        fetch::once(&self.broker, session, &request, account).await.map_err(|error| status(&error))
     }
 
     async fn fetch_stream(
         &self,
-        caller: &Caller,
+        session: &Session,
         requests: MessageStream<v1::FetchStreamRequest>,
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status> {
         Ok(Box::pin(
-            fetch::stream(&self.env, Arc::clone(&self.broker), caller.clone(), requests, account)
+            fetch::stream(&self.env, Arc::clone(&self.broker), session.clone(), requests, account)
                 .await?,
         ))
     }
 
     async fn list_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsResponse, BrokerError> {
         let (count, max) = (request.partitions.len(), limits::LISTED_PARTITIONS_MAX);
@@ -84,7 +84,7 @@ impl LogHandler for BrokerHandler {
                 metadata_index: MetadataIndex::new(request.metadata_index),
             };
             let position = translate::position(asked.position)?;
-            let outcome = match self.broker.log().offset_reader(caller, &name).await {
+            let outcome = match self.broker.log().offset_reader(session, &name).await {
                 Ok(reader) => {
                     named = reader.topic_id();
                     reader.locate(position).await
@@ -104,7 +104,7 @@ impl LogHandler for BrokerHandler {
         Ok(v1::ListOffsetsResponse { topic_id: translate::topic_id_to_wire(named), partitions })
     }
 
-    async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
-        self.broker.log().init_producer(caller).await
+    async fn init_producer(&self, session: &Session) -> Result<ProducerId, BrokerError> {
+        self.broker.log().init_producer(session).await
     }
 }

@@ -69,9 +69,6 @@ pub(crate) const PEEK_MESSAGES_DEFAULT: usize = 100;
 /// escaped or in Base64, and gRPC clients accept 8 KiB of them.
 pub(crate) const STATUS_MESSAGE_BYTES: usize = 900;
 
-/// Longest delay of a call by one quota. It is half of the SDK's shortest timeout.
-pub(crate) const CALL_DELAY_MAX: Duration = Duration::from_millis(500);
-
 /// How long a call that changes something may continue after its caller has lost access. This is
 /// longer than an election, so the client usually learns the outcome.
-pub(crate) const WITHDRAWN_GRACE: Duration = Duration::from_secs(2);
+pub(crate) const ENDED_SESSION_GRACE: Duration = Duration::from_secs(2);

@@ -5,8 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_auth::QuotaKind::ProduceBytes;
-use duramen_broker::{Broker, BrokerError, Caller, ProduceRequest, Produced, Queued};
+use duramen_broker::{Broker, BrokerError, ProduceRequest, Produced, Queued, Session};
 use duramen_env::{Env, TaskHandle};
 use duramen_net::Side;
 use duramen_proto::v1;
@@ -17,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::quota::{ProducePacer, Quota};
+use crate::pacing::{ProducePacer, size};
 use crate::service::MessageStream;
 use crate::{error, limits, translate};
 
@@ -25,11 +24,11 @@ use crate::{error, limits, translate};
 /// rejected.
 pub(crate) async fn queue(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: v1::ProduceRequest,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
-    broker.log().queue_produce(caller, ProduceRequest { refused_for, ..from_wire(request)? }).await
+    broker.log().queue_produce(session, ProduceRequest { refused_for, ..from_wire(request)? }).await
 }
 
 fn from_wire(mut request: v1::ProduceRequest) -> Result<ProduceRequest, BrokerError> {
@@ -60,14 +59,14 @@ pub(crate) fn response(
 /// Serves a unary produce call.
 pub(crate) async fn once(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: v1::ProduceRequest,
 ) -> Result<v1::ProduceResponse, Status> {
     let correlation_id = request.correlation_id;
-    let quota = Quota::new(broker, caller, ProduceBytes);
-    quota.admit(quota.size(&request)).await.map_err(|error| error::status(&error))?;
+    let meter = session.writes();
+    meter.admit(size(meter, &request)).await.map_err(|error| error::status(&error))?;
     let request = from_wire(request).map_err(|error| error::status(&error))?;
-    let outcome = broker.log().produce_anywhere(caller, request).await;
+    let outcome = broker.log().produce_anywhere(session, request).await;
     outcome.as_ref().map_err(error::status)?;
     Ok(response(correlation_id, &outcome))
 }
@@ -76,18 +75,18 @@ pub(crate) async fn once(
 pub(crate) fn stream(
     env: &Env,
     broker: Arc<Broker>,
-    caller: Caller,
+    session: Session,
     requests: MessageStream<v1::ProduceRequest>,
 ) -> impl Stream<Item = Result<v1::ProduceResponse, Status>> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::STREAM_REQUESTS_MAX);
-    let serving = Side::of_call().scope(serve(broker, caller, requests, out));
+    let serving = Side::of_call().scope(serve(broker, session, requests, out));
     let task = env.tasks.request("produce-stream", serving);
     owned(answers, task)
 }
 
 async fn serve(
     broker: Arc<Broker>,
-    caller: Caller,
+    session: Session,
     requests: MessageStream<v1::ProduceRequest>,
     out: mpsc::Sender<Result<v1::ProduceResponse, Status>>,
 ) {
@@ -95,9 +94,9 @@ async fn serve(
     let mut refusals = Refusals::default();
     let mut open = true;
     let stopping = broker.stopping();
-    let (withdrawn, mut last_error) = (broker.gate().withdrawn(&caller), None);
-    let requests = paced(&broker, &caller, requests);
-    tokio::pin!(stopping, withdrawn, requests);
+    let (ended, mut last_error) = (session.ended(), None);
+    let requests = paced(&broker, &session, requests);
+    tokio::pin!(stopping, ended, requests);
     while open || !waiting.is_empty() {
         let room = open && waiting.len() < limits::STREAM_REQUESTS_MAX;
         tokio::select! {
@@ -110,14 +109,14 @@ async fn serve(
             // Clients keep their streams open. Pending requests are completed, but no new ones are
             // accepted.
             () = &mut stopping, if open => open = false,
-            error = &mut withdrawn, if open => (open, last_error) = (false, Some(error)),
+            error = &mut ended, if open => (open, last_error) = (false, Some(error)),
             request = requests.try_next(), if room => match request {
                 Ok(Some((request, admitted))) => {
                     let correlation_id = request.correlation_id;
                     let partition_key = Refusals::partition_key(&request);
                     let refused_for = refusals.rejected_for(partition_key);
                     let queued = match admitted {
-                        Ok(()) => queue(&broker, &caller, request, refused_for).await,
+                        Ok(()) => queue(&broker, &session, request, refused_for).await,
                         Err(error) => Err(error),
                     };
                     refusals.note(partition_key, queued.as_ref().err());
@@ -149,16 +148,16 @@ async fn serve(
     }
 }
 
-/// Applies the caller's quotas to the requests. Acknowledgements are sent while a request waits.
+/// Paces the requests. Acknowledgements are sent while a request waits.
 fn paced(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     requests: MessageStream<v1::ProduceRequest>,
 ) -> impl Stream<Item = Result<(v1::ProduceRequest, Result<(), BrokerError>), Status>> {
     let state = (requests, ProducePacer::default());
     futures::stream::try_unfold(state, move |(mut requests, mut pacer)| async move {
         let Some(request) = requests.try_next().await? else { return Ok(None) };
-        let admitted = pacer.admit(broker, caller, &request).await;
+        let admitted = pacer.admit(broker, session, &request).await;
         Ok(Some(((request, admitted), (requests, pacer))))
     })
 }

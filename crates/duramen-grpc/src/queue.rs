@@ -7,7 +7,6 @@ pub(crate) mod work;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_auth::QuotaKind::FetchBytes;
 use duramen_broker::{Broker, EXCHANGE_PREFIX};
 use duramen_net::Account;
 use duramen_net::grpc::{Direct, respond};
@@ -17,9 +16,9 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status};
 
 use crate::error::status;
-use crate::gate::{caller_of, split};
+use crate::gate::{session_of, split};
 use crate::limits;
-use crate::quota::Quota;
+use crate::pacing::size;
 use crate::service::{answered, messages, one, only, served_directly};
 use crate::translate::invalid;
 
@@ -42,12 +41,12 @@ impl QueueApi {
         request: http::Request<Body>,
     ) -> Result<Direct, Box<http::Request<Body>>> {
         let (broker, account) = (Arc::clone(&self.broker), Account::of(&request));
-        let caller = caller_of(request.extensions());
+        let session = session_of(request.extensions());
         match request.uri().path() {
             "/duramen.v1.QueueService/Receive" => Ok(Box::pin(async move {
                 let answer = async {
                     let request = read(request, &account, limits::FETCH_REQUEST_BYTES_MAX).await?;
-                    work::receive(&broker, &caller, request, &account)
+                    work::receive(&broker, &session, request, &account)
                         .await
                         .map_err(|it| status(&it))
                 };
@@ -56,7 +55,7 @@ impl QueueApi {
             "/duramen.v1.QueueService/Settle" => Ok(Box::pin(async move {
                 let answer = async {
                     let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
-                    work::settle(&broker, &caller, request, &account)
+                    work::settle(&broker, &session, request, &account)
                         .await
                         .map_err(|it| status(&it))
                 };
@@ -65,7 +64,7 @@ impl QueueApi {
             "/duramen.v1.QueueService/Request" => Ok(Box::pin(async move {
                 let answer = async {
                     let request = read(request, &account, limits::REQUEST_BYTES_MAX).await?;
-                    work::request(&broker, &caller, request, &account)
+                    work::request(&broker, &session, request, &account)
                         .await
                         .map_err(|it| status(&it))
                 };
@@ -100,7 +99,7 @@ impl QueueService for QueueApi {
     }
 
     async fn create_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         // A restore creates the queues that store AMQP exchanges.
         if request.topics.is_empty() && !request.queue.starts_with(EXCHANGE_PREFIX) {
             return answered(Err(invalid("topics", "must contain at least one topic")));
@@ -110,22 +109,22 @@ impl QueueService for QueueApi {
         }
         let id = request.request_id;
         let created =
-            self.broker.queues().create_queue(&caller, translate::edit(request), id).await;
+            self.broker.queues().create_queue(&session, translate::edit(request), id).await;
         answered(created.map(translate::queue))
     }
 
     async fn alter_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let edit = translate::edit(request);
-        answered(self.broker.queues().alter_queue(&caller, edit).await.map(translate::queue))
+        answered(self.broker.queues().alter_queue(&session, edit).await.map(translate::queue))
     }
 
     async fn delete_queue(
         &self,
         request: Request<v1::DeleteQueueRequest>,
     ) -> Reply<v1::DeleteQueueResponse> {
-        let (caller, request) = split(request);
-        let deleted = self.broker.queues().delete_queue(&caller, &request.queue).await;
+        let (session, request) = split(request);
+        let deleted = self.broker.queues().delete_queue(&session, &request.queue).await;
         answered(deleted.map(|()| v1::DeleteQueueResponse {}))
     }
 
@@ -133,8 +132,8 @@ impl QueueService for QueueApi {
         &self,
         request: Request<v1::ListQueuesRequest>,
     ) -> Reply<v1::ListQueuesResponse> {
-        let (caller, request) = split(request);
-        let listed = self.broker.queues().list_queues(&caller, &request.after);
+        let (session, request) = split(request);
+        let listed = self.broker.queues().list_queues(&session, &request.after);
         answered(listed.map(|(queues, has_more)| v1::ListQueuesResponse {
             queues: queues.into_iter().map(translate::listed_queue).collect(),
             has_more,
@@ -145,14 +144,14 @@ impl QueueService for QueueApi {
         &self,
         request: Request<v1::DescribeQueueRequest>,
     ) -> Reply<v1::DescribeQueueResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let described = async {
-            let (definition, _) = self.broker.queues().find_queue(&caller, &request.queue).await?;
+            let (definition, _) = self.broker.queues().find_queue(&session, &request.queue).await?;
             let partitions = if request.definition_only {
                 Vec::new()
             } else {
                 translate::partitions(
-                    self.broker.queues().describe_queue(&caller, &request.queue).await?,
+                    self.broker.queues().describe_queue(&session, &request.queue).await?,
                 )
             };
             Ok(v1::DescribeQueueResponse { queue: Some(translate::queue(definition)), partitions })
@@ -161,32 +160,33 @@ impl QueueService for QueueApi {
     }
 
     async fn peek(&self, request: Request<v1::PeekRequest>) -> Reply<v1::PeekResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let peek = translate::peek(&request).map_err(|it| status(&it))?;
-        let quota = Quota::new(&self.broker, &caller, FetchBytes);
+        let meter = session.reads();
         let page = async {
-            quota.check()?;
+            meter.check()?;
             let page =
-                translate::page(self.broker.queues().peek(&caller, &request.queue, peek).await?);
-            quota.admit(quota.size(&page)).await.map(|()| page)
+                translate::page(self.broker.queues().peek(&session, &request.queue, peek).await?);
+            meter.admit(size(meter, &page)).await.map(|()| page)
         };
         answered(page.await)
     }
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Reply<v1::ExplainResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let message = request.message.map(translate::message_id);
         let explained =
-            self.broker.queues().explain(&caller, &request.queue, message.as_ref()).await;
+            self.broker.queues().explain(&session, &request.queue, message.as_ref()).await;
         answered(explained.map(translate::explanations))
     }
 
     async fn cancel(&self, request: Request<v1::CancelRequest>) -> Reply<v1::CancelResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let Some(message) = request.message.map(translate::message_id) else {
             return answered(Err(invalid("message", "must be set")));
         };
-        let canceled = self.broker.queues().cancel_message(&caller, &request.queue, &message).await;
+        let canceled =
+            self.broker.queues().cancel_message(&session, &request.queue, &message).await;
         answered(canceled.map(|canceled| v1::CancelResponse { canceled }))
     }
 
@@ -194,11 +194,11 @@ impl QueueService for QueueApi {
         &self,
         request: Request<v1::ResetQueueRequest>,
     ) -> Reply<v1::ResetQueueResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let start = translate::start(request.to).map_err(|it| status(&it))?;
         let id = (!request.dry_run).then_some(request.request_id);
         let reset =
-            self.broker.queues().reset_queue(&caller, &request.queue, |_| Some(start), id).await;
+            self.broker.queues().reset_queue(&session, &request.queue, |_| Some(start), id).await;
         answered(reset.map(translate::reset))
     }
 
@@ -206,9 +206,9 @@ impl QueueService for QueueApi {
         &self,
         request: Request<v1::StartJobRequest>,
     ) -> Reply<v1::StartJobResponse> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let job = translate::job_request(&request).map_err(|it| status(&it))?;
-        let started = self.broker.queues().start_job(&caller, &request.queue, job).await;
+        let started = self.broker.queues().start_job(&session, &request.queue, job).await;
         answered(started.map(|job| v1::StartJobResponse {
             id: job.id,
             total: job.total,
@@ -217,8 +217,8 @@ impl QueueService for QueueApi {
     }
 
     async fn stop_job(&self, request: Request<v1::StopJobRequest>) -> Reply<v1::StopJobResponse> {
-        let (caller, request) = split(request);
-        let stopped = self.broker.queues().stop_job(&caller, &request.queue).await;
+        let (session, request) = split(request);
+        let stopped = self.broker.queues().stop_job(&session, &request.queue).await;
         answered(stopped.map(|()| v1::StopJobResponse {}))
     }
 }

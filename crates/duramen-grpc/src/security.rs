@@ -38,16 +38,16 @@ fn changed(result: Result<(), BrokerError>) -> Reply<v1::AccessChanged> {
 #[async_trait]
 impl SecurityService for SecurityApi {
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Reply<v1::WhoAmIResponse> {
-        let (caller, _) = split(request);
+        let (session, _) = split(request);
         let mode = match self.broker.gate().security_mode() {
             Mode::Off => "off",
             Mode::Permissive => "permissive",
             Mode::Enforce => "enforce",
         };
         Ok(Response::new(v1::WhoAmIResponse {
-            user: caller.name().to_owned(),
-            credential: caller.identity().proof.to_string(),
-            admin: self.broker.gate().is_admin(&caller),
+            user: session.name().to_owned(),
+            credential: session.identity().proof.to_string(),
+            admin: session.is_admin(),
             mode: mode.to_owned(),
         }))
     }
@@ -56,10 +56,10 @@ impl SecurityService for SecurityApi {
         &self,
         request: Request<v1::CreateUserRequest>,
     ) -> Reply<v1::AccessChanged> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let password = request.password.map(Secret::new);
         changed(
-            self.broker.users().create_user(&caller, &request.name, password, request.admin).await,
+            self.broker.users().create_user(&session, &request.name, password, request.admin).await,
         )
     }
 
@@ -67,26 +67,26 @@ impl SecurityService for SecurityApi {
         &self,
         request: Request<v1::SetPasswordRequest>,
     ) -> Reply<v1::AccessChanged> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let password = Secret::new(request.password);
-        changed(self.broker.users().set_password(&caller, &request.name, password).await)
+        changed(self.broker.users().set_password(&session, &request.name, password).await)
     }
 
     async fn delete_user(
         &self,
         request: Request<v1::DeleteUserRequest>,
     ) -> Reply<v1::AccessChanged> {
-        let (caller, request) = split(request);
-        changed(self.broker.users().change_access(&caller, Change::DeleteUser(request.name)).await)
+        let (session, request) = split(request);
+        changed(self.broker.users().change_access(&session, Change::DeleteUser(request.name)).await)
     }
 
     async fn list_users(
         &self,
         request: Request<v1::ListUsersRequest>,
     ) -> Reply<v1::ListUsersResponse> {
-        let (caller, _) = split(request);
+        let (session, _) = split(request);
         answered(
-            self.broker.users().access(&caller, Describe).map(|access| translate::users(&access)),
+            self.broker.users().access(&session, Describe).map(|access| translate::users(&access)),
         )
     }
 
@@ -94,8 +94,9 @@ impl SecurityService for SecurityApi {
         &self,
         request: Request<v1::CreateKeyRequest>,
     ) -> Reply<v1::CreateKeyResponse> {
-        let (caller, request) = split(request);
-        let created = self.broker.users().create_key(&caller, &request.user, request.signing).await;
+        let (session, request) = split(request);
+        let created =
+            self.broker.users().create_key(&session, &request.user, request.signing).await;
         answered(created.map(|(id, key)| v1::CreateKeyResponse {
             id: id.to_string(),
             key: key.expose().to_owned(),
@@ -103,31 +104,31 @@ impl SecurityService for SecurityApi {
     }
 
     async fn delete_key(&self, request: Request<v1::DeleteKeyRequest>) -> Reply<v1::AccessChanged> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let Some(id) = KeyId::parse(&request.id) else {
             return changed(Err(invalid("id", "must be 16 hexadecimal digits")));
         };
-        changed(self.broker.users().change_access(&caller, Change::DeleteKey(id)).await)
+        changed(self.broker.users().change_access(&session, Change::DeleteKey(id)).await)
     }
 
     async fn add_acls(&self, request: Request<v1::AclList>) -> Reply<v1::AccessChanged> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let acls = translate::acls_from_wire(request).map_err(|it| status(&it))?;
         let (kind, name) = Resource::Cluster.parts();
         if acls.iter().any(|acl| acl.kind == kind && !acl.matches_name(name)) {
             return changed(Err(invalid("name", "must be empty or kafka-cluster for the cluster")));
         }
-        changed(self.broker.users().change_access(&caller, Change::AddAcls(acls)).await)
+        changed(self.broker.users().change_access(&session, Change::AddAcls(acls)).await)
     }
 
     async fn remove_acls(&self, request: Request<v1::AclList>) -> Reply<v1::AclList> {
-        let (caller, request) = split(request);
+        let (session, request) = split(request);
         let removed = async {
-            let access = self.broker.users().access(&caller, Alter)?;
+            let access = self.broker.users().access(&session, Alter)?;
             let acls = translate::acls_from_wire(request)?;
             let existing = translate::acls(acls.iter().filter(|acl| access.acls().contains(acl)));
             // This node may be behind, so it also removes the ACLs that it does not know.
-            self.broker.users().change_access(&caller, Change::RemoveAcls(acls)).await?;
+            self.broker.users().change_access(&session, Change::RemoveAcls(acls)).await?;
             Ok(existing)
         };
         answered(removed.await)
@@ -137,28 +138,28 @@ impl SecurityService for SecurityApi {
         &self,
         request: Request<v1::ListAclsRequest>,
     ) -> Reply<v1::ListAclsResponse> {
-        let (caller, request) = split(request);
-        let access = self.broker.users().access(&caller, Describe);
+        let (session, request) = split(request);
+        let access = self.broker.users().access(&session, Describe);
         answered(access.and_then(|access| translate::acl_page(&access, request)))
     }
 
     async fn test_acl(&self, request: Request<v1::TestAclRequest>) -> Reply<v1::TestAclResponse> {
-        let (caller, request) = split(request);
-        let access = self.broker.users().access(&caller, Describe);
+        let (session, request) = split(request);
+        let access = self.broker.users().access(&session, Describe);
         answered(access.and_then(|access| translate::decision(&access, &request)))
     }
 
     async fn set_quota(&self, request: Request<v1::Quota>) -> Reply<v1::AccessChanged> {
-        let (caller, request) = split(request);
-        changed(self.broker.users().change_access(&caller, translate::quota_change(request)).await)
+        let (session, request) = split(request);
+        changed(self.broker.users().change_access(&session, translate::quota_change(request)).await)
     }
 
     async fn list_quotas(
         &self,
         request: Request<v1::ListQuotasRequest>,
     ) -> Reply<v1::ListQuotasResponse> {
-        let (caller, request) = split(request);
-        let access = self.broker.users().access(&caller, DescribeConfigs);
+        let (session, request) = split(request);
+        let access = self.broker.users().access(&session, DescribeConfigs);
         answered(
             access.map(|access| translate::quota_page(access.quotas(), request.after.as_ref())),
         )

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use duramen_broker::{BrokerError, Caller, FetchLimits, PartitionName};
+use duramen_broker::{BrokerError, FetchLimits, PartitionName, Session};
 use duramen_net::Account;
 use duramen_net::grpc::{Charged, Direct, Messages, respond};
 use duramen_proto::v1;
@@ -17,7 +17,7 @@ use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::error::status;
-use crate::gate::{caller_of, split};
+use crate::gate::{session_of, split};
 use crate::{limits, translate};
 
 /// The requests or responses of a streaming call. An error ends the stream.
@@ -31,37 +31,37 @@ pub(crate) type ChargedFetch = Charged<v1::FetchResponse>;
 pub(crate) trait LogHandler: Send + Sync {
     async fn produce(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::ProduceRequest,
     ) -> Result<v1::ProduceResponse, Status>;
 
     fn produce_stream(
         &self,
-        caller: &Caller,
+        session: &Session,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse>;
 
     async fn fetch(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::FetchRequest,
         account: &Account,
     ) -> Result<ChargedFetch, Status>;
 
     async fn fetch_stream(
         &self,
-        caller: &Caller,
+        session: &Session,
         requests: MessageStream<v1::FetchStreamRequest>,
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status>;
 
     async fn list_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsResponse, BrokerError>;
 
-    async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError>;
+    async fn init_producer(&self, session: &Session) -> Result<ProducerId, BrokerError>;
 }
 
 /// The log service of a node.
@@ -81,22 +81,22 @@ impl LogApi {
         request: http::Request<Body>,
     ) -> Result<Direct, Box<http::Request<Body>>> {
         let api = Arc::clone(self);
-        let caller = caller_of(request.extensions());
+        let session = session_of(request.extensions());
         let account = Account::of(&request);
         match request.uri().path() {
             "/duramen.v1.LogService/ProduceStream" => Ok(Box::pin(async move {
                 let requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
-                respond(Ok(api.handler.produce_stream(&caller, Box::pin(requests))))
+                respond(Ok(api.handler.produce_stream(&session, Box::pin(requests))))
             })),
             "/duramen.v1.LogService/FetchStream" => Ok(Box::pin(async move {
                 let requests = messages(request, &account, limits::FETCH_REQUEST_BYTES_MAX);
-                respond(api.handler.fetch_stream(&caller, Box::pin(requests), account).await)
+                respond(api.handler.fetch_stream(&session, Box::pin(requests), account).await)
             })),
             "/duramen.v1.LogService/Produce" => Ok(Box::pin(async move {
                 let answer = async {
                     let mut requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
                     let request = only(requests.message().await?)?;
-                    api.handler.produce(&caller, request).await
+                    api.handler.produce(&session, request).await
                 };
                 respond(answer.await.map(one))
             })),
@@ -108,7 +108,7 @@ impl LogApi {
                     if request.format() == v1::FetchFormat::Default {
                         request.set_format(v1::FetchFormat::Records);
                     }
-                    api.handler.fetch(&caller, request, &account).await
+                    api.handler.fetch(&session, request, &account).await
                 };
                 respond(answer.await.map(one))
             })),
@@ -202,8 +202,8 @@ impl LogService for LogApi {
         &self,
         request: Request<v1::ListOffsetsRequest>,
     ) -> Result<Response<v1::ListOffsetsResponse>, Status> {
-        let (caller, request) = split(request);
-        let answer = self.handler.list_offsets(&caller, request).await;
+        let (session, request) = split(request);
+        let answer = self.handler.list_offsets(&session, request).await;
         answer.map(Response::new).map_err(|error| status(&error))
     }
 
@@ -211,8 +211,8 @@ impl LogService for LogApi {
         &self,
         request: Request<v1::InitProducerRequest>,
     ) -> Result<Response<v1::InitProducerResponse>, Status> {
-        let caller = caller_of(request.extensions());
-        let id = self.handler.init_producer(&caller).await.map_err(|error| status(&error))?;
+        let session = session_of(request.extensions());
+        let id = self.handler.init_producer(&session).await.map_err(|error| status(&error))?;
         let response = v1::InitProducerResponse { producer_id: id.get(), producer_epoch: 0 };
         Ok(Response::new(response))
     }

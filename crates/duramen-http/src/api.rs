@@ -5,8 +5,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::response::IntoResponse as _;
-use duramen_auth::QuotaKind;
-use duramen_broker::{Broker, BrokerError, Caller};
+use duramen_broker::{Broker, BrokerError, Session};
 use duramen_env::Boxed;
 use duramen_net::Account;
 use http::{Method, Request, Response, StatusCode, Uri};
@@ -27,7 +26,7 @@ pub struct Api {
 #[derive(Debug)]
 pub struct Client {
     /// The result of its login.
-    pub caller: Result<Caller, BrokerError>,
+    pub session: Result<Session, BrokerError>,
     /// Whether its connection uses TLS.
     pub is_encrypted: bool,
     /// The memory of its connection.
@@ -71,9 +70,9 @@ impl Api {
         let mut router = self.registry.clone().ok_or(StatusCode::NOT_FOUND)?;
         let (head, body) = request.into_parts();
         origin::check(&head, client.is_encrypted)?;
-        let caller = client.caller?;
-        broker.gate().require_identity(&caller)?;
-        broker.gate().pass_quota(&caller, QuotaKind::Requests, 1).await?;
+        let session = client.session?;
+        session.require_identity()?;
+        session.requests().admit(1).await?;
         let (broker, account) = (Arc::clone(broker), client.account);
         let body = read_body(body, limits::BODY_BYTES_MAX, &account).await?;
         let query = head.uri.query().unwrap_or_default().to_owned();
@@ -82,7 +81,7 @@ impl Api {
         // Some clients end their paths with a slash.
         let path = head.uri.path().trim_end_matches('/').parse::<Uri>();
         *request.uri_mut() = path.map_err(|_| StatusCode::NOT_FOUND)?;
-        request.extensions_mut().insert(Arc::new(Call { broker, caller, account, query, body }));
+        request.extensions_mut().insert(Arc::new(Call { broker, session, account, query, body }));
         let Ok(response) = router.call(request).await;
         Ok(response)
     }

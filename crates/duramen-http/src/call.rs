@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
-use duramen_broker::{Broker, Caller};
+use duramen_broker::{Broker, Session};
 use duramen_net::http1::{self, RequestError};
 use duramen_net::{Account, charged};
 use http::header::{CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
@@ -19,7 +19,7 @@ pub(crate) type Reply = Result<Response<Body>, Failure>;
 
 pub(crate) struct Call {
     pub(crate) broker: Arc<Broker>,
-    pub(crate) caller: Caller,
+    pub(crate) session: Session,
     pub(crate) account: Account,
     pub(crate) query: String,
     pub(crate) body: Bytes,

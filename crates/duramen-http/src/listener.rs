@@ -175,16 +175,15 @@ impl Requests {
             return text(StatusCode::SERVICE_UNAVAILABLE, "the node is starting\n".into());
         };
         let header = request.headers().get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        let caller = broker.gate().login_with_header(remote, header).await;
+        let session = broker.gate().login_with_header(remote, header).await;
         let (operation, cluster) = (Operation::Describe, Resource::Cluster);
-        let is_trusted =
-            caller.as_ref().is_ok_and(|it| broker.gate().allows(it, operation, cluster));
+        let is_trusted = session.as_ref().is_ok_and(|it| it.allows(operation, cluster));
         self.is_trusted.store(is_trusted, Ordering::Relaxed);
         let is_console = Console::serves(path);
         if is_console || self.pages.api.serves(path) {
             let open = || Account::open(broker.client_memory());
             let account = self.account.clone().unwrap_or_else(open);
-            let client = Client { caller, is_encrypted: remote.is_encrypted, account };
+            let client = Client { session, is_encrypted: remote.is_encrypted, account };
             let request = request.map(Body::new);
             if is_console {
                 return self.pages.console.answer(broker, (remote, client), request).await;
@@ -192,8 +191,7 @@ impl Requests {
             return self.pages.api.answer(broker, client, request).await;
         }
         if !Page::at(path).is_some_and(Page::is_open)
-            && let Err(error) =
-                caller.and_then(|it| broker.gate().authorize(&it, operation, cluster))
+            && let Err(error) = session.and_then(|it| it.authorize(operation, cluster))
         {
             return refusal(&error);
         }

@@ -25,7 +25,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::Body;
-use duramen_auth::QuotaKind;
 use duramen_broker::Broker;
 use duramen_env::Env;
 use duramen_net::{Account, ClientMemory, Remote};
@@ -74,23 +73,24 @@ impl JsonApi {
         head: Parts,
         body: Body,
     ) -> Result<Response<Body>, ApiError> {
-        let mut caller = client.caller?;
-        if caller.is_anonymous() {
-            caller = self.shared.sessions.resume(broker, remote, &head.headers)?.unwrap_or(caller);
+        let mut session = client.session?;
+        if session.is_anonymous() {
+            session =
+                self.shared.sessions.resume(broker, remote, &head.headers)?.unwrap_or(session);
         }
         // Anonymous callers share a quota, so it must not apply to their logins.
         let (account, bytes_max) = if head.uri.path() == SESSION {
             (Account::open(&self.login_memory), limits::LOGIN_BYTES_MAX)
         } else {
-            broker.gate().require_identity(&caller)?;
-            broker.gate().pass_quota(&caller, QuotaKind::Requests, 1).await?;
+            session.require_identity()?;
+            session.requests().admit(1).await?;
             (client.account, limits::BODY_BYTES_MAX)
         };
         let context = Context {
             shared: Arc::clone(&self.shared),
             broker: Arc::clone(broker),
             remote: Arc::clone(remote),
-            caller,
+            session,
             body: read_body(body, bytes_max, &account).await?,
             account,
             method: head.method.clone(),

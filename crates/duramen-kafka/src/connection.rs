@@ -101,7 +101,7 @@ impl Server {
         let requests = Account::open(context.broker.client_memory());
         let frames = Frames::new(stream, requests.clone());
         let produces = FuturesOrdered::new();
-        let login = Login::new(context.caller());
+        let login = Login::new(context.session());
         Self {
             context,
             requests,
@@ -169,7 +169,7 @@ impl Server {
                     Received::Frame(frame) => self.handle(frame).await?,
                     Received::End => return Ok(()),
                 },
-                error = self.context.broker.gate().withdrawn(self.login.caller()) => {
+                error = self.login.session().ended() => {
                     self.finish_produces().await?;
                     return Err(error.into());
                 }
@@ -194,7 +194,7 @@ impl Server {
         let delay = throttle::delay(&self.context, api);
         self.muted_until = (!delay.is_zero()).then(|| Instant::now() + delay);
         // The permissions that a request remembers take memory that other calls need.
-        self.context.caller = self.login.caller().clone();
+        self.context.session = self.login.session().clone();
         Ok(())
     }
 
@@ -207,8 +207,8 @@ impl Server {
         }
         let header = RequestHeader::read(start).ok().map(|(header, _)| header);
         let Some(header) = header.filter(|it| it.api == Api::Produce.key()) else { return Ok(()) };
-        self.context.caller =
-            self.login.caller().for_call(header.client_id.as_deref().unwrap_or_default());
+        self.context.session =
+            self.login.session().for_call(header.client_id.as_deref().unwrap_or_default());
         if throttle::debt(&self.context, Api::Produce).is_zero() {
             throttle::count_request(&self.context, Api::Produce, length);
         } else if self.context.broker.client_memory().has_room_to_wait(length)
@@ -220,7 +220,7 @@ impl Server {
             tokio::select! {
                 biased;
                 () = throttle::wait_for_turn(&self.context, Api::Produce, length) => {}
-                error = self.context.broker.gate().withdrawn(&self.context.caller) => {
+                error = self.context.session.ended() => {
                     return Err(error.into());
                 }
             }
@@ -241,8 +241,8 @@ impl Server {
             self.finish_produces().await?;
             return Err(error.into());
         }
-        self.context.caller =
-            self.login.caller().for_call(header.client_id.as_deref().unwrap_or_default());
+        self.context.session =
+            self.login.session().for_call(header.client_id.as_deref().unwrap_or_default());
         if std::mem::take(&mut self.is_counted) {
             return Ok(());
         }
@@ -257,7 +257,7 @@ impl Server {
             biased;
             () = throttle::wait_for_turn(&self.context, api, bytes) => Ok(()),
             () = self.frames.closed(), if is_awaited => Err(Ended::Abandoned),
-            error = self.context.broker.gate().withdrawn(&self.context.caller) => Err(error.into()),
+            error = self.context.session.ended() => Err(error.into()),
         }
     }
 
@@ -320,7 +320,7 @@ impl Server {
         let answer = tokio::select! {
             answer = calls::answer(&self.context, api, &header, message) => answer?,
             () = self.frames.closed() => return Ok(()),
-            error = self.context.broker.gate().withdrawn(&self.context.caller) => return Err(error.into()),
+            error = self.context.session.ended() => return Err(error.into()),
         };
         if matches!(api, Api::Fetch | Api::ShareFetch) {
             // The charge of the request covers the part of the response that is not records.
@@ -446,11 +446,11 @@ mod tests {
         let context = Context::starting_in(duramen_auth::Mode::Enforce);
         let (_client, connection) = tokio::io::duplex(1 << 20);
         let mut server = Server::new(Box::new(connection), context);
-        let before = format!("{:?}", server.context.caller);
+        let before = format!("{:?}", server.context.session);
         // `ApiVersions` from the client id `app`, which is stored with the permissions of the call.
         let bytes = Bytes::from_static(b"\0\x12\0\0\0\0\0\x01\0\x03app");
         Box::pin(server.handle(Frame { bytes, charge: None })).await.unwrap();
-        assert_eq!(format!("{:?}", server.context.caller), before);
+        assert_eq!(format!("{:?}", server.context.session), before);
     }
 
     #[test]

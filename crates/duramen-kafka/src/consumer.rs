@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use duramen_broker::{Broker, Caller};
+use duramen_broker::{Broker, Session};
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 
 use crate::format::{DecodeError, Reader, Wire, Writer};
@@ -47,32 +47,32 @@ pub(crate) fn subscribed_topics(metadata: &Bytes) -> BTreeSet<Arc<str>> {
 /// skipped.
 pub(crate) fn owned_partitions(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     metadata: &Bytes,
 ) -> BTreeSet<TopicPartition> {
     let subscription = read::<ConsumerSubscription>(metadata.clone()).unwrap_or_default();
-    known_partitions(broker, caller, subscription.owned_partitions).into_iter().collect()
+    known_partitions(broker, session, subscription.owned_partitions).into_iter().collect()
 }
 
 /// Returns the partitions in a member's assignment. Unknown topics are skipped.
 pub(crate) fn assigned_partitions(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     assignment: &Bytes,
 ) -> Vec<TopicPartition> {
     let assignment = read::<ConsumerAssignment>(assignment.clone()).unwrap_or_default();
-    known_partitions(broker, caller, assignment.assigned_partitions)
+    known_partitions(broker, session, assignment.assigned_partitions)
 }
 
 fn known_partitions(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     topics: Vec<ConsumerTopic>,
 ) -> Vec<TopicPartition> {
     let mut partitions = Vec::new();
     for ConsumerTopic { topic, partitions: assigned } in topics {
         let found =
-            broker.groups().group_partition(caller, &topic, TopicId::NIL, PartitionId::ZERO);
+            broker.groups().group_partition(session, &topic, TopicId::NIL, PartitionId::ZERO);
         let Ok(TopicPartition { topic, .. }) = found else { continue };
         let known = assigned.into_iter().filter_map(|partition| u32::try_from(partition).ok());
         let known =

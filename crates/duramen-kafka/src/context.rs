@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use duramen_auth::{Mode, Operation, Resource};
-use duramen_broker::{Broker, BrokerError, CallFaults, Caller};
+use duramen_broker::{Broker, BrokerError, CallFaults, Session};
 use duramen_env::{Env, Listener};
 use duramen_net::{Account, Remote, Side};
 
@@ -39,31 +39,31 @@ pub(crate) struct Context {
     pub(crate) account: Account,
     pub(crate) remote: Arc<Remote>,
     pub(crate) side: Side,
-    /// The caller of the current request.
-    pub(crate) caller: Caller,
+    /// The session of the current request. It is self-metered: see `throttle`.
+    pub(crate) session: Session,
 }
 
 impl Context {
-    pub(crate) fn caller(&self) -> Caller {
-        self.caller.clone()
+    pub(crate) fn session(&self) -> Session {
+        self.session.clone()
     }
 
     pub(crate) fn is_secured(&self) -> bool {
         self.broker.gate().security_mode() != Mode::Off
     }
 
-    /// See [`duramen_broker::Gate::authorize`].
+    /// See [`Session::authorize`].
     pub(crate) fn authorize(
         &self,
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<(), BrokerError> {
-        self.broker.gate().authorize(&self.caller, operation, resource)
+        self.session.authorize(operation, resource)
     }
 
-    /// See [`duramen_broker::Gate::allows`].
+    /// See [`Session::allows`].
     pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
-        self.broker.gate().allows(&self.caller, operation, resource)
+        self.session.allows(operation, resource)
     }
 
     pub(crate) fn is_topic_visible(&self, name: &str) -> bool {
@@ -116,6 +116,7 @@ impl Context {
         };
         let broker = Broker::open(&env, options).unwrap();
         let account = Account::open(broker.client_memory());
+        let session = broker.gate().anonymous([127, 0, 0, 1].into()).self_metered();
         Self {
             env,
             broker,
@@ -126,7 +127,7 @@ impl Context {
             side: Side::Internal,
             host: "".into(),
             remote: Arc::new(Remote::encrypted([127, 0, 0, 1].into(), None)),
-            caller: Caller::default(),
+            session,
             account,
         }
     }

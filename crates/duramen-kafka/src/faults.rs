@@ -74,11 +74,11 @@ pub(crate) async fn fetch_many(
     mut wanted: FetchLimits,
     interrupted: Boxed<'_>,
 ) -> (Vec<Result<Fetched, BrokerError>>, ResponseFault) {
-    let (broker, caller, account) = (&context.broker, context.caller(), &context.account);
+    let (broker, session, account) = (&context.broker, context.session(), &context.account);
     let mut fault = ResponseFault::default();
     let Some(faults) = &context.options.faults else {
         return (
-            broker.log().fetch_many(&caller, &targets, wanted, account, interrupted).await,
+            broker.log().fetch_many(&session, &targets, wanted, account, interrupted).await,
             fault,
         );
     };
@@ -89,7 +89,7 @@ pub(crate) async fn fetch_many(
         let refusal = faults.refusal(Call::Fetch, Some((&topic, partition.partition.get())));
         let again = faults.records_again(&topic, partition.partition.get());
         if again > 0
-            && let Ok(reader) = broker.log().reader(&caller, partition).await
+            && let Ok(reader) = broker.log().reader(&session, partition).await
             && let Ok(first) = reader.locate(Position::First).await
         {
             let before = target.offset.saturating_sub(again).max(first.offset);
@@ -101,7 +101,7 @@ pub(crate) async fn fetch_many(
         places.push((topic, partition.partition.get(), refusal));
     }
     let mut fetched =
-        broker.log().fetch_many(&caller, &targets, wanted, account, interrupted).await;
+        broker.log().fetch_many(&session, &targets, wanted, account, interrupted).await;
     for (part, (topic, partition, refusal)) in fetched.iter_mut().zip(places) {
         if let Some(refusal) = refusal {
             *part = Err(refusal);

@@ -14,7 +14,7 @@
 //! without a header after version 0 of `SaslHandshake`. SASL replaces a certificate's identity.
 
 use duramen_auth::{Mode, scram};
-use duramen_broker::{BrokerError, Caller, Credential, ScramLogin};
+use duramen_broker::{BrokerError, Credential, ScramLogin, Session};
 
 use crate::api::Api;
 use crate::context::Context;
@@ -47,7 +47,7 @@ enum State {
 }
 
 pub(crate) struct Login {
-    caller: Caller,
+    session: Session,
     state: State,
     /// The mechanism of the last successful exchange.
     proved_by: Option<Mechanism>,
@@ -56,18 +56,18 @@ pub(crate) struct Login {
 
 impl Login {
     /// Starts with the identity of the connection's certificate, or with none.
-    pub(crate) const fn new(caller: Caller) -> Self {
-        Self { caller, state: State::New, proved_by: None, has_raw_tokens: false }
+    pub(crate) const fn new(session: Session) -> Self {
+        Self { session, state: State::New, proved_by: None, has_raw_tokens: false }
     }
 
-    pub(crate) const fn caller(&self) -> &Caller {
-        &self.caller
+    pub(crate) const fn session(&self) -> &Session {
+        &self.session
     }
 
     /// Whether the client must complete a login before it may send other requests.
     pub(crate) fn is_pending(&self, context: &Context) -> bool {
         self.expects_token()
-            || context.broker.gate().security_mode() == Mode::Enforce && self.caller.is_anonymous()
+            || context.broker.gate().security_mode() == Mode::Enforce && self.session.is_anonymous()
     }
 
     pub(crate) const fn expects_raw_token(&self) -> bool {
@@ -90,7 +90,7 @@ impl Login {
                 Ok(())
             }
             (State::New | State::Serving, _) => {
-                context.broker.gate().require_identity(&self.caller)?;
+                self.session.require_identity()?;
                 self.state = State::Serving;
                 Ok(())
             }
@@ -141,7 +141,7 @@ impl Login {
         match self.exchange(context, token).await {
             Ok(answer) => {
                 let end =
-                    self.caller.identity().proof.expires_at().filter(|_| !self.expects_token());
+                    self.session.identity().proof.expires_at().filter(|_| !self.expects_token());
                 let now = context.env.clock.now();
                 // Java clients convert the lifetime to nanoseconds, which must not overflow.
                 let lifetime = end.map_or(0, |end| end.millis_since(now).clamp(1, u32::MAX.into()));
@@ -166,7 +166,7 @@ impl Login {
         token: &[u8],
     ) -> Result<Vec<u8>, BrokerError> {
         let Context { broker, remote, .. } = context;
-        let (mechanism, (caller, answer)) = match std::mem::replace(&mut self.state, State::Failed)
+        let (mechanism, (session, answer)) = match std::mem::replace(&mut self.state, State::Failed)
         {
             State::Started(it @ Mechanism::Scram(hash)) => {
                 let (login, answer) = broker.gate().start_scram(remote, hash, token)?;
@@ -181,14 +181,15 @@ impl Login {
                 return Err(reject(context, OUT_OF_ORDER));
             }
         };
-        if self.proved_by.is_some() && caller.name() != self.caller.name() {
+        if self.proved_by.is_some() && session.name() != self.session.name() {
             return Err(broker.gate().reject_login(
                 remote,
-                caller.name(),
+                session.name(),
                 "a connection cannot change its user",
             ));
         }
-        (self.caller, self.state, self.proved_by) = (caller, State::Serving, Some(mechanism));
+        (self.session, self.state, self.proved_by) =
+            (session.self_metered(), State::Serving, Some(mechanism));
         Ok(answer)
     }
 }
@@ -206,16 +207,16 @@ async fn verify(
     context: &Context,
     mechanism: Mechanism,
     token: &[u8],
-) -> Result<Caller, BrokerError> {
+) -> Result<Session, BrokerError> {
     let parse = if mechanism == Mechanism::Plain { parse_plain } else { parse_bearer };
     let parsed = str::from_utf8(token).ok().and_then(parse);
     let (acts_as, credential) = parsed.ok_or_else(|| reject(context, MALFORMED))?;
-    let caller = context.broker.gate().login(&context.remote, credential).await?;
-    if !acts_as.is_empty() && acts_as != caller.name() {
+    let session = context.broker.gate().login(&context.remote, credential).await?;
+    if !acts_as.is_empty() && acts_as != session.name() {
         let reason = "the authorization id differs from the user name";
-        return Err(context.broker.gate().reject_login(&context.remote, caller.name(), reason));
+        return Err(context.broker.gate().reject_login(&context.remote, session.name(), reason));
     }
-    Ok(caller)
+    Ok(session)
 }
 
 /// Returns the authorization id and the credential in a token of RFC 4616.
@@ -245,18 +246,18 @@ mod tests {
 
     use super::*;
 
-    fn anonymous() -> Login {
-        Login::new(Caller::default())
+    fn anonymous(context: &Context) -> Login {
+        Login::new(context.session())
     }
 
     fn started(context: &Context) -> Login {
-        let mut login = anonymous();
+        let mut login = anonymous(context);
         assert_eq!(login.handshake(context, 1, "PLAIN").error_code, code::NONE);
         login
     }
 
-    fn admitted(context: &Context, login: impl Fn() -> Login) -> Vec<Api> {
-        Api::ALL.iter().copied().filter(|api| login().admit(context, *api).is_ok()).collect()
+    fn admitted(context: &Context, login: impl Fn(&Context) -> Login) -> Vec<Api> {
+        Api::ALL.iter().copied().filter(|api| login(context).admit(context, *api).is_ok()).collect()
     }
 
     #[tokio::test]
@@ -269,16 +270,14 @@ mod tests {
     async fn started_login_must_be_completed_even_on_a_permissive_node() {
         let context = Context::starting_in(Mode::Permissive);
         assert_eq!(admitted(&context, anonymous), Api::ALL);
-        assert_eq!(
-            admitted(&context, || started(&context)),
-            [Api::SaslHandshake, Api::SaslAuthenticate]
-        );
+        assert_eq!(admitted(&context, started), [Api::SaslHandshake, Api::SaslAuthenticate]);
     }
 
     #[tokio::test]
     async fn messages_out_of_order_fail_the_login() {
         let context = Context::starting_in(Mode::Permissive);
-        let (mut repeated, mut late, mut early) = (started(&context), anonymous(), anonymous());
+        let (mut repeated, mut late, mut early) =
+            (started(&context), anonymous(&context), anonymous(&context));
         late.admit(&context, Api::Metadata).unwrap();
         let codes = [
             repeated.handshake(&context, 1, "PLAIN").error_code,
@@ -293,8 +292,11 @@ mod tests {
     async fn renewal_needs_the_same_mechanism_and_tokens_with_headers() {
         let context = Context::starting_in(Mode::Enforce);
         let renews = |(version, name)| {
-            let mut login =
-                Login { state: State::Serving, proved_by: Some(Mechanism::Bearer), ..anonymous() };
+            let mut login = Login {
+                state: State::Serving,
+                proved_by: Some(Mechanism::Bearer),
+                ..anonymous(&context)
+            };
             login.handshake(&context, version, name).error_code == code::NONE
         };
         assert_eq!(
@@ -307,7 +309,7 @@ mod tests {
     async fn no_mechanism_is_offered_without_tls() {
         let remote = Remote::plaintext([127, 0, 0, 1].into()).into();
         let context = Context { remote, ..Context::starting_in(Mode::Permissive) };
-        let answer = anonymous().handshake(&context, 1, "PLAIN");
+        let answer = anonymous(&context).handshake(&context, 1, "PLAIN");
         assert_eq!(
             (answer.error_code, answer.mechanisms.len()),
             (code::UNSUPPORTED_SASL_MECHANISM, 0)

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use duramen_broker::{Broker, Caller};
+use duramen_broker::Broker;
 use duramen_env::{Boxed, Connection, Env, Listener};
 use duramen_net::{Account, Admitted, Incoming, Remote};
 use tokio::sync::{Semaphore, watch};
@@ -41,7 +41,7 @@ pub fn serve<'a>(
                 host: peer.ip().to_string().into(),
                 account: Account::open(broker.client_memory()),
                 remote: Arc::new(Remote::plaintext(peer.ip())),
-                caller: Caller::anonymous(peer.ip()),
+                session: broker.gate().anonymous(peer.ip()),
             };
 
             env.tasks.connection("kafka-connection", async move {
@@ -68,7 +68,7 @@ async fn serve_connection(
         accepted = accepting => accepted.map_err(Ended::Accept)?,
         _ = stopping.wait_for(|stop| *stop) => return Ok(()),
     };
-    context.caller = context.broker.gate().login_with_certificate(&remote)?;
+    context.session = context.broker.gate().login_with_certificate(&remote)?.self_metered();
     context.remote = remote;
     let mut server = Server::new(connection, context);
     let served = Box::pin(server.run(&mut stopping)).await;

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use duramen_auth::QuotaKind::{self, FetchBytes, ProduceBytes, Requests};
 use duramen_auth::limits::DELAY_MAX;
+use duramen_broker::Meter;
 use tokio::time::sleep;
 
 use crate::api::Api;
@@ -16,9 +16,7 @@ use crate::context::Context;
 /// Returns how long the client must pause after a request.
 pub(crate) fn delay(context: &Context, api: Api) -> Duration {
     match api {
-        Api::Fetch | Api::ShareFetch => {
-            debt(context, api).max(context.broker.gate().quota_delay(&context.caller, FetchBytes))
-        }
+        Api::Fetch | Api::ShareFetch => debt(context, api).max(context.session.reads().debt()),
         _ => debt(context, api),
     }
 }
@@ -30,7 +28,7 @@ pub(crate) fn delay_ms(context: &Context, api: Api) -> i32 {
 
 /// Returns how long a request must wait before it is handled.
 pub(crate) fn debt(context: &Context, api: Api) -> Duration {
-    charge_request(context, api, 0, 0)
+    meters(context, api, 0).map(|(meter, _)| meter.debt()).max().unwrap_or_default()
 }
 
 /// Counts a request and waits for its turn. It is counted first, so that the connections of a
@@ -47,11 +45,11 @@ pub(crate) async fn wait_for_turn(context: &Context, api: Api, bytes: usize) {
 }
 
 pub(crate) fn count_request(context: &Context, api: Api, bytes: usize) {
-    charge_request(context, api, 1, bytes);
+    meters(context, api, bytes).for_each(|(meter, amount)| meter.count(amount));
 }
 
 pub(crate) fn may_fetch(context: &Context) -> bool {
-    context.broker.gate().quota_delay(&context.caller, FetchBytes).is_zero()
+    context.session.reads().debt().is_zero()
 }
 
 /// Counts the records of a response. Returns `false` if they must not be sent, because other
@@ -59,26 +57,16 @@ pub(crate) fn may_fetch(context: &Context) -> bool {
 pub(crate) fn admit_fetched(context: &Context, bytes: usize) -> bool {
     let is_admitted = bytes == 0 || may_fetch(context);
     if is_admitted {
-        charge(context, FetchBytes, bytes);
+        context.session.reads().count(bytes);
     }
     is_admitted
 }
 
-fn charge_request(context: &Context, api: Api, requests: usize, bytes: usize) -> Duration {
-    match api {
-        // Anonymous clients share a quota, so one of them could delay all logins.
-        Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate
-            if context.caller.is_anonymous() =>
-        {
-            Duration::ZERO
-        }
-        Api::Produce => {
-            charge(context, Requests, requests).max(charge(context, ProduceBytes, bytes))
-        }
-        _ => charge(context, Requests, requests),
-    }
-}
-
-fn charge(context: &Context, kind: QuotaKind, amount: usize) -> Duration {
-    context.broker.gate().charge_quota(&context.caller, kind, amount as u64)
+/// Returns the meters that count a request of this size, each with the amount.
+fn meters(context: &Context, api: Api, bytes: usize) -> impl Iterator<Item = (Meter<'_>, usize)> {
+    let session = &context.session;
+    // Anonymous clients share a quota, so one of them could delay all logins.
+    let is_login = matches!(api, Api::ApiVersions | Api::SaslHandshake | Api::SaslAuthenticate);
+    let requests = (!is_login || !session.is_anonymous()).then(|| (session.requests(), 1));
+    requests.into_iter().chain((api == Api::Produce).then(|| (session.writes(), bytes)))
 }

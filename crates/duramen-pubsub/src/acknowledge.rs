@@ -74,7 +74,7 @@ pub(crate) async fn settle(
 ) -> Result<(), CallError> {
     let settlements =
         verdicts.iter().map(|(id, verdict)| (id.receipt, verdict.outcome())).collect();
-    call.broker().queues().settle(&call.caller, queue, settlements).await?;
+    call.broker().queues().settle(&call.session, queue, settlements).await?;
     call.node.windows.record(&verdicts);
     Ok(())
 }

@@ -1,11 +1,9 @@
-//! One call of a client: its identity, its memory and its quotas.
+//! One call of a client: its session and its memory.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_auth::QuotaKind;
-use duramen_auth::limits::{BURST, DELAY_MAX};
-use duramen_broker::{Broker, BrokerError, Caller};
+use duramen_broker::{Broker, BrokerError, Session};
 use duramen_env::Env;
 use duramen_net::grpc::Messages;
 use duramen_net::{Account, Charge, Remote};
@@ -32,7 +30,7 @@ pub(crate) struct Node {
 /// A call whose client has logged in.
 pub(crate) struct Call {
     pub(crate) node: Arc<Node>,
-    pub(crate) caller: Caller,
+    pub(crate) session: Session,
     pub(crate) account: Account,
     /// How long the client waits for the response.
     pub(crate) timeout: Option<Duration>,
@@ -48,10 +46,12 @@ impl Call {
         let (head, body) = request.into_parts();
         let remote: &Arc<Remote> = head.extensions.get().expect("the server adds it to requests");
         let header = head.headers.get(AUTHORIZATION).map(HeaderValue::as_bytes);
-        let caller = node.broker.gate().login_with_header(remote, header).await?;
-        node.broker.gate().require_identity(&caller)?;
+        let session = node.broker.gate().login_with_header(remote, header).await?;
+        session.require_identity()?;
         let timeout = head.headers.get("grpc-timeout").and_then(|it| time::timeout(it.as_bytes()));
-        Ok((Self { node, caller, account, timeout }, body))
+        // Messages count with their size on the wire, and streams wait instead of failing.
+        let session = session.self_metered();
+        Ok((Self { node, session, account, timeout }, body))
     }
 
     pub(crate) fn broker(&self) -> &Broker {
@@ -85,7 +85,7 @@ impl Call {
         let mut stopping = self.node.stopping.clone();
         tokio::select! {
             biased;
-            error = self.broker().gate().withdrawn(&self.caller) => Err(error.into()),
+            error = self.session.ended() => Err(error.into()),
             _ = stopping.changed() => Err(BrokerError::ShuttingDown.into()),
             done = Box::pin(work) => done,
         }
@@ -94,18 +94,5 @@ impl Call {
     /// Waits until this node knows the topics, subscriptions and snapshots of all earlier calls.
     pub(crate) async fn refresh(&self) -> Result<(), CallError> {
         Ok(self.broker().housekeeping().refresh_metadata().await?)
-    }
-
-    pub(crate) fn count_usage(&self, kind: QuotaKind, amount: usize) {
-        self.broker().gate().charge_quota(&self.caller, kind, amount as u64);
-    }
-
-    /// Counts a request without a delay, up to a much longer debt than other calls may cause.
-    pub(crate) fn admit_urgent(&self) -> Result<(), CallError> {
-        if self.broker().gate().quota_delay(&self.caller, QuotaKind::Requests) >= DELAY_MAX {
-            return Err(BrokerError::Throttled(BURST).into());
-        }
-        self.count_usage(QuotaKind::Requests, 1);
-        Ok(())
     }
 }

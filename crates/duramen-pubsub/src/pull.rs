@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_auth::QuotaKind::FetchBytes;
 use duramen_broker::{ReceiveRequest, Received};
 use duramen_net::grpc::Charged;
 use duramen_queue::Take;
@@ -34,7 +33,7 @@ pub(crate) async fn pull(
     let wait_max = if request.return_immediately { Duration::ZERO } else { limits::PULL_WAIT };
     // The response should arrive before the client gives up, or its messages would stay leased.
     let wait = call.timeout.map_or(wait_max, |timeout| wait_max.min(timeout / 4 * 3));
-    call.broker().gate().pass_quota(&call.caller, FetchBytes, 0).await?;
+    call.session.reads().admit_unknown().await?;
     let leasing = lease(call, queue, Room { messages, bytes: usize::MAX }, wait, None);
     let Some(received) = call.until_ended(leasing).await? else {
         return Ok(Charged { message: v1::PullResponse::default(), charge: None });
@@ -60,7 +59,7 @@ pub(crate) async fn lease(
         lease,
     };
     let request = ReceiveRequest { take, preferred: None, partitions: None };
-    Ok(call.broker().queues().receive(&call.caller, queue, &request, &call.account).await?)
+    Ok(call.broker().queues().receive(&call.session, queue, &request, &call.account).await?)
 }
 
 /// Converts leased messages, and counts them for the caller's quota.
@@ -70,7 +69,7 @@ pub(crate) fn convert(
     mut received: Received,
     stream: u64,
 ) -> Charged<Vec<v1::ReceivedMessage>> {
-    let queue = call.broker().queues().known_queue(&call.caller, queue).ok().flatten();
+    let queue = call.broker().queues().known_queue(&call.session, queue).ok().flatten();
     let counts_attempts = queue.is_some_and(|it| settings::has_dead_letter_topic(&it.settings));
     let deliveries = std::mem::take(&mut received.taken.deliveries).into_iter();
     let messages = deliveries.map(|delivery| v1::ReceivedMessage {
@@ -79,6 +78,6 @@ pub(crate) fn convert(
         delivery_attempt: if counts_attempts { delivery.attempt.into() } else { 0 },
     });
     let messages: Vec<_> = messages.collect();
-    call.count_usage(FetchBytes, messages.iter().map(|it| it.encoded_len()).sum());
+    call.session.reads().count(messages.iter().map(|it| it.encoded_len()).sum());
     Charged { message: messages, charge: Some(Arc::new(received.charge)) }
 }

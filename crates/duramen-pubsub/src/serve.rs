@@ -74,12 +74,12 @@ async fn answer(node: Arc<Node>, request: Request<Body>) -> Answer {
     // Acknowledgements are not delayed, because the deadlines of their messages could pass.
     if matches!(method, "Subscriber/Acknowledge" | "Subscriber/ModifyAckDeadline") {
         let acknowledging = async {
-            call.admit_urgent()?;
+            call.session.requests().admit_urgent(1)?;
             route(call, method, body).await
         };
         return acknowledging.await.map_err(CallError::for_acknowledgement);
     }
-    call.broker().gate().pass_quota(&call.caller, duramen_auth::QuotaKind::Requests, 1).await?;
+    call.session.requests().admit(1).await?;
     route(call, method, body).await
 }
 

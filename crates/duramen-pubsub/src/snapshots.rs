@@ -34,7 +34,7 @@ pub(crate) async fn create(
         let problem = format_args!("snapshot {name:?} already exists");
         return Err(CallError::new(Code::AlreadyExists, problem));
     }
-    let partitions = call.broker().queues().describe_queue(&call.caller, queue).await?;
+    let partitions = call.broker().queues().describe_queue(&call.session, queue).await?;
     let topic = topics::find(&call, only_topic(partitions.iter().map(|(source, _)| source))?)?;
     let (mut offsets, mut oldest) = (Vec::new(), call.node.env.clock.now());
     for (_, summary) in partitions {
@@ -128,7 +128,7 @@ pub(crate) async fn seek(
             let start = Start::Time(time::from_wire(wire));
             call.broker()
                 .queues()
-                .reset_queue(&call.caller, queue, |_| Some(start), Some(0))
+                .reset_queue(&call.session, queue, |_| Some(start), Some(0))
                 .await?;
         }
         Some(Target::Snapshot(name)) => seek_snapshot(&call, queue, &name).await?,
@@ -139,7 +139,7 @@ pub(crate) async fn seek(
 
 async fn seek_snapshot(call: &Call, queue: &str, name: &str) -> Result<(), CallError> {
     let (topic, snapshot) = find(call, names::parse(SNAPSHOTS, name)?.1).await?;
-    let (_, sources) = call.broker().queues().find_queue(&call.caller, queue).await?;
+    let (_, sources) = call.broker().queues().find_queue(&call.session, queue).await?;
     if only_topic(sources.iter())? != topic.name {
         let problem = "the snapshot and the subscription have different topics";
         return Err(CallError::new(Code::FailedPrecondition, problem));
@@ -149,7 +149,7 @@ async fn seek_snapshot(call: &Call, queue: &str, name: &str) -> Result<(), CallE
     let start = |source: &Source| {
         Some(offset(source.id.partition.get()).map_or(Start::Earliest, Start::Offset))
     };
-    let planned = call.broker().queues().reset_queue(&call.caller, queue, start, None).await?;
+    let planned = call.broker().queues().reset_queue(&call.session, queue, start, None).await?;
     if planned
         .iter()
         .any(|(it, _)| offset(it.partition.get()).is_some_and(|first| first < it.offset))
@@ -157,7 +157,7 @@ async fn seek_snapshot(call: &Call, queue: &str, name: &str) -> Result<(), CallE
         let problem = "the topic no longer has the first messages of the snapshot: seek to a time";
         return Err(CallError::new(Code::FailedPrecondition, problem));
     }
-    call.broker().queues().reset_queue(&call.caller, queue, start, Some(0)).await?;
+    call.broker().queues().reset_queue(&call.session, queue, start, Some(0)).await?;
     Ok(())
 }
 
@@ -190,7 +190,7 @@ async fn store(
         Some(snapshot) => edit.set.extend([(key(name), snapshot.encode())]),
         None => edit.unset.push(key(name)),
     }
-    call.broker().topics().alter_topic(&call.caller, &edit, false).await?;
+    call.broker().topics().alter_topic(&call.session, &edit, false).await?;
     Ok(())
 }
 
@@ -209,7 +209,7 @@ fn lookup(call: &Call, name: &str) -> Result<Option<(Arc<Topic>, Snapshot)>, Cal
 
 /// Returns the topics whose labels the caller may see.
 fn visible_topics(call: &Call) -> Result<Vec<Arc<Topic>>, CallError> {
-    let all = call.broker().topics().topic_ids(&call.caller)?.into_iter();
+    let all = call.broker().topics().topic_ids(&call.session)?.into_iter();
     let visible = all.filter(|(name, _)| topics::may_see_settings(call, name));
     Ok(visible.filter_map(|(name, _)| topics::find(call, &name).ok()).collect())
 }

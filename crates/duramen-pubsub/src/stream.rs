@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use duramen_auth::QuotaKind::FetchBytes;
 use duramen_broker::{BrokerError, Receipt, Received};
 use duramen_net::grpc::{Charged, Messages};
 use duramen_queue::{DeliveryId, Outcome, Settled};
@@ -54,7 +53,7 @@ async fn run(
     let Some(encoded) = requests.message().await? else { return Ok(()) };
     let (first, charge) = Shape::ACK.decode::<v1::StreamingPullRequest>(encoded, &call.account)?;
     let queue = names::parse(SUBSCRIPTIONS, &first.subscription)?.1.to_owned();
-    let (definition, _) = call.broker().queues().find_queue(&call.caller, &queue).await?;
+    let (definition, _) = call.broker().queues().find_queue(&call.session, &queue).await?;
     let limit = |limit: i64| usize::try_from(limit).ok().filter(|it| *it > 0).unwrap_or(usize::MAX);
     let limit = Room {
         messages: limit(first.max_outstanding_messages),
@@ -94,7 +93,7 @@ struct Stream<'a> {
 impl Stream<'_> {
     async fn read(&self, mut requests: Messages<Encoded>) -> Result<(), CallError> {
         while let Some(encoded) = requests.message().await? {
-            self.call.admit_urgent()?;
+            self.call.session.requests().admit_urgent(1)?;
             let (request, _charge) = Shape::ACK.decode(encoded, &self.call.account)?;
             self.handle(request).await?;
         }
@@ -126,7 +125,7 @@ impl Stream<'_> {
             // Nothing is leased while the client has not read the previous response.
             drop(self.responses.reserve().await.map_err(|_| BrokerError::ShuttingDown)?);
             let room = self.wait_for_room(&mut checks).await?;
-            self.call.broker().gate().wait_for_quota(&self.call.caller, FetchBytes).await;
+            self.call.session.reads().wait().await;
             let lease = *self.lease.borrow();
             let leasing = pull::lease(self.call, &self.queue, room, limits::PULL_WAIT, lease);
             let Some(received) = leasing.await? else {
@@ -166,7 +165,7 @@ impl Stream<'_> {
             |it: &Receipt| Receipt { delivery: DeliveryId { number: 0, ..it.delivery }, ..*it };
         let probes = receipts.iter().map(|receipt| (probe(receipt), Outcome::Release)).collect();
         let results =
-            self.call.broker().queues().settle(&self.call.caller, &self.queue, probes).await?;
+            self.call.broker().queues().settle(&self.call.session, &self.queue, probes).await?;
         let ended =
             receipts.into_iter().zip(results).filter(|(_, it)| *it == Settled::AlreadyEnded);
         let stream = self.window.id;

@@ -26,7 +26,7 @@ pub(crate) async fn create(
     let (set, _) = labels::split(changes);
     let topics = vec![(topic.to_owned(), 1)];
     let edit = QueueEdit { name: name.to_owned(), topics, set, ..QueueEdit::default() };
-    settings::describe(project, &call.broker().queues().create_queue(&call.caller, edit, 0).await?)
+    settings::describe(project, &call.broker().queues().create_queue(&call.session, edit, 0).await?)
 }
 
 pub(crate) async fn get(
@@ -37,12 +37,12 @@ pub(crate) async fn get(
     call.refresh().await?;
     // A client that finds its subscription expects it to receive all later messages.
     await_partitions(&call, name).await?;
-    settings::describe(project, &call.broker().queues().find_queue(&call.caller, name).await?.0)
+    settings::describe(project, &call.broker().queues().find_queue(&call.session, name).await?.0)
 }
 
 /// Waits until all partitions of a subscription have its current settings.
 async fn await_partitions(call: &Call, name: &str) -> Result<(), CallError> {
-    for (_, summary) in call.broker().queues().describe_queue(&call.caller, name).await? {
+    for (_, summary) in call.broker().queues().describe_queue(&call.session, name).await? {
         summary?;
     }
     Ok(())
@@ -56,7 +56,7 @@ pub(crate) async fn update(
     let (project, name) = names::parse(SUBSCRIPTIONS, &wanted.name)?;
     let fields = topics::masked(request.update_mask.as_ref(), &settings::MUTABLE)?;
     call.refresh().await?;
-    let (queue, _) = call.broker().queues().find_queue(&call.caller, name).await?;
+    let (queue, _) = call.broker().queues().find_queue(&call.session, name).await?;
     let current = settings::describe(project, &queue)?;
     let mut changes = settings::changes(&wanted, &current, &fields)?;
     if changes.is_empty() {
@@ -69,7 +69,7 @@ pub(crate) async fn update(
     }
     let (set, unset) = labels::split(changes);
     let edit = QueueEdit { name: name.to_owned(), set, unset, ..QueueEdit::default() };
-    settings::describe(project, &call.broker().queues().alter_queue(&call.caller, edit).await?)
+    settings::describe(project, &call.broker().queues().alter_queue(&call.session, edit).await?)
 }
 
 pub(crate) async fn delete(
@@ -80,7 +80,7 @@ pub(crate) async fn delete(
     if name.starts_with(EXCHANGE_PREFIX) {
         return Err(CallError::new(Code::NotFound, "this is an AMQP exchange, not a subscription"));
     }
-    Ok(call.broker().queues().delete_queue(&call.caller, name).await?)
+    Ok(call.broker().queues().delete_queue(&call.session, name).await?)
 }
 
 pub(crate) async fn list(
@@ -119,7 +119,7 @@ fn page<T: Message>(
 ) -> Result<(Vec<T>, String), CallError> {
     let (mut page, mut after) = (Page::new(size, token), token.to_owned());
     loop {
-        let (mut queues, has_more) = call.broker().queues().list_queues(&call.caller, &after)?;
+        let (mut queues, has_more) = call.broker().queues().list_queues(&call.session, &after)?;
         let listed = queues.iter().filter(|queue| !queue.name.starts_with(EXCHANGE_PREFIX));
         listed.for_each(|queue| page.offer(&queue.name, || item(queue)));
         match queues.pop() {

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use duramen_auth::QuotaKind::ProduceBytes;
 use duramen_broker::{BrokerError, Operation, Resource};
 use duramen_metadata::{Settings, Topic, TopicEdit, TopicRequest};
 use duramen_types::TopicId;
@@ -31,7 +30,7 @@ pub(crate) async fn publish(
     let (_, topic) = names::parse(TOPICS, &request.topic)?;
     check_count(request.messages.len())?;
     let bytes = request.encoded_len() + request.messages.len() * ID_HEADER_BYTES;
-    call.broker().gate().pass_quota(&call.caller, ProduceBytes, bytes).await?;
+    call.session.writes().admit(bytes).await?;
     let (random, now) = (&call.node.env.random, call.node.env.clock.now());
     let (high, low) = (random.next_u64(), random.next_u64());
     let id = |index| format!("{high:016x}{:016x}", low.wrapping_add(index as u64));
@@ -39,7 +38,7 @@ pub(crate) async fn publish(
     let messages = request.messages.into_iter().zip(&message_ids);
     let records =
         messages.map(|(it, id)| message::to_record(it, id, now)).collect::<Result<_, _>>()?;
-    call.broker().log().publish(&call.caller, topic, records).await?;
+    call.broker().log().publish(&call.session, topic, records).await?;
     Ok(v1::PublishResponse { message_ids })
 }
 
@@ -57,7 +56,7 @@ pub(crate) async fn create(call: Call, topic: v1::Topic) -> Result<v1::Topic, Ca
     settings.insert("max.message.bytes".to_owned(), MESSAGE_BYTES.to_string());
     let created = describe(project, name, &settings);
     let request = TopicRequest { name: name.to_owned(), settings, ..TopicRequest::default() };
-    call.broker().topics().create_topic(&call.caller, request, false).await?;
+    call.broker().topics().create_topic(&call.session, request, false).await?;
     Ok(created)
 }
 
@@ -77,7 +76,7 @@ pub(crate) async fn update(
         labels::split(changes(&topic, &masked(request.update_mask.as_ref(), &MUTABLE)?)?);
     call.refresh().await?;
     let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
-    let (changed, _) = call.broker().topics().alter_topic(&call.caller, &edit, false).await?;
+    let (changed, _) = call.broker().topics().alter_topic(&call.session, &edit, false).await?;
     Ok(describe(project, name, &changed.labels))
 }
 
@@ -87,7 +86,7 @@ pub(crate) async fn list(
 ) -> Result<v1::ListTopicsResponse, CallError> {
     let project = Project::parse(&request.project)?;
     call.refresh().await?;
-    let mut all = call.broker().topics().topic_ids(&call.caller)?;
+    let mut all = call.broker().topics().topic_ids(&call.session)?;
     all.sort();
     let mut page = Page::new(request.page_size, &request.page_token);
     all.iter().for_each(|(name, _)| page.offer(name, || show(&call, project, name).ok()));
@@ -98,18 +97,18 @@ pub(crate) async fn list(
 pub(crate) async fn delete(call: Call, request: v1::DeleteTopicRequest) -> Result<(), CallError> {
     let (_, name) = names::parse(TOPICS, &request.topic)?;
     call.refresh().await?;
-    call.broker().topics().delete_topic(&call.caller, name, TopicId::NIL).await?;
+    call.broker().topics().delete_topic(&call.session, name, TopicId::NIL).await?;
     Ok(())
 }
 
 /// Returns a topic as this node knows it.
 pub(crate) fn find(call: &Call, name: &str) -> Result<Arc<Topic>, CallError> {
-    let topic = call.broker().queues().known_topic(&call.caller, name)?;
+    let topic = call.broker().queues().known_topic(&call.session, name)?;
     Ok(topic.ok_or_else(|| BrokerError::UnknownTopic { name: name.to_owned() })?)
 }
 
 pub(crate) fn may_see_settings(call: &Call, name: &str) -> bool {
-    call.broker().gate().allows(&call.caller, Operation::DescribeConfigs, Resource::Topic(name))
+    call.session.allows(Operation::DescribeConfigs, Resource::Topic(name))
 }
 
 /// Returns the fields of an update mask, which must all be `mutable`.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use duramen_broker::{Broker, Caller, QueueEdit};
+use duramen_broker::{Broker, QueueEdit, Session};
 use duramen_env::Env;
 use duramen_metadata::Settings;
 use duramen_net::Account;
@@ -14,7 +14,7 @@ use crate::error::{Code, Failure};
 pub(crate) struct Call {
     pub(crate) env: Env,
     pub(crate) broker: Arc<Broker>,
-    pub(crate) caller: Caller,
+    pub(crate) session: Session,
     pub(crate) account: Account,
     /// The start of the URLs of queues.
     pub(crate) base_url: String,
@@ -23,7 +23,7 @@ pub(crate) struct Call {
 
 impl Call {
     pub(crate) async fn open(&self, name: &str) -> Result<Queue, Failure> {
-        let (definition, sources) = self.broker.queues().find_queue(&self.caller, name).await?;
+        let (definition, sources) = self.broker.queues().find_queue(&self.session, name).await?;
         Queue::new(definition.name, definition.settings, sources)
     }
 
@@ -44,7 +44,7 @@ impl Call {
         unset: Vec<String>,
     ) -> Result<(), Failure> {
         let edit = QueueEdit { name: name.to_owned(), set, unset, ..QueueEdit::default() };
-        self.broker.queues().alter_queue(&self.caller, edit).await?;
+        self.broker.queues().alter_queue(&self.session, edit).await?;
         Ok(())
     }
 

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use duramen_auth::QuotaKind;
 use duramen_broker::{OutputTopic, PlainRecord, ReceiveRequest, Received, random_id};
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
@@ -226,8 +225,7 @@ impl Mover {
                 self.save().await?;
                 saved_at = Instant::now();
             }
-            let debt =
-                self.call.broker.gate().quota_delay(&self.call.caller, QuotaKind::ProduceBytes);
+            let debt = self.call.session.writes().debt();
             if !debt.is_zero() {
                 sleep(debt.min(PAUSE)).await;
                 continue;
@@ -247,7 +245,7 @@ impl Mover {
     }
 
     async fn receive(&self) -> Result<Option<Received>, Failure> {
-        let Call { broker, caller, account, .. } = &self.call;
+        let Call { broker, session, account, .. } = &self.call;
         let left = usize::try_from(self.task.total - self.task.moved).unwrap_or(usize::MAX);
         let most =
             self.task.rate.map_or(limits::MOVE_BATCH_MESSAGES, |it| it.div_ceil(10) as usize);
@@ -259,7 +257,8 @@ impl Mover {
             lease: Some(limits::MOVE_SILENCE_MAX),
         };
         let request = ReceiveRequest { take, preferred: None, partitions: None };
-        Ok(broker.queues().receive(caller, &self.name, &request, account).await?)
+        // A move counts as written, not as read.
+        Ok(broker.queues().receive(&session.self_metered(), &self.name, &request, account).await?)
     }
 
     /// Returns the number of moved messages. The others are released.
@@ -275,13 +274,13 @@ impl Mover {
             }
         }
         if !releases.is_empty() {
-            self.call.broker.queues().settle(&self.call.caller, &self.name, releases).await?;
+            self.call.broker.queues().settle(&self.call.session, &self.name, releases).await?;
         }
         settled.map(|_| moved)
     }
 
     async fn settle(&self, received: &Received) -> Result<Vec<Settled>, Failure> {
-        let (mut settlements, mut checked, mut bytes) = (Vec::new(), BTreeSet::new(), 0);
+        let (mut settlements, mut checked) = (Vec::new(), BTreeSet::new());
         for delivery in &received.taken.deliveries {
             let topic = self.task.destination.as_deref().or_else(|| dead_source(&delivery.record));
             let unknown = || invalid("a message has no source queue: give a DestinationArn");
@@ -294,13 +293,13 @@ impl Mover {
                 }
             }
             let record = renewed(&delivery.record, random_id(&*self.call.env.random));
-            bytes += record.memory_bytes() as u64;
+
             let destination = OutputTopic { topic: topic.to_owned(), partition: None };
             let done = Outcome::Done { outputs: vec![Output { destination, record }], reply: None };
             settlements.push((received.receipt(delivery.id), done));
         }
-        self.call.broker.gate().charge_quota(&self.call.caller, QuotaKind::ProduceBytes, bytes);
-        Ok(self.call.broker.queues().settle(&self.call.caller, &self.name, settlements).await?)
+
+        Ok(self.call.broker.queues().settle(&self.call.session, &self.name, settlements).await?)
     }
 }
 

@@ -34,7 +34,7 @@ impl Call {
         settings.extend(requested.clone());
         settings.extend(attributes::tag_settings(&request.tags)?);
         settings.extend(TIMES.map(|it| self.timestamp(it)));
-        if !self.broker.queues().create_queue_with_topic(&self.caller, name, settings).await? {
+        if !self.broker.queues().create_queue_with_topic(&self.session, name, settings).await? {
             let old = self.open(name).await?;
             if old.sources.is_empty() {
                 let reason = "the queue exists without a topic: delete the queue, then create it";
@@ -73,7 +73,7 @@ impl Call {
     }
 
     pub(crate) async fn delete_queue(&self, request: &Parameters) -> Result<Value, Failure> {
-        self.broker.queues().delete_queue_with_topic(&self.caller, &request.queue()?).await?;
+        self.broker.queues().delete_queue_with_topic(&self.session, &request.queue()?).await?;
         Ok(json!({}))
     }
 
@@ -81,7 +81,7 @@ impl Call {
         let name = request.queue()?;
         self.broker
             .queues()
-            .reset_queue(&self.caller, &name, |_| Some(Start::Latest), Some(0))
+            .reset_queue(&self.session, &name, |_| Some(Start::Latest), Some(0))
             .await?;
         Ok(json!({}))
     }
@@ -114,7 +114,7 @@ impl Call {
         let most = within("MaxResults", request.max_results, 1..=limits::LISTED_QUEUES_MAX)?;
         let count = most.unwrap_or(limits::LISTED_QUEUES_MAX);
         let (queues, has_more) = self.broker.queues().select_queues(
-            &self.caller,
+            &self.session,
             &request.next_token,
             count,
             is_listed,
@@ -143,7 +143,7 @@ impl Call {
     /// Returns the numbers of visible, leased and delayed messages.
     pub(crate) async fn count(&self, name: &str) -> Result<[u64; 3], Failure> {
         let [mut visible, mut leased, mut delayed] = [0_u64; 3];
-        for (_, summary) in self.broker.queues().describe_queue(&self.caller, name).await? {
+        for (_, summary) in self.broker.queues().describe_queue(&self.session, name).await? {
             let it = summary?;
             visible =
                 [it.backlog, it.ready, it.parked].into_iter().fold(visible, u64::saturating_add);

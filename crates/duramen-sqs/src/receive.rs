@@ -34,7 +34,7 @@ impl Call {
         };
         let mut messages = Vec::new();
         for part in
-            self.broker.queues().poll_queue(&self.caller, &queue.name, take, &self.account).await?
+            self.broker.queues().poll_queue(&self.session, &queue.name, take, &self.account).await?
         {
             let deliveries = part.taken.deliveries.iter();
             messages.extend(deliveries.map(|it| self.show(&queue, request, &part, it)));
@@ -117,7 +117,8 @@ impl Call {
         entries: Vec<Settlement>,
     ) -> Result<Vec<Result<Value, Failure>>, Failure> {
         let valid = entries.iter().flatten().cloned().collect();
-        let mut settled = self.broker.queues().settle(&self.caller, name, valid).await?.into_iter();
+        let mut settled =
+            self.broker.queues().settle(&self.session, name, valid).await?.into_iter();
         let queue = self.open(name).await?;
         let result = |entry: Settlement| {
             let (receipt, outcome) = entry?;

@@ -1,6 +1,6 @@
 //! The actions that send messages.
 
-use duramen_auth::{Digest, QuotaKind};
+use duramen_auth::Digest;
 use duramen_broker::{BrokerError, PlainRecord, hashed_id, random_id};
 use duramen_env::Random;
 use duramen_queue::headers;
@@ -47,9 +47,8 @@ impl Call {
         if records.is_empty() {
             return Ok(results);
         }
-        let stored = records.iter().map(PlainRecord::memory_bytes).sum();
-        self.broker.gate().pass_quota(&self.caller, QuotaKind::ProduceBytes, stored).await?;
-        let positions = self.broker.log().publish(&self.caller, name, records).await?;
+
+        let positions = self.broker.log().publish(&self.session, name, records).await?;
         if queue.is_fifo() {
             for (result, position) in results.iter_mut().flatten().zip(positions) {
                 result["SequenceNumber"] = sequence_number(position.offset).into();

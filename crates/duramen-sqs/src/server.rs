@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use duramen_auth::QuotaKind;
-use duramen_broker::{Broker, Caller, random_id};
+use duramen_broker::{Broker, Session, random_id};
 use duramen_env::{Boxed, Env, Listener};
 use duramen_net::Incoming;
 use duramen_net::http1::{self, Handler, Request, RequestError};
@@ -58,11 +57,11 @@ impl Handler for Server {
     async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {
         let signature = Signature::of(&request.head);
         let mut response = match self.log_in(&mut request, signature.as_ref()).await {
-            Ok((caller, body)) => {
+            Ok((session, body)) => {
                 let call = Call {
                     env: self.env.clone(),
                     broker: Arc::clone(&self.broker),
-                    caller,
+                    session,
                     account: request.account.clone(),
                     base_url: request.base_url(),
                     region: signature.map_or_else(|| REGION.to_owned(), |it| it.region),
@@ -93,15 +92,15 @@ impl Server {
         &self,
         request: &mut Request,
         signature: Option<&Signature>,
-    ) -> Result<(Caller, Bytes), Failure> {
+    ) -> Result<(Session, Bytes), Failure> {
         let (broker, remote) = (&self.broker, Arc::clone(&request.remote));
         // The SDKs cannot omit credentials, so those on a connection without TLS are ignored.
         let authorization = request.header("authorization").filter(|_| remote.is_encrypted);
         if !authorization.is_some_and(|it| it.starts_with(ALGORITHM)) {
-            let caller =
+            let session =
                 broker.gate().login_with_header(&remote, authorization.map(str::as_bytes)).await?;
-            broker.gate().require_identity(&caller)?;
-            return Ok((caller, request.read_body(limits::BODY_BYTES_MAX).await?));
+            session.require_identity()?;
+            return Ok((session, request.read_body(limits::BODY_BYTES_MAX).await?));
         }
         let signature = signature.ok_or_else(|| {
             let reason = "the signature must be for sqs, and cover Host and X-Amz-Target";
@@ -116,11 +115,11 @@ impl Server {
         // The signature covers the body, which may exceed the limit for anonymous clients.
         remote.mark_authenticated();
         let body = request.read_body(bytes).await?;
-        let caller = broker.gate().finish_signed_login(&remote, login, |key| {
+        let session = broker.gate().finish_signed_login(&remote, login, |key| {
             signature.verify(key.expose(), &request.head, &body)
         })?;
         verified.0.store(true, Ordering::Relaxed);
-        Ok((caller, body))
+        Ok((session, body))
     }
 
     /// Waits until a connection may send a body of this size. The request's timeout ends the wait.
@@ -138,7 +137,7 @@ impl Server {
         request: &Request,
         body: &Bytes,
     ) -> Result<Value, Failure> {
-        self.broker.gate().pass_quota(&call.caller, QuotaKind::Requests, 1).await?;
+        call.session.requests().admit(1).await?;
         let action = request.header("x-amz-target").and_then(|it| it.strip_prefix("AmazonSQS."));
         let Some(action) = action.filter(|_| request.head.method == Method::POST) else {
             return Err(Code::InvalidAction.because(

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, Caller, GroupOptions, NodeOptions, StartOptions};
+use duramen_broker::{Broker, GroupOptions, NodeOptions, StartOptions};
 use duramen_env::{Env, SimDelays, SimDisk, Tasks, TokioClock};
 use duramen_group::UniformSticky;
 use duramen_kafka::KafkaOptions;
@@ -195,7 +195,7 @@ async fn hand_over(world: &World, node: &Node, broker: &Broker) {
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(request) = node.hand_over.borrow_mut().take() else { continue };
-        let caller = Caller::default();
+        let caller = broker.gate().anonymous([0; 4].into());
         let (name, HandOver { topic, partition }) = (&node.name, request);
         match broker.admin().hand_over(&caller, Some((&topic, partition))).await {
             Ok(moved) if moved.iter().any(|(_, is_done)| *is_done) => {

@@ -64,7 +64,7 @@ async fn throttled_user_is_logged() {
     let change = Change::SetQuotas(entity, [(QuotaKind::FetchBytes, Some(10))].into());
     node.broker.users().change_access(&node.admin, change).await.unwrap();
     for (bytes, events) in [(1, 0), (100, 1), (100, 1)] {
-        node.broker.gate().charge_quota(&caller, QuotaKind::FetchBytes, bytes);
+        caller.reads().count(bytes);
         assert_eq!(count("throttled", "greedy"), events);
     }
 }

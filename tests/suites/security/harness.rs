@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use duramen_auth::{Mode, Secret};
 use duramen_broker::{
-    Broker, Caller, Credential, GroupOptions, NodeOptions, SecurityOptions, StartOptions,
+    Broker, Credential, GroupOptions, NodeOptions, SecurityOptions, Session, StartOptions,
 };
 use duramen_env::{Env, TokioClock};
 use duramen_net::Remote;
@@ -23,7 +23,7 @@ const ADMIN_PASSWORD: &str = "heartwood";
 pub(crate) struct Node {
     pub(crate) broker: Arc<Broker>,
     /// The administrator `admin`.
-    pub(crate) admin: Caller,
+    pub(crate) admin: Session,
     pub(crate) grpc_address: String,
     pub(crate) peer_address: String,
     pub(crate) kafka_address: String,
@@ -69,8 +69,8 @@ impl Node {
         let (broker, kafka_address) = serve(&env, dir.path(), security).await;
         let mut identity = broker.identify();
         Self {
+            admin: broker.gate().anonymous([0; 4].into()),
             broker,
-            admin: Caller::default(),
             grpc_address: identity.seeds.remove(0),
             peer_address: identity.peer_address,
             clock,
@@ -174,7 +174,7 @@ async fn serve(env: &Env, dir: &Path, security: SecurityOptions) -> (Arc<Broker>
     (broker, kafka_address)
 }
 
-async fn create_admin(broker: &Broker) -> Caller {
+async fn create_admin(broker: &Broker) -> Session {
     let (remote, token) = (
         Remote::encrypted([127, 0, 0, 1].into(), None),
         broker.users().setup_token().await.unwrap(),

@@ -8,7 +8,7 @@ use duramen_auth::{
     Acl, Change, Mode, Operation, Pattern, Permission, QuotaEntity, QuotaKind, ResourceKind,
     Selector,
 };
-use duramen_broker::{Caller, Credential, SCHEMAS_TOPIC};
+use duramen_broker::{Credential, SCHEMAS_TOPIC, Session};
 use duramen_http::{Api, Body, Client};
 use duramen_net::{Account, Remote};
 use duramen_types::MetadataIndex;
@@ -62,13 +62,13 @@ const TABLE: [(&str, Needs); 26] = [
 
 const SCHEMA: &str = r#"{"schema": "\"int\""}"#;
 
-async fn send(node: &Node, caller: &Caller, line: &str, body: &str) -> (u16, String) {
+async fn send(node: &Node, caller: &Session, line: &str, body: &str) -> (u16, String) {
     let line =
         line.replace("{subject}", "orders-value").replace("{id}", "1").replace("{version}", "1");
     let (method, uri) = line.split_once(' ').unwrap();
     let request = Request::builder().method(method).uri(uri).body(Body::from(body.to_owned()));
     let account = Account::open(node.broker.client_memory());
-    let client = Client { caller: Ok(caller.clone()), is_encrypted: true, account };
+    let client = Client { session: Ok(caller.clone()), is_encrypted: true, account };
     let response = Api::new(true).answer(&node.broker, client, request.unwrap()).await;
     let status = response.status().as_u16();
     let body = response.into_body().collect().await.unwrap().to_bytes();
@@ -76,7 +76,7 @@ async fn send(node: &Node, caller: &Caller, line: &str, body: &str) -> (u16, Str
 }
 
 /// Creates a user with permissions for a topic, or for the cluster.
-async fn user(node: &Node, name: &str, rules: &[(Permission, Needs, &str)]) -> Caller {
+async fn user(node: &Node, name: &str, rules: &[(Permission, Needs, &str)]) -> Session {
     let key = node.create_user(name).await;
     for &(permission, needs, topic) in rules {
         let (kind, resource, operation) = match needs {
@@ -106,7 +106,11 @@ async fn every_route_of_the_registry_needs_its_permission_and_no_other() {
     let node = Node::start(Mode::Enforce).await;
     for (number, (line, needs)) in TABLE.into_iter().enumerate() {
         let body = if line.starts_with("PUT") { r#"{"compatibility": "FULL"}"# } else { SCHEMA };
-        assert_eq!(send(&node, &Caller::default(), line, body).await.0, 401, "{line}");
+        assert_eq!(
+            send(&node, &node.broker.gate().anonymous([0; 4].into()), line, body).await.0,
+            401,
+            "{line}"
+        );
         let needed = if needs == Needs::Filtered { DESCRIBE } else { needs };
         let all = [Needs::Topic, Needs::Cluster].map(|kind| (Allow, kind(Operation::All), "*"));
         let rules = [all[0], all[1], (Deny, needed, "orders")];

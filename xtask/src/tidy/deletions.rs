@@ -30,7 +30,7 @@ const CALLS: [(&str, &[&str]); 10] = [
     ("forget_replica", &[SURVIVOR]),
     ("give_up_journal", &[SURVIVOR]),
     // With its own identity, a listener can delete topics and queues.
-    ("own_caller", &["duramen-broker/src/housekeeping.rs", "duramen-amqp/src/node.rs"]),
+    ("own_session", &["duramen-broker/src/housekeeping.rs", "duramen-amqp/src/node.rs"]),
 ];
 
 /// Checks a Rust file.

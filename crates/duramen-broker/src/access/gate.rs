@@ -4,8 +4,10 @@
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
+use duramen_auth::Mode;
 use duramen_env::{DirLock, Env};
 use duramen_metadata::Topic;
+use duramen_net::Acceptor;
 use duramen_node::{Lifecycle, LocalNode, NodeError, NodeOptions, find_fresh};
 use duramen_types::MetadataIndex;
 
@@ -43,6 +45,18 @@ impl Gate {
             serving: OnceLock::new(),
         };
         Ok((Arc::new(gate), lock))
+    }
+
+    /// Returns how strictly this node checks its callers.
+    #[must_use]
+    pub const fn security_mode(&self) -> Mode {
+        self.options.security.mode
+    }
+
+    /// Returns the acceptor for the connections of clients.
+    #[must_use]
+    pub const fn acceptor(&self) -> &Acceptor {
+        &self.options.security.clients
     }
 
     /// Leads later calls to the node, which has opened its metadata.

@@ -1,4 +1,4 @@
-//! Turns the credentials of a connection into a caller.
+//! Turns the credentials of a connection into a session.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::authorize::{Caller, Event};
 use super::gate::Gate;
 use super::logins::{UserConnection, random_digest};
+use super::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -43,7 +44,7 @@ pub struct ScramLogin {
 
 /// The logins of one connection.
 #[derive(Default)]
-struct Session {
+struct ConnectionLogins {
     /// The hash of the last `Authorization` header, and its caller.
     last: Option<(Digest, Caller)>,
     /// The users that the connection counts for, each with the marker that its callers hold.
@@ -72,11 +73,14 @@ impl Gate {
         self.logins.unknown_key.notified().await;
     }
 
-    /// Returns the caller that the connection's certificate identifies, or an anonymous one.
+    /// Returns the session that the connection's certificate identifies, or an anonymous one.
     ///
     /// # Errors
     /// [`BrokerError::TooManyConnections`].
-    pub fn login_with_certificate(&self, remote: &Remote) -> Result<Caller, BrokerError> {
+    pub fn login_with_certificate(
+        self: &Arc<Self>,
+        remote: &Remote,
+    ) -> Result<Session, BrokerError> {
         let identity = remote.certificate.as_ref().and_then(|certificate| {
             let end = Timestamp::from_millis(certificate.expires_at_ms);
             if let Some(node) = certificate.node {
@@ -86,32 +90,31 @@ impl Gate {
             check_user_name(&name).ok()?;
             Some(Identity { name, proof: Proof::Certificate(end) })
         });
-        identity.map_or_else(
-            || Ok(Caller::anonymous(remote.address)),
-            |it| self.accept_login(remote, it),
-        )
+        identity
+            .map_or_else(|| Ok(self.anonymous(remote.address)), |it| self.accept_login(remote, it))
     }
 
-    /// Returns the caller of a gRPC or HTTP request, by its `Authorization` header or else by the
+    /// Returns the session of a gRPC or HTTP request, by its `Authorization` header or else by the
     /// connection's certificate. A header that the connection repeats is verified only once.
     ///
     /// # Errors
     /// As [`Self::login`].
     #[boxed]
     pub async fn login_with_header(
-        &self,
+        self: &Arc<Self>,
         remote: &Remote,
         header: Option<&[u8]>,
-    ) -> Result<Caller, BrokerError> {
+    ) -> Result<Session, BrokerError> {
         let Some(header) = header.filter(|_| !self.guard.is_off()) else {
             return self.login_with_certificate(remote);
         };
-        let (session, hash) = (remote.attached::<Mutex<Session>>(), self.logins.hash(header));
-        if let Some((known, caller)) = &lock(&session).last
+        let (logins, hash) =
+            (remote.attached::<Mutex<ConnectionLogins>>(), self.logins.hash(header));
+        if let Some((known, caller)) = &lock(&logins).last
             && *known == hash
             && self.guard.check_identity(caller).is_ok()
         {
-            return Ok(caller.for_call(""));
+            return Ok(self.session(caller.for_call("")));
         }
         let (scheme, value) =
             str::from_utf8(header).ok().and_then(|text| text.split_once(' ')).unwrap_or_default();
@@ -129,9 +132,9 @@ impl Gate {
                     "the Authorization header must be Bearer KEY or Basic BASE64(USER:PASSWORD)",
                 )),
             };
-        let caller = self.login(remote, credential).await?;
-        lock(&session).last = Some((hash, caller.for_call("")));
-        Ok(caller)
+        let session = self.login(remote, credential).await?;
+        lock(&logins).last = Some((hash, session.caller().for_call("")));
+        Ok(session)
     }
 
     /// Verifies a credential.
@@ -140,10 +143,10 @@ impl Gate {
     /// [`BrokerError::Unauthenticated`] if it is wrong. The client should retry after other errors.
     #[boxed]
     pub async fn login(
-        &self,
+        self: &Arc<Self>,
         remote: &Remote,
         credential: Credential<'_>,
-    ) -> Result<Caller, BrokerError> {
+    ) -> Result<Session, BrokerError> {
         self.check_may_log_in(remote)?;
         let identity = match credential {
             Credential::Password(user, password) => {
@@ -170,7 +173,11 @@ impl Gate {
     ///
     /// # Errors
     /// As [`Self::login`].
-    pub fn resume_login(&self, remote: &Remote, earlier: &Caller) -> Result<Caller, BrokerError> {
+    pub fn resume_login(
+        self: &Arc<Self>,
+        remote: &Remote,
+        earlier: &Caller,
+    ) -> Result<Session, BrokerError> {
         self.check_may_log_in(remote)?;
         self.guard.check_identity(earlier)?;
         self.accept_login(remote, earlier.identity().clone())
@@ -199,16 +206,16 @@ impl Gate {
         Ok((ScramLogin { identity, challenge }, answer))
     }
 
-    /// Verifies the client's proof. Returns the caller and the server's last message.
+    /// Verifies the client's proof. Returns the session and the server's last message.
     ///
     /// # Errors
     /// As [`Self::login`].
     pub fn finish_scram(
-        &self,
+        self: &Arc<Self>,
         remote: &Remote,
         login: ScramLogin,
         message: &[u8],
-    ) -> Result<(Caller, Vec<u8>), BrokerError> {
+    ) -> Result<(Session, Vec<u8>), BrokerError> {
         let wrong = |_| self.reject_login(remote, &login.identity.name, WRONG_PASSWORD);
         let answer = login.challenge.finish(message).map_err(wrong)?;
         Ok((self.accept_login(remote, login.identity)?, answer))
@@ -297,12 +304,12 @@ impl Gate {
 
     /// Counts the connection for its user, and lifts the limits of unauthenticated connections.
     pub(super) fn accept_login(
-        &self,
+        self: &Arc<Self>,
         remote: &Remote,
         identity: Identity,
-    ) -> Result<Caller, BrokerError> {
-        let session = remote.attached::<Mutex<Session>>();
-        let users = &mut lock(&session).users;
+    ) -> Result<Session, BrokerError> {
+        let logins = remote.attached::<Mutex<ConnectionLogins>>();
+        let users = &mut lock(&logins).users;
         if !users.contains_key(&identity.name) && !matches!(identity.proof, Proof::Node(_)) {
             let most = self.options.security.connections_per_user;
             let connection = self.logins.connect(&identity.name, most);
@@ -314,6 +321,6 @@ impl Gate {
         }
         remote.mark_authenticated();
         let marker = users.get(&identity.name).map(|(_, marker)| Arc::clone(marker));
-        Ok(Caller::new(identity, remote.address).with_login(marker))
+        Ok(self.session(Caller::new(identity, remote.address).with_login(marker)))
     }
 }

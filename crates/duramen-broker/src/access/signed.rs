@@ -1,12 +1,14 @@
 //! Logins of protocols whose clients sign each request with an API key.
 
+use std::sync::Arc;
+
 use duramen_auth::limits::SIGNATURE_SKEW_MAX;
 use duramen_auth::{Identity, KeyId, Secret};
 use duramen_net::Remote;
 use duramen_types::Timestamp;
 
-use super::authorize::Caller;
 use super::gate::Gate;
+use super::session::Session;
 use crate::error::BrokerError;
 
 /// A login whose key exists, but whose signature is not verified yet.
@@ -45,11 +47,11 @@ impl Gate {
     /// # Errors
     /// As [`Self::login`].
     pub fn finish_signed_login(
-        &self,
+        self: &Arc<Self>,
         remote: &Remote,
         login: SignedLogin,
         verify: impl FnOnce(&Secret) -> bool,
-    ) -> Result<Caller, BrokerError> {
+    ) -> Result<Session, BrokerError> {
         if !verify(&login.key) {
             return Err(self.reject_login(remote, &login.identity.name, "the signature is wrong"));
         }

@@ -6,7 +6,8 @@ use duramen_node::reports;
 use duramen_types::{MetadataIndex, NodeId};
 
 use super::Admin;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 use crate::limits;
 
@@ -47,12 +48,12 @@ impl Admin {
     #[boxed]
     pub async fn describe_balance(
         &self,
-        caller: &Caller,
+        session: &Session,
         plan: bool,
         index: MetadataIndex,
     ) -> Result<BalanceDescription, BrokerError> {
         let local =
-            self.gate.admit_at(caller, Operation::Describe, Resource::Cluster, index).await?;
+            self.gate.admit_at(session, Operation::Describe, Resource::Cluster, index).await?;
         let slot = self.balance_descriptions.reserve().await;
         let reports = reports::collect(local).await;
         let state = local.metadata().state().clone();
@@ -61,7 +62,7 @@ impl Admin {
         let finding = move || (find(&state, &reports), reports);
         let (moves, reports) = slot.run("balance", finding).await;
         let mut names = local.topic_names(moves.iter().map(|(_, it)| it.partition.topic));
-        names.retain(|_, name| local.is_topic_visible(caller, name));
+        names.retain(|_, name| local.is_topic_visible(session, name));
         let moves = moves
             .into_iter()
             .filter_map(|(kind, it)| Some((names.get(&it.partition.topic)?.clone(), kind, it)));
@@ -75,11 +76,11 @@ impl Admin {
     #[boxed]
     pub async fn pause_balance(
         &self,
-        caller: &Caller,
+        session: &Session,
         paused: bool,
     ) -> Result<MetadataIndex, BrokerError> {
         let act = if paused { "pause the balancer" } else { "resume the balancer" };
-        let local = self.gate.admit_operator(caller, act)?;
+        let local = self.gate.admit_operator(session, act)?;
         match local.writer.propose(&Command::PauseBalance(paused)).await? {
             (index, Outcome::BalanceSet) => Ok(index),
             (_, outcome) => Err(refused(outcome)),

@@ -10,7 +10,7 @@ use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId};
 
 use super::Admin;
 use super::partition_counts::PartitionCounts;
-use crate::access::authorize::Caller;
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 
 /// The state of the cluster, as known to one node.
@@ -80,10 +80,10 @@ impl Admin {
     #[boxed]
     pub async fn describe_cluster(
         &self,
-        caller: &Caller,
+        session: &Session,
         index: MetadataIndex,
     ) -> Result<ClusterDescription, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         local.metadata().wait_for(index).await?;
         let state = local.metadata().state().clone();
         let voters = local
@@ -124,8 +124,8 @@ impl Admin {
     /// # Errors
     /// [`BrokerError::Finalize`] if a node is too old or cannot be reached.
     #[boxed]
-    pub async fn finalize_cluster(&self, caller: &Caller) -> Result<Finalized, BrokerError> {
-        let local = self.gate.admit_operator(caller, "finalize the feature level")?;
+    pub async fn finalize_cluster(&self, session: &Session) -> Result<Finalized, BrokerError> {
+        let local = self.gate.admit_operator(session, "finalize the feature level")?;
         let state = local.metadata().state().clone();
         let (previous, metadata_index) = (state.level(), state.applied());
         let nodes = state.nodes().map(|node| node.id);
@@ -150,11 +150,11 @@ impl Admin {
     #[boxed]
     pub async fn keep_node(
         &self,
-        caller: &Caller,
+        session: &Session,
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
         let local =
-            self.gate.admit_operator(caller, &format!("cancel the removal of node {node}"))?;
+            self.gate.admit_operator(session, &format!("cancel the removal of node {node}"))?;
         match local.writer.propose(&Command::KeepNode(node)).await? {
             (index, Outcome::NodeRegistered { .. }) => Ok(index),
             (_, Outcome::Refused(Refusal::UnknownNode { node })) => {
@@ -172,10 +172,10 @@ impl Admin {
     #[boxed]
     pub async fn remove_node(
         &self,
-        caller: &Caller,
+        session: &Session,
         node: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
-        let local = self.gate.admit_operator(caller, &format!("remove node {node}"))?;
+        let local = self.gate.admit_operator(session, &format!("remove node {node}"))?;
         let reports = reports::collect(local).await;
         // Another node may just have started or cancelled a removal.
         local.writer.propose(&Command::MarkFormed(Vec::new())).await?;

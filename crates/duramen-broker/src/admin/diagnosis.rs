@@ -12,8 +12,9 @@ use duramen_types::{NodeId, PartitionId, TopicPartition};
 use futures::future::join_all;
 
 use super::Admin;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::log::partition::WriteQueue;
 use crate::log::traffic::Traffic;
@@ -79,10 +80,10 @@ impl Admin {
     #[boxed]
     pub async fn describe_node(
         &self,
-        caller: &Caller,
+        session: &Session,
         probe: bool,
     ) -> Result<NodeDiagnosis, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
+        let local = self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
         let (unreachable_nodes, unsuitable_file_system) = if probe {
             tokio::join!(probe_nodes(local), probe_file_system(local))
         } else {
@@ -91,7 +92,7 @@ impl Admin {
         let state = local.metadata().state().clone();
         let (visible, hidden): (Vec<_>, Vec<_>) = state
             .topics()
-            .partition(|it| it.is_internal() || local.is_topic_visible(caller, &it.name));
+            .partition(|it| it.is_internal() || local.is_topic_visible(session, &it.name));
         let metadata = local.host.group(GroupId::Metadata);
         let expiry = local.options.security.peers.certificate_expires_at_ms();
         let now_ms = local.env.clock.now().as_millis();
@@ -113,7 +114,7 @@ impl Admin {
                 .map(|it| (it.name.clone(), partitions(local, it)))
                 .collect(),
             has_hidden_topics: !hidden.is_empty(),
-            dead_letter_settings: if probe { owners::reports(local, caller) } else { Vec::new() },
+            dead_letter_settings: if probe { owners::reports(local, session) } else { Vec::new() },
         })
     }
 }

@@ -16,8 +16,9 @@ use tokio::time::Instant;
 
 use self::series::{Series, Table};
 use super::Admin;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::groups::{self, Lag};
 use crate::limits;
@@ -65,8 +66,8 @@ impl Admin {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the node is not ready.
-    pub fn node_history(&self, caller: &Caller) -> Result<Samples<6>, BrokerError> {
-        self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
+    pub fn node_history(&self, session: &Session) -> Result<Samples<6>, BrokerError> {
+        self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
         Ok(lock(&self.history.node).samples())
     }
 
@@ -74,8 +75,8 @@ impl Admin {
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the call is denied or the topic does not exist.
-    pub fn topic_history(&self, caller: &Caller, name: &str) -> Result<Samples<2>, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Describe, Resource::Topic(name))?;
+    pub fn topic_history(&self, session: &Session, name: &str) -> Result<Samples<2>, BrokerError> {
+        let local = self.gate.admit(session, Operation::Describe, Resource::Topic(name))?;
         let id = local.find_topic(name, TopicId::NIL)?.id;
         Ok(lock(&self.history.topics).samples(&id))
     }
@@ -87,10 +88,10 @@ impl Admin {
     /// Returns a [`BrokerError`] if the call is denied or the node is not ready.
     pub fn group_history(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &GroupName,
     ) -> Result<Samples<2>, BrokerError> {
-        self.gate.admit(caller, Operation::Describe, Resource::Group(name.as_str()))?;
+        self.gate.admit(session, Operation::Describe, Resource::Group(name.as_str()))?;
         Ok(lock(&self.history.groups).samples(&name.to_string()))
     }
 }

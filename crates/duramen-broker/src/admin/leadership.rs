@@ -7,7 +7,7 @@ use duramen_raft::TransferError;
 use duramen_types::{PartitionId, TopicId, TopicPartition};
 
 use super::Admin;
-use crate::access::authorize::Caller;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 
 impl Admin {
@@ -20,14 +20,14 @@ impl Admin {
     #[boxed]
     pub async fn hand_over(
         &self,
-        caller: &Caller,
+        session: &Session,
         partition: Option<(&str, PartitionId)>,
     ) -> Result<Vec<(TopicPartition, bool)>, BrokerError> {
         let act = partition.map_or_else(
             || "hand over all leaderships".to_owned(),
             |(topic, id)| format!("hand over the leadership of {topic:?}/{id}"),
         );
-        let local = self.gate.admit_operator(caller, &act)?;
+        let local = self.gate.admit_operator(session, &act)?;
         let led = match partition {
             Some((topic, partition)) => {
                 let found = local.find(topic, TopicId::NIL, partition)?;
@@ -61,12 +61,12 @@ impl Admin {
     #[boxed]
     pub async fn elect_preferred(
         &self,
-        caller: &Caller,
+        session: &Session,
         (topic, partition): (&str, PartitionId),
     ) -> Result<bool, BrokerError> {
         let local = self
             .gate
-            .admit_operator(caller, &format!("elect the preferred leaders of {topic:?}"))?;
+            .admit_operator(session, &format!("elect the preferred leaders of {topic:?}"))?;
         let found = local.find(topic, TopicId::NIL, partition)?;
         let preferred = found.topic.partition(partition).and_then(|it| it.replicas.first());
         let preferred = preferred.ok_or(BrokerError::NoLeader)?.node;

@@ -5,7 +5,7 @@ use duramen_metadata::{Command, Outcome, ReplaceError};
 use duramen_types::{MetadataIndex, NodeId};
 
 use super::Admin;
-use crate::access::authorize::Caller;
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 use crate::log::fetch::PartitionName;
 
@@ -18,12 +18,12 @@ impl Admin {
     #[boxed]
     pub async fn move_leader(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &PartitionName,
         to: NodeId,
     ) -> Result<MetadataIndex, BrokerError> {
         let act = format!("move the leader of {:?}/{} to node {to}", name.topic, name.partition);
-        let local = self.gate.admit_operator(caller, &act)?;
+        let local = self.gate.admit_operator(session, &act)?;
         local.metadata().wait_for(name.metadata_index).await?;
         let found = local.find(&name.topic, name.topic_id, name.partition)?;
         if found.topic.partition(name.partition).and_then(|it| it.replica_on(to)).is_none() {
@@ -40,7 +40,7 @@ impl Admin {
             (_, Outcome::MarksSet { .. }) => return Err(BrokerError::NoLeader),
             (_, outcome) => return Err(refused(outcome)),
         };
-        self.elect_preferred(caller, (&found.topic.name, name.partition)).await?;
+        self.elect_preferred(session, (&found.topic.name, name.partition)).await?;
         Ok(index)
     }
 }

@@ -7,8 +7,8 @@ use duramen_metadata::{
 use duramen_types::{MetadataIndex, NodeId, PartitionId, TopicId};
 
 use super::Admin;
-use crate::access::authorize::Caller;
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 use crate::topics::{TopicDescription, describe};
 
@@ -37,14 +37,14 @@ impl Admin {
     #[boxed]
     pub async fn move_replica(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: &MoveRequest,
     ) -> Result<(TopicDescription, MetadataIndex), BrokerError> {
         let name = request.topic.as_str();
         let verb = if request.cancel { "cancel the move of" } else { "move" };
         let MoveRequest { partition, from, to, .. } = request;
         let act = format!("{verb} {name:?}/{partition} from node {from} to node {to}");
-        let local = self.gate.admit_operator(caller, &act)?;
+        let local = self.gate.admit_operator(session, &act)?;
         local.metadata().wait_for(request.metadata_index).await?;
         local.find(name, TopicId::NIL, request.partition)?;
         let (place, nodes) = ((name, request.partition), (request.from, request.to));
@@ -62,7 +62,7 @@ impl Admin {
             index = replace(local, &command).await?;
         }
         let topic = local.find_topic(name, TopicId::NIL)?;
-        Ok((describe(local, caller, &topic), index))
+        Ok((describe(local, session, &topic), index))
     }
 
     /// Moves the replicas of a partition to exactly these nodes, in the background. `None` cancels
@@ -73,11 +73,12 @@ impl Admin {
     #[boxed]
     pub async fn reassign(
         &self,
-        caller: &Caller,
+        session: &Session,
         (topic, partition): (&str, PartitionId),
         nodes: Option<&[NodeId]>,
     ) -> Result<(), BrokerError> {
-        let local = self.gate.admit_operator(caller, &format!("reassign replicas of {topic:?}"))?;
+        let local =
+            self.gate.admit_operator(session, &format!("reassign replicas of {topic:?}"))?;
         let command = {
             let state = local.metadata().state();
             let mut random = || local.env.random.next_u64();

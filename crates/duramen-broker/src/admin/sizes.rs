@@ -3,7 +3,8 @@
 use duramen_types::PartitionId;
 
 use super::Admin;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::groups::shard::Shard;
 
@@ -23,11 +24,11 @@ impl Admin {
     ///
     /// # Errors
     /// [`BrokerError`].
-    pub fn replica_sizes(&self, caller: &Caller) -> Result<Vec<ReplicaSize>, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Describe, Resource::Cluster)?;
+    pub fn replica_sizes(&self, session: &Session) -> Result<Vec<ReplicaSize>, BrokerError> {
+        let local = self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
         let replicas = local.replicas.all();
         let mut names = local.topic_names(replicas.iter().map(|(id, _)| id.topic));
-        names.retain(|_, name| local.is_topic_visible(caller, name));
+        names.retain(|_, name| local.is_topic_visible(session, name));
         let sizes = replicas.into_iter().filter(|(_, handle)| Shard::of(handle).is_none());
         let mut sizes: Vec<ReplicaSize> = sizes
             .filter_map(|(id, handle)| {

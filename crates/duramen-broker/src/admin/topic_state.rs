@@ -11,8 +11,9 @@ use duramen_types::{LogIndex, NodeId, Offset, Term, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 use super::Admin;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::topics::replacement::ReplacementDescription;
 
@@ -81,15 +82,15 @@ impl Admin {
     /// Returns a [`BrokerError`] if the caller has no identity or the node is not ready.
     pub fn topic_states(
         &self,
-        caller: &Caller,
+        session: &Session,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<TopicState>, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
-        let is_operator = local.guard.allows(caller, Operation::Describe, Resource::Cluster);
+        let local = self.gate.admit_user(session)?;
+        let is_operator = local.guard.allows(session, Operation::Describe, Resource::Cluster);
         let mut topics: Vec<_> = local.metadata().state().topics().cloned().collect();
         topics.retain(|it| {
             is_wanted(&it.name)
-                && (is_operator && it.is_internal() || local.is_topic_visible(caller, &it.name))
+                && (is_operator && it.is_internal() || local.is_topic_visible(session, &it.name))
         });
         let states = topics.iter().map(|topic| {
             let partitions = topic.partitions().map(|(partition, placement)| {

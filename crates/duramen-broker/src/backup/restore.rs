@@ -23,8 +23,9 @@ use duramen_types::{
 use tokio::time::timeout;
 
 use super::{Backup, find_ledger};
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 use crate::limits;
 use crate::log::Log;
@@ -56,13 +57,13 @@ impl Backup {
     #[boxed]
     pub async fn begin_restore(
         &self,
-        caller: &Caller,
+        session: &Session,
         mut request: TopicRequest,
         backup: &str,
         producer_id_end: u64,
     ) -> Result<(Arc<Topic>, MetadataIndex), BrokerError> {
         let local =
-            self.gate.admit_operator(caller, &format!("restore the topic {:?}", request.name))?;
+            self.gate.admit_operator(session, &format!("restore the topic {:?}", request.name))?;
         local.metadata().state().require(FeatureLevel::FOUR)?;
         if backup.len() != 32 || !backup.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             return Err(BrokerError::invalid("backup", "must have 32 hexadecimal digits"));
@@ -98,12 +99,12 @@ impl Backup {
     #[boxed]
     pub async fn finish_restore(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         backup: &str,
         index: MetadataIndex,
     ) -> Result<(Arc<Topic>, MetadataIndex), BrokerError> {
-        let local = self.gate.admit_at(caller, Operation::Alter, Resource::Cluster, index).await?;
+        let local = self.gate.admit_at(session, Operation::Alter, Resource::Cluster, index).await?;
         let topic = local.find_topic(name, TopicId::NIL)?;
         if topic.restored_from() != Some(backup) {
             return Err(BrokerError::invalid("topic", "was not created from this backup"));
@@ -130,13 +131,13 @@ impl Backup {
     #[boxed]
     pub async fn restore_partition(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &PartitionName,
         step: RestoreStep,
     ) -> Result<Offset, BrokerError> {
         let local = self
             .gate
-            .admit_at(caller, Operation::Alter, Resource::Cluster, name.metadata_index)
+            .admit_at(session, Operation::Alter, Resource::Cluster, name.metadata_index)
             .await?;
         let _slot = self.restore_steps.try_acquire().map_err(|_| BrokerError::Overloaded)?;
         let mut target = Target::open(&self.log, local, name).await?;

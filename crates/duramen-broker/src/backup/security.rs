@@ -7,7 +7,8 @@ use duramen_metadata::Refusal;
 use duramen_node::find_fresh;
 
 use super::Backup;
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::Operation;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -31,12 +32,12 @@ impl Backup {
     #[boxed]
     pub async fn export_security(
         &self,
-        caller: &Caller,
+        session: &Session,
         skip: usize,
     ) -> Result<SecurityPage, BrokerError> {
-        self.users.access(caller, Operation::Alter)?;
+        self.users.access(session, Operation::Alter)?;
         find_fresh(self.gate.local()?, |_| None::<()>).await?;
-        let access = self.users.access(caller, Operation::Alter)?;
+        let access = self.users.access(session, Operation::Alter)?;
         let signing_keys = access.keys().values().filter(|key| key.is_signing).count();
         let (mut page, mut bytes) = (SecurityPage { signing_keys, ..SecurityPage::default() }, 0);
         for change in access.export().skip(skip) {
@@ -50,7 +51,7 @@ impl Backup {
         if !page.changes.is_empty() {
             self.gate
                 .guard
-                .audit(caller, "export the users with the hashes of their passwords and keys")?;
+                .audit(session, "export the users with the hashes of their passwords and keys")?;
         }
         Ok(page)
     }
@@ -63,10 +64,10 @@ impl Backup {
     #[boxed]
     pub async fn restore_security(
         &self,
-        caller: &Caller,
+        session: &Session,
         item: &[u8],
     ) -> Result<bool, BrokerError> {
-        let access = self.users.access(caller, Operation::Alter)?;
+        let access = self.users.access(session, Operation::Alter)?;
         let change = (item.len() <= limits::SECURITY_PAGE_BYTES)
             .then(|| Change::decode_exported(item).ok())
             .flatten()
@@ -74,7 +75,7 @@ impl Backup {
         if access.conflicts_with(&change) {
             return Ok(false);
         }
-        match self.users.change_access(caller, change).await {
+        match self.users.change_access(session, change).await {
             // This node did not know the user yet.
             Err(BrokerError::Refused(Refusal::Access(AccessError::UserExists))) => Ok(false),
             result => result.map(|()| true),

@@ -17,7 +17,8 @@ use duramen_types::{Term, TopicPartition};
 use super::permissions::{authorize_change, authorize_subscription};
 use super::shard::Shard;
 use super::{Groups, Led, check_pattern};
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::Operation;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -93,14 +94,14 @@ impl Groups {
     #[boxed]
     pub async fn heartbeat_consumer(
         &self,
-        caller: &Caller,
+        session: &Session,
         beat: ConsumerHeartbeat,
     ) -> Result<ConsumerAnswer, BrokerError> {
         let ConsumerHeartbeat { group, member, state, owned } = beat;
-        let Led { shard, term, local } = self.group_led(caller, Operation::Read, &group).await?;
+        let Led { shard, term, local } = self.group_led(session, Operation::Read, &group).await?;
         match state {
             ConsumerState::Joining { join, assignor } => {
-                authorize_subscription(&local, caller, &join.subscription)?;
+                authorize_subscription(&local, session, &join.subscription)?;
                 shard.join_consumer(term, &group, join, assignor).await?;
             }
             ConsumerState::Leaving { returns } => {
@@ -110,7 +111,7 @@ impl Groups {
                 return Ok(ConsumerAnswer { epoch, assigned: BTreeSet::new() });
             }
             ConsumerState::Present { epoch, names, pattern } => {
-                authorize_change(&local, caller, names.as_ref(), pattern.as_deref())?;
+                authorize_change(&local, session, names.as_ref(), pattern.as_deref())?;
                 let epoch = shard.heard(term, (&group, &member), epoch)?;
                 shard.subscribe(term, (&group, &member), epoch, (names, pattern)).await?;
             }
@@ -125,18 +126,18 @@ impl Groups {
     #[boxed]
     pub async fn describe_consumer(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
     ) -> Result<ConsumerDescription, BrokerError> {
-        let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
+        let Led { shard, local, .. } = self.group_led(session, Operation::Describe, group).await?;
         let assignor = self.options.assignor.name();
         let mut described = shard
             .inspect(group, move |found, _, _| ConsumerDescription::of(found, assignor))
             .await??;
         let partitions = described.members.iter().flat_map(|(_, _, sets)| sets.iter().flatten());
-        local.authorize_topics(caller, Operation::Describe, partitions.map(|it| it.topic))?;
+        local.authorize_topics(session, Operation::Describe, partitions.map(|it| it.topic))?;
         for (_, member, _) in &mut described.members {
-            member.subscription.names.retain(|name| local.is_topic_visible(caller, name));
+            member.subscription.names.retain(|name| local.is_topic_visible(session, name));
         }
         Ok(described)
     }

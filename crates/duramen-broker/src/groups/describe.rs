@@ -14,8 +14,9 @@ use duramen_types::{Offset, PartitionId, TopicId, TopicPartition};
 
 use super::shard::Shard;
 use super::{Groups, find, shard_of};
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -147,14 +148,14 @@ impl Groups {
     #[boxed]
     pub async fn describe_groups(
         &self,
-        caller: &Caller,
+        session: &Session,
         names: &[GroupName],
     ) -> Result<Vec<GroupDescription>, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         let (mut asked, mut room) = (Vec::new(), limits::LAG_METRICS_MAX);
         for name in names {
             tokio::task::coop::consume_budget().await;
-            if local.guard.allows(caller, Operation::Describe, Resource::Group(name.as_str()))
+            if local.guard.allows(session, Operation::Describe, Resource::Group(name.as_str()))
                 && let Ok(shard) =
                     shard_of(local, name.as_str()).and_then(|it| find(local, it.partition))
                 && let Ok(questions) = shard.inspect(name, |group, _, _| questions(group)).await
@@ -170,7 +171,7 @@ impl Groups {
             tokio::task::coop::consume_budget().await;
             let own = questions.iter().filter_map(|it| Some((*it, *answers.get(it)?))).collect();
             if let Ok(mut group) = describe_with(local, &shard, name, own).await {
-                group.retain_topics(|name| local.is_topic_visible(caller, name));
+                group.retain_topics(|name| local.is_topic_visible(session, name));
                 described.push(group);
             }
         }

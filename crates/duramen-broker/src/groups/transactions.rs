@@ -9,7 +9,8 @@ use duramen_types::TopicPartition;
 
 use super::shard::Shard;
 use super::{Groups, Led, unexpected};
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::Operation;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -21,12 +22,12 @@ impl Groups {
     #[boxed]
     pub async fn unstable_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
     ) -> Result<BTreeSet<TopicPartition>, BrokerError> {
-        let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
+        let Led { shard, local, .. } = self.group_led(session, Operation::Describe, group).await?;
         let mut pending: BTreeSet<_> = shard.state().staged().pending(group.as_str()).collect();
-        let hidden = local.hidden_topics(caller, pending.iter().map(|it| it.topic));
+        let hidden = local.hidden_topics(session, pending.iter().map(|it| it.topic));
         pending.retain(|it| !hidden.contains(&it.topic));
         Ok(pending)
     }

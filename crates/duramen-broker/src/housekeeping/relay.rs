@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 
 use super::Housekeeping;
 use crate::access::authorize::Caller;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::format::{Answer, Failure, PeerCall};
 use crate::forward::send::send;
@@ -20,7 +21,7 @@ use crate::forward::send::send;
 /// Answers the questions of [`Housekeeping::relay`].
 pub trait Relay: fmt::Debug + Send + Sync {
     /// Returns the encoded answer or error. The future is dropped if the asking node gives up.
-    fn answer(&self, caller: Caller, question: Bytes) -> BoxFuture<'_, Bytes>;
+    fn answer(&self, session: Session, question: Bytes) -> BoxFuture<'_, Bytes>;
 }
 
 impl Housekeeping {
@@ -36,15 +37,15 @@ impl Housekeeping {
         question: Bytes,
     ) -> Result<Answer, Failure> {
         let relay = self.relay.get().ok_or(Failure::NotLeader(None))?;
-        Ok(Answer::Relayed(relay.answer(caller, question).await))
+        Ok(Answer::Relayed(relay.answer(self.gate.session(caller), question).await))
     }
 
     /// Returns the id of this node, and those of all nodes.
     ///
     /// # Errors
     /// Returns a [`BrokerError`] if the caller has no identity or the node is not ready.
-    pub fn node_ids(&self, caller: &Caller) -> Result<(NodeId, Vec<NodeId>), BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+    pub fn node_ids(&self, session: &Session) -> Result<(NodeId, Vec<NodeId>), BrokerError> {
+        let local = self.gate.admit_user(session)?;
         let all = local.metadata().state().nodes().map(|node| node.id).collect();
         Ok((local.host.identity().node, all))
     }
@@ -57,16 +58,16 @@ impl Housekeeping {
     #[boxed]
     pub async fn relay(
         &self,
-        caller: &Caller,
+        session: &Session,
         node: NodeId,
         question: Bytes,
     ) -> Result<Bytes, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         local.metadata().state().require(FeatureLevel::SIX)?;
         if !local.host.is_node_up(node) {
             return Err(BrokerError::NoLeader);
         }
-        let call = PeerCall::Relay(Box::new(caller.origin()), question);
+        let call = PeerCall::Relay(Box::new(session.origin()), question);
         match send(local, node, call).await? {
             Answer::Relayed(answer) => Ok(answer),
             _ => Err(BrokerError::UnexpectedAnswer),

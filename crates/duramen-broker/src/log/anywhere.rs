@@ -14,6 +14,7 @@ use super::fetch::{FetchLimits, PartitionName, Reader};
 use super::produce::{ProducePayload, ProduceRequest, effective_timeout};
 use crate::access::authorize::{Caller, Operation};
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::format::Answer;
 use crate::forward::values::{Fetched, Position, Produced};
@@ -27,25 +28,26 @@ impl Log {
     #[boxed]
     pub async fn produce_anywhere(
         &self,
-        caller: &Caller,
+        session: &Session,
         mut request: ProduceRequest,
     ) -> Result<Produced, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         let batches = request.payload.into_batches(local.host.time().now())?;
+        session.admit_write(|| batches.len()).await?;
         request.payload = ProducePayload::Batches(batches.clone());
         local.metadata().wait_for(request.metadata_index).await?;
-        local.authorize_topic(caller, Operation::Write, &request.topic, request.topic_id)?;
+        local.authorize_topic(session, Operation::Write, &request.topic, request.topic_id)?;
         let found = find(local, &request.topic, request.topic_id, request.partition).await?;
         if !is_forwarded(local, &found) {
             drop(batches);
-            return self.produce(caller, request).await;
+            return self.produce(session, request).await;
         }
         let checked = self.checks.check(&batches, found.batch_bytes_max()).await?;
         checked.check_keys(&found.topic)?;
         if let Some(run) = checked.producer {
             local.metadata().check_issued(run.producer).await?;
         }
-        let producing = self.produce_at_leader(local, Some(caller), found.id, batches);
+        let producing = self.produce_at_leader(local, Some(session), found.id, batches);
         let produced = tokio::time::timeout(effective_timeout(request.timeout), producing).await;
         produced.map_err(|_| BrokerError::UnknownOutcome)?
     }
@@ -57,6 +59,18 @@ impl Log {
     /// [`BrokerError`].
     #[boxed]
     pub async fn fetch_anywhere(
+        &self,
+        session: &Session,
+        start: (&PartitionName, Position),
+        wanted: FetchLimits,
+        account: &Account,
+    ) -> Result<Fetched, BrokerError> {
+        let reading = self.fetch_unmetered(session, start, wanted, account);
+        session.read(reading, |fetched| fetched.batches.iter().map(Bytes::len).sum()).await
+    }
+
+    #[boxed]
+    async fn fetch_unmetered(
         &self,
         caller: &Caller,
         (name, mut position): (&PartitionName, Position),

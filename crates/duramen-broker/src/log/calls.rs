@@ -8,6 +8,7 @@ use super::fetch::{Isolation, ListedOffset, PartitionName, Reader};
 use super::produce::{ProduceRequest, Queued, Source};
 use super::record::{PlainRecords, plain_records};
 use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::values::{Fetched, Position, Produced};
 
@@ -19,10 +20,10 @@ impl Log {
     #[boxed]
     pub async fn produce(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: ProduceRequest,
     ) -> Result<Produced, BrokerError> {
-        self.queue_produce(caller, request).await?.answer().await
+        self.queue_produce(session, request).await?.answer().await
     }
 
     /// Validates and queues a request. Requests that a caller queues one after another are appended
@@ -33,19 +34,19 @@ impl Log {
     #[boxed]
     pub async fn queue_produce(
         &self,
-        caller: &Caller,
+        session: &Session,
         request: ProduceRequest,
     ) -> Result<Queued, BrokerError> {
         let started = tokio::time::Instant::now();
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         // Plain records need many times the memory of a batch, so they must not wait.
         let batches = request.payload.into_batches(local.host.time().now())?;
         local.metadata().wait_for(request.metadata_index).await?;
-        local.authorize_topic(caller, Operation::Write, &request.topic, request.topic_id)?;
+        local.authorize_topic(session, Operation::Write, &request.topic, request.topic_id)?;
         let found = local.find_for_clients(&request.topic, request.topic_id, request.partition)?;
         let transactional_id = request.transactional_id.as_ref();
         if let Some(id) = transactional_id {
-            self.gate.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+            self.gate.admit(session, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         }
         let queued = self
             .queue(local, &found, (batches, transactional_id), Source::Client, request.refused_for)
@@ -60,10 +61,10 @@ impl Log {
     #[boxed]
     pub async fn reader(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &PartitionName,
     ) -> Result<Reader, BrokerError> {
-        self.open_reader(caller, Operation::Read, name).await
+        self.open_reader(session, Operation::Read, name).await
     }
 
     /// Like [`Self::reader`], for a caller that needs only offsets.
@@ -73,10 +74,10 @@ impl Log {
     #[boxed]
     pub async fn offset_reader(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &PartitionName,
     ) -> Result<OffsetReader, BrokerError> {
-        self.open_reader(caller, Operation::Describe, name).await.map(OffsetReader)
+        self.open_reader(session, Operation::Describe, name).await.map(OffsetReader)
     }
 
     pub(crate) async fn open_reader(

@@ -9,7 +9,8 @@ use duramen_types::{Offset, TopicPartition};
 
 use super::Log;
 use super::fetch::PartitionName;
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::Operation;
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 
 impl Log {
@@ -21,11 +22,11 @@ impl Log {
     #[boxed]
     pub async fn delete_records(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &PartitionName,
         before: Option<Offset>,
     ) -> Result<Offset, BrokerError> {
-        let reader = self.open_reader(caller, Operation::Delete, name).await?;
+        let reader = self.open_reader(session, Operation::Delete, name).await?;
         let local = self.gate.local()?;
         local.find("", reader.topic_id(), name.partition)?.check_writable()?;
         reader.lease()?;

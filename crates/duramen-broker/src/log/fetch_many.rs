@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::Log;
 use super::fetch::{FetchLimits, Isolation, PartitionName, Reader};
-use crate::access::authorize::Caller;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::values::Fetched;
 use crate::{limits, metrics};
@@ -41,7 +41,7 @@ impl Log {
     #[boxed]
     pub async fn fetch_many(
         &self,
-        caller: &Caller,
+        session: &Session,
         targets: &[FetchTarget],
         wanted: FetchLimits,
         account: &Account,
@@ -52,7 +52,7 @@ impl Log {
         let deadline = Instant::now() + wanted.wait_max.min(limits::FETCH_WAIT_MAX);
         let mut opened = Vec::with_capacity(targets.len());
         for target in targets {
-            opened.push(self.open_target(caller, target).await);
+            opened.push(self.open_target(session, target).await);
         }
         let is_all = opened.iter().all(Result::is_ok);
         let mut cursors = Cursor::at_start(targets, &opened);
@@ -124,10 +124,10 @@ impl Log {
 
     async fn open_target(
         &self,
-        caller: &Caller,
+        session: &Session,
         target: &FetchTarget,
     ) -> Result<Reader, BrokerError> {
-        let reader = self.reader(caller, &target.partition).await?;
+        let reader = self.reader(session, &target.partition).await?;
         reader.check_epoch(target.leader_epoch)?;
         Ok(reader.with_isolation(target.isolation))
     }

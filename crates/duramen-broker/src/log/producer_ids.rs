@@ -6,8 +6,9 @@ use duramen_types::ProducerId;
 use tokio::sync::Mutex;
 
 use super::Log;
-use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
+use crate::access::authorize::{Operation, Resource, ResourceKind};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -50,10 +51,10 @@ impl Log {
     /// # Errors
     /// [`BrokerError`].
     #[boxed]
-    pub async fn init_producer(&self, caller: &Caller) -> Result<ProducerId, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
-        if !local.guard.allows(caller, Operation::IdempotentWrite, Resource::Cluster) {
-            local.guard.authorize_any(caller, Operation::Write, ResourceKind::Topic)?;
+    pub async fn init_producer(&self, session: &Session) -> Result<ProducerId, BrokerError> {
+        let local = self.gate.admit_user(session)?;
+        if !local.guard.allows(session, Operation::IdempotentWrite, Resource::Cluster) {
+            local.guard.authorize_any(session, Operation::Write, ResourceKind::Topic)?;
         }
         self.producer_ids.next(local).await
     }

@@ -22,6 +22,7 @@ use super::produce::build;
 use super::produce::checks::Checks;
 use crate::access::authorize::{Caller, Operation};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::values::Produced;
 use crate::limits;
@@ -49,11 +50,12 @@ impl Log {
     #[boxed]
     pub async fn publish(
         &self,
-        caller: &Caller,
+        session: &Session,
         topic: &str,
         records: Vec<PlainRecord>,
     ) -> Result<Vec<Published>, BrokerError> {
-        let topic = self.gate.open_topic(caller, Operation::Write, topic).await?;
+        session.admit_write(|| records.iter().map(PlainRecord::memory_bytes).sum()).await?;
+        let topic = self.gate.open_topic(session, Operation::Write, topic).await?;
         let local = self.gate.local()?;
         local.metadata().state().require(FeatureLevel::TWO)?;
         check_records(&self.checks, &topic, &records).await?;
@@ -65,7 +67,7 @@ impl Log {
             part.1.push(record);
         }
         let deadline = Instant::now() + limits::PRODUCE_TIMEOUT_DEFAULT;
-        let call = Publication { log: self, local, caller, topic: &topic, deadline };
+        let call = Publication { log: self, local, caller: session, topic: &topic, deadline };
         let stored = in_parallel(parts.iter().map(|(id, part)| call.store(*id, &part.1))).await;
         let mut all = Vec::new();
         for ((indexes, _), positions) in parts.values().zip(stored) {

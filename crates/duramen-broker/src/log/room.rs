@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 use super::Log;
 use super::partition::WriteQueue;
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::Operation;
+use crate::access::session::Session;
 use crate::limits;
 
 impl Log {
@@ -20,7 +21,7 @@ impl Log {
     #[boxed]
     pub async fn wait_for_room(
         &self,
-        caller: &Caller,
+        session: &Session,
         (name, id, partition): (&str, TopicId, PartitionId),
         bytes: usize,
         deadline: Instant,
@@ -40,7 +41,7 @@ impl Log {
             if self
                 .gate
                 .local()
-                .and_then(|local| local.authorize_topic(caller, Operation::Write, name, id))
+                .and_then(|local| local.authorize_topic(session, Operation::Write, name, id))
                 .is_err()
             {
                 break;

@@ -15,6 +15,7 @@ use super::sources::{OpenQueue, Source, authorize_definition};
 use super::{Queues, owners};
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 use crate::labels::{self, EXCHANGE_PREFIX};
 use crate::limits;
@@ -76,21 +77,21 @@ impl Queues {
     #[boxed]
     pub async fn create_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         edit: QueueEdit,
         request_id: u64,
     ) -> Result<QueueDefinition, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Create, Resource::Queue(&edit.name))?;
+        let local = self.gate.admit(session, Operation::Create, Resource::Queue(&edit.name))?;
         if GroupName::new(&edit.name).is_none() {
             return Err(BrokerError::invalid(
                 "queue",
                 "must have 1 to 249 bytes of printable text",
             ));
         }
-        let change = self.plan(caller, &edit, QueueId::new(self.or_random(request_id))).await?;
+        let change = self.plan(session, &edit, QueueId::new(self.or_random(request_id))).await?;
         let creating = async {
             let queue = local.metadata().state().created_queue(&change)?;
-            self.check_policy(caller, &Queue::default(), &queue, &edit).await?;
+            self.check_policy(session, &Queue::default(), &queue, &edit).await?;
             self.change(&queue, (!edit.dry_run).then_some(Command::CreateQueue(change))).await
         };
         let created = creating.await;
@@ -108,19 +109,19 @@ impl Queues {
     #[boxed]
     pub async fn alter_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         edit: QueueEdit,
     ) -> Result<QueueDefinition, BrokerError> {
         let has_settings = !edit.set.is_empty() || !edit.unset.is_empty();
         if has_settings && !edit.topics.is_empty() {
-            self.gate.admit(caller, Operation::Alter, Resource::Queue(&edit.name))?;
+            self.gate.admit(session, Operation::Alter, Resource::Queue(&edit.name))?;
         }
         let operation = if has_settings { Operation::AlterConfigs } else { Operation::Alter };
         let OpenQueue { local, queue: old, .. } =
-            self.open_queue(caller, operation, &edit.name).await?;
-        let change = self.plan(caller, &edit, old.id).await?;
+            self.open_queue(session, operation, &edit.name).await?;
+        let change = self.plan(session, &edit, old.id).await?;
         let queue = local.metadata().state().altered_queue(&change)?;
-        let policy = self.check_policy(caller, &old, &queue, &edit).await?;
+        let policy = self.check_policy(session, &old, &queue, &edit).await?;
         Policy::parse(&old.name, &old.settings)?.check_change(&policy)?;
         self.change(&queue, (!edit.dry_run).then_some(Command::AlterQueue(change))).await
     }
@@ -130,9 +131,9 @@ impl Queues {
     /// # Errors
     /// [`BrokerError`].
     #[boxed]
-    pub async fn delete_queue(&self, caller: &Caller, name: &str) -> Result<(), BrokerError> {
+    pub async fn delete_queue(&self, session: &Session, name: &str) -> Result<(), BrokerError> {
         let OpenQueue { local, queue, .. } =
-            self.open_queue(caller, Operation::Delete, name).await?;
+            self.open_queue(session, Operation::Delete, name).await?;
         propose(local, &Command::DeleteQueue { name: name.to_owned(), id: queue.id }).await
     }
 
@@ -142,14 +143,14 @@ impl Queues {
     /// [`BrokerError`].
     pub fn list_queues(
         &self,
-        caller: &Caller,
+        session: &Session,
         after: &str,
     ) -> Result<(Vec<QueueDefinition>, bool), BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         let state = local.metadata().state();
         let (mut page, mut bytes) = (Vec::new(), 0);
         for queue in state.queues().iter().skip_while(|queue| queue.name.as_str() <= after) {
-            if !local.guard.allows(caller, Operation::Describe, Resource::Queue(&queue.name)) {
+            if !local.guard.allows(session, Operation::Describe, Resource::Queue(&queue.name)) {
                 continue;
             }
             if bytes >= limits::QUEUE_PAGE_BYTES {
@@ -168,18 +169,18 @@ impl Queues {
     /// [`BrokerError`].
     pub fn select_queues(
         &self,
-        caller: &Caller,
+        session: &Session,
         after: &str,
         count: usize,
         is_listed: impl Fn(&Queue) -> bool,
     ) -> Result<(Vec<Arc<Queue>>, bool), BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         let state = local.metadata().state();
         let mut selected = state.queues().iter().filter(|queue| {
             queue.name.as_str() > after
                 && !queue.name.starts_with(EXCHANGE_PREFIX)
                 && is_listed(queue)
-                && local.guard.allows(caller, Operation::Describe, Resource::Queue(&queue.name))
+                && local.guard.allows(session, Operation::Describe, Resource::Queue(&queue.name))
         });
         let page = selected.by_ref().take(count).cloned().collect();
         Ok((page, selected.next().is_some()))
@@ -192,10 +193,10 @@ impl Queues {
     #[boxed]
     pub async fn find_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
     ) -> Result<(QueueDefinition, Vec<Source>), BrokerError> {
-        let open = self.open_queue(caller, Operation::Describe, name).await?;
+        let open = self.open_queue(session, Operation::Describe, name).await?;
         let definition = QueueDefinition::of(&open.queue, &open.local.metadata().state());
         Ok((definition, open.sources()))
     }
@@ -207,10 +208,10 @@ impl Queues {
     /// [`BrokerError`] if the call is denied or the node is not ready.
     pub fn known_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
     ) -> Result<Option<Arc<Queue>>, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Describe, Resource::Queue(name))?;
+        let local = self.gate.admit(session, Operation::Describe, Resource::Queue(name))?;
         Ok(local.metadata().state().queues().get(name).cloned())
     }
 
@@ -220,10 +221,10 @@ impl Queues {
     /// [`BrokerError`] if the call is denied or the node is not ready.
     pub fn known_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
     ) -> Result<Option<Arc<Topic>>, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Describe, Resource::Topic(name))?;
+        let local = self.gate.admit(session, Operation::Describe, Resource::Topic(name))?;
         Ok(local.metadata().state().topic(name).filter(|topic| !topic.is_reserved()).cloned())
     }
 
@@ -327,11 +328,10 @@ impl Queues {
     ///
     /// # Errors
     /// [`BrokerError`] if the caller has no identity or the node is not ready.
-    pub fn known_queues(&self, caller: &Caller) -> Result<Vec<Arc<Queue>>, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+    pub fn known_queues(&self, session: &Session) -> Result<Vec<Arc<Queue>>, BrokerError> {
+        let local = self.gate.admit_user(session)?;
         let mut queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
-        queues
-            .retain(|it| self.gate.allows(caller, Operation::Describe, Resource::Queue(&it.name)));
+        queues.retain(|it| session.allows(Operation::Describe, Resource::Queue(&it.name)));
         Ok(queues)
     }
 }

@@ -7,6 +7,7 @@ use duramen_types::Offset;
 use super::Queues;
 use super::sources::{MessageId, Source};
 use crate::access::authorize::{Caller, Operation};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::format::{Answer, LeaderCall};
 use crate::forward::send::route;
@@ -56,10 +57,10 @@ impl Queues {
     #[boxed]
     pub async fn describe_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
     ) -> Result<Vec<(Source, Result<Summary, BrokerError>)>, BrokerError> {
-        let open = self.open_queue(caller, Operation::Describe, name).await?;
+        let open = self.open_queue(session, Operation::Describe, name).await?;
         let sources = open.sources();
         let summaries = in_parallel(sources.iter().map(|source| open.summary(source))).await;
         Ok(sources.into_iter().zip(summaries).collect())
@@ -71,6 +72,19 @@ impl Queues {
     /// [`BrokerError`].
     #[boxed]
     pub async fn peek(
+        &self,
+        session: &Session,
+        name: &str,
+        request: PeekRequest,
+    ) -> Result<PeekPage, BrokerError> {
+        let reading = self.peek_unmetered(session, name, request);
+        session
+            .read(reading, |page| page.messages.iter().map(|it| it.record.memory_bytes()).sum())
+            .await
+    }
+
+    #[boxed]
+    async fn peek_unmetered(
         &self,
         caller: &Caller,
         name: &str,
@@ -99,18 +113,18 @@ impl Queues {
     #[boxed]
     pub async fn explain(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         message: Option<&MessageId>,
     ) -> Result<Vec<Explained>, BrokerError> {
         // Explanations contain the errors of workers, which may quote records.
-        let open = self.open_queue(caller, Operation::Read, name).await?;
+        let open = self.open_queue(session, Operation::Read, name).await?;
         if let Some(message) = message {
             let source = open.source_of(message)?;
             let call = LeaderCall::History(source.ledger, message.offset);
             let here = || self.history(open.local, source.id, source.ledger, message.offset);
             let asking =
-                route(open.local, Some(caller), source.id, &call, limits::LEADER_WAIT, here);
+                route(open.local, Some(session), source.id, &call, limits::LEADER_WAIT, here);
             return match asking.await? {
                 Answer::History(it, history) => {
                     Ok(vec![Explained { source, explanation: *it, history }])

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use super::Queues;
 use super::sources::{MessageId, OpenQueue, Source, authorize_definition};
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::parallel::in_parallel;
@@ -56,11 +57,11 @@ impl Queues {
     #[boxed]
     pub async fn cancel_message(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         message: &MessageId,
     ) -> Result<bool, BrokerError> {
-        let open = self.open_queue(caller, Operation::Alter, name).await?;
+        let open = self.open_queue(session, Operation::Alter, name).await?;
         let (source, deadline) = (open.source_of(message)?, Instant::now() + limits::LEADER_WAIT);
         loop {
             match open.call(&source, Call::Cancel(message.offset)).await {
@@ -80,13 +81,13 @@ impl Queues {
     /// [`BrokerError`].
     pub async fn reset_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         to: impl Fn(&Source) -> Option<Start>,
         request_id: Option<u64>,
     ) -> Result<Vec<(MessageId, u64)>, BrokerError> {
-        let open = &self.open_queue(caller, Operation::Alter, name).await?;
-        authorize_definition(open.local, caller, &open.queue)?;
+        let open = &self.open_queue(session, Operation::Alter, name).await?;
+        authorize_definition(open.local, session, &open.queue)?;
         let request = request_id.map(|id| self.or_random(id));
         let starts = open.sources().into_iter().filter_map(|source| Some((to(&source)?, source)));
         let resets = in_parallel(starts.map(|(to, source)| async move {
@@ -106,18 +107,18 @@ impl Queues {
     #[boxed]
     pub async fn start_job(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         request: JobRequest,
     ) -> Result<StartedJob, BrokerError> {
         Filter::parse(&request.filter)?;
-        let open = self.open_queue(caller, Operation::Alter, name).await?;
+        let open = self.open_queue(session, Operation::Alter, name).await?;
         // The number of matches of a filter reveals the contents of records.
         if !request.filter.is_empty() || matches!(request.action, JobAction::MoveTo(_)) {
-            self.gate.admit(caller, Operation::Read, Resource::Queue(name))?;
+            self.gate.admit(session, Operation::Read, Resource::Queue(name))?;
         }
         if let JobAction::MoveTo(topic) = &request.action {
-            self.gate.open_topic(caller, Operation::Write, topic).await?;
+            self.gate.open_topic(session, Operation::Write, topic).await?;
         }
         if let Some(message) = &request.message {
             open.source_of(message)?;
@@ -161,8 +162,8 @@ impl Queues {
     /// # Errors
     /// [`BrokerError`].
     #[boxed]
-    pub async fn stop_job(&self, caller: &Caller, name: &str) -> Result<(), BrokerError> {
-        let open = self.open_queue(caller, Operation::Alter, name).await?;
+    pub async fn stop_job(&self, session: &Session, name: &str) -> Result<(), BrokerError> {
+        let open = self.open_queue(session, Operation::Alter, name).await?;
         let replies =
             in_parallel(open.sources().iter().map(|it| open.call(it, Call::StopJob))).await;
         replies.into_iter().try_for_each(|reply| reply.map(drop))

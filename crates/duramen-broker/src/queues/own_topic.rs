@@ -10,8 +10,9 @@ use duramen_types::Timestamp;
 
 use super::Queues;
 use super::admin::QueueEdit;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::shown;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::labels::{CREATED_FOR, EXCHANGE_PREFIX, is_topic_of};
 use crate::limits;
@@ -33,11 +34,11 @@ impl Queues {
     #[boxed]
     pub async fn create_queue_with_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         settings: Settings,
     ) -> Result<bool, BrokerError> {
-        let local = self.gate.admit(caller, Operation::Create, Resource::Queue(name))?;
+        let local = self.gate.admit(session, Operation::Create, Resource::Queue(name))?;
         let exists = || local.metadata().state().queues().get(name).is_some();
         if exists() || local.metadata().state().topic(name).is_some() {
             // Another node may have deleted them a moment ago.
@@ -48,21 +49,22 @@ impl Queues {
             set.extend(settings);
             let mut edit = QueueEdit { name: name.to_owned(), set, ..QueueEdit::default() };
             // A rejected call must not leave a topic behind.
-            self.gate.admit(caller, Operation::Read, Resource::Topic(name))?;
-            let checked = self.create_queue(caller, QueueEdit { dry_run: true, ..edit.clone() }, 0);
+            self.gate.admit(session, Operation::Read, Resource::Topic(name))?;
+            let checked =
+                self.create_queue(session, QueueEdit { dry_run: true, ..edit.clone() }, 0);
             if is_new(checked.await)? {
                 let is_new_topic =
-                    self.create_own_topic(caller, name, name, Settings::new()).await?;
+                    self.create_own_topic(session, name, name, Settings::new()).await?;
                 let existing = (!is_new_topic).then_some(name);
                 edit.set.insert("start".to_owned(), self.start_of_queue(name, existing)?);
                 edit.topics.push((name.to_owned(), 1));
-                if is_new(self.create_queue(caller, edit, 0).await)? {
+                if is_new(self.create_queue(session, edit, 0).await)? {
                     return Ok(true);
                 }
             }
         }
         // The call that has created the queue may still wait for its ledgers.
-        self.describe_queue(caller, name).await?.into_iter().try_for_each(|it| it.1.map(drop))?;
+        self.describe_queue(session, name).await?.into_iter().try_for_each(|it| it.1.map(drop))?;
         Ok(false)
     }
 
@@ -73,7 +75,7 @@ impl Queues {
     #[boxed]
     pub async fn create_own_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         topic: &str,
         queue: &str,
         further: Settings,
@@ -85,7 +87,7 @@ impl Queues {
         settings.extend(further);
         settings.insert(CREATED_FOR.to_owned(), queue.to_owned());
         let request = TopicRequest { name: topic.to_owned(), settings, ..TopicRequest::default() };
-        is_new(self.topics.create_topic(caller, request, false).await)
+        is_new(self.topics.create_topic(session, request, false).await)
     }
 
     /// Returns the setting `start` for a new queue, given those of its topics that existed before.
@@ -121,10 +123,10 @@ impl Queues {
     #[boxed]
     pub async fn delete_queue_with_topic(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
     ) -> Result<(), BrokerError> {
-        let local = self.gate.admit(caller, Operation::Delete, Resource::Queue(name))?;
+        let local = self.gate.admit(session, Operation::Delete, Resource::Queue(name))?;
         if name.starts_with(EXCHANGE_PREFIX) {
             return Err(BrokerError::UnknownQueue { name: shown(name) });
         }
@@ -138,9 +140,9 @@ impl Queues {
         };
         // The queue is deleted last, so that an interrupted call can be repeated.
         if let Some(topic) = own {
-            self.topics.delete_topic(caller, name, topic).await?;
+            self.topics.delete_topic(session, name, topic).await?;
         }
-        self.delete_queue(caller, name).await
+        self.delete_queue(session, name).await
     }
 }
 

@@ -1,8 +1,9 @@
 //! Receives messages for protocols whose clients poll, and hide messages for a time of their choice.
 
+use std::pin::pin;
 use std::time::Duration;
 
-use duramen_auth::{Digest, QuotaKind};
+use duramen_auth::Digest;
 use duramen_boxed::boxed;
 use duramen_net::Account;
 use duramen_queue::limits::LEASE_MIN;
@@ -13,47 +14,44 @@ use super::Queues;
 use super::receive::{ReceiveRequest, Received};
 use super::sources::Source;
 use crate::access::authorize::{Caller, Operation};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 
 /// The longest `message-id` that is shown as an id, as in AMQP.
 const MESSAGE_ID_BYTES: usize = 255;
 
 impl Queues {
-    /// Like [`Self::receive`], but fills the response from several partitions, applies the quota,
-    /// and ends early if the node stops. A lease of zero expires before the call returns.
+    /// Like [`Self::receive`], but fills the response from several partitions, and returns
+    /// nothing if the node stops. A lease of zero expires before the call returns.
     ///
     /// # Errors
     /// [`BrokerError`], also if the caller loses its permission while it waits.
     #[boxed]
     pub async fn poll_queue(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         take: Take,
         account: &Account,
     ) -> Result<Vec<Received>, BrokerError> {
-        self.gate.pass_quota(caller, QuotaKind::FetchBytes, 0).await?;
         let stays_visible = take.lease == Some(Duration::ZERO);
         let take = Take { lease: take.lease.map(|lease| lease.max(LEASE_MIN)), ..take };
-        let all = tokio::select! {
-            biased;
-            error = self.gate.withdrawn(caller) => return Err(error),
-            all = Box::pin(self.collect(caller, name, take, account)) => all?,
-            () = self.gate.lifecycle.stopping() => Vec::new(),
-        };
-        let (mut bytes, mut expiries) = (0, Vec::new());
-        for part in &all {
+        let collecting = pin!(async {
+            tokio::select! {
+                biased;
+                all = Box::pin(self.collect(session, name, take, account)) => all,
+                () = self.gate.lifecycle.stopping() => Ok(Vec::new()),
+            }
+        });
+        let all = session.read(collecting, |all| all.iter().map(Received::bytes).sum()).await?;
+        let mut expiries = Vec::new();
+        for part in all.iter().filter(|_| stays_visible) {
             for delivery in &part.taken.deliveries {
-                bytes += delivery.record.memory_bytes() as u64;
-                if stays_visible {
-                    let expiry = Outcome::Extend(Some(Duration::ZERO));
-                    expiries.push((part.receipt(delivery.id), expiry));
-                }
+                expiries.push((part.receipt(delivery.id), Outcome::Extend(Some(Duration::ZERO))));
             }
         }
-        self.gate.charge_quota(caller, QuotaKind::FetchBytes, bytes);
         if !expiries.is_empty() {
-            self.settle(caller, name, expiries).await?;
+            self.settle(session, name, expiries).await?;
         }
         Ok(all)
     }
@@ -70,7 +68,7 @@ impl Queues {
         let mut request = ReceiveRequest { take, preferred: None, partitions: None };
         let mut all = Vec::new();
         loop {
-            let received = match self.receive(caller, name, &request, account).await {
+            let received = match self.lease(caller, name, &request, account).await {
                 Ok(Some(received)) => received,
                 Err(error) if all.is_empty() => return Err(error),
                 Ok(None) | Err(_) => return Ok(all),

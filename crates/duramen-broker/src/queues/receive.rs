@@ -18,6 +18,7 @@ use super::actor::release;
 use super::format::Receipt;
 use super::sources::{OpenQueue, Source};
 use crate::access::authorize::{Caller, Operation};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -44,6 +45,11 @@ pub struct Received {
 }
 
 impl Received {
+    /// Returns the size of the messages.
+    pub(super) fn bytes(&self) -> usize {
+        self.taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum()
+    }
+
     /// Returns the receipt of one of the deliveries.
     #[must_use]
     pub const fn receipt(&self, delivery: DeliveryId) -> Receipt {
@@ -58,6 +64,18 @@ impl Queues {
     /// [`BrokerError`]. Partitions without a leader are skipped if any other one answers.
     #[boxed]
     pub async fn receive(
+        &self,
+        session: &Session,
+        name: &str,
+        request: &ReceiveRequest,
+        account: &Account,
+    ) -> Result<Option<Received>, BrokerError> {
+        let reading = self.lease(session, name, request, account);
+        session.read(reading, |received| received.as_ref().map_or(0, Received::bytes)).await
+    }
+
+    #[boxed]
+    pub(super) async fn lease(
         &self,
         caller: &Caller,
         name: &str,
@@ -107,8 +125,12 @@ impl Queues {
     /// # Errors
     /// [`BrokerError`]. Partitions without a leader are skipped if any other one answers.
     #[boxed]
-    pub async fn wait_for_message(&self, caller: &Caller, name: &str) -> Result<bool, BrokerError> {
-        let open = self.open_queue(caller, Operation::Read, name).await?;
+    pub async fn wait_for_message(
+        &self,
+        session: &Session,
+        name: &str,
+    ) -> Result<bool, BrokerError> {
+        let open = self.open_queue(session, Operation::Read, name).await?;
         let mut sources = open.sources();
         let first = open.local.env.random.below(sources.len() as u64);
         sources.rotate_left(usize::try_from(first).unwrap_or(0));

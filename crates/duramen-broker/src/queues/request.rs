@@ -12,7 +12,8 @@ use tokio::sync::oneshot;
 
 use super::Queues;
 use super::shared::NodeQueues;
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::Operation;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::log::produce::{build, effective_timeout};
 use crate::log::publish::destination;
@@ -26,13 +27,13 @@ impl Queues {
     #[boxed]
     pub async fn request(
         &self,
-        caller: &Caller,
+        session: &Session,
         topic: &str,
         mut record: PlainRecord,
         timeout: Duration,
         charge: Charge,
     ) -> Result<PlainRecord, BrokerError> {
-        let topic = self.gate.open_topic(caller, Operation::Write, topic).await?;
+        let topic = self.gate.open_topic(session, Operation::Write, topic).await?;
         let local = self.gate.local()?;
         local.metadata().state().require(FeatureLevel::TWO)?;
         let (id, timeout) = (local.env.random.next_u64(), effective_timeout(timeout));
@@ -52,7 +53,7 @@ impl Queues {
         lock(&self.shared.requests).insert(id, (topic.id, sender));
         let _registration = Registration { queues: &self.shared, id };
         let replied = async {
-            match self.log.produce_at_leader(local, Some(caller), partition, batch).await {
+            match self.log.produce_at_leader(local, Some(session), partition, batch).await {
                 // A reply tells that the request was stored.
                 Ok(_) | Err(BrokerError::UnknownOutcome) => {}
                 Err(error) => return Err(error),

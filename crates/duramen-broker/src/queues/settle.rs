@@ -13,6 +13,7 @@ use super::Queues;
 use super::format::Receipt;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::gate::Gate;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 use crate::log::publish::destination;
@@ -36,7 +37,7 @@ impl Queues {
     #[boxed]
     pub async fn settle(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &str,
         settlements: Vec<(Receipt, Outcome<OutputTopic>)>,
     ) -> Result<Vec<Settled>, BrokerError> {
@@ -46,14 +47,15 @@ impl Queues {
                 format!("must have at most {CALL_MESSAGES_MAX} items and {SETTLE_BYTES_MAX} bytes");
             return Err(BrokerError::invalid("settlements", rule));
         }
+        session.count_write(bytes);
         // Another node may have issued the receipts of a ledger that this one does not know yet.
-        let local = self.gate.admit(caller, Operation::Read, Resource::Queue(name))?;
+        let local = self.gate.admit(session, Operation::Read, Resource::Queue(name))?;
         let newest = settlements.iter().map(|(receipt, _)| receipt.ledger.get()).max();
         find_fresh(local, |state| (Some(state.applied().get()) >= newest).then_some(())).await?;
-        let open = self.open_queue(caller, Operation::Read, name).await?;
+        let open = self.open_queue(session, Operation::Read, name).await?;
 
         let mut results = vec![Settled::LeaseLost; settlements.len()];
-        let mut resolver = Resolver::new(&self.gate, caller);
+        let mut resolver = Resolver::new(&self.gate, session);
         let mut by_ledger: BTreeMap<_, (Vec<_>, Vec<_>)> = BTreeMap::new();
         for (place, (receipt, outcome)) in settlements.into_iter().enumerate() {
             let Receipt { partition, ledger, delivery: id } = receipt;

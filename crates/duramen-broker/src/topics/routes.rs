@@ -11,8 +11,9 @@ use duramen_node::wait_formed;
 use duramen_types::{ClusterId, MetadataIndex, NodeId, PartitionId, Term, TopicId, TopicPartition};
 
 use super::Topics;
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::Operation;
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -58,8 +59,8 @@ impl Topics {
     ///
     /// # Errors
     /// [`BrokerError`].
-    pub fn cluster_routes(&self, caller: &Caller) -> Result<ClusterRoutes, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+    pub fn cluster_routes(&self, session: &Session) -> Result<ClusterRoutes, BrokerError> {
+        let local = self.gate.admit_user(session)?;
         let (state, this_node) = (local.metadata().state(), local.host.identity().node);
         let is_listed =
             |node: &&Node| !local.host.is_node_down_for(node.id, limits::ABSENT_NODE_LISTED);
@@ -75,11 +76,11 @@ impl Topics {
     ///
     /// # Errors
     /// [`BrokerError`].
-    pub fn topic_ids(&self, caller: &Caller) -> Result<Vec<(String, TopicId)>, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+    pub fn topic_ids(&self, session: &Session) -> Result<Vec<(String, TopicId)>, BrokerError> {
+        let local = self.gate.admit_user(session)?;
         let state = local.metadata().state();
         let topics = state.topics().filter(|topic| !topic.is_reserved());
-        let topics = topics.filter(|topic| local.is_topic_visible(caller, &topic.name));
+        let topics = topics.filter(|topic| local.is_topic_visible(session, &topic.name));
         Ok(topics.map(|topic| (topic.name.clone(), topic.id)).collect())
     }
 
@@ -90,14 +91,14 @@ impl Topics {
     #[boxed]
     pub async fn topic_routes(
         &self,
-        caller: &Caller,
+        session: &Session,
         topics: &[(String, TopicId)],
     ) -> Result<Vec<Result<TopicRoutes, BrokerError>>, BrokerError> {
         let mut found = Vec::with_capacity(topics.len());
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         for (name, id) in topics {
             let unknown = || BrokerError::UnknownTopic { name: name.clone() };
-            let allowed = local.authorize_topic(caller, Operation::Describe, name, *id);
+            let allowed = local.authorize_topic(session, Operation::Describe, name, *id);
             let topic = allowed.and_then(|()| local.find_topic(name, *id));
             found.push(topic.and_then(|it| if it.is_internal() { Err(unknown()) } else { Ok(it) }));
         }

@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use duramen_boxed::boxed;
 use duramen_raft::ProducerState;
-use duramen_transaction::{Coordinator, Session, TransactionError, TransactionalId};
+use duramen_transaction::{
+    Coordinator, Session as TransactionSession, TransactionError, TransactionalId,
+};
 use duramen_types::FeatureLevel;
 
 use super::Transactions;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::format::Answer;
 use crate::forward::values::{ListedTransaction, TransactionCall};
@@ -28,7 +31,7 @@ pub struct TransactionList {
 
 impl TransactionList {
     /// Returns the ids of producers. The listener must hide those that the caller may not describe.
-    pub fn sessions(&self) -> impl Iterator<Item = (&TransactionalId, &Session)> {
+    pub fn sessions(&self) -> impl Iterator<Item = (&TransactionalId, &TransactionSession)> {
         self.coordinators.iter().flat_map(|it| it.sessions()).filter(|(id, _)| id.group().is_none())
     }
 }
@@ -40,9 +43,9 @@ impl Transactions {
     /// Returns a [`BrokerError`] if the call is denied.
     pub fn coordinated_transactions(
         &self,
-        caller: &Caller,
+        session: &Session,
     ) -> Result<TransactionList, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         let mut list = TransactionList::default();
         for id in shards(local).into_iter().filter(|id| local.replicas.get(*id).is_some()) {
             match groups::find(local, id.partition) {
@@ -60,20 +63,20 @@ impl Transactions {
     #[boxed]
     pub async fn describe_transaction(
         &self,
-        caller: &Caller,
+        session: &Session,
         id: &TransactionalId,
-    ) -> Result<Session, BrokerError> {
-        let (local, shard) = self.coordinated(caller, Operation::Describe, id).await?;
-        let session = shard.state().coordinator().session(id).cloned();
-        let mut session = session.ok_or(TransactionError::UnknownId)?;
-        if let Some(ongoing) = &mut session.ongoing {
+    ) -> Result<TransactionSession, BrokerError> {
+        let (local, shard) = self.coordinated(session, Operation::Describe, id).await?;
+        let found = shard.state().coordinator().session(id).cloned();
+        let mut found = found.ok_or(TransactionError::UnknownId)?;
+        if let Some(ongoing) = &mut found.ongoing {
             let hidden =
-                local.hidden_topics(caller, ongoing.participants.iter().map(|it| it.topic));
+                local.hidden_topics(session, ongoing.participants.iter().map(|it| it.topic));
             ongoing
                 .participants
                 .retain(|it| !hidden.contains(&it.topic) && local.find_by_id(*it).is_ok());
         }
-        Ok(session)
+        Ok(found)
     }
 
     /// Returns the producers of a partition that this node leads.
@@ -83,10 +86,10 @@ impl Transactions {
     #[boxed]
     pub async fn describe_producers(
         &self,
-        caller: &Caller,
+        session: &Session,
         name: &PartitionName,
     ) -> Result<Vec<ProducerState>, BrokerError> {
-        Ok(self.log.reader(caller, name).await?.group().producers())
+        Ok(self.log.reader(session, name).await?.group().producers())
     }
 
     /// Returns the unfinished transactions of the cluster that the caller may describe, the oldest
@@ -97,9 +100,9 @@ impl Transactions {
     #[boxed]
     pub async fn list_transactions(
         &self,
-        caller: &Caller,
+        session: &Session,
     ) -> Result<Vec<ListedTransaction>, BrokerError> {
-        let local = self.gate.admit_user(caller)?;
+        let local = self.gate.admit_user(session)?;
         let mut all = Vec::new();
         if local.metadata().level() < FeatureLevel::FIVE {
             return Ok(all);
@@ -114,7 +117,7 @@ impl Transactions {
             all.extend(list);
         }
         all.retain(|it| {
-            local.is_listed(caller, Resource::TransactionalId(it.transaction.id.as_str()))
+            local.is_listed(session, Resource::TransactionalId(it.transaction.id.as_str()))
         });
         all.sort_by_key(|it| it.started_at);
         Ok(all)
@@ -127,18 +130,18 @@ impl Transactions {
     #[boxed]
     pub async fn abort_transaction(
         &self,
-        caller: &Caller,
+        session: &Session,
         id: &TransactionalId,
         number: u64,
     ) -> Result<(), BrokerError> {
         let local =
-            self.gate.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+            self.gate.admit(session, Operation::Write, Resource::TransactionalId(id.as_str()))?;
         local.metadata().state().require(FeatureLevel::FIVE)?;
         if shards(local).is_empty() {
             return Err(TransactionError::UnknownId.into());
         }
         self.ask(local, id, TransactionCall::Abort(id.clone(), number)).await?;
-        tracing::info!(transactional_id = %id, user = caller.name(), "aborted a transaction on request");
+        tracing::info!(transactional_id = %id, user = session.name(), "aborted a transaction on request");
         Ok(())
     }
 }

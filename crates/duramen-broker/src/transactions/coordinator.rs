@@ -7,8 +7,8 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_group::GroupName;
 use duramen_node::find_fresh;
 use duramen_transaction::{
-    Action, Ongoing, Producer, Reply, Session, Transaction, TransactionError, TransactionalId,
-    Verdict,
+    Action, Ongoing, Producer, Reply, Session as TransactionSession, Transaction, TransactionError,
+    TransactionalId, Verdict,
 };
 use duramen_types::{FeatureLevel, TopicPartition};
 use tokio::time::timeout;
@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use super::Transactions;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::values::{Membership, TransactionCall};
 use crate::groups::shard::Shard;
@@ -37,11 +38,14 @@ impl Transactions {
     #[boxed]
     pub async fn find_transaction_coordinator(
         &self,
-        caller: &Caller,
+        session: &Session,
         id: &TransactionalId,
     ) -> Result<Coordinator, BrokerError> {
-        let local =
-            self.gate.admit(caller, Operation::Describe, Resource::TransactionalId(id.as_str()))?;
+        let local = self.gate.admit(
+            session,
+            Operation::Describe,
+            Resource::TransactionalId(id.as_str()),
+        )?;
         local.metadata().state().require(FeatureLevel::FIVE)?;
         self.groups.coordinator_of(local, id.as_str()).await
     }
@@ -54,12 +58,12 @@ impl Transactions {
     #[boxed]
     pub async fn init_transactions(
         &self,
-        caller: &Caller,
+        session: &Session,
         id: &TransactionalId,
         timeout_ms: u32,
         expected: Option<Producer>,
     ) -> Result<Producer, BrokerError> {
-        let (local, shard) = self.coordinated(caller, Operation::Write, id).await?;
+        let (local, shard) = self.coordinated(session, Operation::Write, id).await?;
         let spare = self.log.producer_ids.next(local).await?;
         let reply = shard.coordinate(id, Action::Init { timeout_ms, expected, spare }).await?;
         if !self.try_finish(local, &shard, id).await {
@@ -75,12 +79,12 @@ impl Transactions {
     #[boxed]
     pub async fn add_transaction_partitions(
         &self,
-        caller: &Caller,
+        session: &Session,
         (id, producer): (TransactionalId, Producer),
         partitions: Vec<TopicPartition>,
     ) -> Result<(), BrokerError> {
-        let (local, shard) = self.coordinated(caller, Operation::Write, &id).await?;
-        local.authorize_topics(caller, Operation::Write, partitions.iter().map(|it| it.topic))?;
+        let (local, shard) = self.coordinated(session, Operation::Write, &id).await?;
+        local.authorize_topics(session, Operation::Write, partitions.iter().map(|it| it.topic))?;
         include(&shard, &Membership { id, producer, may_add: true }, partitions).await.map(drop)
     }
 
@@ -91,12 +95,12 @@ impl Transactions {
     #[boxed]
     pub async fn add_transaction_group(
         &self,
-        caller: &Caller,
+        session: &Session,
         (id, producer): (TransactionalId, Producer),
         group: &GroupName,
     ) -> Result<(), BrokerError> {
-        let (local, shard) = self.coordinated(caller, Operation::Write, &id).await?;
-        self.gate.admit(caller, Operation::Read, Resource::Group(group.as_str()))?;
+        let (local, shard) = self.coordinated(session, Operation::Write, &id).await?;
+        self.gate.admit(session, Operation::Read, Resource::Group(group.as_str()))?;
         let participant = groups::shard_of(local, group.as_str())?;
         include(&shard, &Membership { id, producer, may_add: true }, vec![participant])
             .await
@@ -111,13 +115,14 @@ impl Transactions {
     #[boxed]
     pub async fn end_transaction(
         &self,
-        caller: &Caller,
+        session: &Session,
         (id, producer): (TransactionalId, Producer),
         verdict: Verdict,
         renews: bool,
     ) -> Result<Producer, BrokerError> {
-        let (local, shard) = self.coordinated(caller, Operation::Write, &id).await?;
-        let is_last = shard.state().coordinator().session(&id).is_some_and(Session::is_last_epoch);
+        let (local, shard) = self.coordinated(session, Operation::Write, &id).await?;
+        let is_last =
+            shard.state().coordinator().session(&id).is_some_and(TransactionSession::is_last_epoch);
         let spare = if is_last { Some(self.log.producer_ids.next(local).await?) } else { None };
         let reply = shard.coordinate(&id, Action::End { producer, verdict, renews, spare }).await?;
         self.try_finish(local, &shard, &id).await;

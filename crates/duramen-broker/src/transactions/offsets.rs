@@ -5,7 +5,8 @@ use duramen_group::{GroupName, InstanceId, MemberId, OffsetCommit, Stage, Transa
 use duramen_types::FeatureLevel;
 
 use super::Transactions;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::values::Membership;
 use crate::groups::{Led, shard_of};
@@ -19,21 +20,21 @@ impl Transactions {
     #[boxed]
     pub async fn stage_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         (membership, group): (&Membership, &GroupName),
         sender: (Option<&MemberId>, Option<&InstanceId>, i32),
         offsets: Vec<OffsetCommit>,
     ) -> Result<(), BrokerError> {
         self.gate.admit(
-            caller,
+            session,
             Operation::Write,
             Resource::TransactionalId(membership.id.as_str()),
         )?;
         let Led { shard, term, local } =
-            self.groups.group_led(caller, Operation::Read, group).await?;
+            self.groups.group_led(session, Operation::Read, group).await?;
         shard.require(FeatureLevel::FIVE)?;
         local.authorize_topics(
-            caller,
+            session,
             Operation::Read,
             offsets.iter().map(|it| it.partition.topic),
         )?;

@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Transactions;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::values::TransactionCall;
 use crate::groups::shard::Shard;
@@ -48,25 +49,25 @@ impl Transactions {
     #[boxed]
     pub async fn commit_with_outputs(
         &self,
-        caller: &Caller,
+        session: &Session,
         mut advance: Advance,
         outputs: Vec<Output<OutputTopic>>,
     ) -> Result<bool, BrokerError> {
         let local =
-            self.gate.admit(caller, Operation::Read, Resource::Group(advance.group.as_str()))?;
+            self.gate.admit(session, Operation::Read, Resource::Group(advance.group.as_str()))?;
         local.metadata().state().require(FeatureLevel::SIX)?;
         advance.offsets.sort_unstable_by_key(|it| it.partition);
         let first = check_offsets(&advance)?;
         let topics = advance.offsets.iter().map(|it| it.partition.topic);
-        local.authorize_topics(caller, Operation::Read, topics)?;
-        let outputs = self.resolve_outputs(caller, outputs, first).await?;
+        local.authorize_topics(session, Operation::Read, topics)?;
+        let outputs = self.resolve_outputs(session, outputs, first).await?;
         self.groups.make_topic(local).await?;
         let shard =
             groups::find(local, groups::shard_of(local, advance.group.as_str())?.partition)?;
 
         let id = TransactionalId::of_group(advance.group.as_str(), first);
         let _claim = shard.claims.claim(&id).ok_or(TransactionError::Busy)?;
-        let commit = Commit { transactions: self, local, caller, shard: &shard, id: &id };
+        let commit = Commit { transactions: self, local, caller: session, shard: &shard, id: &id };
         let deadline = Instant::now() + limits::COMMIT_OUTPUTS_WAIT;
         let result = timeout_at(deadline, Box::pin(commit.run(advance, outputs))).await;
         // The sweep continues if this fails.

@@ -11,8 +11,9 @@ use duramen_transaction::{Reply, Step, Transaction, Verdict};
 use duramen_types::{FeatureLevel, TopicPartition};
 
 use super::Transactions;
-use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::ServingNode;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::values::{Membership, TransactionCall};
 use crate::groups::shard::Shard;
@@ -28,14 +29,14 @@ impl Transactions {
     #[boxed]
     pub async fn join_transaction(
         &self,
-        caller: &Caller,
+        session: &Session,
         membership: &Membership,
         name: &PartitionName,
     ) -> Result<(), BrokerError> {
         let Membership { id, producer, .. } = membership;
         let local =
-            self.gate.admit(caller, Operation::Write, Resource::TransactionalId(id.as_str()))?;
-        local.authorize_topic(caller, Operation::Write, &name.topic, name.topic_id)?;
+            self.gate.admit(session, Operation::Write, Resource::TransactionalId(id.as_str()))?;
+        local.authorize_topic(session, Operation::Write, &name.topic, name.topic_id)?;
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
         found.check_writable()?;
         found.check_complete()?;

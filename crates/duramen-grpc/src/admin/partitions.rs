@@ -1,6 +1,6 @@
 //! The administrative calls that change partitions.
 
-use duramen_broker::{Broker, BrokerError, Caller, PartitionName};
+use duramen_broker::{Broker, BrokerError, PartitionName, Session};
 use duramen_metadata::PartitionsRequest;
 use duramen_proto::v1;
 use duramen_types::{MetadataIndex, NodeId, Offset, PartitionId, TopicId};
@@ -9,19 +9,19 @@ use crate::translate;
 
 pub(super) async fn add_partitions(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: v1::AddPartitionsRequest,
 ) -> Result<v1::AddPartitionsResponse, BrokerError> {
-    broker.topics().wait_for_metadata(caller, MetadataIndex::new(request.metadata_index)).await?;
+    broker.topics().wait_for_metadata(session, MetadataIndex::new(request.metadata_index)).await?;
     let (name, total) = (request.topic, request.partitions);
     let request = PartitionsRequest { name, total, ..PartitionsRequest::default() };
-    let index = broker.topics().add_partitions(caller, request, false).await?;
+    let index = broker.topics().add_partitions(session, request, false).await?;
     Ok(v1::AddPartitionsResponse { metadata_index: index.get() })
 }
 
 pub(super) async fn move_leader(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: v1::MoveLeaderRequest,
 ) -> Result<v1::MoveLeaderResponse, BrokerError> {
     let name = PartitionName {
@@ -30,13 +30,13 @@ pub(super) async fn move_leader(
         partition: PartitionId::new(request.partition),
         metadata_index: MetadataIndex::new(request.metadata_index),
     };
-    let index = broker.admin().move_leader(caller, &name, NodeId::new(request.to)).await?;
+    let index = broker.admin().move_leader(session, &name, NodeId::new(request.to)).await?;
     Ok(v1::MoveLeaderResponse { metadata_index: index.get() })
 }
 
 pub(super) async fn delete_records(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: v1::DeleteRecordsRequest,
 ) -> Result<v1::DeleteRecordsResponse, BrokerError> {
     let name = PartitionName {
@@ -46,7 +46,7 @@ pub(super) async fn delete_records(
         metadata_index: MetadataIndex::new(request.metadata_index),
     };
     let first =
-        broker.log().delete_records(caller, &name, Some(Offset::new(request.before))).await?;
-    let index = broker.topics().wait_for_metadata(caller, name.metadata_index).await?;
+        broker.log().delete_records(session, &name, Some(Offset::new(request.before))).await?;
+    let index = broker.topics().wait_for_metadata(session, name.metadata_index).await?;
     Ok(v1::DeleteRecordsResponse { log_start_offset: first.get(), metadata_index: index.get() })
 }

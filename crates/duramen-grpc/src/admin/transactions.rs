@@ -1,6 +1,6 @@
 //! Translates the calls that list and abort transactions.
 
-use duramen_broker::{Broker, BrokerError, Caller, ListedTransaction};
+use duramen_broker::{Broker, BrokerError, ListedTransaction, Session};
 use duramen_proto::v1;
 use duramen_transaction::{TransactionalId, Verdict};
 
@@ -30,11 +30,11 @@ const fn state(verdict: Option<Verdict>) -> &'static str {
 
 pub(super) async fn abort(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: &v1::AbortTransactionRequest,
 ) -> Result<v1::AbortTransactionResponse, BrokerError> {
     let id = TransactionalId::new(&request.transactional_id);
     let id = id.ok_or_else(|| translate::invalid("transactional_id", "is empty or invalid"))?;
-    broker.transactions().abort_transaction(caller, &id, request.number).await?;
+    broker.transactions().abort_transaction(session, &id, request.number).await?;
     Ok(v1::AbortTransactionResponse {})
 }

@@ -3,8 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use duramen_auth::QuotaKind::Requests;
-use duramen_broker::{Assignment, Broker, BrokerError, Caller, Done, GroupSession, MemberAction};
+use duramen_broker::{Assignment, Broker, BrokerError, Done, GroupSession, MemberAction, Session};
 use duramen_env::Env;
 use duramen_group::MemberEpoch;
 use duramen_net::grpc::Messages;
@@ -22,10 +21,8 @@ use tonic::Status;
 
 use super::translate;
 use crate::error;
-use crate::gate::until_withdrawn;
 use crate::limits;
 use crate::produce::owned;
-use crate::quota::Quota;
 use crate::translate::invalid;
 
 type Answer = Result<v1::MemberResponse, Status>;
@@ -34,12 +31,12 @@ type Answer = Result<v1::MemberResponse, Status>;
 pub(super) fn stream(
     env: &Env,
     broker: Arc<Broker>,
-    caller: Caller,
+    session: Session,
     requests: Messages<v1::MemberRequest>,
     account: Account,
 ) -> impl Stream<Item = Answer> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::MEMBER_ANSWERS_WAITING);
-    let serving = Side::of_call().scope(serve(broker, caller, requests, account, out));
+    let serving = Side::of_call().scope(serve(broker, session, requests, account, out));
     let task = env.tasks.request("group-member", serving);
     owned(answers, task)
 }
@@ -50,13 +47,13 @@ fn answer(response: Response) -> Answer {
 
 async fn serve(
     broker: Arc<Broker>,
-    caller: Caller,
+    session: Session,
     mut requests: Messages<v1::MemberRequest>,
     account: Account,
     out: mpsc::Sender<Answer>,
 ) {
-    let serving = Box::pin(serve_all(&broker, &caller, &mut requests, account, &out));
-    if let Err(error) = until_withdrawn(&broker, &caller, serving).await.flatten() {
+    let serving = Box::pin(serve_all(&broker, &session, &mut requests, account, &out));
+    if let Err(error) = session.guard(serving).await.flatten() {
         // The client may have disconnected.
         drop(out.send(answer(Response::Error(error::to_wire(&error)))).await);
     }
@@ -64,7 +61,7 @@ async fn serve(
 
 async fn serve_all(
     broker: &Arc<Broker>,
-    caller: &Caller,
+    session: &Session,
     requests: &mut Messages<v1::MemberRequest>,
     account: Account,
     out: &mpsc::Sender<Answer>,
@@ -74,11 +71,11 @@ async fn serve_all(
     else {
         return Err(invalid("join", "must be the first message"));
     };
-    let session = broker.groups().join_group(caller, translate::join(join)?).await?;
+    let membership = broker.groups().join_group(session, translate::join(join)?).await?;
     let mut stream = MemberStream {
         broker,
-        caller,
         session,
+        membership,
         account,
         out,
         pending: FuturesOrdered::new(),
@@ -103,8 +100,8 @@ enum Asked {
 
 struct MemberStream<'a> {
     broker: &'a Arc<Broker>,
-    caller: &'a Caller,
-    session: GroupSession,
+    session: &'a Session,
+    membership: GroupSession,
     account: Account,
     out: &'a mpsc::Sender<Answer>,
     pending: FuturesOrdered<BoxFuture<'static, Outcome>>,
@@ -137,7 +134,7 @@ impl MemberStream<'_> {
                 Some((asked, done)) = self.pending.next() => {
                     waiting.extend(self.settle(asked, done)?);
                 }
-                told = self.session.assignment(), if open && !self.leaving => {
+                told = self.membership.assignment(), if open && !self.leaving => {
                     waiting.push_back(assigned(&told?));
                 }
                 request = requests.message(), if open && room && !self.leaving => match request {
@@ -160,7 +157,7 @@ impl MemberStream<'_> {
                 return Err(invalid("join", "is allowed only in the first message"));
             }
             Request::Heartbeat(heartbeat) => {
-                let beat = self.session.heartbeat(MemberEpoch::new(heartbeat.epoch))?;
+                let beat = self.membership.heartbeat(MemberEpoch::new(heartbeat.epoch))?;
                 return Ok(Some(Response::Heartbeat(v1::HeartbeatReply {
                     sequence: heartbeat.sequence,
                     epoch: beat.epoch.get(),
@@ -181,7 +178,7 @@ impl MemberStream<'_> {
                 (Asked::Leave, MemberAction::Leave(epoch, leave.returns))
             }
             Request::Commit(commit) => {
-                let offsets = match translate::commits(self.broker, self.caller, commit.offsets) {
+                let offsets = match translate::commits(self.broker, self.session, commit.offsets) {
                     Ok(offsets) => offsets,
                     Err(error) => return Ok(Some(refused(commit.correlation_id, &error))),
                 };
@@ -191,11 +188,11 @@ impl MemberStream<'_> {
         };
         // A delay would hold up the heartbeats behind this request.
         if !self.leaving
-            && let Err(error) = Quota::new(self.broker, self.caller, Requests).admit_urgent(1)
+            && let Err(error) = self.session.requests().admit_urgent(1)
         {
             return self.settle(asked, Err(error));
         }
-        let done = self.session.submit(action).await?;
+        let done = self.membership.submit(action).await?;
         let pending = async move {
             let done = done.await;
             drop(charge);

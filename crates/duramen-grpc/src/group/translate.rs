@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use duramen_broker::{
-    Assignment, Broker, BrokerError, Caller, GroupDescription, GroupList, GroupPartition,
-    JoinRequest, MemberDescription,
+    Assignment, Broker, BrokerError, GroupDescription, GroupList, GroupPartition, JoinRequest,
+    MemberDescription, Session,
 };
 use duramen_group::{
     CommittedOffset, GroupName, InstanceId, Join, MemberEpoch, MemberId, OffsetCommit, Phase,
@@ -67,11 +67,11 @@ pub(crate) fn join(wire: v1::JoinGroup) -> Result<JoinRequest, BrokerError> {
 
 pub(super) fn partition_from_wire(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     wire: &v1::TopicPartition,
 ) -> Result<TopicPartition, BrokerError> {
     let id = topic_id(&wire.topic_id)?;
-    broker.groups().group_partition(caller, &wire.topic, id, PartitionId::new(wire.partition))
+    broker.groups().group_partition(session, &wire.topic, id, PartitionId::new(wire.partition))
 }
 
 pub(super) fn partition_to_wire(
@@ -87,7 +87,7 @@ pub(super) fn partition_to_wire(
 
 pub(super) fn commits(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     wire: Vec<v1::OffsetCommit>,
 ) -> Result<Vec<OffsetCommit>, BrokerError> {
     let max = duramen_broker::limits::COMMIT_OFFSETS_MAX;
@@ -97,7 +97,7 @@ pub(super) fn commits(
     let commit = |wire: v1::OffsetCommit| {
         let partition = wire.partition.ok_or_else(|| invalid("partition", "set"))?;
         Ok(OffsetCommit {
-            partition: partition_from_wire(broker, caller, &partition)?,
+            partition: partition_from_wire(broker, session, &partition)?,
             offset: Offset::new(wire.offset),
             leader_epoch: (wire.leader_epoch != 0).then(|| Term::new(wire.leader_epoch)),
             metadata: wire.metadata.into(),

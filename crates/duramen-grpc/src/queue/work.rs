@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use duramen_auth::QuotaKind::{FetchBytes, ProduceBytes};
+use duramen_broker::Meter;
 use duramen_broker::{
-    Broker, BrokerError, Caller, OutputTopic, PlainRecord, Receipt, ReceiveRequest, Received,
+    Broker, BrokerError, OutputTopic, PlainRecord, Receipt, ReceiveRequest, Received, Session,
 };
 use duramen_net::Account;
 use duramen_net::grpc::Charged;
@@ -18,12 +18,12 @@ use duramen_types::PartitionId;
 
 use super::bounded::Bounded;
 use super::translate::known;
-use crate::quota::Quota;
+use crate::pacing::size;
 use crate::translate::{invalid, record_from_wire, record_to_wire};
 
 pub(super) async fn receive(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: v1::ReceiveRequest,
     account: &Account,
 ) -> Result<Charged<v1::ReceiveResponse>, BrokerError> {
@@ -42,19 +42,19 @@ pub(super) async fn receive(
         (request.preferred_topic, PartitionId::new(request.preferred_partition));
     let preferred = (!topic.is_empty()).then_some((topic, partition));
     let wanted = ReceiveRequest { take, preferred, partitions: None };
-    let quota = Quota::new(broker, caller, FetchBytes);
-    quota.check()?;
-    let Some(received) = broker.queues().receive(caller, &request.queue, &wanted, account).await?
+    let meter = session.reads();
+    meter.check()?;
+    let Some(received) = broker.queues().receive(session, &request.queue, &wanted, account).await?
     else {
         return Ok(Charged { message: v1::ReceiveResponse::default(), charge: None });
     };
     let response = response(received);
-    if let Err(error) = quota.admit(quota.size(&response.message)).await {
+    if let Err(error) = meter.admit(size(meter, &response.message)).await {
         // Parallel calls have used up the quota, and the leases could expire during a long delay.
         let receipts =
             response.message.messages.iter().filter_map(|it| Receipt::decode(&it.receipt));
         let releases = receipts.map(|receipt| (receipt, Outcome::Release)).collect();
-        broker.queues().settle(caller, &request.queue, releases).await?;
+        broker.queues().settle(session, &request.queue, releases).await?;
         return Err(error);
     }
     Ok(response)
@@ -87,14 +87,14 @@ fn response(received: Received) -> Charged<v1::ReceiveResponse> {
 
 pub(super) async fn settle(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: Bounded<v1::SettleRequest>,
     account: &Account,
 ) -> Result<v1::SettleResponse, BrokerError> {
     let (request, _charge) = request.charge(account)?;
-    admit_outputs(Quota::new(broker, caller, ProduceBytes), &request.settlements).await?;
+    admit_outputs(session.writes(), &request.settlements).await?;
     let settlements = request.settlements.into_iter().map(settlement).collect::<Result<_, _>>()?;
-    let results = broker.queues().settle(caller, &request.queue, settlements).await?;
+    let results = broker.queues().settle(session, &request.queue, settlements).await?;
     let results = results.into_iter().map(|settled| match settled {
         Settled::Accepted => v1::SettleResult::Accepted,
         Settled::AlreadyEnded => v1::SettleResult::AlreadyEnded,
@@ -106,14 +106,14 @@ pub(super) async fn settle(
 
 /// Counts outputs, replies and error texts. Error texts alone cause no delay, and neither do the
 /// others in a call that extends a lease.
-async fn admit_outputs(quota: Quota<'_>, all: &[v1::Settlement]) -> Result<(), BrokerError> {
+async fn admit_outputs(meter: Meter<'_>, all: &[v1::Settlement]) -> Result<(), BrokerError> {
     let producing = all.iter().filter(|it| !it.outputs.is_empty() || it.reply.is_some());
-    let bytes: usize = producing.map(|it| quota.size(it)).sum();
+    let bytes: usize = producing.map(|it| size(meter, it)).sum();
     let texts: usize = all.iter().map(|it| it.error.len()).sum();
     if bytes == 0 || all.iter().any(|it| it.outcome() == v1::Outcome::Extend) {
-        return quota.admit_urgent(bytes + texts);
+        return meter.admit_urgent(bytes + texts);
     }
-    quota.admit(bytes + texts).await
+    meter.admit(bytes + texts).await
 }
 
 fn settlement(wire: v1::Settlement) -> Result<(Receipt, Outcome<OutputTopic>), BrokerError> {
@@ -151,25 +151,25 @@ fn required(record: Option<v1::Record>) -> Result<PlainRecord, BrokerError> {
 
 pub(super) async fn request(
     broker: &Broker,
-    caller: &Caller,
+    session: &Session,
     request: Bounded<v1::RequestRequest>,
     account: &Account,
 ) -> Result<Charged<v1::RequestResponse>, BrokerError> {
     let (request, charge) = request.charge(account)?;
-    let quota = Quota::new(broker, caller, ProduceBytes);
-    let replies = Quota::new(broker, caller, FetchBytes);
+    let meter = session.writes();
+    let replies = session.reads();
     replies.check()?;
-    quota.admit(quota.size(&request)).await?;
+    meter.admit(size(meter, &request)).await?;
     let record = required(request.record)?;
     let timeout = Duration::from_millis(request.timeout_ms.into());
     let mut reply =
-        broker.queues().request(caller, &request.topic, record, timeout, charge).await?;
+        broker.queues().request(session, &request.topic, record, timeout, charge).await?;
     // `Overloaded` would make the client repeat a request that a worker has processed.
     let charge = account.take_now(reply.memory_bytes()).ok_or(BrokerError::UnknownOutcome)?;
     // The reply is a slice of a worker's call, which may be much larger.
     reply.copy_out();
     let message = v1::RequestResponse { reply: Some(record_to_wire(reply)) };
-    replies.count(replies.size(&message));
+    replies.count(size(replies, &message));
     Ok(Charged { message, charge: Some(Arc::new(charge)) })
 }
 

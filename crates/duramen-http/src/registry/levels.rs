@@ -14,7 +14,7 @@ use crate::error::Failure;
 type Scope = Option<Path<String>>;
 
 pub(super) async fn get(Extension(call): Admitted, scope: Scope) -> Reply {
-    let reader = call.broker.schemas().reader(&call.caller).await?;
+    let reader = call.broker.schemas().reader(&call.session).await?;
     let level = match scope.as_ref().map(|path| path.as_str()) {
         Some(subject) if !call.flag("defaultToGlobal") => reader.own_level(subject)?,
         subject => reader.level(subject)?,
@@ -36,7 +36,7 @@ pub(super) async fn reset(Extension(call): Admitted, scope: Scope) -> Reply {
 /// Returns the level that applied before.
 async fn change(call: &Call, scope: Scope, level: Option<Level>) -> Result<Level, Failure> {
     let change = Change::SetLevel(scope.map(|path| path.0), level);
-    match call.broker.schemas().change_schemas(&call.caller, change).await? {
+    match call.broker.schemas().change_schemas(&call.session, change).await? {
         Outcome::LevelSet(before) => Ok(before),
         _ => Err(BrokerError::UnexpectedAnswer.into()),
     }
@@ -61,7 +61,7 @@ async fn check(call: &Call, subject: String, version: Option<Version>) -> Reply 
     let schema = format::schema(&call.body)?.schema;
     let is_checked = schema.kind == SchemaType::Avro;
     let mut problems =
-        call.broker.schemas().check_schema(&call.caller, subject, schema, version).await?;
+        call.broker.schemas().check_schema(&call.session, subject, schema, version).await?;
     let mut result = json!({"is_compatible": problems.is_empty()});
     if call.flag("verbose") {
         if problems.is_empty() && !is_checked {

@@ -23,7 +23,7 @@ pub(super) async fn contexts(Extension(call): Admitted) -> Reply {
 
 pub(super) async fn list(Extension(call): Admitted) -> Reply {
     let (reader, prefix) =
-        (call.broker.schemas().reader(&call.caller).await?, format::prefix(&call));
+        (call.broker.schemas().reader(&call.session).await?, format::prefix(&call));
     let all = reader.all_versions(&prefix, format::shown(&call), call.flag("latestOnly"));
     let (mut listed, mut bytes) = (Vec::new(), 0);
     for found in call.page(all)? {
@@ -37,12 +37,12 @@ pub(super) async fn list(Extension(call): Admitted) -> Reply {
 }
 
 pub(super) async fn get(Extension(call): Admitted, Path(id): Path<String>) -> Reply {
-    let schema = call.broker.schemas().reader(&call.caller).await?.schema(format::id(&id)?)?;
+    let schema = call.broker.schemas().reader(&call.session).await?.schema(format::id(&id)?)?;
     call.reply(&format::schema_json(&schema))
 }
 
 pub(super) async fn text(Extension(call): Admitted, Path(id): Path<String>) -> Reply {
-    let schema = call.broker.schemas().reader(&call.caller).await?.schema(format::id(&id)?)?;
+    let schema = call.broker.schemas().reader(&call.session).await?.schema(format::id(&id)?)?;
     call.reply_with(schema.text.clone().into_bytes())
 }
 
@@ -61,6 +61,6 @@ pub(super) async fn versions(Extension(call): Admitted, Path(id): Path<String>) 
 
 async fn uses(call: &Call, id: &str) -> Result<Vec<Registered>, Failure> {
     let (reader, has_deleted) =
-        (call.broker.schemas().reader(&call.caller).await?, call.flag("deleted"));
+        (call.broker.schemas().reader(&call.session).await?, call.flag("deleted"));
     Ok(reader.uses(format::id(id)?)?.filter(|it| has_deleted || !it.is_deleted).collect())
 }

@@ -2,7 +2,6 @@
 
 use axum::Extension;
 use axum::extract::Path;
-use duramen_auth::QuotaKind;
 use duramen_broker::BrokerError;
 use duramen_schema::{Change, Deletion, Outcome, Registered, Version};
 use serde_json::json;
@@ -16,7 +15,7 @@ type VersionPath = Path<(String, String)>;
 
 pub(super) async fn list(Extension(call): Admitted) -> Reply {
     let (reader, prefix) =
-        (call.broker.schemas().reader(&call.caller).await?, format::prefix(&call));
+        (call.broker.schemas().reader(&call.session).await?, format::prefix(&call));
     call.reply(&call.page(reader.subjects(&prefix, format::shown(&call)))?.collect::<Vec<_>>())
 }
 
@@ -24,7 +23,7 @@ pub(super) async fn versions(Extension(call): Admitted, Path(subject): Path<Stri
     let all = call
         .broker
         .schemas()
-        .reader(&call.caller)
+        .reader(&call.session)
         .await?
         .versions(&subject, format::shown(&call))?;
     call.reply(&call.page(all)?.collect::<Vec<_>>())
@@ -42,7 +41,7 @@ pub(super) async fn text(Extension(call): Admitted, path: VersionPath) -> Reply 
 
 async fn find(call: &Call, Path((subject, version)): VersionPath) -> Result<Registered, Failure> {
     let (version, shown) = (format::version(&version)?, format::shown(call));
-    Ok(call.broker.schemas().reader(&call.caller).await?.version(&subject, version, shown)?)
+    Ok(call.broker.schemas().reader(&call.session).await?.version(&subject, version, shown)?)
 }
 
 pub(super) async fn referrers(
@@ -50,19 +49,19 @@ pub(super) async fn referrers(
     Path((subject, version)): VersionPath,
 ) -> Reply {
     let version = format::version(&version)?;
-    let ids = call.broker.schemas().reader(&call.caller).await?.referrers(&subject, version)?;
+    let ids = call.broker.schemas().reader(&call.session).await?.referrers(&subject, version)?;
     call.reply(&call.page(ids)?.collect::<Vec<_>>())
 }
 
 pub(super) async fn look_up(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {
     let (schema, shown) = (format::schema(&call.body)?.schema, format::shown(&call));
-    let found = call.broker.schemas().look_up_schema(&call.caller, subject, schema, shown).await?;
+    let found = call.broker.schemas().look_up_schema(&call.session, subject, schema, shown).await?;
     call.reply(&format::version_json(&found))
 }
 
 pub(super) async fn register(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {
     // A serializer fails if its registration is rejected, so only later records are delayed.
-    call.broker.gate().charge_quota(&call.caller, QuotaKind::ProduceBytes, call.body.len() as u64);
+    call.session.writes().count(call.body.len());
     let sent = format::schema(&call.body)?;
     if sent.has_numbers {
         return Err(Failure::new(42205, "the registry chooses ids and versions: omit them"));
@@ -70,7 +69,7 @@ pub(super) async fn register(Extension(call): Admitted, Path(subject): Path<Stri
     match call
         .broker
         .schemas()
-        .change_schemas(&call.caller, Change::Register(subject, sent.schema))
+        .change_schemas(&call.session, Change::Register(subject, sent.schema))
         .await?
     {
         Outcome::Registered(id) => call.reply(&json!({"id": id})),
@@ -100,7 +99,7 @@ async fn delete_versions(
     match call
         .broker
         .schemas()
-        .change_schemas(&call.caller, Change::Delete(subject, version, how))
+        .change_schemas(&call.session, Change::Delete(subject, version, how))
         .await?
     {
         Outcome::Deleted(versions) => Ok(versions),

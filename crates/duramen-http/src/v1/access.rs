@@ -113,7 +113,7 @@ struct AclJson {
 }
 
 pub(super) async fn users(context: Context, query: ListQuery, _: Nothing) -> Reply<UserList> {
-    let access = context.broker.users().access(&context.caller, Operation::Describe)?;
+    let access = context.broker.users().access(&context.session, Operation::Describe)?;
     let mut keys = BTreeMap::<&str, Vec<_>>::new();
     for (id, key) in access.keys() {
         let row = KeyRow {
@@ -139,7 +139,7 @@ pub(super) async fn create_user(context: Context, _: Nothing, body: NewUser) -> 
     context
         .broker
         .users()
-        .create_user(&context.caller, &user, password.map(Secret::new), admin)
+        .create_user(&context.session, &user, password.map(Secret::new), admin)
         .await?;
     Ok(ChangedUser { user })
 }
@@ -149,7 +149,7 @@ pub(super) async fn delete_user(context: Context, _: Nothing, _: Nothing) -> Rep
     context
         .broker
         .users()
-        .change_access(&context.caller, Change::DeleteUser(deleted.clone()))
+        .change_access(&context.session, Change::DeleteUser(deleted.clone()))
         .await?;
     Ok(Deleted { deleted })
 }
@@ -160,13 +160,17 @@ pub(super) async fn set_password(
     body: NewPassword,
 ) -> Reply<ChangedUser> {
     let user: String = context.path("user")?;
-    context.broker.users().set_password(&context.caller, &user, Secret::new(body.password)).await?;
+    context
+        .broker
+        .users()
+        .set_password(&context.session, &user, Secret::new(body.password))
+        .await?;
     Ok(ChangedUser { user })
 }
 
 pub(super) async fn create_key(context: Context, _: Nothing, _: Nothing) -> Reply<NewKey> {
     let user: String = context.path("user")?;
-    let (id, key) = context.broker.users().create_key(&context.caller, &user, false).await?;
+    let (id, key) = context.broker.users().create_key(&context.session, &user, false).await?;
     Ok(NewKey { id: id.to_string(), user, token: key.expose().to_owned() })
 }
 
@@ -174,12 +178,12 @@ pub(super) async fn delete_key(context: Context, _: Nothing, _: Nothing) -> Repl
     let deleted: String = context.path("key")?;
     let id = KeyId::parse(&deleted)
         .ok_or_else(|| ApiError::invalid("a key's id has 16 hexadecimal digits"))?;
-    context.broker.users().change_access(&context.caller, Change::DeleteKey(id)).await?;
+    context.broker.users().change_access(&context.session, Change::DeleteKey(id)).await?;
     Ok(Deleted { deleted })
 }
 
 pub(super) async fn acls(context: Context, query: AclQuery, _: Nothing) -> Reply<AclList> {
-    let access = context.broker.users().access(&context.caller, Operation::Describe)?;
+    let access = context.broker.users().access(&context.session, Operation::Describe)?;
     let applies =
         |acl: &&Acl| query.user.as_ref().is_none_or(|it| acl.user == *it || acl.user == ANY);
     let all = access.acls().iter().filter(applies).collect();
@@ -195,17 +199,17 @@ pub(super) async fn add_acls(context: Context, _: Nothing, body: Acls) -> Reply<
         return Err(ApiError::invalid(format_args!("the name of the cluster is {name}")));
     }
     let added = Acls { acls: acls.iter().map(AclJson::new).collect() };
-    context.broker.users().change_access(&context.caller, Change::AddAcls(acls)).await?;
+    context.broker.users().change_access(&context.session, Change::AddAcls(acls)).await?;
     Ok(added)
 }
 
 /// Returns those that existed.
 pub(super) async fn remove_acls(context: Context, _: Nothing, body: Acls) -> Reply<Acls> {
     let (access, acls) =
-        (context.broker.users().access(&context.caller, Operation::Alter)?, body.parse()?);
+        (context.broker.users().access(&context.session, Operation::Alter)?, body.parse()?);
     let existing =
         acls.iter().filter(|acl| access.acls().contains(acl)).map(AclJson::new).collect();
-    context.broker.users().change_access(&context.caller, Change::RemoveAcls(acls)).await?;
+    context.broker.users().change_access(&context.session, Change::RemoveAcls(acls)).await?;
     Ok(Acls { acls: existing })
 }
 

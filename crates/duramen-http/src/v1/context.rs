@@ -5,7 +5,7 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use duramen_broker::{Broker, Caller, ErrorCode};
+use duramen_broker::{Broker, ErrorCode, Session};
 use duramen_env::Env;
 use duramen_env::panics::lock;
 use duramen_net::{Account, Remote};
@@ -34,7 +34,7 @@ pub(super) struct Context {
     pub(super) shared: Arc<Shared>,
     pub(super) broker: Arc<Broker>,
     pub(super) remote: Arc<Remote>,
-    pub(super) caller: Caller,
+    pub(super) session: Session,
     pub(super) account: Account,
     pub(super) method: Method,
     pub(super) headers: HeaderMap,

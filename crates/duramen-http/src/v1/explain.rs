@@ -52,11 +52,11 @@ pub(super) async fn get(
     if [key.is_some(), offset.is_some(), time.is_some()].into_iter().filter(|it| *it).count() > 1 {
         return Err(ApiError::invalid("use only one of key, offset and time"));
     }
-    let (broker, caller) = (&context.broker, &context.caller);
-    broker.gate().authorize(caller, Operation::Read, Resource::Topic(name))?;
-    let _slot = context.shared.start_read(caller.name())?;
+    let (broker, session) = (&context.broker, &context.session);
+    session.authorize(Operation::Read, Resource::Topic(name))?;
+    let _slot = context.shared.start_read(session.name())?;
     let group = Box::pin(groups::describe(&context, &question.group)).await?;
-    let finding = match broker.queues().known_topic(caller, name)? {
+    let finding = match broker.queues().known_topic(session, name)? {
         None => Finding::UnknownTopic,
         Some(topic) => match Box::pin(find(&context, &topic, &question, group.as_ref())).await {
             Err(error) if error.is_without_leader() => Finding::NoLeader(error.body.text),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use duramen_broker::{
-    Broker, BrokerError, Caller, GroupDescription, GroupPartition, MemberDescription, Operation,
-    Resource,
+    Broker, BrokerError, GroupDescription, GroupPartition, MemberDescription, Operation, Resource,
+    Session,
 };
 use duramen_group::{GroupName, MemberId, Phase, Reason, Refusal};
 use duramen_report::doctor::GroupHealth;
@@ -134,10 +134,10 @@ pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Group
 }
 
 pub(super) async fn describe(context: &Context, name: &str) -> Reply<Option<GroupJson>> {
-    let (broker, caller, group) = (&context.broker, &context.caller, group_name(name)?);
-    broker.gate().authorize(caller, Operation::Describe, Resource::Group(name))?;
+    let (broker, session, group) = (&context.broker, &context.session, group_name(name)?);
+    session.authorize(Operation::Describe, Resource::Group(name))?;
     // The search for a coordinator would create the shards.
-    if broker.groups().list_groups(caller)?.shard_count == 0 {
+    if broker.groups().list_groups(session)?.shard_count == 0 {
         return Ok(None);
     }
     context.ask_coordinator(&group, &Describe(name.to_owned())).await
@@ -164,8 +164,8 @@ impl Question for List {
     const NAME: &str = "groups";
     type Answer = Coordinated;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Coordinated> {
-        let list = broker.groups().list_groups(caller)?;
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Coordinated> {
+        let list = broker.groups().list_groups(session)?;
         let groups = list.groups.into_iter().map(|listed| GroupRow {
             group: listed.group.to_string(),
             phase: phase(listed.phase),
@@ -187,9 +187,9 @@ impl Question for Health {
     const NAME: &str = "group-health";
     type Answer = Vec<GroupHealth>;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Self::Answer> {
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Self::Answer> {
         let names: Vec<_> = self.0.iter().filter_map(|name| GroupName::new(name)).collect();
-        let mut groups = broker.groups().describe_groups(caller, &names).await?;
+        let mut groups = broker.groups().describe_groups(session, &names).await?;
         // If a leader has not answered, the lag would be too low.
         groups.retain(|group| {
             let mut unknown = group.partitions.iter().filter(|it| it.lag.is_none());
@@ -204,8 +204,8 @@ impl Question for Describe {
     const HAS_LARGE_ANSWER: bool = true;
     type Answer = Option<GroupJson>;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Self::Answer> {
-        match broker.groups().describe_group(caller, &group_name(&self.0)?).await {
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Self::Answer> {
+        match broker.groups().describe_group(session, &group_name(&self.0)?).await {
             Ok((group, node)) => Ok(Some(group_json(&group, node.map(|node| node.id.get())))),
             Err(BrokerError::Group(Refusal::UnknownGroup)) => Ok(None),
             Err(error) => Err(error.into()),
@@ -221,8 +221,8 @@ impl Question for IsClassic {
     const NAME: &str = "group-is-classic";
     type Answer = bool;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<bool> {
-        Ok(broker.groups().has_classic_members(caller, &group_name(&self.0)?).await?)
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<bool> {
+        Ok(broker.groups().has_classic_members(session, &group_name(&self.0)?).await?)
     }
 }
 
@@ -230,15 +230,15 @@ impl Question for Act {
     const NAME: &str = "group-act";
     type Answer = ();
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<()> {
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<()> {
         match self {
             Self::Delete(group) => {
-                broker.groups().delete_group(caller, &group_name(group)?).await?
+                broker.groups().delete_group(session, &group_name(group)?).await?
             }
             Self::RemoveMember(group, member) => {
                 let member =
                     MemberId::new(member).ok_or(BrokerError::Group(Refusal::UnknownMember))?;
-                broker.groups().remove_member(caller, &group_name(group)?, member).await?;
+                broker.groups().remove_member(session, &group_name(group)?, member).await?;
             }
         }
         Ok(())

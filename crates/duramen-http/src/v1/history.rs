@@ -1,7 +1,7 @@
 //! Combines the histories of all nodes into columns for charts.
 
 use duramen_broker::limits::{HISTORY_STEP_MS, HISTORY_STEPS};
-use duramen_broker::{Broker, Caller, Samples};
+use duramen_broker::{Broker, Samples, Session};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -129,11 +129,11 @@ impl Question for History {
     const NAME: &str = "history";
     type Answer = Rows;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Rows> {
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Rows> {
         Ok(match self {
-            Self::Node => rows(broker.admin().node_history(caller)?),
-            Self::Topic(name) => rows(broker.admin().topic_history(caller, name)?),
-            Self::Group(name) => rows(broker.admin().group_history(caller, &group_name(name)?)?),
+            Self::Node => rows(broker.admin().node_history(session)?),
+            Self::Topic(name) => rows(broker.admin().topic_history(session, name)?),
+            Self::Group(name) => rows(broker.admin().group_history(session, &group_name(name)?)?),
         })
     }
 }

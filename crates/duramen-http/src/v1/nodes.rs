@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use duramen_broker::{Broker, Caller, ClusterDescription, NodeDescription, Operation, Resource};
+use duramen_broker::{Broker, ClusterDescription, NodeDescription, Operation, Resource, Session};
 use duramen_report::numbers::rounded;
 use duramen_report::objects::{ClusterJson, NodeJson};
 use duramen_types::{MetadataIndex, NodeId};
@@ -66,12 +66,12 @@ pub(super) struct HandOver {}
 
 pub(super) async fn cluster(context: Context, _: Nothing, _: Nothing) -> Reply<ClusterJson> {
     Ok(cluster_json(
-        context.broker.admin().describe_cluster(&context.caller, MetadataIndex::ZERO).await?,
+        context.broker.admin().describe_cluster(&context.session, MetadataIndex::ZERO).await?,
     ))
 }
 
 pub(super) async fn list(context: Context, _: Nothing, _: Nothing) -> Reply<NodeList> {
-    context.broker.gate().authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
+    context.session.authorize(Operation::Describe, Resource::Cluster)?;
     let _turn = context.shared.start_survey().await?;
     let mut reports = context.ask_all(&Status {}).await?.answers;
     let ClusterJson { this_node, controller, nodes, .. } =
@@ -88,19 +88,19 @@ pub(super) async fn list(context: Context, _: Nothing, _: Nothing) -> Reply<Node
 
 pub(super) async fn remove(context: Context, _: Nothing, _: Nothing) -> Reply<Leaving> {
     let node = context.path("node")?;
-    context.broker.admin().remove_node(&context.caller, NodeId::new(node)).await?;
+    context.broker.admin().remove_node(&context.session, NodeId::new(node)).await?;
     Ok(Leaving { node, leaving: true })
 }
 
 pub(super) async fn keep(context: Context, _: Nothing, _: Nothing) -> Reply<Leaving> {
     let node = context.path("node")?;
-    context.broker.admin().keep_node(&context.caller, NodeId::new(node)).await?;
+    context.broker.admin().keep_node(&context.session, NodeId::new(node)).await?;
     Ok(Leaving { node, leaving: false })
 }
 
 pub(super) async fn hand_over(context: Context, _: Nothing, _: Nothing) -> Reply<HandedOver> {
     let node = NodeId::new(context.path("node")?);
-    if !context.broker.housekeeping().node_ids(&context.caller)?.1.contains(&node) {
+    if !context.broker.housekeeping().node_ids(&context.session)?.1.contains(&node) {
         return Err(ApiError::invalid(format_args!("the cluster has no node {node}")));
     }
     context.ask(node, &HandOver {}).await
@@ -110,11 +110,11 @@ impl Question for Status {
     const NAME: &str = "status";
     type Answer = NodeStatus;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<NodeStatus> {
-        let own = broker.admin().describe_node(caller, false).await?;
-        let nodes = broker.admin().describe_cluster(caller, MetadataIndex::ZERO).await?.nodes;
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<NodeStatus> {
+        let own = broker.admin().describe_node(session, false).await?;
+        let nodes = broker.admin().describe_cluster(session, MetadataIndex::ZERO).await?.nodes;
         let partitions = || own.topics.iter().flat_map(|(_, partitions)| partitions);
-        let latest = broker.admin().node_history(caller)?.pop().map(|(_, sample)| sample);
+        let latest = broker.admin().node_history(session)?.pop().map(|(_, sample)| sample);
         Ok(NodeStatus {
             reaches: nodes.iter().filter(|it| it.alive).map(|it| it.node.id.get()).collect(),
             leaders: count(partitions().filter(|it| !it.in_sync.is_empty()).count()),
@@ -131,11 +131,11 @@ impl Question for HandOver {
     const NAME: &str = "hand-over";
     type Answer = HandedOver;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<HandedOver> {
-        let led = broker.admin().hand_over(caller, None).await?;
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<HandedOver> {
+        let led = broker.admin().hand_over(session, None).await?;
         let moved = led.iter().filter(|(_, is_moved)| *is_moved).count();
         Ok(HandedOver {
-            node: broker.housekeeping().node_ids(caller)?.0.get(),
+            node: broker.housekeeping().node_ids(session)?.0.get(),
             moved,
             failed: led.len() - moved,
         })

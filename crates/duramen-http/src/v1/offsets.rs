@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, BrokerError, Caller, ErrorCode, Isolation, Position};
+use duramen_broker::{Broker, BrokerError, ErrorCode, Isolation, Position, Session};
 use duramen_metadata::Topic;
 use duramen_types::{PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ pub(super) type Offsets = BTreeMap<u32, Located>;
 impl Context {
     pub(super) fn topic(&self, name: &str) -> Reply<Arc<Topic>> {
         let unknown = || BrokerError::UnknownTopic { name: name.to_owned() }.into();
-        self.broker.queues().known_topic(&self.caller, name)?.ok_or_else(unknown)
+        self.broker.queues().known_topic(&self.session, name)?.ok_or_else(unknown)
     }
 
     /// Returns the position in the partitions whose leaders answer.
@@ -124,12 +124,12 @@ impl Question for Locate {
     const NAME: &str = "locate";
     type Answer = Offsets;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Offsets> {
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Offsets> {
         let mut found = Offsets::new();
         for &partition in &self.partitions {
             let locating = async {
                 let name = partition_name(&self.topic, self.id, partition);
-                let reader = broker.log().offset_reader(caller, &name).await?;
+                let reader = broker.log().offset_reader(session, &name).await?;
                 let at = reader.locate(self.position).await?;
                 let all =
                     reader.with_isolation(Isolation::Uncommitted).locate(Position::First).await?;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_broker::{
-    Broker, Caller, MoveRequest, PartitionName, PartitionState, ReplacementDescription,
-    ReplacementState, ReplicaState, TopicState,
+    Broker, MoveRequest, PartitionName, PartitionState, ReplacementDescription, ReplacementState,
+    ReplicaState, Session, TopicState,
 };
 use duramen_report::objects::{ReplacementJson, TopicJson};
 use duramen_types::{MetadataIndex, NodeId, PartitionId, TopicId};
@@ -129,7 +129,7 @@ pub(super) async fn list(
     let _turn = context.shared.start_survey().await?;
     let is_match = list::searcher(query.search.as_deref());
     let is_wanted = |name: &str| is_match(name) && query.topic.as_ref().is_none_or(|it| it == name);
-    let own = context.broker.admin().topic_states(&context.caller, is_wanted)?;
+    let own = context.broker.admin().topic_states(&context.session, is_wanted)?;
     let mut places: Vec<(&str, u32)> = Vec::new();
     for topic in &own {
         let selected = (0..).zip(&topic.partitions).filter(|(id, state)| {
@@ -294,8 +294,8 @@ impl Question for States {
     const NAME: &str = "topics";
     type Answer = Vec<TopicState>;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Self::Answer> {
-        Ok(broker.admin().topic_states(caller, |name| self.0.contains(name))?)
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Self::Answer> {
+        Ok(broker.admin().topic_states(session, |name| self.0.contains(name))?)
     }
 }
 
@@ -317,7 +317,7 @@ pub(super) async fn move_replica(
         cancel: body.cancel,
         metadata_index: MetadataIndex::ZERO,
     };
-    let (topic, _) = context.broker.admin().move_replica(&context.caller, &request).await?;
+    let (topic, _) = context.broker.admin().move_replica(&context.session, &request).await?;
     topics::topic_json(&context, topic).await
 }
 
@@ -328,6 +328,6 @@ pub(super) async fn move_leader(
 ) -> Reply<NewLeader> {
     let (topic, partition): (String, _) = (context.path("topic")?, context.path("partition")?);
     let name = partition_name(&topic, TopicId::NIL, partition);
-    context.broker.admin().move_leader(&context.caller, &name, NodeId::new(body.to)).await?;
+    context.broker.admin().move_leader(&context.session, &name, NodeId::new(body.to)).await?;
     Ok(NewLeader { topic, partition, leader: body.to })
 }

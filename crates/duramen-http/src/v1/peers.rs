@@ -8,7 +8,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
-use duramen_broker::{Broker, BrokerError, Caller, ErrorCode, Relay};
+use duramen_broker::{Broker, BrokerError, ErrorCode, Relay, Session};
 use duramen_group::GroupName;
 use duramen_types::NodeId;
 use futures::future::{BoxFuture, join_all};
@@ -30,7 +30,7 @@ pub(super) trait Question: Serialize + DeserializeOwned + Send + Sync {
     fn answer(
         &self,
         broker: &Broker,
-        caller: &Caller,
+        session: &Session,
     ) -> impl Future<Output = Reply<Self::Answer>> + Send;
 
     fn timeout(&self) -> Duration {
@@ -53,13 +53,13 @@ impl<A> Survey<A> {
 
 impl Context {
     pub(super) async fn ask<Q: Question>(&self, node: NodeId, question: &Q) -> Reply<Q::Answer> {
-        let (broker, caller) = (&self.broker, &self.caller);
-        if node == broker.housekeeping().node_ids(caller)?.0 {
-            return Box::pin(question.answer(broker, caller)).await;
+        let (broker, session) = (&self.broker, &self.session);
+        if node == broker.housekeeping().node_ids(session)?.0 {
+            return Box::pin(question.answer(broker, session)).await;
         }
         let json = serde_json::to_string(question).map_err(ApiError::invalid)?;
         let asking =
-            broker.housekeeping().relay(caller, node, format!("{}\n{json}", Q::NAME).into());
+            broker.housekeeping().relay(session, node, format!("{}\n{json}", Q::NAME).into());
         let answer = match timeout(question.timeout(), asking).await {
             Ok(Err(BrokerError::NoLeader)) => {
                 return Err(ApiError::new(
@@ -74,7 +74,7 @@ impl Context {
 
     /// Asks all nodes at the same time. Fails only if this node's own answer is an error.
     pub(super) async fn ask_all<Q: Question>(&self, question: &Q) -> Reply<Survey<Q::Answer>> {
-        let (own, mut nodes) = self.broker.housekeeping().node_ids(&self.caller)?;
+        let (own, mut nodes) = self.broker.housekeeping().node_ids(&self.session)?;
         nodes.retain(|node| *node != own);
         nodes.insert(0, own);
         let asked: Vec<_> = nodes.iter().map(|node| self.ask(*node, question)).collect();
@@ -97,7 +97,7 @@ impl Context {
     ) -> Reply<Q::Answer> {
         let deadline = Instant::now() + limits::LEADER_WAIT;
         loop {
-            let answer = match self.broker.groups().find_coordinator(&self.caller, group).await {
+            let answer = match self.broker.groups().find_coordinator(&self.session, group).await {
                 Ok(coordinator) if Q::HAS_LARGE_ANSWER => {
                     let _turn = self.shared.start_survey().await?;
                     self.ask(coordinator.node.id, question).await
@@ -119,10 +119,10 @@ impl Context {
 pub(super) struct Answerer(pub(super) Weak<Broker>);
 
 impl Relay for Answerer {
-    fn answer(&self, caller: Caller, question: Bytes) -> BoxFuture<'_, Bytes> {
+    fn answer(&self, session: Session, question: Bytes) -> BoxFuture<'_, Bytes> {
         Box::pin(async move {
             let answer = match self.0.upgrade() {
-                Some(broker) => dispatch(&broker, &caller, &question).await,
+                Some(broker) => dispatch(&broker, &session, &question).await,
                 None => Err(BrokerError::ShuttingDown.into()),
             };
             answer.unwrap_or_else(|error| encode(&Err::<(), _>(error)))
@@ -130,7 +130,7 @@ impl Relay for Answerer {
     }
 }
 
-async fn dispatch(broker: &Broker, caller: &Caller, question: &[u8]) -> Reply<Bytes> {
+async fn dispatch(broker: &Broker, session: &Session, question: &[u8]) -> Reply<Bytes> {
     let (name, json) =
         str::from_utf8(question).ok().and_then(|it| it.split_once('\n')).unwrap_or_default();
     let answer = match name {
@@ -148,17 +148,17 @@ async fn dispatch(broker: &Broker, caller: &Caller, question: &[u8]) -> Reply<By
         reset::Apply::NAME => answer::<reset::Apply>,
         _ => return Err(ApiError::invalid("the node is too old for this request")),
     };
-    answer(broker, caller, json).await
+    answer(broker, session, json).await
 }
 
 fn answer<'a, Q: Question + 'static>(
     broker: &'a Broker,
-    caller: &'a Caller,
+    session: &'a Session,
     json: &'a str,
 ) -> BoxFuture<'a, Reply<Bytes>> {
     Box::pin(async move {
         let question: Q = serde_json::from_str(json).map_err(ApiError::invalid)?;
-        Ok(encode(&question.answer(broker, caller).await))
+        Ok(encode(&question.answer(broker, session).await))
     })
 }
 

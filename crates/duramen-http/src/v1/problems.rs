@@ -1,6 +1,6 @@
 //! Finds the current problems of the cluster, with the checks of `duramen doctor`.
 
-use duramen_broker::{Broker, Caller, ErrorCode, Operation, Resource};
+use duramen_broker::{Broker, ErrorCode, Operation, Resource, Session};
 use duramen_report::doctor::{
     self, DeadLetterReport, FindingsJson, NodeReport, PartitionReport, SurveyedNode,
 };
@@ -25,7 +25,7 @@ pub(super) struct Diagnosis {
 }
 
 pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<FindingsJson> {
-    context.broker.gate().authorize(&context.caller, Operation::Describe, Resource::Cluster)?;
+    context.session.authorize(Operation::Describe, Resource::Cluster)?;
     let _turn = context.shared.start_survey().await?;
     let surveying = async {
         let first = survey(&context).await?;
@@ -80,9 +80,9 @@ impl Question for Diagnose {
     const NAME: &str = "diagnose";
     type Answer = Diagnosis;
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<Diagnosis> {
-        let own = broker.admin().describe_node(caller, true).await?;
-        let cluster = broker.admin().describe_cluster(caller, MetadataIndex::ZERO).await?;
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<Diagnosis> {
+        let own = broker.admin().describe_node(session, true).await?;
+        let cluster = broker.admin().describe_cluster(session, MetadataIndex::ZERO).await?;
         let partition = |it: duramen_broker::PartitionReport| PartitionReport {
             id: it.id.get(),
             replicas: ids(&it.replicas),

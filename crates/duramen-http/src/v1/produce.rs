@@ -6,7 +6,6 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use duramen_auth::QuotaKind;
 use duramen_broker::{Operation, PlainRecord, ProducePayload, ProduceRequest, Resource};
 use duramen_types::{MetadataIndex, PartitionId, TopicId};
 use schemars::JsonSchema;
@@ -82,11 +81,7 @@ struct StoredRecord {
 
 pub(super) fn authorize(context: &Context) -> Reply<()> {
     let topic: String = context.path("topic")?;
-    Ok(context.broker.gate().authorize(
-        &context.caller,
-        Operation::Write,
-        Resource::Topic(&topic),
-    )?)
+    Ok(context.session.authorize(Operation::Write, Resource::Topic(&topic))?)
 }
 
 pub(super) async fn raw(context: Context, query: RawQuery, Raw(value): Raw) -> Reply<Stored> {
@@ -135,8 +130,8 @@ fn decode(text: Option<String>, encoding: Option<String>) -> Reply<Option<Bytes>
 }
 
 async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> Reply<Stored> {
-    let (broker, caller, topic): (_, _, String) =
-        (&context.broker, &context.caller, context.path("topic")?);
+    let (broker, session, topic): (_, _, String) =
+        (&context.broker, &context.session, context.path("topic")?);
     let mut parts = BTreeMap::<_, (Vec<usize>, Vec<PlainRecord>)>::new();
     for (index, (partition, record)) in records.into_iter().enumerate() {
         let part = parts.entry(partition).or_default();
@@ -146,13 +141,14 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
     if let Some((highest @ Some(_), _)) = parts.last_key_value() {
         select(&*context.topic(&topic)?, *highest)?;
     }
-    // The query may have the key.
+    // The request is admitted as a whole, before any part is stored. The query may have the key.
     let bytes = context.body.len() + context.query.len();
-    broker.gate().pass_quota(caller, QuotaKind::ProduceBytes, bytes).await?;
+    session.writes().admit(bytes).await?;
+    let session = &session.self_metered();
     let mut places = BTreeMap::new();
     for (partition, (indexes, records)) in parts {
         let Some(partition) = partition else {
-            let published = broker.log().publish(caller, &topic, records).await?.into_iter();
+            let published = broker.log().publish(session, &topic, records).await?.into_iter();
             places.extend(
                 indexes.into_iter().zip(published.map(|it| (it.partition.get(), it.offset.get()))),
             );
@@ -168,7 +164,7 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
             refused_for: Duration::ZERO,
             metadata_index: MetadataIndex::ZERO,
         };
-        let first = broker.log().produce_anywhere(caller, request).await?.base_offset.get();
+        let first = broker.log().produce_anywhere(session, request).await?.base_offset.get();
         places.extend(indexes.into_iter().zip((first..).map(|offset| (partition, offset))));
     }
     let stored = |(partition, offset)| StoredRecord { topic: topic.clone(), partition, offset };

@@ -100,7 +100,7 @@ pub(super) fn definitions(context: &Context) -> Reply<Vec<QueueDefinition>> {
     let mut all: Vec<QueueDefinition> = Vec::new();
     loop {
         let after = all.last().map_or("", |queue| &queue.name);
-        let (page, has_more) = context.broker.queues().list_queues(&context.caller, after)?;
+        let (page, has_more) = context.broker.queues().list_queues(&context.session, after)?;
         all.extend(page);
         if !has_more {
             return Ok(all);
@@ -111,7 +111,7 @@ pub(super) fn definitions(context: &Context) -> Reply<Vec<QueueDefinition>> {
 pub(super) async fn rows(context: &Context, queues: Vec<QueueDefinition>) -> Vec<QueueRow> {
     let deadline = Instant::now() + limits::QUEUES_TIMEOUT;
     let described = queues.into_iter().enumerate().map(|(index, queue)| async move {
-        let describing = context.broker.queues().describe_queue(&context.caller, &queue.name);
+        let describing = context.broker.queues().describe_queue(&context.session, &queue.name);
         let summaries = timeout_at(deadline, describing).await.ok().and_then(Result::ok);
         (index, row(queue, summaries.as_deref()))
     });
@@ -145,8 +145,8 @@ fn topics(topics: Vec<(String, u32)>) -> Vec<QueueTopic> {
 
 pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<QueueJson> {
     let name: String = context.path("queue")?;
-    let (mut queue, _) = context.broker.queues().find_queue(&context.caller, &name).await?;
-    let summaries = context.broker.queues().describe_queue(&context.caller, &name).await?;
+    let (mut queue, _) = context.broker.queues().find_queue(&context.session, &name).await?;
+    let summaries = context.broker.queues().describe_queue(&context.session, &name).await?;
     let settings = SETTINGS.map(|setting| {
         let value = queue.settings.remove(setting.name);
         ConfigJson {

@@ -98,7 +98,7 @@ pub(super) async fn read(context: Context, mut query: ReadQuery, _: Nothing) -> 
         (_, Some(since)) => Position::Timestamp(since),
         _ => Position::First,
     };
-    let slot = context.shared.start_read(context.caller.name())?;
+    let slot = context.shared.start_read(context.session.name())?;
     let mut cursors = Vec::new();
     for (partition, found) in context.locate(&topic, &partitions, position).await? {
         let next = match (&resumed, query.offset) {
@@ -182,7 +182,7 @@ fn parse_position(text: &str) -> Option<BTreeMap<u32, u64>> {
 
 fn open_topic(context: &Context) -> Reply<Arc<Topic>> {
     let name: String = context.path("topic")?;
-    context.broker.gate().authorize(&context.caller, Operation::Read, Resource::Topic(&name))?;
+    context.session.authorize(Operation::Read, Resource::Topic(&name))?;
     context.topic(&name)
 }
 
@@ -200,7 +200,7 @@ pub(super) async fn value(context: Context, _: Nothing, _: Nothing) -> Reply<Raw
 
 async fn find(context: &Context) -> Reply<PlainRecord> {
     let (topic, offset) = (open_topic(context)?, context.path("offset")?);
-    let _slot = context.shared.start_read(context.caller.name())?;
+    let _slot = context.shared.start_read(context.session.name())?;
     let found = scan::record_at(context, &topic, context.path("partition")?, offset).await?;
     found.ok_or_else(|| {
         ApiError::new(ErrorCode::OffsetOutOfRange, format!("there is no record at offset {offset}"))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use duramen_broker::limits::COMMIT_OFFSETS_MAX;
-use duramen_broker::{Broker, BrokerError, Caller, ErrorCode, Position};
+use duramen_broker::{Broker, BrokerError, ErrorCode, Position, Session};
 use duramen_group::{MemberEpoch, OffsetCommit, Refusal};
 use duramen_metadata::Topic;
 use duramen_report::objects::GroupJson;
@@ -150,7 +150,7 @@ async fn plan(context: &Context, name: &str, to: &Target, scope: &Reset) -> Repl
         Target::Shift(by) => (reset::Target::Shift(*by), Position::First),
     };
     for (name, committed) in committed(context, group, scope)? {
-        let topic = context.broker.queues().known_topic(&context.caller, &name)?;
+        let topic = context.broker.queues().known_topic(&context.session, &name)?;
         let mut aims = BTreeMap::new();
         for (&partition, now) in &committed {
             let known = reset::Partition {
@@ -233,12 +233,12 @@ impl Question for Apply {
     const NAME: &str = "reset";
     type Answer = ();
 
-    async fn answer(&self, broker: &Broker, caller: &Caller) -> Reply<()> {
+    async fn answer(&self, broker: &Broker, session: &Session) -> Reply<()> {
         let (plan, name) = (&self.plan, group_name(&self.plan.group)?);
         let commit = |step: &Step| {
             let partition = PartitionId::new(step.partition);
             let partition =
-                broker.groups().group_partition(caller, &step.topic, TopicId::NIL, partition)?;
+                broker.groups().group_partition(session, &step.topic, TopicId::NIL, partition)?;
             if partition.topic.to_string() != step.topic_id {
                 let text =
                     format!("topic {} was deleted and created again since the plan", step.topic);
@@ -250,7 +250,7 @@ impl Question for Apply {
         };
         let commits = plan.partitions.iter().map(commit).collect::<Reply<Vec<_>>>()?;
         if !self.force {
-            let group = match broker.groups().describe_group(caller, &name).await {
+            let group = match broker.groups().describe_group(session, &name).await {
                 Err(BrokerError::Group(Refusal::UnknownGroup)) => None,
                 described => Some(described?.0),
             };
@@ -267,7 +267,7 @@ impl Question for Apply {
             }
         }
         let fence = plan.fence.filter(|_| !self.force).map(MemberEpoch::new);
-        broker.groups().reset_offsets(caller, &name, commits, fence).await?;
+        broker.groups().reset_offsets(session, &name, commits, fence).await?;
         Ok(())
     }
 

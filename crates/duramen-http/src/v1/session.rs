@@ -66,7 +66,7 @@ impl Sessions {
         broker: &Broker,
         remote: &Remote,
         headers: &HeaderMap,
-    ) -> Result<Option<Caller>, BrokerError> {
+    ) -> Result<Option<duramen_broker::Session>, BrokerError> {
         let Some(earlier) = sent_token(broker, headers).and_then(|hash| self.find(hash)) else {
             return Ok(None);
         };
@@ -119,7 +119,7 @@ fn sent_token(broker: &Broker, headers: &HeaderMap) -> Option<Digest> {
     Some(Digest::of(token.as_bytes()))
 }
 
-fn session(broker: &Broker, caller: &Caller) -> Session {
+fn session(broker: &Broker, caller: &duramen_broker::Session) -> Session {
     let (mode, node) = (broker.gate().security_mode(), broker.identify());
     Session {
         security: match mode {
@@ -128,21 +128,21 @@ fn session(broker: &Broker, caller: &Caller) -> Session {
             Mode::Enforce => "enforce",
         },
         user: (!caller.is_anonymous()).then(|| caller.name().to_owned()),
-        admin: mode == Mode::Off || broker.gate().is_admin(caller),
+        admin: mode == Mode::Off || caller.is_admin(),
         needs_login: mode == Mode::Enforce && caller.is_anonymous(),
         node: node.node_id,
         version: node.version,
     }
 }
 
-fn with_cookie(broker: &Broker, caller: &Caller, token: &str) -> WithCookie {
+fn with_cookie(broker: &Broker, caller: &duramen_broker::Session, token: &str) -> WithCookie {
     let seconds = if token.is_empty() { 0 } else { limits::SESSION_LIFE.as_secs() };
     let rules = format!("Max-Age={seconds}; Path=/; Secure; HttpOnly; SameSite=Strict");
     WithCookie(session(broker, caller), format!("{}={token}; {rules}", cookie_name(broker)))
 }
 
 pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<Session> {
-    Ok(session(&context.broker, &context.caller))
+    Ok(session(&context.broker, &context.session))
 }
 
 pub(super) async fn log_in(context: Context, _: Nothing, body: Credentials) -> Reply<WithCookie> {
@@ -160,13 +160,14 @@ pub(super) async fn log_in(context: Context, _: Nothing, body: Credentials) -> R
     shared.env.random.fill(&mut token.0);
     let token = token.to_hex();
     shared.sessions.remove(sent_token(broker, &context.headers));
-    shared.sessions.add(Digest::of(token.as_bytes()), caller.clone());
+    shared.sessions.add(Digest::of(token.as_bytes()), caller.caller().clone());
     Ok(with_cookie(broker, &caller, &token))
 }
 
 pub(super) async fn log_out(context: Context, _: Nothing, _: Nothing) -> Reply<WithCookie> {
     context.shared.sessions.remove(sent_token(&context.broker, &context.headers));
-    Ok(with_cookie(&context.broker, &Caller::default(), ""))
+    let anonymous = context.broker.gate().anonymous(context.remote.address);
+    Ok(with_cookie(&context.broker, &anonymous, ""))
 }
 
 impl Output for WithCookie {

@@ -68,7 +68,7 @@ pub(super) struct TopicChange {
 
 pub(super) async fn list(context: Context, query: ListQuery, _: Nothing) -> Reply<TopicList> {
     let (names, page) =
-        query.page(context.broker.topics().topic_ids(&context.caller)?, |it| &it.0)?;
+        query.page(context.broker.topics().topic_ids(&context.session)?, |it| &it.0)?;
     let _turn = context.shared.start_survey().await?;
     let (topics, nodes_missing) =
         merged(&context, names.into_iter().map(|it| it.0).collect()).await?;
@@ -97,8 +97,11 @@ fn row(MergedTopic { name, replication_factor, rates, partitions }: MergedTopic)
 
 pub(super) async fn get(context: Context, _: Nothing, _: Nothing) -> Reply<TopicJson> {
     let name: String = context.path("topic")?;
-    let (topic, _) =
-        context.broker.topics().describe_topic(&context.caller, &name, MetadataIndex::ZERO).await?;
+    let (topic, _) = context
+        .broker
+        .topics()
+        .describe_topic(&context.session, &name, MetadataIndex::ZERO)
+        .await?;
     topic_json(&context, topic).await
 }
 
@@ -110,13 +113,13 @@ pub(super) async fn create(context: Context, _: Nothing, body: NewTopic) -> Repl
         settings: body.config,
         ..TopicRequest::default()
     };
-    let (topic, _) = context.broker.topics().create_topic(&context.caller, request, false).await?;
+    let (topic, _) = context.broker.topics().create_topic(&context.session, request, false).await?;
     topic_json(&context, topic).await
 }
 
 pub(super) async fn alter(context: Context, _: Nothing, body: TopicChange) -> Reply<TopicJson> {
-    let (broker, caller, name): (_, _, String) =
-        (&context.broker, &context.caller, context.path("topic")?);
+    let (broker, session, name): (_, _, String) =
+        (&context.broker, &context.session, context.path("topic")?);
     let TopicChange { set, unset, replication_factor, partitions } = body;
     let growth = partitions.map(|total| PartitionsRequest {
         name: name.clone(),
@@ -126,27 +129,27 @@ pub(super) async fn alter(context: Context, _: Nothing, body: TopicChange) -> Re
     let has_edit = !set.is_empty() || !unset.is_empty() || replication_factor.is_some();
     if let Some(growth) = growth.clone().filter(|_| has_edit) {
         // An invalid request must not change the settings either.
-        broker.topics().add_partitions(caller, growth, true).await?;
+        broker.topics().add_partitions(session, growth, true).await?;
     }
     let mut index = MetadataIndex::ZERO;
     if has_edit {
         let replication_factor = replication_factor.unwrap_or(0);
         let edit = TopicEdit { name: name.clone(), set, unset, replication_factor };
-        let (topic, changed) = broker.topics().alter_topic(caller, &edit, false).await?;
+        let (topic, changed) = broker.topics().alter_topic(session, &edit, false).await?;
         if growth.is_none() {
             return topic_json(&context, topic).await;
         }
         index = changed;
     }
     if let Some(growth) = growth {
-        index = broker.topics().add_partitions(caller, growth, false).await?;
+        index = broker.topics().add_partitions(session, growth, false).await?;
     }
-    topic_json(&context, broker.topics().describe_topic(caller, &name, index).await?.0).await
+    topic_json(&context, broker.topics().describe_topic(session, &name, index).await?.0).await
 }
 
 pub(super) async fn delete(context: Context, _: Nothing, _: Nothing) -> Reply<Deleted> {
     let deleted: String = context.path("topic")?;
-    context.broker.topics().delete_topic(&context.caller, &deleted, TopicId::NIL).await?;
+    context.broker.topics().delete_topic(&context.session, &deleted, TopicId::NIL).await?;
     Ok(Deleted { deleted })
 }
 

@@ -61,8 +61,11 @@ pub(super) async fn describe_acls(
     _: &RequestHeader,
     filter: DescribeAclsRequest,
 ) -> DescribeAclsResponse {
-    let access =
-        context.broker.users().access(&context.caller, Operation::Describe).map_err(access_failure);
+    let access = context
+        .broker
+        .users()
+        .access(&context.session, Operation::Describe)
+        .map_err(access_failure);
     let mut resources = BTreeMap::<_, Vec<_>>::new();
     let all = access.iter().flat_map(|access| access.acls().iter());
     for acl in all.filter(|acl| matches(&filter, acl)).map(encode) {
@@ -89,7 +92,7 @@ pub(super) async fn create_acls(
     request: CreateAclsRequest,
 ) -> CreateAclsResponse {
     let access =
-        context.broker.users().access(&context.caller, Operation::Alter).map_err(access_failure);
+        context.broker.users().access(&context.session, Operation::Alter).map_err(access_failure);
     let acls: Vec<_> =
         request.creations.iter().map(|it| access.clone().and_then(|_| decode(it))).collect();
     let added = change(context, Change::AddAcls, acls.iter().flatten().cloned().collect()).await;
@@ -122,8 +125,11 @@ async fn delete(
     context: &Context,
     filters: &[AclFilter],
 ) -> Result<Vec<DeleteAclsFilterResult>, Failure> {
-    let access =
-        context.broker.users().access(&context.caller, Operation::Alter).map_err(access_failure)?;
+    let access = context
+        .broker
+        .users()
+        .access(&context.session, Operation::Alter)
+        .map_err(access_failure)?;
     if filters.len() > ACL_FILTERS_MAX {
         return Err(invalid(&format!("a request has at most {ACL_FILTERS_MAX} filters")));
     }
@@ -153,7 +159,7 @@ async fn change(
     context
         .broker
         .users()
-        .change_access(&context.caller, command(acls))
+        .change_access(&context.session, command(acls))
         .await
         .map_err(access_failure)
 }

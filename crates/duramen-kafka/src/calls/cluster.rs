@@ -21,7 +21,7 @@ pub(super) async fn describe_cluster(
 ) -> DescribeClusterResponse {
     let endpoint_type = request.endpoint_type;
     let includes_operations = request.include_cluster_authorized_operations;
-    let cluster = match context.broker.topics().cluster_routes(&context.caller()) {
+    let cluster = match context.broker.topics().cluster_routes(&context.session()) {
         Ok(cluster) => cluster,
         Err(error) => {
             return DescribeClusterResponse {
@@ -59,7 +59,7 @@ pub(super) async fn describe_log_dirs(
     _: &RequestHeader,
     request: DescribeLogDirsRequest,
 ) -> DescribeLogDirsResponse {
-    let sizes = match context.broker.admin().replica_sizes(&context.caller()) {
+    let sizes = match context.broker.admin().replica_sizes(&context.session()) {
         Ok(sizes) => sizes,
         Err(error) => {
             return DescribeLogDirsResponse {
@@ -97,7 +97,7 @@ pub(super) async fn elect_leaders(
     header: &RequestHeader,
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
-    let caller = context.caller();
+    let session = context.session();
     // Version 0 has error codes only for partitions, and the broker checks each of them.
     if header.version > 0
         && let Err(error) = context.authorize(Operation::Alter, Resource::Cluster)
@@ -107,7 +107,7 @@ pub(super) async fn elect_leaders(
     let is_for_all = request.topic_partitions.is_none();
     let asked = match request.topic_partitions {
         Some(asked) => asked,
-        None => match context.broker.topics().list_topics(&caller, MetadataIndex::ZERO).await {
+        None => match context.broker.topics().list_topics(&session, MetadataIndex::ZERO).await {
             Ok((topics, _)) => topics.into_iter().map(all_partitions).collect(),
             Err(error) => {
                 let error_code = admin_code(&error);
@@ -122,7 +122,7 @@ pub(super) async fn elect_leaders(
             let partition = PartitionId::new(u32::try_from(partition_id).unwrap_or(u32::MAX));
             let elected = match request.election_type {
                 UNCLEAN => Ok(false),
-                _ => context.broker.admin().elect_preferred(&caller, (&topic, partition)).await,
+                _ => context.broker.admin().elect_preferred(&session, (&topic, partition)).await,
             };
             let (error_code, error_message) = match elected {
                 Ok(true) => (code::NONE, None),
@@ -163,8 +163,8 @@ pub(super) async fn alter_partition_reassignments(
             let partition = PartitionId::new(u32::try_from(partition_index).unwrap_or(u32::MAX));
             let node = |id: i32| NodeId::new(u64::try_from(id).unwrap_or(u64::MAX));
             let nodes: Option<Vec<_>> = replicas.map(|ids| ids.into_iter().map(node).collect());
-            let (caller, place) = (context.caller(), (name.as_str(), partition));
-            let moved = context.broker.admin().reassign(&caller, place, nodes.as_deref()).await;
+            let (session, place) = (context.session(), (name.as_str(), partition));
+            let moved = context.broker.admin().reassign(&session, place, nodes.as_deref()).await;
             partitions.push(ReassignablePartitionResponse {
                 partition_index,
                 error_code: moved.as_ref().err().map_or(code::NONE, admin_code),
@@ -183,7 +183,7 @@ pub(super) async fn list_partition_reassignments(
 ) -> ListPartitionReassignmentsResponse {
     let listed = async {
         context.authorize(Operation::Describe, Resource::Cluster)?;
-        context.broker.topics().list_topics(&context.caller, MetadataIndex::ZERO).await
+        context.broker.topics().list_topics(&context.session, MetadataIndex::ZERO).await
     };
     let topics = match listed.await {
         Ok((topics, _)) => topics,

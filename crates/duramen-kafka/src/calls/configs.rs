@@ -118,18 +118,21 @@ async fn find_settings(
     context: &Context,
     resource: &DescribeConfigsResource,
 ) -> Result<Vec<Setting>, Failure> {
-    let (caller, name) = (context.caller(), resource.resource_name.as_str());
+    let (session, name) = (context.session(), resource.resource_name.as_str());
     authorize(context, Operation::DescribeConfigs, resource.resource_type, name)?;
     match resource.resource_type {
         TOPIC => {
-            let found = context.broker.topics().topic_settings(&caller, name);
+            let found = context.broker.topics().topic_settings(&session, name);
             found.map(|topic| settings::of_topic(&topic)).map_err(|error| failure(&error))
         }
         // An empty name stands for the cluster-wide dynamic settings. There are none.
         NODE if name.is_empty() => Ok(Vec::new()),
         NODE => {
-            let cluster =
-                context.broker.topics().cluster_routes(&caller).map_err(|error| failure(&error))?;
+            let cluster = context
+                .broker
+                .topics()
+                .cluster_routes(&session)
+                .map_err(|error| failure(&error))?;
             let own = cluster.nodes.iter().find(|node| node.id == cluster.this_node);
             let id = node_id(cluster.this_node);
             if name != id.to_string() {
@@ -155,7 +158,7 @@ async fn find_settings(
             let queue = context
                 .broker
                 .queues()
-                .known_queue(&caller, name)
+                .known_queue(&session, name)
                 .map_err(|error| failure(&error))?;
             Ok(settings::of_group(queue.as_deref()))
         }
@@ -207,7 +210,7 @@ async fn alter(
     plan: impl FnOnce(&[Setting]) -> Result<Changes, Failure> + Send,
     validate_only: bool,
 ) -> AlterConfigsResourceResponse {
-    let (caller, name) = (context.caller(), resource_name.as_str());
+    let (session, name) = (context.session(), resource_name.as_str());
     let altered = async {
         authorize(context, Operation::AlterConfigs, resource_type, name)?;
         if resource_type == GROUP {
@@ -219,11 +222,11 @@ async fn alter(
             let reason = "only topics and groups have settings that clients can change";
             return Err((code::INVALID_REQUEST, reason.to_owned()));
         }
-        let found = context.broker.topics().topic_settings(&caller, name);
+        let found = context.broker.topics().topic_settings(&session, name);
         let topic = found.map_err(|error| failure(&error))?;
         let (set, unset) = plan(&settings::of_topic(&topic))?;
         let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
-        let altered = context.broker.topics().alter_topic(&caller, &edit, validate_only).await;
+        let altered = context.broker.topics().alter_topic(&session, &edit, validate_only).await;
         altered.map(drop).map_err(|error| failure(&error))
     };
     let (error_code, error_message) = error_fields(&altered.await);

@@ -44,7 +44,7 @@ pub(super) async fn heartbeat(
         Err(failure) => return refused(failure),
     };
     let member = beat.member.as_str().to_owned();
-    let answer = context.broker.groups().heartbeat_consumer(&context.caller(), beat).await;
+    let answer = context.broker.groups().heartbeat_consumer(&context.session(), beat).await;
     let ConsumerAnswer { epoch: current, assigned } = match answer {
         Ok(answer) => answer,
         Err(error) => return refused(failure(&error)),
@@ -160,7 +160,7 @@ pub(super) async fn describe(
     for group_id in group_ids {
         let found = match GroupName::new(&group_id) {
             Some(group) => {
-                context.broker.groups().describe_consumer(&context.caller(), &group).await
+                context.broker.groups().describe_consumer(&context.session(), &group).await
             }
             None => Err(BrokerError::Group(Refusal::UnknownGroup)),
         };

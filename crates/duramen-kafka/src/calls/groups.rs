@@ -33,7 +33,7 @@ pub(super) fn find(context: &Context, topic: &str, partition: i32) -> Result<Top
     // A negative number maps to a partition that does not exist.
     let partition = PartitionId::new(partition.cast_unsigned());
     let found =
-        context.broker.groups().group_partition(&context.caller, topic, TopicId::NIL, partition);
+        context.broker.groups().group_partition(&context.session, topic, TopicId::NIL, partition);
     found.map_err(|error| match error {
         BrokerError::Denied { .. } | BrokerError::Unauthenticated { .. } => group_code(&error),
         _ => code::UNKNOWN_TOPIC_OR_PARTITION,
@@ -104,15 +104,16 @@ async fn commit(
     let member = MemberId::new(&request.member_id);
     let instance = request.group_instance_id.as_deref().and_then(InstanceId::new);
     let generation = request.generation_id_or_member_epoch;
-    let (caller, who) = (context.caller(), (member.as_ref(), instance.as_ref(), generation));
+    let (session, who) = (context.session(), (member.as_ref(), instance.as_ref(), generation));
     for part in cleared.chunks(duramen_broker::limits::COMMIT_OFFSETS_MAX) {
-        let done = context.broker.groups().clear_offsets(&caller, &group, who, part.to_vec()).await;
+        let done =
+            context.broker.groups().clear_offsets(&session, &group, who, part.to_vec()).await;
         done.map_err(|error| group_code(&error))?;
     }
     let mut refused = BTreeMap::new();
     for part in offsets.chunks(duramen_broker::limits::COMMIT_OFFSETS_MAX) {
         let committed =
-            context.broker.groups().commit_classic(&caller, &group, who, part.to_vec()).await;
+            context.broker.groups().commit_classic(&session, &group, who, part.to_vec()).await;
         refused.extend(committed.map_err(|error| group_code(&error))?);
     }
     Ok(refused)
@@ -190,13 +191,13 @@ async fn read_offsets(
     require_stable: bool,
 ) -> Result<Offsets, BrokerError> {
     let Some(group) = GroupName::new(group) else { return Ok(Offsets::new()) };
-    let (broker, caller) = (&context.broker, context.caller());
+    let (broker, session) = (&context.broker, context.session());
     // In this order, the offsets include each transaction that has ended before the first call.
     let unstable = match require_stable {
-        true => broker.groups().unstable_offsets(&caller, &group).await?,
+        true => broker.groups().unstable_offsets(&session, &group).await?,
         false => BTreeSet::new(),
     };
-    let committed = broker.groups().committed_offsets(&caller, &group, partitions).await?;
+    let committed = broker.groups().committed_offsets(&session, &group, partitions).await?;
     let committed = committed.into_iter().map(|(id, offset)| (id, Some(offset)));
     Ok(committed.chain(unstable.into_iter().map(|id| (id, None))).collect())
 }
@@ -263,7 +264,7 @@ pub(super) async fn offset_delete(
     };
     let found: Vec<_> = request.topics.iter().map(find_all).collect();
     let asked = found.iter().flatten().filter_map(|(_, id)| id.ok()).collect();
-    let deleted = context.broker.groups().delete_offsets(&context.caller(), &group, asked).await;
+    let deleted = context.broker.groups().delete_offsets(&context.session(), &group, asked).await;
     let in_use: BTreeSet<TopicPartition> = match deleted {
         Ok(refused) => refused.into_iter().map(|(partition, _)| partition).collect(),
         Err(error) => return refused(group_code(&error)),
@@ -299,7 +300,7 @@ pub(super) async fn list_groups(
     request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     let refused = |error_code| ListGroupsResponse { error_code, ..Default::default() };
-    let list = match context.broker.groups().list_groups(&context.caller()) {
+    let list = match context.broker.groups().list_groups(&context.session()) {
         // Clients combine the lists of all nodes, and cannot notice that groups are missing.
         Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
@@ -338,7 +339,7 @@ pub(super) async fn describe_groups(
     for group_id in group_ids {
         let found = match GroupName::new(&group_id) {
             Some(group) => {
-                context.broker.groups().describe_classic(&context.caller(), &group).await
+                context.broker.groups().describe_classic(&context.session(), &group).await
             }
             None => Err(BrokerError::Group(Refusal::UnknownGroup)),
         };
@@ -402,10 +403,10 @@ fn described(
 async fn delete_group(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
     let may_delete_queue = context.allows(Operation::Delete, Resource::Queue(group.as_str()));
     if may_delete_queue && !context.allows(Operation::Delete, Resource::Group(group.as_str())) {
-        context.broker.groups().check_coordinator(&context.caller, group).await?;
+        context.broker.groups().check_coordinator(&context.session, group).await?;
         return share::admin::delete(context, group).await;
     }
-    match context.broker.groups().delete_group(&context.caller(), group).await {
+    match context.broker.groups().delete_group(&context.session(), group).await {
         Err(BrokerError::Group(Refusal::UnknownGroup)) if may_delete_queue => {
             share::admin::delete(context, group).await
         }

@@ -60,14 +60,14 @@ async fn coordinator(context: &Context, key: String, kind: i8) -> Coordinator {
         error_code,
         error_message: Some(reason),
     };
-    let (broker, caller) = (&context.broker, context.caller());
+    let (broker, session) = (&context.broker, context.session());
     let found = match (kind, GroupName::new(&key), TransactionalId::new(&key)) {
-        (OF_GROUP, Some(group), _) => broker.groups().find_coordinator(&caller, &group).await,
+        (OF_GROUP, Some(group), _) => broker.groups().find_coordinator(&session, &group).await,
         (OF_GROUP, None, _) => {
             return refused(key, code::INVALID_GROUP_ID, "the group's name is invalid".into());
         }
         (OF_TRANSACTION, _, Some(id)) => {
-            broker.transactions().find_transaction_coordinator(&caller, &id).await
+            broker.transactions().find_transaction_coordinator(&session, &id).await
         }
         (OF_TRANSACTION, _, None) => {
             return refused(key, code::INVALID_REQUEST, "the transactional id is invalid".into());
@@ -181,7 +181,7 @@ async fn join(
     let is_consumer = request.protocol_type == consumer::CONSUMER;
     let keeps = match request.protocols.first() {
         Some(protocol) if is_consumer && !request.protocols.iter().any(is_eager) => {
-            consumer::owned_partitions(&context.broker, &context.caller(), &protocol.metadata)
+            consumer::owned_partitions(&context.broker, &context.session(), &protocol.metadata)
         }
         _ => Default::default(),
     };
@@ -217,7 +217,7 @@ async fn join(
         confirms_id: header.version >= 4,
         can_skip_assignment: header.version >= 9,
     };
-    let joined = context.broker.groups().join_classic(&context.caller(), &group, join).await;
+    let joined = context.broker.groups().join_classic(&context.session(), &group, join).await;
     joined.map_err(|error| failed(&error))
 }
 
@@ -250,7 +250,7 @@ pub(super) async fn sync_group(
     };
     let assigned = |it: SyncGroupRequestAssignment| {
         let partitions =
-            consumer::assigned_partitions(&context.broker, &context.caller(), &it.assignment);
+            consumer::assigned_partitions(&context.broker, &context.session(), &it.assignment);
         let assigned = Assigned { assignment: Arc::from(&it.assignment[..]), partitions };
         Some((MemberId::new(&it.member_id)?, assigned))
     };
@@ -263,7 +263,7 @@ pub(super) async fn sync_group(
         protocol: request.protocol_name.map(Arc::from),
         assignments: request.assignments.into_iter().filter_map(assigned).collect(),
     };
-    match context.broker.groups().sync_classic(&context.caller(), &group, sync).await {
+    match context.broker.groups().sync_classic(&context.session(), &group, sync).await {
         Ok(synced) => SyncGroupResponse {
             protocol_type: Some(synced.protocol_type.to_string()),
             protocol_name: Some(synced.protocol.to_string()),
@@ -287,9 +287,9 @@ pub(super) async fn heartbeat(
         let member = MemberId::new(&request.member_id).ok_or(code::UNKNOWN_MEMBER_ID)?;
         let instance = instance_id(request.group_instance_id.as_deref());
         let who = (&member, instance.as_ref());
-        let (caller, generation) = (context.caller(), request.generation_id);
+        let (session, generation) = (context.session(), request.generation_id);
         let heard =
-            context.broker.groups().heartbeat_classic(&caller, &group, who, generation).await;
+            context.broker.groups().heartbeat_classic(&session, &group, who, generation).await;
         heard.map_err(|error| group_code(&error))
     };
     let error_code = heard.await.err().unwrap_or(code::NONE);
@@ -315,7 +315,7 @@ pub(super) async fn leave_group(
         (MemberId::new(&it.member_id), instance_id(it.group_instance_id.as_deref()))
     };
     let ids: Vec<_> = leaving.iter().map(id).collect();
-    let left = match context.broker.groups().leave_classic(&context.caller(), &group, &ids).await {
+    let left = match context.broker.groups().leave_classic(&context.session(), &group, &ids).await {
         Ok(left) => left,
         Err(error) => return refused(group_code(&error)),
     };

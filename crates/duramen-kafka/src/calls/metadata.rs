@@ -21,9 +21,9 @@ pub(super) async fn metadata(
     header: &RequestHeader,
     request: MetadataRequest,
 ) -> MetadataResponse {
-    let caller = context.caller();
+    let session = context.session();
     // Without brokers in the response, clients ask another node.
-    let Ok(cluster) = context.broker.topics().cluster_routes(&caller) else {
+    let Ok(cluster) = context.broker.topics().cluster_routes(&session) else {
         return MetadataResponse::default();
     };
     // In the oldest version, an empty list stands for all topics.
@@ -33,7 +33,7 @@ pub(super) async fn metadata(
             let asked = topics.into_iter().map(|it| (it.name.unwrap_or_default(), it.topic_id));
             distinct(asked.collect(), Clone::clone)
         }
-        _ => context.broker.topics().topic_ids(&caller).unwrap_or_default(),
+        _ => context.broker.topics().topic_ids(&session).unwrap_or_default(),
     };
     let creates = context.options.auto_create_topics
         && !all
@@ -61,8 +61,8 @@ async fn find(
     asked: &[(String, TopicId)],
     creates: bool,
 ) -> Vec<Result<TopicRoutes, BrokerError>> {
-    let caller = context.caller();
-    let mut found = match context.broker.topics().topic_routes(&caller, asked).await {
+    let session = context.session();
+    let mut found = match context.broker.topics().topic_routes(&session, asked).await {
         Ok(found) => found,
         // This node is no longer ready.
         Err(_) => return asked.iter().map(|_| Err(BrokerError::NoLeader)).collect(),
@@ -79,9 +79,9 @@ async fn find(
             partitions: context.options.default_partitions,
             ..NewTopic::default()
         };
-        let created = context.broker.topics().create_topic(&caller, new, false).await;
+        let created = context.broker.topics().create_topic(&session, new, false).await;
         // Another client may have created it in the meantime.
-        let again = context.broker.topics().topic_routes(&caller, &[(name.clone(), *id)]).await;
+        let again = context.broker.topics().topic_routes(&session, &[(name.clone(), *id)]).await;
         let again = again.map(|mut again| again.pop());
         *routes = match (again, created) {
             (Ok(Some(Ok(routes))), _) => Ok(routes),
@@ -168,7 +168,7 @@ pub(super) async fn describe_topic_partitions(
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let mut asked: Asked = if request.topics.is_empty() {
-        context.broker.topics().topic_ids(&context.caller()).unwrap_or_default()
+        context.broker.topics().topic_ids(&context.session()).unwrap_or_default()
     } else {
         request.topics.into_iter().map(|topic| (topic.name, TopicId::NIL)).collect()
     };

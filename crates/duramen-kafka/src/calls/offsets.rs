@@ -91,7 +91,7 @@ async fn open(
     known_epoch: i32,
 ) -> Result<OffsetReader, BrokerError> {
     let name = partition_name(topic, partition);
-    let reader = context.broker.log().offset_reader(&context.caller(), &name).await?;
+    let reader = context.broker.log().offset_reader(&context.session(), &name).await?;
     reader.check_epoch(term(known_epoch))?;
     Ok(reader)
 }
@@ -144,13 +144,13 @@ pub(super) async fn delete_records(
     for DeleteRecordsTopic { name, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
         for DeleteRecordsPartition { partition_index, offset } in asked {
-            let (caller, partition) = (context.caller(), partition_name(&name, partition_index));
+            let (session, partition) = (context.session(), partition_name(&name, partition_index));
             // -1 stands for the high watermark.
             let before = match offset {
                 -1 => None,
                 offset => Some(Offset::new(u64::try_from(offset).unwrap_or(u64::MAX))),
             };
-            let deleted = context.broker.log().delete_records(&caller, &partition, before).await;
+            let deleted = context.broker.log().delete_records(&session, &partition, before).await;
             let error_code = deleted.as_ref().err().map_or(code::NONE, partition_code);
             let low_watermark = deleted.map_or(-1, |first| signed(first.get()));
             let result =

@@ -122,8 +122,11 @@ async fn queue(
     let refused = faults::refuse_produce(context, (topic, topic_id), partition);
     refused.map_err(Failure::Broker)?;
     let place = (topic, topic_id, partition);
-    let refused_for =
-        context.broker.log().wait_for_room(&context.caller, place, batches.len(), room_until).await;
+    let refused_for = context
+        .broker
+        .log()
+        .wait_for_room(&context.session, place, batches.len(), room_until)
+        .await;
     let request = Request {
         topic: topic.to_owned(),
         topic_id,
@@ -134,7 +137,7 @@ async fn queue(
         refused_for,
         metadata_index: MetadataIndex::ZERO,
     };
-    let queued = context.broker.log().queue_produce(&context.caller(), request).await;
+    let queued = context.broker.log().queue_produce(&context.session(), request).await;
     queued.map_err(Failure::Broker)
 }
 
@@ -241,7 +244,7 @@ pub(super) async fn init_producer_id(
     }
     let issued = async {
         faults::refuse(context, Call::InitProducer)?;
-        context.broker.log().init_producer(&context.caller()).await
+        context.broker.log().init_producer(&context.session()).await
     };
     match issued.await {
         Ok(id) => InitProducerIdResponse { producer_id: signed(id.get()), ..Default::default() },

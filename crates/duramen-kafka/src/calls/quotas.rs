@@ -48,7 +48,7 @@ fn find(
     let access = context
         .broker
         .users()
-        .access(&context.caller, Operation::DescribeConfigs)
+        .access(&context.session, Operation::DescribeConfigs)
         .map_err(access_failure)?;
     let mut unused = vec![USER, CLIENT_ID, ADDRESS];
     for filter in &request.components {
@@ -104,7 +104,7 @@ async fn alter_entity(
     let access = context
         .broker
         .users()
-        .access(&context.caller, Operation::AlterConfigs)
+        .access(&context.session, Operation::AlterConfigs)
         .map_err(access_failure)?;
     let mut rates = BTreeMap::new();
     for QuotaChange { key, value, remove } in &entry.ops {
@@ -120,7 +120,7 @@ async fn alter_entity(
     if validate_only {
         return access.check(&change).map_err(|error| access_failure(error.into()));
     }
-    context.broker.users().change_access(&context.caller, change).await.map_err(access_failure)
+    context.broker.users().change_access(&context.session, change).await.map_err(access_failure)
 }
 
 fn decode_entity(parts: &[EntityPart], is_removal: bool) -> Result<QuotaEntity, Failure> {

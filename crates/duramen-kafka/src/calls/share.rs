@@ -20,22 +20,22 @@ use crate::share::MemberKey;
 
 /// Changes the queue of a share group, or creates it.
 async fn create_or_alter(context: &Context, edit: QueueEdit) -> Result<(), BrokerError> {
-    let (broker, caller) = (&context.broker, context.caller());
-    if broker.queues().known_queue(&caller, &edit.name)?.is_none() {
+    let (broker, session) = (&context.broker, context.session());
+    if broker.queues().known_queue(&session, &edit.name)?.is_none() {
         let set = settings::of_new_queue().into_iter().chain(edit.set.clone()).collect();
-        match broker.queues().create_queue(&caller, QueueEdit { set, ..edit.clone() }, 0).await {
+        match broker.queues().create_queue(&session, QueueEdit { set, ..edit.clone() }, 0).await {
             Err(BrokerError::Refused(Refusal::QueueExists)) => {}
             created => return created.map(drop),
         }
     }
-    broker.queues().alter_queue(&caller, edit).await.map(drop)
+    broker.queues().alter_queue(&session, edit).await.map(drop)
 }
 
 /// Parses a group's name, and checks that this node is its coordinator.
 async fn coordinated(context: &Context, name: &str) -> Result<GroupName, Failure> {
     let invalid = || (code::INVALID_GROUP_ID, "the group's name is invalid".to_owned());
     let group = GroupName::new(name).ok_or_else(invalid)?;
-    context.broker.groups().check_coordinator(&context.caller(), &group).await.map_err(failure)?;
+    context.broker.groups().check_coordinator(&context.session(), &group).await.map_err(failure)?;
     Ok(group)
 }
 

@@ -94,7 +94,7 @@ async fn create(
         ..NewTopic::default()
     };
     let created =
-        context.broker.topics().register_topic(&context.caller(), request, validate_only).await;
+        context.broker.topics().register_topic(&context.session(), request, validate_only).await;
     created.map(|(topic, _)| topic).map_err(|error| failure(&error))
 }
 
@@ -130,7 +130,7 @@ async fn delete(context: &Context, name: Option<String>, id: TopicId) -> Deletab
             ..Default::default()
         };
     }
-    let deleted = context.broker.topics().delete_topic(&context.caller(), &name, id).await;
+    let deleted = context.broker.topics().delete_topic(&context.session(), &name, id).await;
     let failed = deleted.err().map(|error| failure(&error));
     let (error_code, error_message) =
         failed.map_or((code::NONE, None), |(it, why)| (it, Some(why)));
@@ -150,8 +150,8 @@ pub(super) async fn create_partitions(
             nodes: assignments.iter().flatten().map(|it| nodes(&it.broker_ids)).collect(),
             ..PartitionsRequest::default()
         };
-        let (caller, validate_only) = (context.caller(), request.validate_only);
-        let added = context.broker.topics().add_partitions(&caller, more, validate_only).await;
+        let (session, validate_only) = (context.session(), request.validate_only);
+        let added = context.broker.topics().add_partitions(&session, more, validate_only).await;
         let (error_code, error_message) = match added {
             Ok(_) => (code::NONE, None),
             Err(error) => (admin_code(&error), Some(error.describe())),

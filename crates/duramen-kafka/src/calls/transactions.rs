@@ -65,12 +65,12 @@ pub(super) async fn init(
         let id = request.transactional_id.as_deref().and_then(TransactionalId::new);
         let id = id.ok_or(code::INVALID_REQUEST)?;
         let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
-        let (caller, expected) =
-            (context.caller(), producer(request.producer_id, request.producer_epoch));
+        let (session, expected) =
+            (context.session(), producer(request.producer_id, request.producer_epoch));
         let issued = context
             .broker
             .transactions()
-            .init_transactions(&caller, &id, timeout_ms, expected)
+            .init_transactions(&session, &id, timeout_ms, expected)
             .await;
         issued.map_err(|error| coordinator_code(&error, header.version >= 4))
     };
@@ -112,7 +112,7 @@ async fn join_partition(
     let name =
         PartitionName { topic_id: topic.topic_id, ..partition_name(&topic.name, partition.index) };
     let membership = Membership { id: id.clone(), producer, may_add };
-    context.broker.transactions().join_transaction(&context.caller(), &membership, &name).await
+    context.broker.transactions().join_transaction(&context.session(), &membership, &name).await
 }
 
 /// The partitions of a request by topic, or the reason why they are rejected.
@@ -160,7 +160,7 @@ pub(super) async fn add_partitions(
             let added = context
                 .broker
                 .transactions()
-                .add_transaction_partitions(&context.caller(), who, ids)
+                .add_transaction_partitions(&context.session(), who, ids)
                 .await;
             added.map_err(|error| coordinator_code(&error, header.version >= 2))
         }
@@ -185,7 +185,7 @@ pub(super) async fn add_offsets(
         let added = context
             .broker
             .transactions()
-            .add_transaction_group(&context.caller(), who, &group)
+            .add_transaction_group(&context.session(), who, &group)
             .await;
         added.map_err(|error| coordinator_code(&error, header.version >= 2))
     };
@@ -212,7 +212,7 @@ pub(super) async fn end(
         let ended = context
             .broker
             .transactions()
-            .end_transaction(&context.caller(), who, verdict, renews)
+            .end_transaction(&context.session(), who, verdict, renews)
             .await;
         ended.map_err(|error| coordinator_code(&error, header.version >= 2))
     };
@@ -256,11 +256,11 @@ pub(super) async fn commit_offsets(
         let group = GroupName::new(&request.group_id).ok_or(code::INVALID_GROUP_ID)?;
         let member = MemberId::new(&request.member_id);
         let instance = request.group_instance_id.as_deref().and_then(InstanceId::new);
-        let (caller, sender) =
-            (context.caller(), (member.as_ref(), instance.as_ref(), request.generation_id));
+        let (session, sender) =
+            (context.session(), (member.as_ref(), instance.as_ref(), request.generation_id));
         for part in offsets.chunks(duramen_broker::limits::COMMIT_OFFSETS_MAX) {
             let staged = context.broker.transactions().stage_offsets(
-                &caller,
+                &session,
                 (&membership, &group),
                 sender,
                 part.to_vec(),

@@ -23,8 +23,11 @@ pub(super) async fn describe(
     _: &RequestHeader,
     request: DescribeUserScramCredentialsRequest,
 ) -> DescribeUserScramCredentialsResponse {
-    let access =
-        context.broker.users().access(&context.caller, Operation::Describe).map_err(access_failure);
+    let access = context
+        .broker
+        .users()
+        .access(&context.session, Operation::Describe)
+        .map_err(access_failure);
     let (error_code, error_message) = error_fields(&access);
     let results = access
         .map(|access| describe_users(&access, &request.users.unwrap_or_default()))
@@ -86,8 +89,8 @@ pub(super) async fn alter(
 
 /// Applies all edits or none. Creates the user if it does not exist.
 async fn alter_user(context: &Context, name: &str, edits: Edits<'_>) -> Result<(), Failure> {
-    let Context { broker, caller, env, .. } = context;
-    let access = broker.users().access(caller, Operation::Alter).map_err(access_failure)?;
+    let Context { broker, session, env, .. } = context;
+    let access = broker.users().access(session, Operation::Alter).map_err(access_failure)?;
     check_user_name(name).map_err(unacceptable)?;
     let known = access.users().get(name);
     let changes = plan(known, edits)?;
@@ -95,14 +98,14 @@ async fn alter_user(context: &Context, name: &str, edits: Edits<'_>) -> Result<(
         let verifiers = changes.values().flatten().map(|it| (it.mechanism(), it.clone())).collect();
         let user = User { is_admin: false, verifiers, created_at: env.clock.now() };
         let create = Change::CreateUser { name: name.to_owned(), user, setup_token: None };
-        match broker.users().change_access(caller, create).await {
+        match broker.users().change_access(session, create).await {
             Err(BrokerError::Refused(Refusal::Access(AccessError::UserExists))) => {}
             created => return created.map_err(access_failure),
         }
     }
     broker
         .users()
-        .change_access(caller, Change::SetVerifiers(name.to_owned(), changes))
+        .change_access(session, Change::SetVerifiers(name.to_owned(), changes))
         .await
         .map_err(access_failure)
 }

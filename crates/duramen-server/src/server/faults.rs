@@ -1,9 +1,10 @@
 //! Fault injection: reads orders from stdin and writes reports to stdout.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, CallFaults, Caller};
+use duramen_broker::{Broker, CallFaults};
 use duramen_command::output;
 use duramen_env::{Env, FaultyDisk, TaskHandle};
 use duramen_types::PartitionId;
@@ -96,7 +97,11 @@ async fn hand_over(
     partition: Option<(String, u32)>,
 ) {
     let named = partition.as_ref().map(|(topic, id)| (topic.as_str(), PartitionId::new(*id)));
-    let partitions = match broker.admin().hand_over(&Caller::default(), named).await {
+    let partitions = match broker
+        .admin()
+        .hand_over(&broker.gate().anonymous(Ipv4Addr::UNSPECIFIED.into()), named)
+        .await
+    {
         Ok(partitions) => partitions,
         Err(error) => {
             tracing::info!(%error, "could not transfer the leadership");

@@ -62,14 +62,12 @@ impl Caller {
     }
 
     /// Creates a caller without an identity.
-    #[must_use]
-    pub fn anonymous(address: IpAddr) -> Self {
+    pub(crate) fn anonymous(address: IpAddr) -> Self {
         Self::new(Identity::default(), address)
     }
 
     /// Returns a caller with the current permissions and quotas of a setting's owner.
-    #[must_use]
-    pub fn of_owner(owner: &Owner) -> Self {
+    pub(crate) fn of_owner(owner: &Owner) -> Self {
         Self::new(owner.identity.clone(), owner.address)
     }
 
@@ -79,8 +77,7 @@ impl Caller {
     }
 
     /// Returns the caller of another call with the same identity. Quotas use the client id.
-    #[must_use]
-    pub fn for_call(&self, client_id: &str) -> Self {
+    pub(crate) fn for_call(&self, client_id: &str) -> Self {
         let client_id = client_id[..client_id.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
         Self {
             origin: Arc::clone(&self.origin),

@@ -12,7 +12,8 @@ use duramen_group::{
 };
 use duramen_types::{Term, TopicPartition};
 
-use crate::access::authorize::{Caller, Operation};
+use crate::access::authorize::Operation;
+use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::groups::shard::Shard;
 use crate::groups::{Groups, Led, unexpected};
@@ -40,14 +41,14 @@ impl Groups {
     #[boxed]
     pub async fn join_classic(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         mut join: JoinCall,
     ) -> Result<Joined, BrokerError> {
-        let Led { shard, term, local } = self.group_led(caller, Operation::Read, group).await?;
+        let Led { shard, term, local } = self.group_led(session, Operation::Read, group).await?;
         // Clients expect no error about topics here. The coordinator must not assign hidden ones.
         for protocol in &mut join.protocols {
-            protocol.topics.retain(|name| local.is_topic_visible(caller, name));
+            protocol.topics.retain(|name| local.is_topic_visible(session, name));
         }
         let (again, bytes) = (join.clone(), join.bytes());
         let start = |rebalance: &mut duramen_group::classic::Rebalance, now, call| {
@@ -74,11 +75,11 @@ impl Groups {
     #[boxed]
     pub async fn sync_classic(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         sync: SyncCall,
     ) -> Result<Synced, BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Read, group).await?;
+        let Led { shard, term, .. } = self.group_led(session, Operation::Read, group).await?;
         let (again, bytes) = (sync.clone(), sync.bytes());
         let start = |rebalance: &mut duramen_group::classic::Rebalance, now, call| {
             rebalance.sync(now, SyncCall { call, ..sync })
@@ -100,12 +101,12 @@ impl Groups {
     #[boxed]
     pub async fn heartbeat_classic(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         (member, instance): (&MemberId, Option<&InstanceId>),
         generation: i32,
     ) -> Result<(), BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Read, group).await?;
+        let Led { shard, term, .. } = self.group_led(session, Operation::Read, group).await?;
         let heard = shard.extend_classic_session(term, group, |rebalance, now| {
             rebalance.heartbeat(now, (member, instance), generation)
         });
@@ -125,11 +126,11 @@ impl Groups {
     #[boxed]
     pub async fn leave_classic(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         members: &[(Option<MemberId>, Option<InstanceId>)],
     ) -> Result<Vec<Result<(), ClassicError>>, BrokerError> {
-        let Led { shard, term, .. } = self.group_led(caller, Operation::Read, group).await?;
+        let Led { shard, term, .. } = self.group_led(session, Operation::Read, group).await?;
         let left = shard.change_classic(term, group, |rebalance, now| {
             let mut left = Vec::with_capacity(members.len());
             for (member, instance) in members {
@@ -153,14 +154,14 @@ impl Groups {
     #[boxed]
     pub async fn commit_classic(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         sender: (Option<&MemberId>, Option<&InstanceId>, i32),
         offsets: Vec<OffsetCommit>,
     ) -> Result<Vec<(TopicPartition, Refusal)>, BrokerError> {
-        let Led { shard, term, local } = self.group_led(caller, Operation::Read, group).await?;
+        let Led { shard, term, local } = self.group_led(session, Operation::Read, group).await?;
         local.authorize_topics(
-            caller,
+            session,
             Operation::Read,
             offsets.iter().map(|it| it.partition.topic),
         )?;
@@ -178,13 +179,13 @@ impl Groups {
     #[boxed]
     pub async fn clear_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         sender: (Option<&MemberId>, Option<&InstanceId>, i32),
         partitions: Vec<TopicPartition>,
     ) -> Result<(), BrokerError> {
-        let Led { shard, term, local } = self.group_led(caller, Operation::Read, group).await?;
-        local.authorize_topics(caller, Operation::Read, partitions.iter().map(|it| it.topic))?;
+        let Led { shard, term, local } = self.group_led(session, Operation::Read, group).await?;
+        local.authorize_topics(session, Operation::Read, partitions.iter().map(|it| it.topic))?;
         let committer = shard.committer(term, group, sender)?;
         match shard.propose(term, group, Action::ClearOffsets { committer, partitions }).await {
             Ok(_) | Err(BrokerError::Group(Refusal::UnknownGroup)) => Ok(()),
@@ -200,11 +201,11 @@ impl Groups {
     #[boxed]
     pub async fn committed_offsets(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
         partitions: Option<&BTreeSet<TopicPartition>>,
     ) -> Result<Vec<(TopicPartition, CommittedOffset)>, BrokerError> {
-        let Led { shard, local, .. } = self.group_led(caller, Operation::Describe, group).await?;
+        let Led { shard, local, .. } = self.group_led(session, Operation::Describe, group).await?;
         let mut offsets: Vec<_> = if let Some(partitions) = partitions {
             let state = shard.state();
             let found = state.group(group);
@@ -219,7 +220,7 @@ impl Groups {
                 all => all?,
             }
         };
-        let hidden = local.hidden_topics(caller, offsets.iter().map(|(id, _)| id.topic));
+        let hidden = local.hidden_topics(session, offsets.iter().map(|(id, _)| id.topic));
         offsets.retain(|(id, _)| !hidden.contains(&id.topic));
         Ok(offsets)
     }
@@ -231,10 +232,10 @@ impl Groups {
     #[boxed]
     pub async fn has_classic_members(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
     ) -> Result<bool, BrokerError> {
-        let Led { shard, .. } = self.group_led(caller, Operation::Describe, group).await?;
+        let Led { shard, .. } = self.group_led(session, Operation::Describe, group).await?;
         let state = shard.state();
         let generation = state.group(group).and_then(duramen_group::Group::generation);
         Ok(generation.is_some_and(|it| !it.members.is_empty()))
@@ -247,10 +248,11 @@ impl Groups {
     #[boxed]
     pub async fn describe_classic(
         &self,
-        caller: &Caller,
+        session: &Session,
         group: &GroupName,
     ) -> Result<ClassicDescription, BrokerError> {
-        let Led { shard, term, local } = self.group_led(caller, Operation::Describe, group).await?;
+        let Led { shard, term, local } =
+            self.group_led(session, Operation::Describe, group).await?;
         let active = shard.with_lead(term, |_, lead| {
             lead.classic.find(group).map(|rebalance| ClassicDescription {
                 phase: rebalance.phase(),
@@ -264,9 +266,9 @@ impl Groups {
             None => shard.inspect(group, |group, _, _| describe(group)).await?,
         };
         for member in described.members.values_mut() {
-            let hidden = local.hidden_topics(caller, member.partitions.iter().map(|it| it.topic));
+            let hidden = local.hidden_topics(session, member.partitions.iter().map(|it| it.topic));
             member.partitions.retain(|it| !hidden.contains(&it.topic));
-            member.topics.retain(|name| local.is_topic_visible(caller, name));
+            member.topics.retain(|name| local.is_topic_visible(session, name));
         }
         Ok(described)
     }

@@ -125,12 +125,12 @@ async fn start(
         force: body.force,
         dry_run,
     };
-    let job = context.broker.queues().start_job(&context.caller, &queue, request).await?;
+    let job = context.broker.queues().start_job(&context.session, &queue, request).await?;
     Ok(StartedJob { queue, total: job.total, need_force: job.need_force, dry_run })
 }
 
 pub(in crate::v1) async fn stop(context: Context, _: Nothing, _: Nothing) -> Reply<StoppedJob> {
     let queue: String = context.path("queue")?;
-    context.broker.queues().stop_job(&context.caller, &queue).await?;
+    context.broker.queues().stop_job(&context.session, &queue).await?;
     Ok(StoppedJob { queue })
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use duramen_auth::QuotaKind;
 use duramen_broker::{ErrorCode, Explained, MessageId, PeekRequest};
 use duramen_queue::{DeadCause, Peeked, Status};
 use duramen_types::{Offset, PartitionId, Timestamp};
@@ -118,7 +117,7 @@ pub(in crate::v1) async fn peek(
         (query.filter.unwrap_or_default(), query.after.as_deref().map(message_id).transpose()?);
     let deadline = Instant::now() + Duration::from_secs(limits::SEARCH_SECONDS);
     let (mut messages, mut bytes, decoders) = (Vec::new(), 0, Decoders::default());
-    let _slot = context.shared.start_read(context.caller.name())?;
+    let _slot = context.shared.start_read(context.session.name())?;
     loop {
         let request = PeekRequest {
             status,
@@ -141,7 +140,7 @@ pub(in crate::v1) async fn one(context: Context, _: Nothing, _: Nothing) -> Repl
     let (partition, offset) =
         (PartitionId::new(context.path("partition")?), Offset::new(context.path("offset")?));
     let start = Some(MessageId { topic: context.path("topic")?, partition, offset });
-    let _slot = context.shared.start_read(context.caller.name())?;
+    let _slot = context.shared.start_read(context.session.name())?;
     let request = PeekRequest { start, messages_max: 1, ..PeekRequest::default() };
     let page = page(&context, request, &Decoders::default(), Size::Whole).await?;
     let found = page.messages.into_iter().find(|it| it.record.offset == offset.get());
@@ -163,10 +162,10 @@ async fn page(
     size: Size,
 ) -> Reply<Page> {
     let queue: String = context.path("queue")?;
-    let page = context.broker.queues().peek(&context.caller, &queue, request).await?;
+    let page = context.broker.queues().peek(&context.session, &queue, request).await?;
     let records: Vec<_> = page.messages.iter().map(|message| message.record.clone()).collect();
+
     let bytes = records.iter().map(|record| record.memory_bytes()).sum();
-    context.broker.gate().pass_quota(&context.caller, QuotaKind::FetchBytes, bytes).await?;
     let known = decoders.load(context, &records).await;
     let formatting = move || {
         let Some(source) = page.source else { return Vec::new() };
@@ -212,7 +211,7 @@ pub(in crate::v1) async fn explain(
 ) -> Reply<MessageExplanations> {
     let (queue, message): (String, _) =
         (context.path("queue")?, query.message.as_deref().map(message_id).transpose()?);
-    let all = context.broker.queues().explain(&context.caller, &queue, message.as_ref()).await?;
+    let all = context.broker.queues().explain(&context.session, &queue, message.as_ref()).await?;
     let explanations =
         all.into_iter().map(|Explained { source, explanation, history }| MessageExplanation {
             topic: source.topic.to_string(),

@@ -94,7 +94,7 @@ impl Known {
     async fn add(&mut self, context: &Context, records: &[PlainRecord]) -> Option<()> {
         for record in records {
             let Some(id) = self.missing(record) else { continue };
-            let decoder = match context.broker.schemas().value_decoder(&context.caller, id).await {
+            let decoder = match context.broker.schemas().value_decoder(&context.session, id).await {
                 Ok(Some(decoder)) => {
                     let charge = context.account.take_now(decoder.memory_bytes())?;
                     Some(Arc::new((decoder, charge)))

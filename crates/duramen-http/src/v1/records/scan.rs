@@ -1,6 +1,5 @@
 //! Fetches records from any node, and examines them outside the async threads.
 
-use duramen_auth::QuotaKind;
 use duramen_broker::{BrokerError, FetchLimits, PlainRecord, PlainRecords, Position};
 use duramen_env::Tasks;
 use duramen_metadata::Topic;
@@ -46,18 +45,17 @@ pub(in crate::v1) async fn fetch(
     offset: u64,
     bytes: usize,
 ) -> Result<(PlainRecords, Thread), BrokerError> {
-    let Context { broker, caller, .. } = context;
-    broker.gate().pass_quota(caller, QuotaKind::FetchBytes, 0).await?;
+    let Context { broker, session, .. } = context;
+
     let name = partition_name(&topic.name, topic.id, partition);
     let wanted = FetchLimits { bytes_max: bytes as u64, ..FetchLimits::default() };
     let start = (&name, Position::Offset(Offset::new(offset)));
     // With the connection's account, a large batch would wait for the memory of its own read.
     let account = Account::open(broker.client_memory());
-    let fetching = broker.log().fetch_anywhere(caller, start, wanted, &account);
+    let fetching = broker.log().fetch_anywhere(session, start, wanted, &account);
     let fetched = tokio::time::timeout(limits::WORK_TIMEOUT, fetching).await;
     let fetched = fetched.map_err(|_| BrokerError::Deadline(limits::WORK_TIMEOUT))??;
-    let size = fetched.batches.iter().map(|batch| batch.len() as u64).sum();
-    broker.gate().charge_quota(caller, QuotaKind::FetchBytes, size);
+
     let thread = Thread::reserve(context).await;
     Ok((broker.log().plain_records(&fetched).await?, thread))
 }

@@ -18,7 +18,7 @@ use crate::{limits, settings};
 
 /// Lists the queues that this node coordinates. Clients combine the lists of all nodes.
 pub(crate) fn list(context: &Context) -> impl Iterator<Item = ListedGroup> {
-    let groups = context.broker.groups().coordinated_queues(&context.caller()).unwrap_or_default();
+    let groups = context.broker.groups().coordinated_queues(&context.session()).unwrap_or_default();
     groups.into_iter().map(|group| ListedGroup {
         group_id: group.to_string(),
         protocol_type: "share".to_owned(),
@@ -31,20 +31,20 @@ pub(crate) fn list(context: &Context) -> impl Iterator<Item = ListedGroup> {
 /// coordinator. A queue with a retry delay was not made for Kafka's clients, and a repeated
 /// deletion of a consumer group with its name must not remove it.
 pub(crate) async fn delete(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
-    let (broker, caller, name) = (&context.broker, context.caller(), group.as_str());
+    let (broker, session, name) = (&context.broker, context.session(), group.as_str());
     let retry = broker
         .queues()
-        .known_queue(&caller, name)?
+        .known_queue(&session, name)?
         .and_then(|it| it.settings.get("retry").cloned());
     retry.filter(|retry| retry == "none").ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
     let mut is_used = has_members(context, group);
-    for (_, summary) in broker.queues().describe_queue(&caller, name).await? {
+    for (_, summary) in broker.queues().describe_queue(&session, name).await? {
         is_used |= summary.map(|it| it.leased > 0 || it.dead > 0 || !it.workers.is_empty())?;
     }
     if is_used {
         return Err(BrokerError::Group(Refusal::HasMembers));
     }
-    broker.queues().delete_queue(&caller, name).await
+    broker.queues().delete_queue(&session, name).await
 }
 
 /// Changes the settings of a group's queue. Setting a value creates a missing queue.
@@ -62,7 +62,7 @@ pub(crate) async fn configure(
         edit.unset.extend(settings::queue_key(&key, None)?);
     }
     let is_missing =
-        matches!(context.broker.queues().known_queue(&context.caller(), name), Ok(None));
+        matches!(context.broker.queues().known_queue(&context.session(), name), Ok(None));
     edit.dry_run = validate_only || (is_missing && edit.set.is_empty());
     create_or_alter(context, edit).await.map_err(|error| match error {
         BrokerError::Queue(QueueError::Invalid { .. } | QueueError::UnknownSetting { .. }) => {
@@ -97,15 +97,15 @@ async fn find_offsets(
     asked: &ShareOffsetsRequestGroup,
     room: &mut usize,
 ) -> Result<Vec<ShareOffsetsTopic>, Failure> {
-    let (broker, caller) = (&context.broker, context.caller());
-    if broker.queues().known_queue(&caller, &asked.group_id).map_err(failure)?.is_none() {
+    let (broker, session) = (&context.broker, context.session());
+    if broker.queues().known_queue(&session, &asked.group_id).map_err(failure)?.is_none() {
         return Ok(Vec::new());
     }
     if *room == 0 {
         return Err((code::INVALID_REQUEST, "describe fewer groups in one request".to_owned()));
     }
     let mut found =
-        broker.queues().describe_queue(&caller, &asked.group_id).await.map_err(failure)?;
+        broker.queues().describe_queue(&session, &asked.group_id).await.map_err(failure)?;
     *room = room.saturating_sub(found.len());
     if let Some(only) = places(asked.topics.as_ref(), |it| (&it.topic_name, &it.partitions)) {
         found.retain(|(it, _)| only.contains(&(&*it.topic, it.id.partition.get().cast_signed())));

@@ -57,10 +57,12 @@ async fn try_fetch(
     let partitions = {
         let mut sessions = lock(&context.share.sessions);
         match epoch {
-            OPENS => sessions.open(&key, context.caller.name(), context.connection)?,
-            _ => {
-                sessions.advance(&key, context.caller.name(), (epoch != CLOSES).then_some(epoch))?
-            }
+            OPENS => sessions.open(&key, context.session.name(), context.connection)?,
+            _ => sessions.advance(
+                &key,
+                context.session.name(),
+                (epoch != CLOSES).then_some(epoch),
+            )?,
         }
         sessions.update_partitions(&key, listed.keys().copied(), &forgotten)?
     };
@@ -113,7 +115,7 @@ async fn try_acknowledge(
     let (epoch, listed) = (request.share_session_epoch, listed(request.topics)?);
     lock(&context.share.sessions).advance(
         &key,
-        context.caller.name(),
+        context.session.name(),
         (epoch != CLOSES).then_some(epoch),
     )?;
     let session = SessionCall::new(context, key);
@@ -160,7 +162,7 @@ async fn return_messages(
     }
     let settlements = receipts.iter().map(|receipt| (*receipt, outcome.clone())).collect();
     if let Err(error) =
-        context.broker.queues().settle(&context.caller(), group.as_str(), settlements).await
+        context.broker.queues().settle(&context.session(), group.as_str(), settlements).await
     {
         tracing::debug!(%group, %error, "could not return the messages of a share session");
     }
@@ -177,7 +179,7 @@ struct SessionCall<'a> {
 impl<'a> SessionCall<'a> {
     fn new(context: &'a Context, key: MemberKey) -> Self {
         let queue =
-            context.broker.queues().known_queue(&context.caller(), key.0.as_str()).ok().flatten();
+            context.broker.queues().known_queue(&context.session(), key.0.as_str()).ok().flatten();
         let policy = queue.and_then(|queue| Policy::parse(&queue.name, &queue.settings).ok());
         Self { context, key, lease: policy.map(|policy| policy.lease) }
     }
@@ -216,8 +218,8 @@ impl<'a> SessionCall<'a> {
             Acknowledgement::Renew => Outcome::Extend(self.lease),
         };
         let settlements = found.iter().map(|&(receipt, it)| (receipt, outcome(it))).collect();
-        let (broker, caller) = (&self.context.broker, self.context.caller());
-        let results = match broker.queues().settle(&caller, self.key.0.as_str(), settlements).await
+        let (broker, session) = (&self.context.broker, self.context.session());
+        let results = match broker.queues().settle(&session, self.key.0.as_str(), settlements).await
         {
             Ok(results) => results,
             Err(BrokerError::UnknownQueue { .. }) => vec![Settled::LeaseLost; found.len()],
@@ -255,7 +257,7 @@ impl<'a> SessionCall<'a> {
         let request = ReceiveRequest { take, preferred: None, partitions: Some(partitions) };
         match broker
             .queues()
-            .receive(&self.context.caller(), self.key.0.as_str(), &request, account)
+            .receive(&self.context.session(), self.key.0.as_str(), &request, account)
             .await
         {
             Ok(received) => self.deliver(received?).await,

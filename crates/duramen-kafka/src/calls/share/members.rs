@@ -109,12 +109,12 @@ async fn assign(
     name: &str,
     subscribed: &[String],
 ) -> Result<Vec<(TopicId, usize)>, BrokerError> {
-    let (broker, caller) = (&context.broker, context.caller());
+    let (broker, session) = (&context.broker, context.session());
     let mut existing = Vec::new();
     for topic in subscribed {
-        existing.extend(broker.queues().known_topic(&caller, topic)?);
+        existing.extend(broker.queues().known_topic(&session, topic)?);
     }
-    let queue = broker.queues().known_queue(&caller, name)?;
+    let queue = broker.queues().known_queue(&session, name)?;
     let is_new = |id| queue.as_ref().is_none_or(|queue| !queue.topics.contains_key(&id));
     let topics: Vec<_> =
         existing.iter().filter(|it| is_new(it.id)).map(|it| (it.name.clone(), 1)).collect();
@@ -131,7 +131,7 @@ async fn assign(
             _ => {}
         }
     }
-    let queue = broker.queues().known_queue(&caller, name)?.unwrap_or_default();
+    let queue = broker.queues().known_queue(&session, name)?.unwrap_or_default();
     existing.retain(|topic| queue.topics.contains_key(&topic.id));
     Ok(existing.iter().map(|topic| (topic.id, topic.partitions.len())).collect())
 }
@@ -177,7 +177,7 @@ async fn describe_group(
 ) -> Result<DescribedShareGroup, Failure> {
     let group = coordinated(context, name).await?;
     let Some(queue) =
-        context.broker.queues().known_queue(&context.caller(), name).map_err(failure)?
+        context.broker.queues().known_queue(&context.session(), name).map_err(failure)?
     else {
         return Err((code::GROUP_ID_NOT_FOUND, "the share group does not exist".to_owned()));
     };

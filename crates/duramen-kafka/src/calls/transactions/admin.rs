@@ -45,7 +45,7 @@ pub(in crate::calls) async fn list(
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
     let refused = |error_code| ListTransactionsResponse { error_code, ..Default::default() };
-    let list = match context.broker.transactions().coordinated_transactions(&context.caller()) {
+    let list = match context.broker.transactions().coordinated_transactions(&context.session()) {
         // Clients combine the lists of all nodes, and cannot notice that ids are missing.
         Ok(list) if list.is_electing => return refused(code::COORDINATOR_LOADING),
         Ok(list) => list,
@@ -86,7 +86,7 @@ pub(in crate::calls) async fn describe(
     for transactional_id in distinct(request.transactional_ids, String::clone) {
         let found = match TransactionalId::new(&transactional_id) {
             Some(id) => {
-                context.broker.transactions().describe_transaction(&context.caller(), &id).await
+                context.broker.transactions().describe_transaction(&context.session(), &id).await
             }
             None => Err(TransactionError::UnknownId.into()),
         };
@@ -146,7 +146,7 @@ pub(in crate::calls) async fn describe_producers(
                         .broker
                         .transactions()
                         .describe_producers(
-                            &context.caller(),
+                            &context.session(),
                             &partition_name(&name, partition_index),
                         )
                         .await

@@ -1,0 +1,186 @@
+//! What a listener gets from a login. No feature can be called without it.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use duramen_auth::{Mode, Proof, QuotaKind};
+use duramen_boxed::boxed;
+
+use super::authorize::{Caller, Operation, Resource};
+use super::gate::Gate;
+use super::meter::Meter;
+use crate::error::BrokerError;
+
+/// A caller that has passed the gate, for one call or stream. Clones belong to the same call.
+///
+/// The calls that write or read messages count them against the caller's quotas, delay or reject a
+/// caller that exceeds them, and end their waits if it loses a permission or the node stops. These
+/// are `publish`, `produce_anywhere`, `fetch_anywhere`, `receive`, `poll_queue`, `peek` and
+/// `settle`. All other calls with records are for listeners that are [`Self::self_metered`].
+#[derive(Clone)]
+pub struct Session {
+    gate: Arc<Gate>,
+    caller: Caller,
+    is_self_metered: bool,
+}
+
+impl Gate {
+    pub(crate) fn session(self: &Arc<Self>, caller: Caller) -> Session {
+        Session { gate: Arc::clone(self), caller, is_self_metered: false }
+    }
+
+    /// Returns the session of a client that has no identity.
+    #[must_use]
+    pub fn anonymous(self: &Arc<Self>, address: IpAddr) -> Session {
+        self.session(Caller::anonymous(address))
+    }
+}
+
+impl Session {
+    /// Returns the session of another call with the same identity. Quotas use the client id.
+    #[must_use]
+    pub fn for_call(&self, client_id: &str) -> Self {
+        let (gate, caller) = (Arc::clone(&self.gate), self.caller.for_call(client_id));
+        Self { gate, caller, is_self_metered: self.is_self_metered }
+    }
+
+    /// Returns a session whose calls are neither counted nor guarded. It is for protocols that
+    /// count bytes on the wire or slow their clients down in their own way. The listener must then
+    /// use [`Self::writes`], [`Self::reads`] and [`Self::guard`].
+    #[must_use]
+    pub fn self_metered(&self) -> Self {
+        Self { is_self_metered: true, ..self.clone() }
+    }
+
+    /// Returns the identity, which a later connection can resume.
+    #[must_use]
+    pub const fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Whether an operation would be authorized. This is for filters, and is not audited.
+    #[must_use]
+    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.gate.guard.allows(self, operation, resource)
+    }
+
+    /// Whether the caller may do everything, regardless of the ACLs.
+    #[must_use]
+    pub fn is_admin(&self) -> bool {
+        let access = self.gate.guard.access();
+        access.decide_by_role(self.identity()).is_some_and(|it| it.is_allowed())
+    }
+
+    /// Checks that the caller has a valid identity, if this node requires one.
+    ///
+    /// # Errors
+    /// [`BrokerError::Unauthenticated`].
+    pub fn require_identity(&self) -> Result<(), BrokerError> {
+        self.gate.guard.authenticate(self)
+    }
+
+    /// Authorizes an operation that a listener answers itself.
+    ///
+    /// # Errors
+    /// [`BrokerError::Denied`] or [`BrokerError::Unauthenticated`], or [`BrokerError::Starting`]
+    /// while the node does not know the permissions.
+    pub fn authorize(
+        &self,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Result<(), BrokerError> {
+        if self.gate.security_mode() == Mode::Enforce
+            && !matches!(self.identity().proof, Proof::Node(_) | Proof::None)
+        {
+            self.gate.local()?;
+        }
+        self.gate.guard.authorize(self, operation, resource)
+    }
+
+    /// Returns the meter of the caller's requests.
+    #[must_use]
+    pub fn requests(&self) -> Meter<'_> {
+        Meter::new(&self.gate.guard, self, QuotaKind::Requests)
+    }
+
+    /// Returns the meter of the bytes that the caller writes.
+    #[must_use]
+    pub fn writes(&self) -> Meter<'_> {
+        Meter::new(&self.gate.guard, self, QuotaKind::ProduceBytes)
+    }
+
+    /// Returns the meter of the bytes that the caller reads.
+    #[must_use]
+    pub fn reads(&self) -> Meter<'_> {
+        Meter::new(&self.gate.guard, self, QuotaKind::FetchBytes)
+    }
+
+    /// Completes when the caller loses its identity, or a permission to read that its call uses.
+    /// This takes at least a second, and restarts if cancelled.
+    #[boxed]
+    pub async fn ended(&self) -> BrokerError {
+        self.gate.guard.withdrawn(self).await
+    }
+
+    /// Runs work until the session has [ended](Self::ended).
+    ///
+    /// # Errors
+    /// The reason why it has ended.
+    pub async fn guard<T>(&self, work: impl Future<Output = T> + Unpin) -> Result<T, BrokerError> {
+        tokio::select! {
+            biased;
+            error = self.ended() => Err(error),
+            done = work => Ok(done),
+        }
+    }
+
+    /// Admits the bytes of a write, unless the listener does that.
+    pub(crate) async fn admit_write(
+        &self,
+        bytes: impl FnOnce() -> usize,
+    ) -> Result<(), BrokerError> {
+        if self.is_self_metered { Ok(()) } else { self.writes().admit(bytes()).await }
+    }
+
+    /// Counts a write that must not be delayed, unless the listener does that.
+    pub(crate) fn count_write(&self, bytes: usize) {
+        if !self.is_self_metered {
+            self.writes().count(bytes);
+        }
+    }
+
+    /// Admits, guards and counts a read, unless the listener does that.
+    pub(crate) async fn read<T>(
+        &self,
+        reading: impl Future<Output = Result<T, BrokerError>> + Unpin,
+        bytes: impl FnOnce(&T) -> usize,
+    ) -> Result<T, BrokerError> {
+        if self.is_self_metered {
+            return reading.await;
+        }
+        self.reads().admit_unknown().await?;
+        let read = tokio::select! {
+            biased;
+            read = self.guard(reading) => read.flatten()?,
+            () = self.gate.lifecycle.stopping() => return Err(BrokerError::ShuttingDown),
+        };
+        self.reads().count(bytes(&read));
+        Ok(read)
+    }
+}
+
+impl Deref for Session {
+    type Target = Caller;
+
+    fn deref(&self) -> &Caller {
+        &self.caller
+    }
+}
+
+impl fmt::Debug for Session {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Session").field("caller", &self.caller).finish_non_exhaustive()
+    }
+}
