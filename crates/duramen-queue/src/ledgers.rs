@@ -84,6 +84,8 @@ impl Ledgers {
     /// Encodes the state. The result is empty if the partition never had a queue.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
+        let open: usize = self.ledgers.values().map(|ledger| ledger.messages.len()).sum();
+        assert_eq!(open, self.open_messages, "a checkpoint must have all open messages");
         let mut encoder = Encoder::default();
         if self.newest != LedgerId::ZERO && !self.ledgers.contains_key(&self.newest) {
             encoder.push(Change::Metadata(self.metadata_index()));

@@ -60,6 +60,8 @@ impl Machine {
         let frame = entry.frame.as_ref().ok_or_else(|| io::Error::other("entry without frame"))?;
         let header = &frame.header;
         let index = MetadataIndex::new(header.index.get());
+        let is_next = self.at.last_log_id.is_none_or(|last| last.index < entry.log_id.index);
+        assert!(is_next, "{header:?} is applied twice or out of order");
         self.at.last_log_id = Some(entry.log_id);
         self.at.next_offset = header.end_offset();
         self.at.chain = header.chain;

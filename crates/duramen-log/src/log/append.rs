@@ -289,6 +289,7 @@ impl State {
     }
 
     fn push(&mut self, header: &FrameHeader, payload: &Bytes, position: u64) {
+        assert_eq!(header.index, self.end.index, "a frame must continue the log");
         self.writes += 1;
         let spacing = Spacing { bytes: self.options.index_interval_bytes, force_entry: false };
         if let Some(segment) = self.segments.back_mut() {

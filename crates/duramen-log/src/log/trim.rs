@@ -87,6 +87,8 @@ impl Log {
         let mut segment_writer = lock(&self.segment_writer);
         segment_writer.shed();
         let mut state = self.state();
+        let settled = state.committed_end.max(current_replay);
+        assert!(index <= settled, "a trim must keep frames that are not committed");
         while let Some(first) = state.segments.front()
             && first.sealed
             && first.summary.end.index <= index
