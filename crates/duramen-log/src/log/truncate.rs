@@ -13,6 +13,7 @@ use super::{Journaled, Log, State, lock};
 use crate::boundary::Boundary;
 use crate::error::{FrameFault, LogError};
 use crate::format::meta::MetaRecord;
+use crate::format::segment::SEGMENT_HEAD_BYTES;
 use crate::frame::FrameHeader;
 use crate::limits::HEADER_CHUNK_BYTES;
 use crate::report::DamagedRange;
@@ -197,9 +198,15 @@ fn shorten(
     unwritten: &[FrameHeader],
 ) -> Result<Summary, LogError> {
     let kept = entries.partition_point(|entry| entry.index < end);
-    let (last, before) = match entries.get(..kept).and_then(<[SparseEntry]>::split_last) {
-        Some(parts) => parts,
-        None => return Ok(Summary::new(summary.base)),
+    let Some((last, before)) = entries.get(..kept).and_then(<[SparseEntry]>::split_last) else {
+        // The first frame always has an entry, unless its header is too damaged to rebuild one.
+        let (index, position) = (summary.base.index, SEGMENT_HEAD_BYTES as u64);
+        return Err(LogError::Corrupt {
+            index,
+            segment: index,
+            position,
+            fault: FrameFault::HeaderChecksum,
+        });
     };
     let terms = summary.terms.iter().copied().filter(|(_, index)| *index < last.index).collect();
     let mut short = Summary {

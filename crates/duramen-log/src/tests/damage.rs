@@ -441,3 +441,18 @@ fn segments_of_another_log_are_detected() {
     let (_, recovery) = world.open();
     assert!(!recovery.damaged.is_empty(), "frames of another history are damage");
 }
+
+#[test]
+fn truncation_keeps_committed_frames_if_the_index_and_the_first_header_are_damaged() {
+    let world = World::new(1);
+    let places = closed_log(&world);
+    let name = &world.segment_names()[1];
+    let first = places.iter().position(|place| place.0 == *name).unwrap();
+    let (log, committed) = (world.open().0, at(first as u64 + 2));
+    log.set_committed(committed);
+    let (segment, index) = (world.path(name), world.path(name).with_extension("index"));
+    world.disk.remove_file(&index).unwrap();
+    world.sim.corrupt(&segment, places[first].1 + 70, Corruption::FlipBit(2)).unwrap();
+    assert_eq!(log.truncate_after(Some(committed)).unwrap_err().kind(), ErrorKind::Corrupt);
+    assert_eq!(log.end_index(), at(40));
+}
