@@ -109,6 +109,7 @@ impl Ledgers {
                 .ledgers
                 .values_mut()
                 .for_each(|it| Arc::make_mut(it).messages = Default::default());
+            ledgers.open_messages = 0;
         }
         Ok(ledgers)
     }

@@ -60,8 +60,6 @@ impl Machine {
         let frame = entry.frame.as_ref().ok_or_else(|| io::Error::other("entry without frame"))?;
         let header = &frame.header;
         let index = MetadataIndex::new(header.index.get());
-        let is_next = self.at.last_log_id.is_none_or(|last| last.index < entry.log_id.index);
-        assert!(is_next, "{header:?} is applied twice or out of order");
         self.at.last_log_id = Some(entry.log_id);
         self.at.next_offset = header.end_offset();
         self.at.chain = header.chain;
@@ -157,6 +155,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let mut answers = Vec::new();
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
+            let index = entry.log_id.index;
+            let is_new = self.at.last_log_id.is_none_or(|last| last.index < index);
+            assert!(is_new, "entry {index} is applied twice or out of order");
             let command = entry.frame.as_ref();
             let command =
                 command.filter(|frame| frame.header.kind == FrameKind::Internal(entry::COMMAND));

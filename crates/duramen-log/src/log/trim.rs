@@ -81,14 +81,15 @@ impl Log {
         if durable_end < replay.first_index {
             self.sync_locked()?;
         }
+        let settled = self.state().committed_end.max(current_replay);
+        assert!(index <= settled, "a trim must keep frames that are not committed");
         let file = self.start_file(start, replay);
         self.store_start(&file)?;
         // A deleted file must not be written to or kept open.
         let mut segment_writer = lock(&self.segment_writer);
         segment_writer.shed();
         let mut state = self.state();
-        let settled = state.committed_end.max(current_replay);
-        assert!(index <= settled, "a trim must keep frames that are not committed");
+
         while let Some(first) = state.segments.front()
             && first.sealed
             && first.summary.end.index <= index

@@ -50,6 +50,10 @@ impl Log {
         let mut meta = lock(&self.meta);
         let record = {
             let state = self.state();
+            assert!(
+                state.committed_end <= cut.end.index,
+                "a truncation must keep committed frames"
+            );
             MetaRecord {
                 generation: state.generation + 1,
                 durable_end: state.durable_end.min(end),
@@ -154,7 +158,6 @@ impl State {
 
     /// Removes the truncated frames from the state. Returns the files to delete.
     fn cut(&mut self, cut: &Cut, record: &MetaRecord) -> Vec<Arc<SegmentFile>> {
-        assert!(self.committed_end <= cut.end.index, "a truncation must keep committed frames");
         let obsolete = self.segments.drain(cut.kept..).map(|segment| segment.file).collect();
         if let (Some(summary), Some(last)) = (&cut.last, self.segments.back_mut()) {
             last.summary = summary.clone();
