@@ -151,23 +151,23 @@ impl Session {
         }
     }
 
-    /// Admits, guards and counts a read, unless the listener does that.
+    /// Admits, guards and counts a read, unless the listener does that. `None` if the node stops.
     pub(crate) async fn read<T>(
         &self,
         reading: impl Future<Output = Result<T, BrokerError>> + Unpin,
         bytes: impl FnOnce(&T) -> usize,
-    ) -> Result<T, BrokerError> {
+    ) -> Result<Option<T>, BrokerError> {
         if self.is_self_metered {
-            return reading.await;
+            return reading.await.map(Some);
         }
         self.reads().admit_unknown().await?;
         let read = tokio::select! {
             biased;
             read = self.guard(reading) => read.flatten()?,
-            () = self.gate.lifecycle.stopping() => return Err(BrokerError::ShuttingDown),
+            () = self.gate.lifecycle.stopping() => return Ok(None),
         };
         self.reads().count(bytes(&read));
-        Ok(read)
+        Ok(Some(read))
     }
 }
 

@@ -66,7 +66,9 @@ impl Log {
         account: &Account,
     ) -> Result<Fetched, BrokerError> {
         let reading = self.fetch_unmetered(session, start, wanted, account);
-        session.read(reading, |fetched| fetched.batches.iter().map(Bytes::len).sum()).await
+        let read =
+            session.read(reading, |fetched| fetched.batches.iter().map(Bytes::len).sum()).await?;
+        read.ok_or(BrokerError::ShuttingDown)
     }
 
     #[boxed]

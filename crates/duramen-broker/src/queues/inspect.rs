@@ -78,9 +78,10 @@ impl Queues {
         request: PeekRequest,
     ) -> Result<PeekPage, BrokerError> {
         let reading = self.peek_unmetered(session, name, request);
-        session
+        let read = session
             .read(reading, |page| page.messages.iter().map(|it| it.record.memory_bytes()).sum())
-            .await
+            .await?;
+        read.ok_or(BrokerError::ShuttingDown)
     }
 
     #[boxed]

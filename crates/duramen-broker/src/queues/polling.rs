@@ -1,6 +1,5 @@
 //! Receives messages for protocols whose clients poll, and hide messages for a time of their choice.
 
-use std::pin::pin;
 use std::time::Duration;
 
 use duramen_auth::Digest;
@@ -36,14 +35,9 @@ impl Queues {
     ) -> Result<Vec<Received>, BrokerError> {
         let stays_visible = take.lease == Some(Duration::ZERO);
         let take = Take { lease: take.lease.map(|lease| lease.max(LEASE_MIN)), ..take };
-        let collecting = pin!(async {
-            tokio::select! {
-                biased;
-                all = Box::pin(self.collect(session, name, take, account)) => all,
-                () = self.gate.lifecycle.stopping() => Ok(Vec::new()),
-            }
-        });
+        let collecting = Box::pin(self.collect(session, name, take, account));
         let all = session.read(collecting, |all| all.iter().map(Received::bytes).sum()).await?;
+        let all = all.unwrap_or_default();
         let mut expiries = Vec::new();
         for part in all.iter().filter(|_| stays_visible) {
             for delivery in &part.taken.deliveries {

@@ -71,7 +71,9 @@ impl Queues {
         account: &Account,
     ) -> Result<Option<Received>, BrokerError> {
         let reading = self.lease(session, name, request, account);
-        session.read(reading, |received| received.as_ref().map_or(0, Received::bytes)).await
+        let read =
+            session.read(reading, |received| received.as_ref().map_or(0, Received::bytes)).await?;
+        read.ok_or(BrokerError::ShuttingDown)
     }
 
     #[boxed]
