@@ -143,7 +143,7 @@ async fn store(context: &Context, records: Vec<(Option<u32>, PlainRecord)>) -> R
     }
     // The request is admitted as a whole, before any part is stored. The query may have the key.
     let bytes = context.body.len() + context.query.len();
-    session.writes().admit(bytes).await?;
+    session.writes().admit(bytes.max(1)).await?;
     let session = &session.self_metered();
     let mut places = BTreeMap::new();
     for (partition, (indexes, records)) in parts {
