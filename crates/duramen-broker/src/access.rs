@@ -1,4 +1,4 @@
-//! Who may call, and what: logins, permissions, quotas and the audit log.
+//! Logins, permissions, quotas and the audit log.
 
 pub(crate) mod authorize;
 pub(crate) mod gate;

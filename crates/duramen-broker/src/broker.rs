@@ -161,7 +161,7 @@ impl Broker {
         self.gate.lifecycle.places()
     }
 
-    /// Prepares a stop: see [`Lifecycle::prepare_stop`].
+    /// Prepares a stop: see [`duramen_node::Lifecycle::prepare_stop`].
     #[boxed]
     pub async fn prepare_stop(&self, wait: Option<Duration>) {
         self.gate.lifecycle.prepare_stop(wait).await;

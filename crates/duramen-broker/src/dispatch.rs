@@ -1,5 +1,4 @@
-//! Passes what the node asks of the broker to the features: background work, replicas that it opens,
-//! and the calls of other nodes.
+//! Connects the node to the features: background work, new replicas, and calls from other nodes.
 
 mod calls;
 mod permissions;

@@ -16,7 +16,7 @@ use crate::topics::Topics;
 use crate::transactions::Transactions;
 use crate::users::Users;
 
-/// The services of a node.
+/// The services of the broker's features.
 #[derive(Debug)]
 pub(crate) struct Features {
     pub(crate) log: Arc<Log>,

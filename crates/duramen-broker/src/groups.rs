@@ -10,7 +10,7 @@ mod consumer;
 mod coordinator;
 mod describe;
 mod due;
-pub(crate) mod metrics;
+pub(crate) mod gauges;
 mod pauses;
 mod permissions;
 mod plan;

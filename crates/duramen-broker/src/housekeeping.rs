@@ -82,9 +82,7 @@ impl Housekeeping {
             await_applied(local, local.metadata().applied()).await;
         }
     }
-}
 
-impl Housekeeping {
     /// Returns those of the planned deletions that the cluster's current metadata allows.
     ///
     /// # Errors

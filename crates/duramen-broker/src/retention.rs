@@ -21,7 +21,7 @@ impl Retention {
         Self { queues, compaction_rate }
     }
 
-    /// Never returns.
+    /// Trims and compacts. Never returns.
     pub(crate) async fn run(&self, local: &Arc<ServingNode>) {
         let compacting = Box::pin(compaction::run(local, self.compaction_rate));
         tokio::join!(trim::run(&self.queues, local), compacting);

@@ -204,9 +204,7 @@ impl Schemas {
             _ => Err(BrokerError::UnexpectedAnswer.into()),
         }
     }
-}
 
-impl Schemas {
     /// Returns the current state.
     async fn current(&self, local: &Arc<ServingNode>) -> Result<Arc<Registry>, BrokerError> {
         let Some(topic) = find_topic(local).await? else { return Ok(Arc::default()) };

@@ -293,6 +293,16 @@ impl Topics {
         metadata.wait_for(index).await?;
         Ok(metadata.applied())
     }
+
+    /// Returns the names of existing topics. This checks no permission, so the ids must come from an
+    /// authorized call.
+    #[must_use]
+    pub fn topic_names(
+        &self,
+        topics: impl IntoIterator<Item = TopicId>,
+    ) -> BTreeMap<TopicId, String> {
+        self.gate.local().map(|local| local.topic_names(topics)).unwrap_or_default()
+    }
 }
 
 fn unexpected(command: &Command) -> BrokerError {
@@ -376,16 +386,4 @@ pub(crate) fn in_sync(local: &ServingNode, found: &ResolvedPartition) -> Vec<Nod
     let in_sync = replicas
         .filter(|held| held.id == own || replication.get(&held.id).is_some_and(is_caught_up));
     in_sync.map(|held| held.node).collect()
-}
-
-impl Topics {
-    /// Returns the names of existing topics. This checks no permission, so the ids must come from an
-    /// authorized call.
-    #[must_use]
-    pub fn topic_names(
-        &self,
-        topics: impl IntoIterator<Item = TopicId>,
-    ) -> BTreeMap<TopicId, String> {
-        self.gate.local().map(|local| local.topic_names(topics)).unwrap_or_default()
-    }
 }

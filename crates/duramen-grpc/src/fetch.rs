@@ -161,7 +161,7 @@ impl Fetching {
         requests: MessageStream<v1::FetchStreamRequest>,
     ) {
         let sending = Box::pin(self.send_all(&broker, &session, requests));
-        if let Err(error) = session.guard(sending).await.flatten() {
+        if let Err(error) = session.until_ended(sending).await.flatten() {
             // The client may have disconnected.
             drop(self.out.send(Ok(error_response(self.start.partition, &error))).await);
         }

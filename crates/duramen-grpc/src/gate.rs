@@ -105,7 +105,7 @@ impl Gate {
         // A stream continues to guard its session in its own task, because a response is not polled
         // while the client does not read.
         let mut call = pin!(self.routes.call(Request::from_parts(head, body)));
-        let Ok(response) = match session.guard(&mut call).await {
+        let Ok(response) = match session.until_ended(&mut call).await {
             // The call may have had an effect, so it must not look refused.
             Err(_) if kind != Kind::Reading => {
                 let finished = tokio::time::timeout(limits::ENDED_SESSION_GRACE, call).await;

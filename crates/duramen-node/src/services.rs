@@ -1,4 +1,4 @@
-//! The seam between a node and the layer above it.
+//! The traits through which a node calls the layer above it.
 
 use std::sync::Arc;
 

@@ -11,7 +11,7 @@ use duramen_types::{LogIndex, Term, Timestamp};
 
 use crate::kinds;
 use crate::proposal::{Batches, ProducerRun, Proposal, Restored};
-use crate::seam::{Partition, ReplicatedLog};
+use crate::replicated_log::{Partition, ReplicatedLog};
 
 /// The content of an entry that a leader appends.
 #[derive(Debug)]

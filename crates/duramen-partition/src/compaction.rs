@@ -38,7 +38,7 @@ pub use self::progress::Compacted;
 use self::round::Task;
 pub use self::round::{CompactionError, CompactionRound, StepDone};
 use crate::limits;
-use crate::seam::{Partition, ReplicatedLog};
+use crate::replicated_log::{Partition, ReplicatedLog};
 
 impl<R: ReplicatedLog> Partition<'_, R> {
     /// Returns the last plan, or `None` while it is not known to be committed.

@@ -8,7 +8,7 @@ use duramen_types::{LedgerEntry, LogIndex, Offset, Timestamp};
 use crate::kinds;
 use crate::partition::{TrimTarget, batches_of};
 use crate::progress::Progress;
-use crate::seam::{Partition, ReplicatedLog};
+use crate::replicated_log::{Partition, ReplicatedLog};
 use crate::transactions::{before, hide_aborted};
 
 /// Bytes of records that a queue reads at a time. A larger entry is read alone.

@@ -11,7 +11,7 @@ use duramen_transaction::AbortedRanges;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use crate::producers::{BatchId, Check};
-use crate::seam::{Partition, ReplicatedLog};
+use crate::replicated_log::{Partition, ReplicatedLog};
 
 /// Stored batches of a partition.
 #[derive(Clone, Debug, Default)]

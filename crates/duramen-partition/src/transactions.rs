@@ -14,7 +14,7 @@ use duramen_transaction::{AbortedRange, AbortedRanges, PartitionTransactions};
 use duramen_types::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
 use crate::partition::{Checksums, FetchedBatches, fetched};
-use crate::seam::{Partition, ReplicatedLog};
+use crate::replicated_log::{Partition, ReplicatedLog};
 
 /// Bytes that the search for markers reads at a time.
 const SEARCH_BYTES: u64 = 1 << 20;

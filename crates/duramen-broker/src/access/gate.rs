@@ -1,5 +1,4 @@
-//! The way from a call to the node: it is open only while the node serves, and only for callers
-//! with the permission.
+//! Admits a call if the node is serving and the caller has the permission.
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
@@ -59,7 +58,7 @@ impl Gate {
         &self.options.security.clients
     }
 
-    /// Leads later calls to the node, which has opened its metadata.
+    /// Starts admitting calls. The node has opened its metadata.
     pub(crate) fn serve(&self, node: &Arc<LocalNode>) -> Arc<ServingNode> {
         let guard = Arc::clone(&self.guard);
         let serving = Arc::new(ServingNode { node: Arc::clone(node), guard });

@@ -107,13 +107,13 @@ impl<'a> Meter<'a> {
     }
 
     /// Waits until the debt is short. The caller's busy clients may never let it reach zero.
-    pub async fn wait_until_close(self) {
+    pub async fn wait_for_short_debt(self) {
         self.wait_for_debt(COPY_DEBT).await;
     }
 
     /// Counts work that cannot be rejected, once the debt is short.
     pub async fn pay(self, amount: usize) {
-        self.wait_until_close().await;
+        self.wait_for_short_debt().await;
         self.count(amount);
     }
 

@@ -1,4 +1,4 @@
-//! What a listener gets from a login. No feature can be called without it.
+//! What a listener gets from a login. Every call that needs a permission takes one.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -48,7 +48,7 @@ impl Session {
 
     /// Returns a session whose calls are neither counted nor guarded. It is for protocols that
     /// count bytes on the wire or slow their clients down in their own way. The listener must then
-    /// use [`Self::writes`], [`Self::reads`] and [`Self::guard`].
+    /// use [`Self::writes`], [`Self::reads`] and [`Self::until_ended`].
     #[must_use]
     pub fn self_metered(&self) -> Self {
         Self { is_self_metered: true, ..self.clone() }
@@ -128,7 +128,10 @@ impl Session {
     ///
     /// # Errors
     /// The reason why it has ended.
-    pub async fn guard<T>(&self, work: impl Future<Output = T> + Unpin) -> Result<T, BrokerError> {
+    pub async fn until_ended<T>(
+        &self,
+        work: impl Future<Output = T> + Unpin,
+    ) -> Result<T, BrokerError> {
         tokio::select! {
             biased;
             error = self.ended() => Err(error),
@@ -163,7 +166,7 @@ impl Session {
         self.reads().admit_unknown().await?;
         let read = tokio::select! {
             biased;
-            read = self.guard(reading) => read.flatten()?,
+            read = self.until_ended(reading) => read.flatten()?,
             () = self.gate.lifecycle.stopping() => return Ok(None),
         };
         self.reads().count(bytes(&read));

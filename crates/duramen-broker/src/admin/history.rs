@@ -94,22 +94,7 @@ impl Admin {
         self.gate.admit(session, Operation::Describe, Resource::Group(name.as_str()))?;
         Ok(lock(&self.history.groups).samples(&name.to_string()))
     }
-}
 
-fn now_ms(local: &ServingNode) -> u64 {
-    u64::try_from(local.host.time().now().as_millis()).unwrap_or(0)
-}
-
-/// Waits until the next step begins, and returns it.
-async fn next_step(local: &ServingNode) -> u64 {
-    let now = now_ms(local);
-    // The last wait may have ended just before its step.
-    let step = (now + STEP_MS / 10) / STEP_MS + 1;
-    tokio::time::sleep(Duration::from_millis(step * STEP_MS - now)).await;
-    step
-}
-
-impl Admin {
     /// Takes the samples of the node and its topics. Never returns.
     pub(super) async fn record_traffic(&self, local: &Arc<ServingNode>) {
         let (mut totals, mut measured) =
@@ -145,9 +130,22 @@ impl Admin {
     pub(super) async fn record_lag(&self, local: &Arc<ServingNode>) {
         loop {
             let step = next_step(local).await;
-            self.history.record_groups(step, groups::metrics::report(local).await);
+            self.history.record_groups(step, groups::gauges::report(local).await);
         }
     }
+}
+
+fn now_ms(local: &ServingNode) -> u64 {
+    u64::try_from(local.host.time().now().as_millis()).unwrap_or(0)
+}
+
+/// Waits until the next step begins, and returns it.
+async fn next_step(local: &ServingNode) -> u64 {
+    let now = now_ms(local);
+    // The last wait may have ended just before its step.
+    let step = (now + STEP_MS / 10) / STEP_MS + 1;
+    tokio::time::sleep(Duration::from_millis(step * STEP_MS - now)).await;
+    step
 }
 
 /// Returns the traffic between two totals. A replica that was opened again starts at zero.

@@ -51,7 +51,7 @@ pub struct Stability {
     pub high_watermark: Offset,
     /// The first offset of the oldest open transaction, or else the high watermark.
     pub last_stable_offset: Offset,
-    /// The aborted transactions among the batches; only for [`Isolation::Committed`].
+    /// The aborted transactions among the batches; only for [`crate::Isolation::Committed`].
     pub aborted: AbortedRanges,
 }
 

@@ -1,4 +1,4 @@
-//! The pace of the node's background tasks.
+//! The pace of the broker's background tasks.
 
 use std::time::Duration;
 

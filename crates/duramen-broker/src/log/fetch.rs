@@ -65,8 +65,7 @@ pub struct FetchLimits {
 
 impl FetchLimits {
     /// Returns the approximate maximum size in bytes.
-    #[must_use]
-    pub fn most_bytes(&self) -> u64 {
+    pub(crate) fn most_bytes(&self) -> u64 {
         match self.bytes_max {
             0 => limits::FETCH_BYTES_DEFAULT,
             bytes => bytes.min(limits::FETCH_BYTES_MAX),

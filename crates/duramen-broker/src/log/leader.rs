@@ -1,4 +1,4 @@
-//! The calls that the leader of a partition executes for any node, and the way to it.
+//! Sends produce and fetch calls to a partition's leader, and executes them there.
 
 use std::sync::Arc;
 use std::time::Duration;

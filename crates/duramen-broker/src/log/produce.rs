@@ -52,7 +52,7 @@ pub struct ProduceRequest {
     /// The records to append.
     pub payload: ProducePayload,
     /// The transactional id, if the batches belong to a transaction. The partition must have joined
-    /// it; see [`crate::Transactions::join_transaction`](crate::Broker::join_transaction).
+    /// it; see [`crate::Transactions::join_transaction`](crate::Transactions::join_transaction).
     pub transactional_id: Option<TransactionalId>,
     /// Timeout of the request; zero means 30 s.
     pub timeout: Duration,

@@ -300,9 +300,7 @@ impl Queues {
         }
         Ok(QueueDefinition::of(planned, &local.metadata().state()))
     }
-}
 
-impl Queues {
     /// Waits until the leader of each partition of a queue has its current definition.
     async fn await_ledgers(&self, local: &Arc<ServingNode>, name: &str) -> Result<(), BrokerError> {
         let open = OpenQueue::find(self, local, None, name).await?;
@@ -314,16 +312,7 @@ impl Queues {
         }
         Ok(())
     }
-}
 
-async fn propose(local: &ServingNode, command: &Command) -> Result<(), BrokerError> {
-    match local.writer.propose(command).await?.1 {
-        Outcome::QueueChanged { .. } => Ok(()),
-        outcome => Err(refused(outcome)),
-    }
-}
-
-impl Queues {
     /// Returns the queues that this node knows and that the caller may describe.
     ///
     /// # Errors
@@ -333,5 +322,12 @@ impl Queues {
         let mut queues: Vec<_> = local.metadata().state().queues().iter().cloned().collect();
         queues.retain(|it| session.allows(Operation::Describe, Resource::Queue(&it.name)));
         Ok(queues)
+    }
+}
+
+async fn propose(local: &ServingNode, command: &Command) -> Result<(), BrokerError> {
+    match local.writer.propose(command).await?.1 {
+        Outcome::QueueChanged { .. } => Ok(()),
+        outcome => Err(refused(outcome)),
     }
 }

@@ -14,7 +14,7 @@ use crate::parallel::in_parallel;
 use crate::{limits, metrics};
 
 impl Queues {
-    /// Never returns.
+    /// Starts missing dispatchers. Never returns.
     pub(crate) async fn run(&self, local: &Arc<ServingNode>) {
         let starting = async {
             let mut scan = Scan::default();

@@ -141,36 +141,7 @@ impl Transactions {
         self.groups.make_topic(local).await?;
         Ok((local, groups::find(local, groups::shard_of(local, id.as_str())?.partition)?))
     }
-}
 
-const fn producer_in(reply: &Reply) -> Result<Producer, BrokerError> {
-    match reply {
-        Reply::Producer(producer) => Ok(*producer),
-        _ => Err(BrokerError::UnexpectedAnswer),
-    }
-}
-
-/// Returns the open transaction after it includes the participants. An outdated answer is harmless:
-/// the transaction has included them, so they receive its verdict before or after they begin it.
-pub(super) async fn include(
-    shard: &Shard,
-    Membership { id, producer, may_add }: &Membership,
-    participants: Vec<TopicPartition>,
-) -> Result<Transaction, BrokerError> {
-    if participants.len() > duramen_transaction::limits::PARTICIPANTS_MAX {
-        return Err(TransactionError::TooLarge.into());
-    }
-    let verified = shard.state().coordinator().verify(id, *producer, &participants).cloned();
-    if !(*may_add && verified == Err(TransactionError::NotOpen)) {
-        return Ok(verified?);
-    }
-    match shard.coordinate(id, Action::Add { producer: *producer, participants }).await? {
-        Reply::Open(transaction) => Ok(transaction),
-        _ => Err(BrokerError::UnexpectedAnswer),
-    }
-}
-
-impl Transactions {
     /// Finishes a transaction within the time that a client waits. The sweep continues otherwise.
     async fn try_finish(
         &self,
@@ -209,5 +180,32 @@ impl Transactions {
             .filter(|_| !is_planted(Planted::FinishWithoutMarkers))
             .collect::<Result<(), _>>()?;
         shard.coordinate(id, Action::Finish(number)).await.map(drop)
+    }
+}
+
+const fn producer_in(reply: &Reply) -> Result<Producer, BrokerError> {
+    match reply {
+        Reply::Producer(producer) => Ok(*producer),
+        _ => Err(BrokerError::UnexpectedAnswer),
+    }
+}
+
+/// Returns the open transaction after it includes the participants. An outdated answer is harmless:
+/// the transaction has included them, so they receive its verdict before or after they begin it.
+pub(super) async fn include(
+    shard: &Shard,
+    Membership { id, producer, may_add }: &Membership,
+    participants: Vec<TopicPartition>,
+) -> Result<Transaction, BrokerError> {
+    if participants.len() > duramen_transaction::limits::PARTICIPANTS_MAX {
+        return Err(TransactionError::TooLarge.into());
+    }
+    let verified = shard.state().coordinator().verify(id, *producer, &participants).cloned();
+    if !(*may_add && verified == Err(TransactionError::NotOpen)) {
+        return Ok(verified?);
+    }
+    match shard.coordinate(id, Action::Add { producer: *producer, participants }).await? {
+        Reply::Open(transaction) => Ok(transaction),
+        _ => Err(BrokerError::UnexpectedAnswer),
     }
 }

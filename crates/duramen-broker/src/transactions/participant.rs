@@ -51,14 +51,7 @@ impl Transactions {
         }
         begin(&group, &self.join(local, membership, found.id).await?).await
     }
-}
 
-async fn begin(group: &RaftGroup, transaction: &Transaction) -> Result<(), BrokerError> {
-    commit(group, Step::Begin(transaction.clone())).await?;
-    Ok(group.with_transactions(|it| it.check_open(transaction))?)
-}
-
-impl Transactions {
     /// Executes [`TransactionCall::Write`]. The sequence numbers of the batches make it repeatable.
     pub(super) async fn write(
         &self,
@@ -93,6 +86,11 @@ impl Transactions {
             _ => Err(BrokerError::UnexpectedAnswer),
         }
     }
+}
+
+async fn begin(group: &RaftGroup, transaction: &Transaction) -> Result<(), BrokerError> {
+    commit(group, Step::Begin(transaction.clone())).await?;
+    Ok(group.with_transactions(|it| it.check_open(transaction))?)
 }
 
 /// Stores a verdict in a partition or shard that this node leads. A full disk does not prevent this,

@@ -22,7 +22,7 @@ use crate::{limits, metrics};
 type Found = (TopicPartition, Transaction);
 
 impl Transactions {
-    /// Never returns.
+    /// Ends overdue transactions. Never returns.
     pub(crate) async fn run(&self, local: &Arc<ServingNode>) {
         let finish = |found| self.end_overdue(local, found);
         let inquire = |found| self.inquire(local, found);

@@ -53,7 +53,7 @@ async fn serve(
     out: mpsc::Sender<Answer>,
 ) {
     let serving = Box::pin(serve_all(&broker, &session, &mut requests, account, &out));
-    if let Err(error) = session.guard(serving).await.flatten() {
+    if let Err(error) = session.until_ended(serving).await.flatten() {
         // The client may have disconnected.
         drop(out.send(answer(Response::Error(error::to_wire(&error)))).await);
     }

@@ -168,9 +168,7 @@ impl ServerConfig {
         let (host, _) = split_address(&self.peer_listen)?;
         ip(host).filter(|ip| !ip.is_unspecified())
     }
-}
 
-impl ServerConfig {
     /// Rejects fault injection if other machines could reach the server.
     pub(super) fn check_unreachable(&self) -> Result<(), CliError> {
         let listeners = [

@@ -11,8 +11,8 @@ use super::shards;
 use crate::access::serving_node::ServingNode;
 use crate::{limits, metrics};
 
-/// Returns the lag of each group whose partitions have all answered. If a group was deleted or has
-/// another coordinator, its gauges expire.
+/// Sets the gauges, and returns the lag of each group whose partitions have all answered. If a
+/// group was deleted or has another coordinator, its gauges expire.
 pub(crate) async fn report(local: &Arc<ServingNode>) -> Vec<(String, Lag)> {
     let mut totals = Vec::new();
     let asked = select_groups(local);
