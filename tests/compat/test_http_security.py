@@ -178,6 +178,7 @@ def test_search_that_a_quota_slows_down_stops_early_and_can_be_continued(servers
     assert ([it["offset"] for it in records], rest["examined"]) == ([6_001], end["remaining"])
     api.post("/v1/topics/slow/records", b"x" * 500_000)
     assert api.error("POST", "/v1/topics/slow/records", b"x") == (429, "OVERLOADED")
+    assert api.error("POST", "/v1/topics/slow/records", b"") == (429, "OVERLOADED")
     assert servers.json("explain slow --group none --key first")["record"]["offset"] == 0
 
 
