@@ -216,7 +216,7 @@ impl Client {
         to: &str,
         range: impl Into<TimeRange>,
     ) -> Result<u64, ClientError> {
-        let job = Box::pin(CopyJob::new(Arc::clone(&self.cluster), id, from, to)).await?;
+        let job = Box::pin(CopyJob::new(self.clone(), id, from, to)).await?;
         Box::pin(job.run(range.into())).await
     }
 

@@ -22,6 +22,7 @@ use tonic::Status;
 
 use self::login::{FailedLogins, Login};
 use crate::ClientError;
+use crate::TopicDescription;
 use crate::failure::Failure;
 use crate::limits;
 use crate::metadata::Metadata;
@@ -43,7 +44,19 @@ pub(crate) struct PinnedTopic {
     pub(crate) partitions: u32,
 }
 
+impl From<&TopicDescription> for PinnedTopic {
+    fn from(topic: &TopicDescription) -> Self {
+        let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        Self { name: topic.name.as_str().into(), id: topic.id, partitions }
+    }
+}
+
 impl PinnedTopic {
+    /// Fails if the topic's name now has another id.
+    pub(crate) fn check_id(&self, current: TopicId) -> Result<(), ClientError> {
+        if current == self.id { Ok(()) } else { Err(self.recreated(current.as_bytes())) }
+    }
+
     /// Returns the id for requests.
     pub(crate) fn id_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(self.id.as_bytes())

@@ -54,6 +54,8 @@ mod queue;
 mod replay;
 mod retry;
 mod tls;
+#[doc(hidden)]
+pub mod transfer;
 
 #[cfg(test)]
 mod fake;

@@ -243,9 +243,12 @@ pub(crate) const KEYED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Partitions that a copy transfers at once. They share the default buffer sizes.
 pub(crate) const COPY_PARTITIONS: usize = 8;
 
-/// Attempts to copy a partition. Each late request of an earlier run can fail one attempt, and so
-/// can a forgotten producer.
-pub(crate) const COPY_ATTEMPTS: usize = REQUESTS_IN_FLIGHT + 2;
+/// Retries of a copy, besides one for each partition that forgets its producer. Each late request of
+/// an earlier run can fail one attempt.
+pub(crate) const COPY_RETRIES: usize = REQUESTS_IN_FLIGHT;
+
+/// Records of a copy that wait for their acknowledgement.
+pub(crate) const COPY_DELIVERIES: usize = 64 << 10;
 
 /// A call fails after this many rejections of its credentials, or failures of TLS on this many
 /// nodes. One node alone may be misconfigured or may not know a new user yet.

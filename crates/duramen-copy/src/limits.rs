@@ -5,12 +5,8 @@ use std::time::Duration;
 /// Maximum decompressed size of a batch.
 pub(crate) const DECOMPRESSED_BYTES: usize = 128 << 20;
 
-/// How often a replay saves its state.
+/// How often an import saves its progress.
 pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Maximum number of attempts of a replay whose sequence the nodes refuse, in addition to one for
-/// each partition of the target. Late requests of an interrupted run arrive within moments.
-pub(crate) const REPLAY_ATTEMPTS: usize = 4;
 
 /// Number of partitions of a topic that an import copies at the same time.
 pub(crate) const IMPORT_PARTITIONS: usize = 8;

@@ -2,14 +2,13 @@
 
 mod pace;
 mod plan;
-mod source;
 mod state;
-mod tail;
 mod transfer;
 
 use std::path::PathBuf;
 
 use clap::Args;
+use duramen_client::transfer::Source;
 use duramen_client::{Client, TopicDescription};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
@@ -22,11 +21,10 @@ use duramen_report::time::TimeSpec;
 
 use pace::Pace;
 use plan::Plan;
-use source::Source;
 use state::Selection;
 #[cfg(feature = "fuzz")]
 pub(crate) use state::fuzz as fuzz_state;
-use transfer::Transfer;
+use transfer::Replay;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -105,7 +103,7 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
         let plan = signals
             .interruptible(Plan::new(&client, &topic, &args.selection(), since, until))
             .await?;
-        return show(&args, &context, &client, &plan, &mut signals).await;
+        return show(&args, &context, &client, (&topic, &plan), &mut signals).await;
     };
     let target = signals.interruptible(client.admin().describe_topic(&to)).await?;
     args.check_partitions(&topic, &target)?;
@@ -113,7 +111,7 @@ pub(crate) async fn run(args: ReplayArgs, context: Context) -> Result<(), CliErr
         Some(path) => path.clone(),
         None => state::default_path(client.cluster_id(), topic.id, target.id)?,
     };
-    let transfer = Transfer {
+    let transfer = Replay {
         context,
         client,
         source: topic,
@@ -180,12 +178,12 @@ async fn show(
     args: &ReplayArgs,
     context: &Context,
     client: &Client,
-    plan: &Plan,
+    (topic, plan): (&TopicDescription, &Plan),
     signals: &mut Signals,
 ) -> Result<(), CliError> {
     let renderer = args.render.renderer(context.json)?;
     let mut source = signals
-        .interruptible(Source::open(client, &args.topic, plan, args.tempo.is_some()))
+        .interruptible(Source::open(client, topic, &plan.left(), args.tempo.is_some(), 1))
         .await?;
     let mut buffer = Vec::with_capacity(OUTPUT_BYTES);
     let shown = print(&mut source, args.pace(), &renderer, &mut buffer, signals).await;

@@ -1,12 +1,12 @@
 //! The progress of a copy in one partition, and its text in the metadata of a committed offset.
 
 use crate::offset_metadata::{field, format_times, parse_times};
+use crate::transfer::{Progress, Ranges, Target};
 use crate::{
     CommittedOffset, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TimeRange, TopicId,
 };
 
-/// Invariant: the selected records before `next`, and the following `skip` ones, are stored in the
-/// target. The record after them gets `sequence`, and an offset of at least `target_offset`.
+/// The [`Progress`] from one partition to that with the same number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Checkpoint {
     pub(super) partition: PartitionId,
@@ -15,20 +15,32 @@ pub(super) struct Checkpoint {
     pub(super) end: Offset,
     pub(super) times: TimeRange,
     pub(super) producer: ProducerId,
-    pub(super) epoch: ProducerEpoch,
-    pub(super) sequence: Sequence,
-    pub(super) target_offset: Offset,
-    pub(super) skip: u64,
+    pub(super) target: Target,
     /// The number of selected records before `next`.
     pub(super) copied: u64,
 }
 
 impl Checkpoint {
+    pub(super) fn of(progress: &Progress) -> Option<Self> {
+        let Progress { ref ranges, producer, copied, .. } = *progress;
+        let (&partition, range) = ranges.offsets.first_key_value()?;
+        let (target, times) = (*progress.targets.get(&partition)?, ranges.times);
+        Some(Self { partition, next: range.start, end: range.end, times, producer, target, copied })
+    }
+
+    pub(super) fn progress(self) -> Progress {
+        let Self { partition, next, end, times, producer, target, copied } = self;
+        let ranges = Ranges { offsets: [(partition, next..end)].into(), times };
+        let targets = [(partition, target)].into();
+        Progress { ranges, producer, targets, copied, found: 0, is_exact: false }
+    }
+
     pub(super) fn metadata(&self, target: TopicId) -> String {
-        let Self { end, producer, epoch, sequence, target_offset, skip, copied, .. } = self;
+        let Self { end, producer, copied, .. } = self;
+        let Target { offset, epoch, sequence, stored } = self.target;
         format!(
             "copy-to={target} end={end} producer={producer} epoch={epoch} sequence={sequence} \
-             at={target_offset} skip={skip} copied={copied}{}",
+             at={offset} skip={stored} copied={copied}{}",
             format_times(self.times)
         )
     }
@@ -46,10 +58,12 @@ impl Checkpoint {
             end: Offset::new(field(text, "end=")?),
             times: parse_times(text),
             producer: ProducerId::new(field(text, "producer=")?),
-            epoch: ProducerEpoch::new(field(text, "epoch=")?),
-            sequence: Sequence::ZERO.advance(field(text, "sequence=")?),
-            target_offset: Offset::new(field(text, "at=")?),
-            skip: field(text, "skip=")?,
+            target: Target {
+                epoch: ProducerEpoch::new(field(text, "epoch=")?),
+                sequence: Sequence::ZERO.advance(field(text, "sequence=")?),
+                offset: Offset::new(field(text, "at=")?),
+                stored: field(text, "skip=")?,
+            },
             copied: field(text, "copied=")?,
         })
     }

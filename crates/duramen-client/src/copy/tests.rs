@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::fake::{Fake, Fault};
-use crate::{Compression, Timestamp};
+use crate::{Compression, ErrorCode, Timestamp};
 
 const RANGE: [&str; 4] = ["1", "2", "three", "4"];
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use duramen_client::transfer::Ranges;
 use duramen_client::{Client, Offset, PartitionId, Start, TimeRange, Timestamp, TopicDescription};
 use duramen_command::error::CliError;
 use serde::{Deserialize, Serialize};
@@ -57,11 +58,16 @@ impl Plan {
         Ok(Self { ranges, since_ms, until_ms })
     }
 
-    /// Returns the timestamps of the records to read.
-    pub(super) fn times(&self) -> TimeRange {
-        TimeRange {
-            since: self.since_ms.map(Timestamp::from_millis),
-            until: self.until_ms.map(Timestamp::from_millis),
+    /// Returns the records that are left to read.
+    pub(super) fn left(&self) -> Ranges {
+        let left = |(id, range): (&u32, &Range)| {
+            (PartitionId::new(*id), Offset::new(range.next)..Offset::new(range.end))
+        };
+        let [since, until] =
+            [self.since_ms, self.until_ms].map(|it| it.map(Timestamp::from_millis));
+        Ranges {
+            offsets: self.ranges.iter().map(left).collect(),
+            times: TimeRange { since, until },
         }
     }
 }
@@ -118,7 +124,7 @@ mod tests {
     #[test]
     fn time_ranges_are_half_open() {
         let plan = Plan { since_ms: Some(10), until_ms: Some(20), ..Plan::default() };
-        let takes = |millis| plan.times().contains(Timestamp::from_millis(millis));
+        let takes = |millis| plan.left().times.contains(Timestamp::from_millis(millis));
         assert_eq!([9, 10, 19, 20].map(takes), [false, true, true, false]);
     }
 }

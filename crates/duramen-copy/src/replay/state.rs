@@ -1,17 +1,12 @@
 //! The state of a replay into a topic: a small file that is replaced atomically.
-//!
-//! Invariants:
-//! - Every record of a range before its `next` is stored in the target.
-//! - Of the later records that are due in a target partition, the next `stored` ones are stored.
-//! - Any further record that the replay stored there has a sequence of at least `sequence`, and an
-//!   offset of at least `offset`.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use duramen_client::transfer::{self, Progress};
 use duramen_client::{
-    ClusterId, PartitionId, ProducerEpoch, ProducerId, ProducerPosition, Sequence, TopicId,
+    ClusterId, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, TopicId,
 };
 use duramen_command::error::CliError;
 use duramen_env::{Disk, OpenMode};
@@ -36,7 +31,7 @@ pub(super) struct Selection {
     pub(super) by_key: bool,
 }
 
-/// The progress of a replay.
+/// What a replay copies, and its [`Progress`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
     format: u32,
@@ -44,29 +39,20 @@ pub(super) struct State {
     source: String,
     target: String,
     selection: Selection,
-    /// The ranges with their progress.
-    pub(super) plan: Plan,
-    /// The producer id under which all runs of the replay write.
-    pub(super) producer: u64,
-    /// The partitions that the target had when the replay began.
-    pub(super) targets: BTreeMap<u32, Target>,
-    /// Records known to be stored, over all runs.
+    plan: Plan,
+    producer: u64,
+    targets: BTreeMap<u32, Target>,
     pub(super) written: u64,
-    /// Whether the replay has stored nothing beyond this state.
-    pub(super) is_exact: bool,
+    is_exact: bool,
 }
 
-/// What the replay has written to one partition of the target.
+/// The stored form of [`transfer::Target`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Target {
-    /// Records that are not included in this state are stored at or after this offset.
-    pub(super) offset: u64,
-    /// The producer's epoch in this partition.
-    pub(super) epoch: u16,
-    /// The sequence of the next record that is written.
-    pub(super) sequence: u32,
-    /// How many of the next records for this partition were stored by an earlier run.
-    pub(super) stored: u64,
+struct Target {
+    offset: u64,
+    epoch: u16,
+    sequence: u32,
+    stored: u64,
 }
 
 impl State {
@@ -94,44 +80,39 @@ impl State {
         }
     }
 
-    /// Records that this run has stored a record. `source` and `target` are partitions, each with
-    /// the offset after the record.
-    pub(super) fn stored(&mut self, source: (u32, u64), target: (u32, u64)) {
-        self.advance(source);
-        let state = self.targets.entry(target.0).or_default();
-        state.offset = state.offset.max(target.1);
-        state.sequence = Sequence::new(state.sequence).advance(1).get();
-    }
-
-    /// Records that the next record for a target partition was stored by an earlier run.
-    pub(super) fn skipped(&mut self, source: (u32, u64), target: u32) {
-        self.advance(source);
-        let state = self.targets.entry(target).or_default();
-        state.stored = state.stored.saturating_sub(1);
-    }
-
-    fn advance(&mut self, source: (u32, u64)) {
-        if let Some(range) = self.plan.ranges.get_mut(&source.0) {
-            range.next = range.next.max(source.1);
-        }
-        self.written += 1;
-    }
-
-    /// Starts a new epoch in a target partition whose nodes have forgotten the producer.
-    pub(super) fn renew_epoch(&mut self, partition: u32) {
-        let target = self.targets.entry(partition).or_default();
-        target.epoch = target.epoch.wrapping_add(1);
-        target.sequence = 0;
-    }
-
-    /// Returns the position at which the producer of the next run continues.
-    pub(super) fn position(&self) -> ProducerPosition {
-        let place = |(partition, target): (&u32, &Target)| {
-            let place = (ProducerEpoch::new(target.epoch), Sequence::new(target.sequence));
-            (PartitionId::new(*partition), place)
+    pub(super) fn progress(&self) -> Progress {
+        let target = |it: &Target| transfer::Target {
+            offset: Offset::new(it.offset),
+            epoch: ProducerEpoch::new(it.epoch),
+            sequence: Sequence::ZERO.advance(it.sequence),
+            stored: it.stored,
         };
-        let partitions = self.targets.iter().map(place).collect();
-        ProducerPosition { id: ProducerId::new(self.producer), partitions }
+        Progress {
+            ranges: self.plan.left(),
+            producer: ProducerId::new(self.producer),
+            targets: self
+                .targets
+                .iter()
+                .map(|(id, it)| (PartitionId::new(*id), target(it)))
+                .collect(),
+            copied: self.written,
+            found: 0,
+            is_exact: self.is_exact,
+        }
+    }
+
+    /// Returns the state after some progress.
+    pub(super) fn at(&self, progress: &Progress) -> Self {
+        let mut state =
+            Self { written: progress.copied, is_exact: progress.is_exact, ..self.clone() };
+        for (id, left) in &progress.ranges.offsets {
+            state.plan.ranges.entry(id.get()).and_modify(|range| range.next = left.start.get());
+        }
+        for (id, it) in &progress.targets {
+            let (offset, epoch, sequence) = (it.offset.get(), it.epoch.get(), it.sequence.get());
+            state.targets.insert(id.get(), Target { offset, epoch, sequence, stored: it.stored });
+        }
+        state
     }
 
     /// Whether this is the state of the same replay.
@@ -260,8 +241,8 @@ pub(crate) mod fuzz {
         let (disk, path) = (SimDisk::new(1), Path::new("/replay.json"));
         let file = disk.open(path, OpenMode::CreateNew).ok()?;
         file.write_at(bytes, 0).ok()?;
-        let mut state = State::load(&disk, path).ok()??;
-        state.stored((3, 15), (3, 107));
+        let state = State::load(&disk, path).ok()??;
+        let state = state.at(&state.progress());
         let saved = state.save(&disk, path).and_then(|()| State::load(&disk, path));
         Some(saved.is_ok_and(|again| again.as_ref() == Some(&state)))
     }
@@ -304,30 +285,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("replay.json");
         assert_eq!(State::load(&RealDisk, &path).unwrap(), None);
-        let mut state = state();
+        let (state, id) = (state(), PartitionId::new(3));
         state.save(&RealDisk, &path).unwrap();
-        state.stored((3, 12), (3, 105));
-        state.save(&RealDisk, &path).unwrap();
-        assert_eq!(State::load(&RealDisk, &path).unwrap(), Some(state));
-    }
-
-    #[test]
-    fn progress_never_decreases() {
-        let mut state = state();
-        state.stored((3, 15), (3, 107));
-        state.stored((3, 12), (1, 4));
-        assert_eq!(state.plan.ranges[&3].next, 15);
-        let places = |state: &State| -> Vec<(u32, u64, u32, u64)> {
-            let place = |(partition, target): (&u32, &Target)| {
-                (*partition, target.offset, target.sequence, target.stored)
-            };
-            state.targets.iter().map(place).collect()
-        };
-        assert_eq!(places(&state), [(1, 4, 1, 0), (3, 107, 1, 0)]);
-        state.targets.entry(3).or_default().stored = 2;
-        state.skipped((3, 16), 3);
-        assert_eq!(places(&state), [(1, 4, 1, 0), (3, 107, 1, 1)], "its offset is unknown");
-        assert_eq!((state.plan.ranges[&3].next, state.written), (16, 3));
+        let mut progress = Progress { copied: 2, is_exact: false, ..state.progress() };
+        progress.ranges.offsets.get_mut(&id).unwrap().start = Offset::new(12);
+        let (epoch, sequence) = (ProducerEpoch::new(1), Sequence::new(6));
+        progress
+            .targets
+            .insert(id, transfer::Target { offset: Offset::new(105), epoch, sequence, stored: 4 });
+        state.at(&progress).save(&RealDisk, &path).unwrap();
+        assert_eq!(State::load(&RealDisk, &path).unwrap().unwrap().progress(), progress);
     }
 
     #[test]
