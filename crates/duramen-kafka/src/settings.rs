@@ -3,6 +3,7 @@
 use duramen_broker::TopicDescription;
 use duramen_metadata::{ConfigKey, INERT_KEYS, InertValues, Queue, Settings};
 use duramen_queue::Policy;
+use duramen_queue::keys::{self, Retry};
 
 use crate::error::{Failure, code};
 use crate::limits;
@@ -126,10 +127,10 @@ pub(crate) fn of_node(facts: &NodeFacts) -> Vec<Setting> {
 
 /// Kafka's names for settings of queues.
 const SHARE_KEYS: [(&str, &str, Kind); 4] = [
-    ("share.auto.offset.reset", "start", Kind::String),
-    ("share.delivery.count.limit", "max.deliveries", Kind::Int),
-    ("share.partition.max.record.locks", "max.in.flight", Kind::Int),
-    ("share.record.lock.duration.ms", "lease", Kind::Int),
+    ("share.auto.offset.reset", keys::START.name(), Kind::String),
+    ("share.delivery.count.limit", keys::MAX_DELIVERIES.name(), Kind::Int),
+    ("share.partition.max.record.locks", keys::MAX_IN_FLIGHT.name(), Kind::Int),
+    ("share.record.lock.duration.ms", keys::LEASE.name(), Kind::Int),
 ];
 
 /// Both isolation levels have the same effect, because queues read only committed records.
@@ -137,7 +138,7 @@ const ISOLATION_LEVEL: &str = "share.isolation.level";
 
 /// Returns the explicit settings of a new share group. Kafka retries without a delay.
 pub(crate) fn of_new_queue() -> Settings {
-    [("retry".to_owned(), "none".to_owned())].into()
+    [keys::RETRY.with(Retry::AtOnce)].into()
 }
 
 /// Returns the settings of a group, sorted by name. `queue` is the queue with the same name.
@@ -159,7 +160,7 @@ pub(crate) fn of_group(queue: Option<&Queue>) -> Vec<Setting> {
         };
         if let Some((name, _, kind)) = SHARE_KEYS.into_iter().find(|it| it.1 == key) {
             let mut alias = Setting { name, kind, ..own.clone() };
-            if key == "lease" {
+            if key == keys::LEASE.name() {
                 alias.value = lease_ms(&explicit);
                 alias.default_value = lease_ms(&Settings::new());
             }

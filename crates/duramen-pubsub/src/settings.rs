@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use duramen_broker::QueueDefinition;
 use duramen_metadata::Settings;
-use duramen_queue::{Policy, Setting};
+use duramen_queue::Policy;
+use duramen_queue::keys::{self, ByKey, DeadLetters, Retry, Skip, Span};
 
 use crate::error::{CallError, is_set, reject_used};
 use crate::labels::{self, Changes, LABELS, RETENTION};
@@ -32,7 +33,8 @@ const RETAIN_ACKED: &str = "label.pubsub.retain.acked";
 
 /// The `retry` without any policy. The first retries are almost immediate, and the 1,000 attempts
 /// that a queue allows last for about a week.
-const RETRY_WITHOUT_POLICY: &str = "exponential 10ms 10min";
+const RETRY_WITHOUT_POLICY: Retry =
+    Retry::Exponential(Span::Exact(Duration::from_millis(10)), Span::Minutes(10));
 
 /// The second delay of a retry policy whose first one is 0.
 const BACKOFF_AFTER_ZERO: Duration = Duration::from_millis(100);
@@ -42,8 +44,8 @@ pub(crate) fn initial(wanted: &v1::Subscription) -> Result<Changes, CallError> {
     let mut all = changes(wanted, &v1::Subscription::default(), &MUTABLE)?;
     let translated = filter::translate(&wanted.filter)?;
     all.insert(FILTER, translated.as_ref().map(|_| wanted.filter.clone()));
-    all.insert("filter", translated);
-    all.insert("order", wanted.enable_message_ordering.then(|| "key".to_owned()));
+    let order = wanted.enable_message_ordering.then_some(ByKey);
+    all.extend([keys::FILTER.change(translated), keys::ORDER.change(order)]);
     Ok(all)
 }
 
@@ -58,7 +60,8 @@ pub(crate) fn changes(
     let field = "ack_deadline_seconds";
     if fields.contains(&field) {
         let lease = time::deadline(field, wanted.ack_deadline_seconds)?;
-        changes.insert("lease", Some(time::to_setting(lease.unwrap_or(limits::DEADLINE_DEFAULT))));
+        let lease = Span::Exact(lease.unwrap_or(limits::DEADLINE_DEFAULT));
+        changes.extend([keys::LEASE.change(Some(lease))]);
     }
     if fields.contains(&"labels") {
         changes.insert(LABELS, labels::encode(&wanted.labels)?);
@@ -70,7 +73,8 @@ pub(crate) fn changes(
     if fields.contains(&field) {
         let retention =
             time::duration_within(field, wanted.message_retention_duration, limits::RETENTIONS)?;
-        changes.extend([RETENTION, "ttl"].map(|key| (key, retention.map(time::to_setting))));
+        changes.insert(RETENTION, retention.map(time::to_setting));
+        changes.extend([keys::TTL.change(retention.map(Span::Exact))]);
     }
     let [sets_dead, sets_retry] =
         ["dead_letter_policy", "retry_policy"].map(|it| fields.contains(&it));
@@ -82,10 +86,10 @@ pub(crate) fn changes(
     if sets_retry || (sets_dead && current.retry_policy.is_none()) {
         let retry = match (wanted.retry_policy.filter(|_| sets_retry), dead) {
             (Some(policy), _) => retry(policy)?,
-            (None, Some(_)) => "none".to_owned(),
-            (None, None) => RETRY_WITHOUT_POLICY.to_owned(),
+            (None, Some(_)) => Retry::AtOnce,
+            (None, None) => RETRY_WITHOUT_POLICY,
         };
-        changes.insert("retry", Some(retry));
+        changes.extend([keys::RETRY.change(Some(retry))]);
     }
     Ok(changes)
 }
@@ -106,17 +110,17 @@ fn reject_unsupported(wanted: &v1::Subscription) -> Result<(), CallError> {
 
 fn dead_letters(policy: Option<&v1::DeadLetterPolicy>) -> Result<Changes, CallError> {
     let Some(policy) = policy else {
-        let reset = ["dead.letters", "dead.retention", "poison"].map(|key| (key, None));
-        return Ok(reset
-            .into_iter()
-            .chain([("max.deliveries", Some("1000".to_owned()))])
-            .collect());
+        return Ok([
+            keys::DEAD_LETTERS.change(None),
+            keys::MAX_DELIVERIES.change(Some(1_000)),
+            keys::DEAD_RETENTION.change(None),
+            keys::POISON.change(None),
+        ]
+        .into());
     };
     let (_, topic) = names::parse(TOPICS, &policy.dead_letter_topic)?;
-    // The setting trims its value, and these two words have another meaning in it.
-    if matches!(topic.trim(), "keep" | "drop") {
-        return Err(CallError::invalid("dead_letter_topic", "must not be named keep or drop"));
-    }
+    let topic = DeadLetters::copy_to(topic)
+        .ok_or_else(|| CallError::invalid("dead_letter_topic", "must not be named keep or drop"))?;
     let (min, max) = limits::ATTEMPTS.into_inner();
     let attempts =
         if policy.max_delivery_attempts == 0 { min } else { policy.max_delivery_attempts };
@@ -124,17 +128,16 @@ fn dead_letters(policy: Option<&v1::DeadLetterPolicy>) -> Result<Changes, CallEr
         let rule = format_args!("must be between {min} and {max}");
         return Err(CallError::invalid("max_delivery_attempts", rule));
     }
-    let attempts = attempts.to_string();
-    let settings = [
-        ("dead.letters", topic),
-        ("max.deliveries", &attempts),
-        ("dead.retention", "7d"),
-        ("poison", "skip"),
-    ];
-    Ok(settings.into_iter().map(|(key, value)| (key, Some(value.to_owned()))).collect())
+    Ok([
+        keys::DEAD_LETTERS.change(Some(topic)),
+        keys::MAX_DELIVERIES.change(attempts.try_into().ok()),
+        keys::DEAD_RETENTION.change(Some(Span::Days(7))),
+        keys::POISON.change(Some(Skip)),
+    ]
+    .into())
 }
 
-fn retry(policy: v1::RetryPolicy) -> Result<String, CallError> {
+fn retry(policy: v1::RetryPolicy) -> Result<Retry, CallError> {
     let (min, max) = limits::BACKOFFS.into_inner();
     let last =
         time::duration_within("maximum_backoff", policy.maximum_backoff, Duration::ZERO..=max)?;
@@ -143,12 +146,11 @@ fn retry(policy: v1::RetryPolicy) -> Result<String, CallError> {
         time::duration_within("minimum_backoff", policy.minimum_backoff, Duration::ZERO..=last)?;
     let first = first.unwrap_or(min.min(last));
     if first.as_millis() > 0 {
-        return Ok(format!("exponential {} {}", time::to_setting(first), time::to_setting(last)));
+        return Ok(Retry::Exponential(Span::Exact(first), Span::Exact(last)));
     }
     let next =
         |delay: &Duration| (*delay < last).then(|| (*delay * 2).max(BACKOFF_AFTER_ZERO).min(last));
-    let delays: Vec<_> = std::iter::successors(Some(first), next).map(time::to_setting).collect();
-    Ok(format!("list {}", delays.join(",")))
+    Ok(Retry::List(std::iter::successors(Some(first), next).map(Span::Exact).collect()))
 }
 
 /// Describes any queue as a subscription. Of several topics, the first one is reported.
@@ -158,8 +160,9 @@ pub(crate) fn describe(
 ) -> Result<v1::Subscription, CallError> {
     let (settings, policy) = (&queue.settings, Policy::parse(&queue.name, &queue.settings)?);
     let topic = queue.topics.first().map(|(topic, _)| project.path(TOPICS, topic));
-    let retention =
-        [RETENTION, "ttl"].iter().find_map(|key| time::from_setting(settings.get(*key)?));
+    let retention = [RETENTION, keys::TTL.name()]
+        .iter()
+        .find_map(|key| time::from_setting(settings.get(*key)?));
     Ok(v1::Subscription {
         name: project.path(SUBSCRIPTIONS, &queue.name),
         topic: topic.unwrap_or_else(|| "_deleted-topic_".to_owned()),
@@ -174,25 +177,25 @@ pub(crate) fn describe(
         filter: describe_filter(settings).to_owned(),
         dead_letter_policy: policy.dead_letter_topic.map(|topic| v1::DeadLetterPolicy {
             dead_letter_topic: project.path(TOPICS, &topic),
-            max_delivery_attempts: value(settings, "max.deliveries").parse().unwrap_or(0),
+            max_delivery_attempts: policy.failures_max.into(),
         }),
-        retry_policy: describe_retry(value(settings, "retry")),
+        retry_policy: describe_retry(keys::RETRY.text(settings)),
         state: v1::subscription::State::Active.into(),
         ..v1::Subscription::default()
     })
 }
 
 pub(crate) fn is_ordered(settings: &Settings) -> bool {
-    value(settings, "order") == "key"
+    keys::ORDER.is(settings, &ByKey)
 }
 
 pub(crate) fn has_dead_letter_topic(settings: &Settings) -> bool {
-    !matches!(value(settings, "dead.letters"), "keep" | "drop")
+    keys::DEAD_LETTERS.topic(settings).is_some()
 }
 
 /// Returns the client's text, unless `duramen queue alter` has replaced the filter.
 fn describe_filter(settings: &Settings) -> &str {
-    let own = Some(value(settings, "filter")).filter(|own| *own != "none").unwrap_or_default();
+    let own = Some(keys::FILTER.text(settings)).filter(|own| *own != "none").unwrap_or_default();
     let is_current =
         |text: &&String| filter::translate(text).is_ok_and(|it| it.as_deref() == Some(own));
     settings.get(FILTER).filter(is_current).map_or(own, String::as_str)
@@ -200,17 +203,11 @@ fn describe_filter(settings: &Settings) -> &str {
 
 fn describe_retry(text: &str) -> Option<v1::RetryPolicy> {
     let mut delays = text.split([' ', ',', ':']).filter_map(time::from_setting);
-    let first = delays.next().filter(|_| text != RETRY_WITHOUT_POLICY)?;
+    let first = delays.next().filter(|_| text != RETRY_WITHOUT_POLICY.to_string())?;
     Some(v1::RetryPolicy {
         minimum_backoff: time::duration_to_wire(first),
         maximum_backoff: time::duration_to_wire(delays.next_back().unwrap_or(first)),
     })
-}
-
-/// Returns the value of a setting, or its default.
-fn value<'a>(settings: &'a Settings, key: &str) -> &'a str {
-    let default = || Setting::find(key).map_or("", |setting| setting.default);
-    settings.get(key).map_or_else(default, |value| value.trim())
 }
 
 #[cfg(test)]
@@ -238,7 +235,7 @@ mod tests {
             changes(wanted, current, &["dead_letter_policy"]).unwrap().remove("retry").flatten()
         };
         assert_eq!(retry(&dead, &plain).unwrap(), "none");
-        assert_eq!(retry(&plain, &dead).unwrap(), RETRY_WITHOUT_POLICY);
+        assert_eq!(retry(&plain, &dead).unwrap(), "exponential 10ms 10min");
         assert_eq!(retry(&dead, &retrying), None);
     }
 

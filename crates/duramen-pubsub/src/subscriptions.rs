@@ -1,6 +1,7 @@
 //! Creates, changes, lists and deletes subscriptions.
 
 use duramen_broker::{EXCHANGE_PREFIX, QueueDefinition, QueueEdit};
+use duramen_queue::keys;
 use prost::Message;
 use tonic::Code;
 
@@ -132,7 +133,7 @@ fn page<T: Message>(
 /// Checks that the topic keeps messages for a new retention. As at Google, a longer retention of
 /// the topic extends that of the subscription.
 async fn fit_retention(call: &Call, topic: &str, changes: &mut Changes) -> Result<(), CallError> {
-    let Some(Some(ttl)) = changes.get_mut("ttl") else { return Ok(()) };
+    let Some(Some(ttl)) = changes.get_mut(keys::TTL.name()) else { return Ok(()) };
     call.refresh().await?;
     let (topic, wanted) = (topics::find(call, topic)?, time::from_setting(ttl).unwrap_or_default());
     if topic.config().retention_ms.is_some_and(|kept| u128::from(kept) < wanted.as_millis()) {

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use duramen_queue::keys::Span;
 use duramen_types::Timestamp;
 
 use crate::error::CallError;
@@ -55,10 +56,7 @@ pub(crate) fn deadline(field: &str, seconds: i32) -> Result<Option<Duration>, Ca
 
 /// Formats a duration for a setting.
 pub(crate) fn to_setting(duration: Duration) -> String {
-    match duration.subsec_millis() {
-        0 => format!("{}s", duration.as_secs()),
-        _ => format!("{}ms", duration.as_millis()),
-    }
+    Span::Exact(duration).to_string()
 }
 
 /// Parses a duration of a setting: milliseconds, or a number with a unit.

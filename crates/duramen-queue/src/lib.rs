@@ -27,6 +27,7 @@ mod filter;
 mod format;
 pub mod headers;
 mod history;
+pub mod keys;
 mod ledger;
 mod ledgers;
 pub mod limits;

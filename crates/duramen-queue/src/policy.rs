@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::QueueError;
 use crate::filter::{Field, Filter};
 use crate::format::{DeadCause, Message, State, StoredRecord};
+use crate::keys::{self, Key};
 use crate::{headers, limits};
 
 /// A setting of a queue.
@@ -27,29 +28,21 @@ pub struct Setting {
     pub expected: &'static str,
 }
 
-const fn setting(name: &'static str, default: &'static str, expected: &'static str) -> Setting {
-    Setting { name, default, expected }
-}
-
 /// All settings. `docs/use/queues.md` explains them.
 pub const SETTINGS: [Setting; 13] = [
-    setting("start", "latest", "latest, earliest or a time such as 2026-01-31T12:00:00Z"),
-    setting("lease", "30s", "a duration from 1s to 12h"),
-    setting("max.deliveries", "5", "a number from 1 to 1000"),
-    setting(
-        "retry",
-        "exponential 1s 10min",
-        "\"none\" (no delay), \"fixed 10s\", \"exponential 1s 10min\" or \"list 1s,10s,5min\"",
-    ),
-    setting("dead.letters", "keep", "keep, drop or the name of a topic that receives copies"),
-    setting("dead.retention", "30d", "a duration from 1s, or unlimited"),
-    setting("order", "none", "none, key or header:NAME"),
-    setting("poison", "park", "park or skip"),
-    setting("filter", "none", "none or an expression such as header.type == 'order'"),
-    setting("ttl", "none", "none or a duration from 1s"),
-    setting("expired", "drop", "drop or bury"),
-    setting("dedup.window", "off", "off or a duration from 1s to 1h"),
-    setting("max.in.flight", "10000", "a number from 1 to 100000"),
+    keys::START.setting,
+    keys::LEASE.setting,
+    keys::MAX_DELIVERIES.setting,
+    keys::RETRY.setting,
+    keys::DEAD_LETTERS.setting,
+    keys::DEAD_RETENTION.setting,
+    keys::ORDER.setting,
+    keys::POISON.setting,
+    keys::FILTER.setting,
+    keys::TTL.setting,
+    keys::EXPIRED.setting,
+    keys::DEDUP_WINDOW.setting,
+    keys::MAX_IN_FLIGHT.setting,
 ];
 
 const SECOND_MS: i64 = 1_000;
@@ -107,31 +100,31 @@ impl Policy {
     pub fn parse(queue: &str, settings: &BTreeMap<String, String>) -> Result<Self, QueueError> {
         settings.keys().try_for_each(|key| Setting::check_key(key))?;
         let get = Values(settings);
-        let dead_letters = get.value("dead.letters", |text| (!text.is_empty()).then_some(text))?;
+        let dead_letters =
+            get.value(keys::DEAD_LETTERS, |text| (!text.is_empty()).then_some(text))?;
         let lease = |text| duration(text).filter(|it| LEASES.contains(it));
         let window = |text| limit(text, "off", HOUR_MS);
         Ok(Self {
             queue: queue.to_owned(),
-            start: get.value("start", start)?,
-            lease: get.value("lease", lease)?,
-            failures_max: get.value("max.deliveries", |text| number(text, 1..=1_000))?,
-            retry_ms: get.value("retry", retry)?,
+            start: get.value(keys::START, start)?,
+            lease: get.value(keys::LEASE, lease)?,
+            failures_max: get.value(keys::MAX_DELIVERIES, |text| number(text, 1..=1_000))?,
+            retry_ms: get.value(keys::RETRY, retry)?,
             drops_dead_letters: dead_letters == "drop",
-            dead_letter_topic: (!matches!(dead_letters, "keep" | "drop"))
-                .then(|| dead_letters.to_owned()),
+            dead_letter_topic: keys::DEAD_LETTERS.topic(settings).map(str::to_owned),
             dead_retention_ms: get
-                .value("dead.retention", |text| limit(text, "unlimited", CENTURY_MS))?,
-            order: get.value("order", order)?,
-            parks: get.value("poison", |text| either(text, "park", "skip"))?,
-            filter: match get.value("filter", Some)? {
+                .value(keys::DEAD_RETENTION, |text| limit(text, "unlimited", CENTURY_MS))?,
+            order: get.value(keys::ORDER, order)?,
+            parks: get.value(keys::POISON, |text| either(text, "park", "skip"))?,
+            filter: match get.value(keys::FILTER, Some)? {
                 "none" => Filter::default(),
                 text => Filter::parse(text)?,
             },
-            ttl_ms: get.value("ttl", |text| limit(text, "none", CENTURY_MS))?,
-            keeps_expired: get.value("expired", |text| either(text, "bury", "drop"))?,
-            duplicate_window_ms: get.value("dedup.window", window)?,
+            ttl_ms: get.value(keys::TTL, |text| limit(text, "none", CENTURY_MS))?,
+            keeps_expired: get.value(keys::EXPIRED, |text| either(text, "bury", "drop"))?,
+            duplicate_window_ms: get.value(keys::DEDUP_WINDOW, window)?,
             restored_until: None,
-            in_flight_max: get.value("max.in.flight", |text| number(text, 1..=100_000))?,
+            in_flight_max: get.value(keys::MAX_IN_FLIGHT, |text| number(text, 1..=100_000))?,
         })
     }
 
@@ -212,8 +205,12 @@ impl Setting {
 struct Values<'a>(&'a BTreeMap<String, String>);
 
 impl<'a> Values<'a> {
-    fn value<T>(&self, key: &str, parse: impl Fn(&'a str) -> Option<T>) -> Result<T, QueueError> {
-        let setting = Setting::find(key)?;
+    fn value<K, T>(
+        &self,
+        key: Key<K>,
+        parse: impl Fn(&'a str) -> Option<T>,
+    ) -> Result<T, QueueError> {
+        let (setting, key) = (key.setting, key.setting.name);
         let text = self.0.get(key).map_or(setting.default, String::as_str);
         if text.len() > limits::SETTING_BYTES_MAX {
             let rule = format!("must have at most {} bytes", limits::SETTING_BYTES_MAX);

@@ -1,10 +1,12 @@
 //! Translates between the attributes and tags of a queue and its settings.
 
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use duramen_broker::{BrokerError, Source};
 use duramen_metadata::Settings;
 use duramen_queue::Policy;
+use duramen_queue::keys::{self, ByKey, DeadLetters, Skip, Span};
 use duramen_queue::limits::{LEASE_MAX, LEASE_MIN, SETTING_BYTES_MAX};
 use serde_json::{Value, json};
 
@@ -78,7 +80,7 @@ impl Queue {
     }
 
     pub(crate) fn is_fifo(&self) -> bool {
-        self.name.ends_with(".fifo") && self.settings.get("order").is_some_and(|it| it == "key")
+        self.name.ends_with(".fifo") && keys::ORDER.is(&self.settings, &ByKey)
     }
 
     pub(crate) fn label(&self, name: &str) -> Option<&str> {
@@ -129,12 +131,16 @@ impl Queue {
 
 /// Returns the settings that a new queue has before its attributes are applied.
 pub(crate) fn defaults(is_fifo: bool) -> Settings {
-    let retention = format!("{}s", RETENTION.default);
-    let mut all = vec![("ttl", retention.as_str()), ("dead.retention", retention.as_str())];
+    let retention = Span::Exact(Duration::from_secs(RETENTION.default));
+    let mut all = Settings::from([keys::TTL.with(retention), keys::DEAD_RETENTION.with(retention)]);
     if is_fifo {
-        all.extend([("order", "key"), ("poison", "skip"), ("dedup.window", "5min")]);
+        all.extend([
+            keys::ORDER.with(ByKey),
+            keys::POISON.with(Skip),
+            keys::DEDUP_WINDOW.with(Span::Minutes(5)),
+        ]);
     }
-    all.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    all
 }
 
 pub(crate) fn tag_label(key: &str) -> String {
@@ -169,11 +175,13 @@ fn translate(name: &str, text: &str, is_fifo: bool) -> Result<Vec<(String, Strin
         let value = text.parse::<u64>().ok().filter(|it| range.contains(it));
         let value =
             value.ok_or_else(|| wrong(&format!("must be {} to {}", range.start(), range.end())))?;
-        let seconds = |key: &str| (key.to_owned(), format!("{}s", value.max(1)));
+        let time = Span::Exact(Duration::from_secs(value.max(1)));
         return Ok(match name {
-            _ if name == RETENTION.name => vec![seconds("ttl"), seconds("dead.retention")],
+            _ if name == RETENTION.name => {
+                vec![keys::TTL.with(time), keys::DEAD_RETENTION.with(time)]
+            }
             _ if name == VISIBILITY.name => {
-                vec![seconds("lease"), (label(name), value.to_string())]
+                vec![keys::LEASE.with(time), (label(name), value.to_string())]
             }
             _ => vec![(label(name), value.to_string())],
         });
@@ -195,7 +203,7 @@ fn translate(name: &str, text: &str, is_fifo: bool) -> Result<Vec<(String, Strin
     match name {
         "RedrivePolicy" => {
             let (target, count) = redrive_policy(text).map_err(wrong)?;
-            Ok(vec![("dead.letters".into(), target), ("max.deliveries".into(), count.to_string())])
+            Ok(vec![keys::DEAD_LETTERS.with(target), keys::MAX_DELIVERIES.with(count)])
         }
         "FifoQueue" if text.eq_ignore_ascii_case(&is_fifo.to_string()) => Ok(Vec::new()),
         "FifoQueue" => Err(wrong("must be true if the name ends with .fifo, and cannot change")),
@@ -215,23 +223,22 @@ fn parse_policy(text: &str) -> Option<Value> {
 }
 
 /// Returns the values of `dead.letters` and `max.deliveries`.
-fn redrive_policy(text: &str) -> Result<(String, u64), &'static str> {
+fn redrive_policy(text: &str) -> Result<(DeadLetters, u64), &'static str> {
     if text.is_empty() {
-        return Ok(("keep".to_owned(), DELIVERIES));
+        return Ok((DeadLetters::Keep, DELIVERIES));
     }
     let policy = parse_policy(text).ok_or("must be a short JSON object")?;
     let arn = policy["deadLetterTargetArn"].as_str().unwrap_or_default();
     let target = format::queue_of_arn(arn).map_err(|_| "needs a deadLetterTargetArn")?;
-    if matches!(target.trim(), "keep" | "drop") {
-        return Err("cannot have a target with the name keep or drop");
-    }
+    let target =
+        DeadLetters::copy_to(target).ok_or("cannot have a target with the name keep or drop")?;
     let count = match &policy["maxReceiveCount"] {
         Value::Null => Some(10),
         Value::String(text) => text.parse().ok(),
         number => number.as_u64(),
     };
     let count = count.filter(|count| (1..=DELIVERIES).contains(count));
-    Ok((target.to_owned(), count.ok_or("needs a maxReceiveCount from 1 to 1000")?))
+    Ok((target, count.ok_or("needs a maxReceiveCount from 1 to 1000")?))
 }
 
 #[cfg(test)]

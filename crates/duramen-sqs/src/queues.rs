@@ -2,6 +2,7 @@
 
 use duramen_metadata::{Queue as QueueDefinition, Settings};
 use duramen_queue::Start;
+use duramen_queue::keys;
 use serde_json::{Value, json};
 
 use crate::attributes::{self, Queue, TIMES, label};
@@ -59,7 +60,7 @@ impl Call {
         set: &Settings,
         is_fifo: bool,
     ) -> Result<(), Failure> {
-        let Some(target) = set.get("dead.letters").filter(|it| *it != "keep") else {
+        let Some(target) = keys::DEAD_LETTERS.topic(set) else {
             return Ok(());
         };
         match self.open_for_sending(target).await {
@@ -100,7 +101,8 @@ impl Call {
 
     pub(crate) async fn list_sources(&self, request: &Parameters) -> Result<Value, Failure> {
         let target = self.open(&request.queue()?).await?.name;
-        let is_listed = |it: &QueueDefinition| it.settings.get("dead.letters") == Some(&target);
+        let is_listed =
+            |it: &QueueDefinition| keys::DEAD_LETTERS.topic(&it.settings) == Some(&target);
         let (urls, next) = self.list(request, is_listed)?;
         Ok(with_token(json!({ "queueUrls": urls }), next))
     }

@@ -4,6 +4,7 @@
 use duramen_broker::{BrokerError, QueueEdit};
 use duramen_group::{GroupName, Refusal};
 use duramen_metadata::Settings;
+use duramen_queue::keys::{self, Retry};
 use duramen_queue::{QueueError, Summary};
 
 use super::members::{has_members, state_name};
@@ -32,11 +33,10 @@ pub(crate) fn list(context: &Context) -> impl Iterator<Item = ListedGroup> {
 /// deletion of a consumer group with its name must not remove it.
 pub(crate) async fn delete(context: &Context, group: &GroupName) -> Result<(), BrokerError> {
     let (broker, session, name) = (&context.broker, context.session(), group.as_str());
-    let retry = broker
-        .queues()
-        .known_queue(&session, name)?
-        .and_then(|it| it.settings.get("retry").cloned());
-    retry.filter(|retry| retry == "none").ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
+    let queue = broker.queues().known_queue(&session, name)?;
+    queue
+        .filter(|it| keys::RETRY.is(&it.settings, &Retry::AtOnce))
+        .ok_or(BrokerError::Group(Refusal::UnknownGroup))?;
     let mut is_used = has_members(context, group);
     for (_, summary) in broker.queues().describe_queue(&session, name).await? {
         is_used |= summary.map(|it| it.leased > 0 || it.dead > 0 || !it.workers.is_empty())?;
