@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use duramen_broker::{Operation, Resource, Session};
+use duramen_broker::{Operation, Resource, SelfMetered};
 use duramen_net::Account;
 use tokio::sync::{Semaphore, watch};
 
@@ -27,7 +27,7 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) node: Arc<Node>,
-    pub(crate) session: Session,
+    pub(crate) session: SelfMetered,
     /// Identifies the connection in the cluster.
     pub(crate) owner: Owner,
     pub(crate) outbox: Outbox,

@@ -33,14 +33,12 @@ pub(crate) const CONSUMERS: &str = "label.amqp.consumers.";
 pub(crate) const CONSUMED: &str = "label.amqp.consumed";
 /// Of a queue with `x-expires`: when it was last used, in milliseconds since 1970.
 pub(crate) const USED_AT: &str = "label.amqp.used-at";
-/// Of a queue with several topics: their deletion has begun.
-pub(crate) const DELETING: &str = "label.amqp.deleting";
 
 pub(crate) const TYPE: &str = "label.amqp.type";
 pub(crate) const INTERNAL: &str = "label.amqp.internal";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;
-pub(crate) use duramen_broker::labels::{ALTERNATE, BINDING, TEMPORARY};
+pub(crate) use duramen_broker::labels::{ALTERNATE, BINDING, DELETING, TEMPORARY};
 pub(crate) use duramen_metadata::{DEAD_EXCHANGE, DEAD_ROUTING_KEY};
 
 /// Returns the name of the Duramen queue that stores an exchange.

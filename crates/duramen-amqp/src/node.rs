@@ -31,7 +31,7 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn new(env: &Env, broker: Arc<Broker>) -> Arc<Self> {
         let (own, usage, expirers) = (
-            broker.housekeeping().own_session().self_metered(),
+            broker.housekeeping().own_session().self_metered().into(),
             Usage::default(),
             Expirers::default(),
         );
@@ -107,7 +107,7 @@ impl Node {
     /// Returns the session of the user who has set the dead-letter exchange of a queue.
     pub(crate) fn dead_letter_owner(&self, queue: &Declared) -> Option<Session> {
         let owner = queue.0.owners.dead_exchange.as_ref()?;
-        Some(self.broker.housekeeping().owner_session(owner).self_metered())
+        Some(self.broker.housekeeping().owner_session(owner).self_metered().into())
     }
 
     /// Returns a name that cannot be guessed.

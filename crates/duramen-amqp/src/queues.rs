@@ -3,21 +3,18 @@
 use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
-use duramen_broker::{
-    BrokerError, Confirmed, Operation, QueueEdit, Resource, Session, is_topic_of,
-};
-use duramen_metadata::{Refusal, Settings, Topic, TopicEdit};
+use duramen_broker::{BrokerError, Confirmed, Operation, OwnedQueue, Session};
+use duramen_metadata::{Settings, Topic};
+use duramen_queue::keys::{self, DeadLetters, Span};
 use duramen_queue::{Outcome, Start};
-use futures::future::try_join_all;
 
 use crate::client::Client;
 use crate::consumer::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
-    self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELETING, DELIVERY_LIMIT, DURABLE,
-    Declared, EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TEMPORARY, USED_AT,
-    topic_name,
+    self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE, Declared,
+    EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TEMPORARY, USED_AT, topic_name,
 };
 use crate::node::{Node, with_retries};
 use crate::removal::Removal;
@@ -37,14 +34,6 @@ const COMPARED: [&str; 9] = [
     DELIVERY_LIMIT,
     DEAD_EXCHANGE,
     DEAD_ROUTING_KEY,
-];
-
-/// The settings that make a Duramen queue behave like one of RabbitMQ.
-const QUEUE_SETTINGS: [(&str, &str); 4] = [
-    ("retry", "none"),
-    ("max.deliveries", "1000"),
-    ("dead.letters", "drop"),
-    ("max.in.flight", "100000"),
 ];
 
 /// The numbers of a queue's messages.
@@ -139,10 +128,7 @@ impl Client {
         {
             node.delete_abandoned(&left).await?;
         }
-        match node.create_queue(&self.session, name, wanted).await {
-            Ok(()) | Err(BrokerError::Refused(Refusal::QueueExists)) => {}
-            Err(error) => ignore_missing(Err::<(), _>(error))?,
-        }
+        ignore_missing(node.create_queue(&self.session, name, wanted).await)?;
         node.broker.housekeeping().spread_metadata().await;
         let deleted = || Code::ConnectionForced.because("the queue was deleted meanwhile");
         node.known_queue(name)?.ok_or_else(deleted)
@@ -225,59 +211,25 @@ impl Node {
         let number = |key| labels.get(key).and_then(|it| it.parse::<u64>().ok());
         let levels =
             labels::levels(number(MAX_PRIORITY).map_or(0, |it| it.try_into().unwrap_or(0)));
-        let topics: Vec<_> = (0..levels).map(|level| topic_name(name, level)).collect();
+        let topics = (0..levels).map(|level| topic_name(name, level));
         let mut set = labels.clone();
-        set.extend(QUEUE_SETTINGS.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        set.extend([keys::DEAD_LETTERS.with(DeadLetters::Drop)]);
         set.insert(ID.to_owned(), self.random_id());
         if labels.contains_key(EXPIRES) {
             set.insert(USED_AT.to_owned(), self.env.clock.now().as_millis().to_string());
         }
         // Published messages have a header for this. The setting covers those of other protocols.
         if let Some(millis) = number(MESSAGE_TTL).filter(|_| !labels.contains_key(DEAD_EXCHANGE)) {
-            set.insert("ttl".to_owned(), millis.max(1_000).to_string());
+            set.extend([keys::TTL.with(Span::Number(millis.max(1_000)))]);
         }
-        // No topic may be left behind by a queue that cannot be created.
-        let mut edit =
-            QueueEdit { name: name.to_owned(), set, dry_run: true, ..QueueEdit::default() };
-        self.broker.queues().create_queue(&self.own, edit.clone(), 0).await?;
-        for topic in &topics {
-            session.authorize(Operation::Read, Resource::Topic(topic))?;
-        }
-        let is_temporary = [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it));
-        let mut further = labels::flags([(TEMPORARY, is_temporary)]);
-        further.insert("max.message.bytes".to_owned(), limits::TOPIC_MESSAGE_BYTES.to_string());
-        let create =
-            |topic| self.broker.queues().create_own_topic(session, topic, name, further.clone());
-        let created = try_join_all(topics.iter().map(String::as_str).map(create)).await?;
-        let existing = topics.iter().zip(created).filter(|(_, is_new)| !is_new);
-        let existing: Vec<_> = existing.map(|(topic, _)| topic.as_str()).collect();
-        for topic in &existing {
-            match self.broker.queues().known_topic(&self.own, topic)? {
-                Some(found) if !is_topic_of(&found, name) => {}
-                // The node may delete the topic with the queue, in its own name.
-                _ if is_temporary => {
-                    session.authorize(Operation::Delete, Resource::Topic(topic))?;
-                }
-                Some(found) => self.set_temporary(&found, false).await?,
-                None => {}
-            }
-        }
-        let start = self.broker.queues().start_of_queue(name, existing)?;
-        edit.set.insert("start".to_owned(), start);
-        edit.topics = topics.into_iter().zip(limits::PRIORITY_WEIGHTS).collect();
-        let edit = QueueEdit { dry_run: false, owns_topics: true, ..edit };
-        self.broker.queues().create_queue(session, edit, 0).await.map(drop)
-    }
-
-    /// Sets whether a node may delete a topic in its own name.
-    async fn set_temporary(&self, topic: &Topic, is_temporary: bool) -> Result<(), BrokerError> {
-        if topic.settings.contains_key(TEMPORARY) == is_temporary {
-            return Ok(());
-        }
-        let set = labels::flags([(TEMPORARY, is_temporary)]);
-        let unset = if is_temporary { Vec::new() } else { vec![TEMPORARY.to_owned()] };
-        let edit = TopicEdit { name: topic.name.clone(), set, unset, ..TopicEdit::default() };
-        self.broker.topics().alter_topic(&self.own, &edit, false).await.map(drop)
+        let mut queue = OwnedQueue {
+            topics: topics.zip(limits::PRIORITY_WEIGHTS).collect(),
+            is_temporary: [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it)),
+            ..OwnedQueue::new(name, set)
+        };
+        let largest = limits::TOPIC_MESSAGE_BYTES.to_string();
+        queue.topic_settings.insert("max.message.bytes".to_owned(), largest);
+        self.broker.queues().create_owned_queue(session, queue).await.map(drop)
     }
 
     /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
@@ -286,8 +238,7 @@ impl Node {
         self.delete_queue(&self.own, it, |topic| topic.settings.contains_key(TEMPORARY)).await
     }
 
-    /// Deletes a queue, its bindings, and the topics that were created for it and that no other
-    /// queue reads. The topics come first, so that the queue names them if this is interrupted.
+    /// Deletes a queue, its bindings, and its own topics.
     async fn delete_queue(
         &self,
         session: &Session,
@@ -295,30 +246,7 @@ impl Node {
         may_delete: fn(&Topic) -> bool,
     ) -> Result<(), Failure> {
         let queue = &removal.queue;
-        let mut topics = Vec::new();
-        for name in (0..queue.levels()).map(|level| topic_name(queue.name(), level)) {
-            let Some(topic) = self.broker.queues().known_topic(&self.own, &name)? else { continue };
-            let is_own = is_topic_of(&topic, queue.name());
-            let readers = self.all_known()?.filter(|it| it.0.topics.contains_key(&topic.id));
-            if is_own && may_delete(&topic) && readers.map(|it| it.id()).eq([queue.id()]) {
-                session.authorize(Operation::Delete, Resource::Topic(&name))?;
-                topics.push(topic);
-            }
-        }
-        if topics.len() > 1 {
-            // With this label, publishers treat the queue as deleted and get no error for a missing
-            // topic. Deleting must also work if the cluster has no room for a label.
-            // A client that declares the queue again must be able to finish the deletion. Otherwise
-            // its new queue would read the topics that are about to be deleted.
-            let marks = topics.iter().map(|it| self.set_temporary(it, true));
-            if try_join_all(marks).await.is_ok() {
-                let mark = labels::flags([(DELETING, true)]);
-                drop(Box::pin(self.relabel(&self.own, queue, mark, Vec::new())).await);
-            }
-        }
-        for it in topics {
-            ignore_missing(self.broker.topics().delete_topic(session, &it.name, it.id).await)?;
-        }
+        self.broker.queues().delete_own_topics(session, &queue.0, may_delete).await?;
         self.delete_declared(session, removal).await?;
         Box::pin(self.remove_bindings_to(queue.name())).await
     }

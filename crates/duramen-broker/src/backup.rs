@@ -117,7 +117,7 @@ impl Backup {
         name: &PartitionName,
     ) -> Result<BackupState, BrokerError> {
         self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
-        let reader = self.log.reader(session, name).await?;
+        let reader = self.log.open_reader(session, Operation::Read, name).await?;
         let compaction = committed_plan(&reader).await?;
         let open_producer = reader.group().with_transactions(|all| {
             let open = all.open().filter_map(|(it, first)| Some((first?, it.producer.id)));
@@ -148,7 +148,7 @@ impl Backup {
         cursor: Bytes,
     ) -> Result<(ExportedPage, Offset), BrokerError> {
         let local = self.gate.admit(session, Operation::Describe, Resource::Cluster)?;
-        let reader = self.log.reader(session, name).await?;
+        let reader = self.log.open_reader(session, Operation::Read, name).await?;
         let mut ledger = None;
         if !queue.is_empty() {
             self.gate.admit(session, Operation::Read, Resource::Queue(queue))?;

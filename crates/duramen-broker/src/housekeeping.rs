@@ -2,14 +2,12 @@
 
 pub(crate) mod relay;
 
-use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 
 use duramen_auth::Owner;
-use duramen_auth::{Identity, Proof};
 use duramen_boxed::boxed;
 use duramen_node::find_fresh;
-use duramen_types::{NodeId, Timestamp};
+use duramen_types::NodeId;
 
 use self::relay::Relay;
 use crate::access::authorize::Caller;
@@ -41,9 +39,7 @@ impl Housekeeping {
     /// do for a client what the client may not do itself.
     #[must_use]
     pub fn own_session(&self) -> Session {
-        let name = format!("node:{}", self.gate.options.id);
-        let proof = Proof::Node(Timestamp::from_millis(i64::MAX));
-        self.gate.session(Caller::new(Identity { name, proof }, Ipv4Addr::LOCALHOST.into()))
+        self.gate.own_session()
     }
 
     /// Returns a session with the current permissions and quotas of a setting's owner.

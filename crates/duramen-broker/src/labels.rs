@@ -20,6 +20,9 @@ pub const BINDING: &str = "label.amqp.to.";
 /// Of a topic: its queue is temporary or being deleted, so a node may delete it in its own name.
 pub const TEMPORARY: &str = "label.amqp.temporary";
 
+/// Of a queue with several topics: their deletion has begun.
+pub const DELETING: &str = "label.amqp.deleting";
+
 /// Of a topic: the queue for which it was created, and with which it is deleted.
 pub(crate) const CREATED_FOR: &str = "label.created-for-queue";
 
@@ -116,7 +119,6 @@ pub(crate) fn authorize_topic_labels(
 pub const EXCHANGE_PREFIX: &str = "amqp.exchange.";
 
 /// Returns whether a topic was created for a queue of this name.
-#[must_use]
-pub fn is_topic_of(topic: &Topic, queue: &str) -> bool {
+pub(crate) fn is_topic_of(topic: &Topic, queue: &str) -> bool {
     topic.settings.get(CREATED_FOR).is_some_and(|it| it == queue)
 }

@@ -34,7 +34,7 @@ pub use access::authorize::{Caller, Operation, Resource, ResourceKind};
 pub use access::gate::Gate;
 pub use access::login::{Credential, ScramLogin};
 pub use access::meter::Meter;
-pub use access::session::Session;
+pub use access::session::{SelfMetered, Session};
 pub use access::signed::SignedLogin;
 pub use admin::Admin;
 pub use admin::balance::{BalanceDescription, MoveKind};
@@ -65,7 +65,7 @@ pub use groups::{
 };
 pub use housekeeping::Housekeeping;
 pub use housekeeping::relay::Relay;
-pub use labels::{EXCHANGE_PREFIX, is_topic_of};
+pub use labels::EXCHANGE_PREFIX;
 pub use log::Log;
 pub use log::calls::OffsetReader;
 pub use log::fetch::{FetchLimits, Isolation, ListedOffset, PartitionName, Reader};
@@ -75,6 +75,7 @@ pub use log::publish::Published;
 pub use log::record::PlainRecords;
 pub use log::traffic::Traffic;
 pub use options::{GroupOptions, StartOptions};
+pub use queues::own_topic::OwnedQueue;
 pub use queues::{
     DeadLetterReport, Explained, JobRequest, MessageId, OutputTopic, PeekPage, PeekRequest,
     QueueDefinition, QueueEdit, Queues, Receipt, ReceiveRequest, Received, Source, StartedJob,

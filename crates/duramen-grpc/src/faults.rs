@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use duramen_broker::{BrokerError, Call, CallFaults, Cut, FetchFault, ProduceFault, Session};
+use duramen_broker::{BrokerError, Call, CallFaults, Cut, FetchFault, ProduceFault, SelfMetered};
 use duramen_env::panics::lock;
 use duramen_net::Account;
 use duramen_proto::v1;
@@ -38,7 +38,7 @@ impl<H: LogHandler> WithFaults<H> {
     /// Moves the position of a fetch back if a fault repeats earlier records. Returns the offset
     /// that the client requested in that case. Plain records are never repeated, because they must
     /// start exactly at the requested offset.
-    async fn rewind(&self, session: &Session, request: &mut v1::FetchRequest) -> Option<u64> {
+    async fn rewind(&self, session: &SelfMetered, request: &mut v1::FetchRequest) -> Option<u64> {
         if request.format() == v1::FetchFormat::Records {
             return None;
         }
@@ -65,7 +65,7 @@ impl<H: LogHandler> WithFaults<H> {
     /// Decides on the faults at the start of a fetch.
     async fn start_fetch(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: &mut v1::FetchRequest,
         is_unary: bool,
     ) -> Result<FetchFaults, BrokerError> {
@@ -80,7 +80,7 @@ impl<H: LogHandler> WithFaults<H> {
 impl<H: LogHandler> LogHandler for WithFaults<H> {
     async fn produce(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: v1::ProduceRequest,
     ) -> Result<v1::ProduceResponse, Status> {
         let (topic, partition) = (request.topic.clone(), request.partition);
@@ -93,7 +93,7 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
 
     fn produce_stream(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse> {
         let (reject, rejected) = mpsc::channel(1);
@@ -124,7 +124,7 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
 
     async fn fetch(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         mut request: v1::FetchRequest,
         account: &Account,
     ) -> Result<ChargedFetch, Status> {
@@ -138,7 +138,7 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
 
     async fn fetch_stream(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         mut requests: MessageStream<v1::FetchStreamRequest>,
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status> {
@@ -172,14 +172,14 @@ impl<H: LogHandler> LogHandler for WithFaults<H> {
 
     async fn list_offsets(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsResponse, BrokerError> {
         self.admit(Call::ListOffsets, None)?;
         self.inner.list_offsets(session, request).await
     }
 
-    async fn init_producer(&self, session: &Session) -> Result<ProducerId, BrokerError> {
+    async fn init_producer(&self, session: &SelfMetered) -> Result<ProducerId, BrokerError> {
         self.admit(Call::InitProducer, None)?;
         self.inner.init_producer(session).await
     }

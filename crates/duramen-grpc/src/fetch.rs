@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use duramen_broker::Meter;
 use duramen_broker::{
-    Broker, BrokerError, FetchLimits, Fetched, PartitionName, Position, Reader, Session,
+    Broker, BrokerError, FetchLimits, Fetched, PartitionName, Position, Reader, SelfMetered,
 };
 use duramen_env::Env;
 use duramen_net::grpc::Charged;
@@ -25,7 +25,7 @@ use crate::{error, limits, translate};
 /// Handles a single fetch request.
 pub(crate) async fn once(
     broker: &Broker,
-    session: &Session,
+    session: &SelfMetered,
     request: &v1::FetchRequest,
     account: &Account,
 ) -> Result<ChargedFetch, BrokerError> {
@@ -52,7 +52,7 @@ fn counted_bytes(meter: Meter<'_>, Charged { message, .. }: &ChargedFetch) -> us
 }
 
 /// Delays a response of a stream for the caller's quota, or until the node stops.
-async fn pace(broker: &Broker, session: &Session, answer: &ChargedFetch) {
+async fn pace(broker: &Broker, session: &SelfMetered, answer: &ChargedFetch) {
     let meter = session.reads();
     if let bytes @ 1.. = counted_bytes(meter, answer) {
         tokio::select! {
@@ -128,7 +128,7 @@ fn joined(batches: &[Bytes]) -> Bytes {
 pub(crate) async fn stream(
     env: &Env,
     broker: Arc<Broker>,
-    session: Session,
+    session: SelfMetered,
     mut requests: MessageStream<v1::FetchStreamRequest>,
     account: Account,
 ) -> Result<impl Stream<Item = Result<ChargedFetch, Status>> + Send + use<>, Status> {
@@ -157,7 +157,7 @@ impl Fetching {
     async fn serve(
         mut self,
         broker: Arc<Broker>,
-        session: Session,
+        session: SelfMetered,
         requests: MessageStream<v1::FetchStreamRequest>,
     ) {
         let sending = Box::pin(self.send_all(&broker, &session, requests));
@@ -170,7 +170,7 @@ impl Fetching {
     async fn send_all(
         &mut self,
         broker: &Broker,
-        session: &Session,
+        session: &SelfMetered,
         mut requests: MessageStream<v1::FetchStreamRequest>,
     ) -> Result<(), BrokerError> {
         let position = translate::position(self.start.position)?;
@@ -276,7 +276,7 @@ fn wanted(start: &v1::FetchRequest, credit: u64) -> FetchLimits {
 /// Reads the next records of a stream, and reopens the reader if the leadership may have changed.
 async fn fetch_next(
     broker: &Broker,
-    session: &Session,
+    session: &SelfMetered,
     name: &PartitionName,
     reader: &mut Reader,
     (offset, wanted, account): (Offset, FetchLimits, &Account),

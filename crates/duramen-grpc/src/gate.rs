@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use duramen_auth::Mode;
-use duramen_broker::{Broker, BrokerError, Session};
+use duramen_broker::{Broker, BrokerError, SelfMetered};
 use duramen_net::Remote;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
@@ -30,12 +30,12 @@ pub(crate) fn protect(routes: Routes, broker: &Arc<Broker>) -> Routes {
 }
 
 /// Returns the session of a request.
-pub(crate) fn session_of(extensions: &Extensions) -> Session {
+pub(crate) fn session_of(extensions: &Extensions) -> SelfMetered {
     extensions.get().cloned().expect("the layer adds it to requests")
 }
 
 /// Returns the session and the message of a request.
-pub(crate) fn split<T>(request: tonic::Request<T>) -> (Session, T) {
+pub(crate) fn split<T>(request: tonic::Request<T>) -> (SelfMetered, T) {
     (session_of(request.extensions()), request.into_inner())
 }
 
@@ -75,7 +75,7 @@ struct Gate {
 }
 
 impl Gate {
-    async fn admit(&self, head: &mut Parts, kind: Kind) -> Result<Session, BrokerError> {
+    async fn admit(&self, head: &mut Parts, kind: Kind) -> Result<SelfMetered, BrokerError> {
         let remote: &Arc<Remote> = head.extensions.get().expect("the server adds it to requests");
         let header = head.headers.remove(AUTHORIZATION);
         let header = header.as_ref().map(HeaderValue::as_bytes);

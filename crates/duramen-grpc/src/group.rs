@@ -74,7 +74,8 @@ impl GroupApi {
                 Messages::of_request(request.into_body(), limits::SMALL_REQUEST_BYTES_MAX);
             let requests = requests.charged_to(&account, MEMORY_PER_BYTE);
             let (env, broker) = (&api.env, Arc::clone(&api.broker));
-            let answers = member::stream(env, broker, session, requests, account.clone());
+            let answers =
+                member::stream(env, broker, (*session).clone(), requests, account.clone());
             let answers = answers.map(move |answer| Charged::to(&account, answer?));
             respond(Ok(Box::pin(answers)))
         })

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, BrokerError, PartitionName, Session};
+use duramen_broker::{Broker, BrokerError, PartitionName, SelfMetered};
 use duramen_env::Env;
 use duramen_net::Account;
 use duramen_proto::v1;
@@ -29,7 +29,7 @@ impl BrokerHandler {
 impl LogHandler for BrokerHandler {
     async fn produce(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: v1::ProduceRequest,
     ) -> Result<v1::ProduceResponse, Status> {
         produce::once(&self.broker, session, request).await
@@ -37,7 +37,7 @@ impl LogHandler for BrokerHandler {
 
     fn produce_stream(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse> {
         Box::pin(produce::stream(&self.env, Arc::clone(&self.broker), session.clone(), requests))
@@ -45,7 +45,7 @@ impl LogHandler for BrokerHandler {
 
     async fn fetch(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: v1::FetchRequest,
         account: &Account,
     ) -> Result<ChargedFetch, Status> {
@@ -54,7 +54,7 @@ impl LogHandler for BrokerHandler {
 
     async fn fetch_stream(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         requests: MessageStream<v1::FetchStreamRequest>,
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status> {
@@ -66,7 +66,7 @@ impl LogHandler for BrokerHandler {
 
     async fn list_offsets(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsResponse, BrokerError> {
         let (count, max) = (request.partitions.len(), limits::LISTED_PARTITIONS_MAX);
@@ -104,7 +104,7 @@ impl LogHandler for BrokerHandler {
         Ok(v1::ListOffsetsResponse { topic_id: translate::topic_id_to_wire(named), partitions })
     }
 
-    async fn init_producer(&self, session: &Session) -> Result<ProducerId, BrokerError> {
+    async fn init_producer(&self, session: &SelfMetered) -> Result<ProducerId, BrokerError> {
         self.broker.log().init_producer(session).await
     }
 }

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, BrokerError, ProduceRequest, Produced, Queued, Session};
+use duramen_broker::{Broker, BrokerError, ProduceRequest, Produced, Queued, SelfMetered};
 use duramen_env::{Env, TaskHandle};
 use duramen_net::Side;
 use duramen_proto::v1;
@@ -24,7 +24,7 @@ use crate::{error, limits, translate};
 /// rejected.
 pub(crate) async fn queue(
     broker: &Broker,
-    session: &Session,
+    session: &SelfMetered,
     request: v1::ProduceRequest,
     refused_for: Duration,
 ) -> Result<Queued, BrokerError> {
@@ -59,7 +59,7 @@ pub(crate) fn response(
 /// Serves a unary produce call.
 pub(crate) async fn once(
     broker: &Broker,
-    session: &Session,
+    session: &SelfMetered,
     request: v1::ProduceRequest,
 ) -> Result<v1::ProduceResponse, Status> {
     let correlation_id = request.correlation_id;
@@ -75,7 +75,7 @@ pub(crate) async fn once(
 pub(crate) fn stream(
     env: &Env,
     broker: Arc<Broker>,
-    session: Session,
+    session: SelfMetered,
     requests: MessageStream<v1::ProduceRequest>,
 ) -> impl Stream<Item = Result<v1::ProduceResponse, Status>> + Send + use<> {
     let (out, answers) = mpsc::channel(limits::STREAM_REQUESTS_MAX);
@@ -86,7 +86,7 @@ pub(crate) fn stream(
 
 async fn serve(
     broker: Arc<Broker>,
-    session: Session,
+    session: SelfMetered,
     requests: MessageStream<v1::ProduceRequest>,
     out: mpsc::Sender<Result<v1::ProduceResponse, Status>>,
 ) {
@@ -151,7 +151,7 @@ async fn serve(
 /// Paces the requests. Acknowledgements are sent while a request waits.
 fn paced(
     broker: &Broker,
-    session: &Session,
+    session: &SelfMetered,
     requests: MessageStream<v1::ProduceRequest>,
 ) -> impl Stream<Item = Result<(v1::ProduceRequest, Result<(), BrokerError>), Status>> {
     let state = (requests, ProducePacer::default());

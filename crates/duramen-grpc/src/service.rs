@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use duramen_broker::{BrokerError, FetchLimits, PartitionName, Session};
+use duramen_broker::{BrokerError, FetchLimits, PartitionName, SelfMetered};
 use duramen_net::Account;
 use duramen_net::grpc::{Charged, Direct, Messages, respond};
 use duramen_proto::v1;
@@ -31,37 +31,37 @@ pub(crate) type ChargedFetch = Charged<v1::FetchResponse>;
 pub(crate) trait LogHandler: Send + Sync {
     async fn produce(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: v1::ProduceRequest,
     ) -> Result<v1::ProduceResponse, Status>;
 
     fn produce_stream(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         requests: MessageStream<v1::ProduceRequest>,
     ) -> MessageStream<v1::ProduceResponse>;
 
     async fn fetch(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: v1::FetchRequest,
         account: &Account,
     ) -> Result<ChargedFetch, Status>;
 
     async fn fetch_stream(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         requests: MessageStream<v1::FetchStreamRequest>,
         account: Account,
     ) -> Result<MessageStream<ChargedFetch>, Status>;
 
     async fn list_offsets(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: v1::ListOffsetsRequest,
     ) -> Result<v1::ListOffsetsResponse, BrokerError>;
 
-    async fn init_producer(&self, session: &Session) -> Result<ProducerId, BrokerError>;
+    async fn init_producer(&self, session: &SelfMetered) -> Result<ProducerId, BrokerError>;
 }
 
 /// The log service of a node.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use duramen_auth::{Mode, Operation, Resource};
-use duramen_broker::{Broker, BrokerError, CallFaults, Session};
+use duramen_broker::{Broker, BrokerError, CallFaults, SelfMetered};
 use duramen_env::{Env, Listener};
 use duramen_net::{Account, Remote, Side};
 
@@ -40,11 +40,11 @@ pub(crate) struct Context {
     pub(crate) remote: Arc<Remote>,
     pub(crate) side: Side,
     /// The session of the current request. It is self-metered: see `throttle`.
-    pub(crate) session: Session,
+    pub(crate) session: SelfMetered,
 }
 
 impl Context {
-    pub(crate) fn session(&self) -> Session {
+    pub(crate) fn session(&self) -> SelfMetered {
         self.session.clone()
     }
 
@@ -52,7 +52,7 @@ impl Context {
         self.broker.gate().security_mode() != Mode::Off
     }
 
-    /// See [`Session::authorize`].
+    /// See [`duramen_broker::Session::authorize`].
     pub(crate) fn authorize(
         &self,
         operation: Operation,
@@ -61,7 +61,7 @@ impl Context {
         self.session.authorize(operation, resource)
     }
 
-    /// See [`Session::allows`].
+    /// See [`duramen_broker::Session::allows`].
     pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.session.allows(operation, resource)
     }

@@ -14,7 +14,7 @@
 //! without a header after version 0 of `SaslHandshake`. SASL replaces a certificate's identity.
 
 use duramen_auth::{Mode, scram};
-use duramen_broker::{BrokerError, Credential, ScramLogin, Session};
+use duramen_broker::{BrokerError, Credential, ScramLogin, SelfMetered, Session};
 
 use crate::api::Api;
 use crate::context::Context;
@@ -47,7 +47,7 @@ enum State {
 }
 
 pub(crate) struct Login {
-    session: Session,
+    session: SelfMetered,
     state: State,
     /// The mechanism of the last successful exchange.
     proved_by: Option<Mechanism>,
@@ -56,11 +56,11 @@ pub(crate) struct Login {
 
 impl Login {
     /// Starts with the identity of the connection's certificate, or with none.
-    pub(crate) const fn new(session: Session) -> Self {
+    pub(crate) const fn new(session: SelfMetered) -> Self {
         Self { session, state: State::New, proved_by: None, has_raw_tokens: false }
     }
 
-    pub(crate) const fn session(&self) -> &Session {
+    pub(crate) const fn session(&self) -> &SelfMetered {
         &self.session
     }
 

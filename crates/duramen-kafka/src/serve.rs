@@ -41,7 +41,7 @@ pub fn serve<'a>(
                 host: peer.ip().to_string().into(),
                 account: Account::open(broker.client_memory()),
                 remote: Arc::new(Remote::plaintext(peer.ip())),
-                session: broker.gate().anonymous(peer.ip()),
+                session: broker.gate().anonymous(peer.ip()).self_metered(),
             };
 
             env.tasks.connection("kafka-connection", async move {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_broker::{Broker, BrokerError, Session};
+use duramen_broker::{Broker, BrokerError, SelfMetered};
 use duramen_env::Env;
 use duramen_net::grpc::Messages;
 use duramen_net::{Account, Charge, Remote};
@@ -30,7 +30,7 @@ pub(crate) struct Node {
 /// A call whose client has logged in.
 pub(crate) struct Call {
     pub(crate) node: Arc<Node>,
-    pub(crate) session: Session,
+    pub(crate) session: SelfMetered,
     pub(crate) account: Account,
     /// How long the client waits for the response.
     pub(crate) timeout: Option<Duration>,

@@ -1,12 +1,13 @@
 //! What a listener gets from a login. Every call that needs a permission takes one.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Deref;
 use std::sync::Arc;
 
-use duramen_auth::{Mode, Proof, QuotaKind};
+use duramen_auth::{Identity, Mode, Proof, QuotaKind};
 use duramen_boxed::boxed;
+use duramen_types::Timestamp;
 
 use super::authorize::{Caller, Operation, Resource};
 use super::gate::Gate;
@@ -18,7 +19,7 @@ use crate::error::BrokerError;
 /// The calls that write or read messages count them against the caller's quotas, delay or reject a
 /// caller that exceeds them, and end their waits if it loses a permission or the node stops. These
 /// are `publish`, `produce_anywhere`, `fetch_anywhere`, `receive`, `poll_queue`, `peek` and
-/// `settle`. All other calls with records are for listeners that are [`Self::self_metered`].
+/// `settle`. The calls for raw batches and streams take a [`SelfMetered`] instead.
 #[derive(Clone)]
 pub struct Session {
     gate: Arc<Gate>,
@@ -26,9 +27,45 @@ pub struct Session {
     is_self_metered: bool,
 }
 
+/// A session whose calls are neither counted nor guarded. It is for protocols that count bytes on
+/// the wire or slow their clients down in their own way. The listener must use
+/// [`Session::writes`], [`Session::reads`] and [`Session::until_ended`].
+#[derive(Clone, Debug)]
+pub struct SelfMetered(Session);
+
+impl SelfMetered {
+    /// See [`Session::for_call`].
+    #[must_use]
+    pub fn for_call(&self, client_id: &str) -> Self {
+        Self(self.0.for_call(client_id))
+    }
+}
+
+/// The result stays uncounted, but cannot make the calls for raw batches.
+impl From<SelfMetered> for Session {
+    fn from(session: SelfMetered) -> Self {
+        session.0
+    }
+}
+
+impl Deref for SelfMetered {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        &self.0
+    }
+}
+
 impl Gate {
     pub(crate) fn session(self: &Arc<Self>, caller: Caller) -> Session {
         Session { gate: Arc::clone(self), caller, is_self_metered: false }
+    }
+
+    /// Returns the session of this node, which has all permissions.
+    pub(crate) fn own_session(self: &Arc<Self>) -> Session {
+        let name = format!("node:{}", self.options.id);
+        let proof = Proof::Node(Timestamp::from_millis(i64::MAX));
+        self.session(Caller::new(Identity { name, proof }, Ipv4Addr::LOCALHOST.into()))
     }
 
     /// Returns the session of a client that has no identity.
@@ -46,12 +83,10 @@ impl Session {
         Self { gate, caller, is_self_metered: self.is_self_metered }
     }
 
-    /// Returns a session whose calls are neither counted nor guarded. It is for protocols that
-    /// count bytes on the wire or slow their clients down in their own way. The listener must then
-    /// use [`Self::writes`], [`Self::reads`] and [`Self::until_ended`].
+    /// Takes over the counting and guarding of this session's calls.
     #[must_use]
-    pub fn self_metered(&self) -> Self {
-        Self { is_self_metered: true, ..self.clone() }
+    pub fn self_metered(&self) -> SelfMetered {
+        SelfMetered(Self { is_self_metered: true, ..self.clone() })
     }
 
     /// Returns the identity, which a later connection can resume.

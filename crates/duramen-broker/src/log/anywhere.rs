@@ -40,7 +40,7 @@ impl Log {
         let found = find(local, &request.topic, request.topic_id, request.partition).await?;
         if !is_forwarded(local, &found) {
             drop(batches);
-            return self.produce(session, request).await;
+            return self.produce(&session.self_metered(), request).await;
         }
         let checked = self.checks.check(&batches, found.batch_bytes_max()).await?;
         checked.check_keys(&found.topic)?;

@@ -8,7 +8,7 @@ use super::fetch::{Isolation, ListedOffset, PartitionName, Reader};
 use super::produce::{ProduceRequest, Queued, Source};
 use super::record::{PlainRecords, plain_records};
 use crate::access::authorize::{Caller, Operation, Resource};
-use crate::access::session::Session;
+use crate::access::session::{SelfMetered, Session};
 use crate::error::BrokerError;
 use crate::forward::values::{Fetched, Position, Produced};
 
@@ -20,7 +20,7 @@ impl Log {
     #[boxed]
     pub async fn produce(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: ProduceRequest,
     ) -> Result<Produced, BrokerError> {
         self.queue_produce(session, request).await?.answer().await
@@ -34,7 +34,7 @@ impl Log {
     #[boxed]
     pub async fn queue_produce(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         request: ProduceRequest,
     ) -> Result<Queued, BrokerError> {
         let started = tokio::time::Instant::now();
@@ -61,7 +61,7 @@ impl Log {
     #[boxed]
     pub async fn reader(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         name: &PartitionName,
     ) -> Result<Reader, BrokerError> {
         self.open_reader(session, Operation::Read, name).await

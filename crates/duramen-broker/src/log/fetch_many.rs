@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::Log;
 use super::fetch::{FetchLimits, Isolation, PartitionName, Reader};
-use crate::access::session::Session;
+use crate::access::session::SelfMetered;
 use crate::error::BrokerError;
 use crate::forward::values::Fetched;
 use crate::{limits, metrics};
@@ -41,7 +41,7 @@ impl Log {
     #[boxed]
     pub async fn fetch_many(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         targets: &[FetchTarget],
         wanted: FetchLimits,
         account: &Account,
@@ -124,7 +124,7 @@ impl Log {
 
     async fn open_target(
         &self,
-        session: &Session,
+        session: &SelfMetered,
         target: &FetchTarget,
     ) -> Result<Reader, BrokerError> {
         let reader = self.reader(session, &target.partition).await?;

@@ -8,6 +8,7 @@ use duramen_metadata::{
     Command, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State, Topic,
     WEIGHT_MAX,
 };
+use duramen_queue::keys;
 use duramen_queue::{Policy, Setting};
 use duramen_types::{FeatureLevel, QueueId, label};
 
@@ -34,7 +35,7 @@ pub struct QueueEdit {
     pub unset: Vec<String>,
     /// Whether to only return what the queue would be.
     pub dry_run: bool,
-    /// Whether the listener has created the temporary ones of the topics for this call, or has
+    /// Whether the broker has created the temporary ones of the topics for this call, or has
     /// authorized their deletion.
     pub owns_topics: bool,
 }
@@ -277,11 +278,15 @@ impl Queues {
         if !edit.owns_topics {
             labels::authorize_leftovers(local, caller, before, queue)?;
         }
-        let is_affected = edit.set.contains_key("dead.letters") || !edit.topics.is_empty();
+        let is_affected =
+            edit.set.contains_key(keys::DEAD_LETTERS.name()) || !edit.topics.is_empty();
         if let Some(name) = policy.dead_letter_topic.as_ref().filter(|_| is_affected) {
             let topic = self.gate.open_topic(caller, Operation::Write, name).await?;
             if queue.topics.contains_key(&topic.id) {
-                return Err(BrokerError::invalid("dead.letters", "the queue reads this topic"));
+                return Err(BrokerError::invalid(
+                    keys::DEAD_LETTERS.name(),
+                    "the queue reads this topic",
+                ));
             }
         }
         Ok(policy)

@@ -1,12 +1,15 @@
-//! Queues that are created and deleted together with the topic of the same name, for protocols that
-//! have no topics.
+//! Queues that are created and deleted together with their topics, for protocols that have none.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::Duration;
 
 use duramen_boxed::boxed;
-use duramen_metadata::{PlanError, Refusal, Settings, TopicRequest};
+use duramen_metadata::{
+    PlanError, Queue, Refusal, Settings, State, Topic, TopicEdit, TopicRequest,
+};
 use duramen_node::find_fresh;
-use duramen_types::Timestamp;
+use duramen_queue::keys::{self, Beginning, Retry};
+use futures::future::try_join_all;
 
 use super::Queues;
 use super::admin::QueueEdit;
@@ -14,16 +17,52 @@ use crate::access::authorize::{Operation, Resource};
 use crate::access::serving_node::shown;
 use crate::access::session::Session;
 use crate::error::BrokerError;
-use crate::labels::{CREATED_FOR, EXCHANGE_PREFIX, is_topic_of};
+use crate::forward::send::await_applied;
+use crate::labels::{CREATED_FOR, DELETING, EXCHANGE_PREFIX, TEMPORARY, is_topic_of};
 use crate::limits;
 
-/// Retention never deletes the backlog, and a message of 1 MiB fits with its headers.
-const TOPIC_SETTINGS: [(&str, &str); 2] =
-    [("retention.hold.bytes", "unlimited"), ("max.message.bytes", "2MiB")];
+type TopicFilter = fn(&Topic) -> bool;
 
-/// A message returns as soon as its lease ends, and as often as possible.
-const QUEUE_SETTINGS: [(&str, &str); 3] =
-    [("retry", "none"), ("max.deliveries", "1000"), ("max.in.flight", "100000")];
+/// A queue to create, with the topics that exist for it.
+#[derive(Clone, Debug)]
+pub struct OwnedQueue {
+    /// The queue's name.
+    pub name: String,
+    /// Its settings and labels.
+    pub settings: Settings,
+    /// The names and weights of its topics.
+    pub topics: Vec<(String, u32)>,
+    /// The settings of new topics.
+    pub topic_settings: Settings,
+    /// Whether a node may later delete the topics in its own name.
+    pub is_temporary: bool,
+}
+
+impl OwnedQueue {
+    /// Describes a queue with one topic of the same name. Unless `further` settings differ, a
+    /// message returns as soon as its lease ends, and as often as possible.
+    #[must_use]
+    pub fn new(name: &str, further: Settings) -> Self {
+        let usual = [
+            keys::RETRY.with(Retry::AtOnce),
+            keys::MAX_DELIVERIES.with(1_000),
+            keys::MAX_IN_FLIGHT.with(100_000),
+        ];
+        // Retention never deletes the backlog, and a message of 1 MiB fits with its headers.
+        let of_topics = [
+            ("retention.hold.bytes", "unlimited"),
+            ("max.message.bytes", "2MiB"),
+            (CREATED_FOR, name),
+        ];
+        Self {
+            name: name.to_owned(),
+            settings: usual.into_iter().chain(further).collect(),
+            topics: vec![(name.to_owned(), 1)],
+            topic_settings: of_topics.map(|(key, value)| (key.into(), value.into())).into(),
+            is_temporary: false,
+        }
+    }
+}
 
 impl Queues {
     /// Creates a queue that reads the topic with its name, and that topic if it is missing. Returns
@@ -44,79 +83,98 @@ impl Queues {
             // Another node may have deleted them a moment ago.
             find_fresh(local, |_| None::<()>).await?;
         }
-        if !exists() {
-            let mut set = to_settings(QUEUE_SETTINGS);
-            set.extend(settings);
-            let mut edit = QueueEdit { name: name.to_owned(), set, ..QueueEdit::default() };
-            // A rejected call must not leave a topic behind.
-            self.gate.admit(session, Operation::Read, Resource::Topic(name))?;
-            let checked =
-                self.create_queue(session, QueueEdit { dry_run: true, ..edit.clone() }, 0);
-            if is_new(checked.await)? {
-                let is_new_topic =
-                    self.create_own_topic(session, name, name, Settings::new()).await?;
-                let existing = (!is_new_topic).then_some(name);
-                edit.set.insert("start".to_owned(), self.start_of_queue(name, existing)?);
-                edit.topics.push((name.to_owned(), 1));
-                if is_new(self.create_queue(session, edit, 0).await)? {
-                    return Ok(true);
-                }
-            }
+        if !exists() && self.create_owned_queue(session, OwnedQueue::new(name, settings)).await? {
+            return Ok(true);
         }
         // The call that has created the queue may still wait for its ledgers.
         self.describe_queue(session, name).await?.into_iter().try_for_each(|it| it.1.map(drop))?;
         Ok(false)
     }
 
-    /// Creates a topic for a queue, unless it exists. Returns whether it is new.
+    /// Creates a queue, and those of its topics that are missing. Returns `false` if the queue
+    /// existed before.
     ///
     /// # Errors
     /// [`BrokerError`].
     #[boxed]
-    pub async fn create_own_topic(
+    pub async fn create_owned_queue(
         &self,
         session: &Session,
-        topic: &str,
-        queue: &str,
-        further: Settings,
+        queue: OwnedQueue,
     ) -> Result<bool, BrokerError> {
-        if self.gate.local()?.metadata().state().topic(topic).is_some() {
+        let OwnedQueue { name, settings: set, topics, mut topic_settings, is_temporary } = queue;
+        // A rejected call must not leave a topic behind.
+        for (topic, _) in &topics {
+            self.gate.admit(session, Operation::Read, Resource::Topic(topic))?;
+        }
+        let mut edit = QueueEdit { name, set, dry_run: true, ..QueueEdit::default() };
+        if !is_new(self.create_queue(session, edit.clone(), 0).await)? {
             return Ok(false);
         }
-        let mut settings = to_settings(TOPIC_SETTINGS);
-        settings.extend(further);
-        settings.insert(CREATED_FOR.to_owned(), queue.to_owned());
-        let request = TopicRequest { name: topic.to_owned(), settings, ..TopicRequest::default() };
-        is_new(self.topics.create_topic(session, request, false).await)
+        topic_settings.extend(is_temporary.then(|| flag(TEMPORARY)));
+        let creating = topics.iter().map(|it| self.find_or_create(session, &it.0, &topic_settings));
+        let existing: Vec<_> = try_join_all(creating).await?.into_iter().flatten().collect();
+        for name in &existing {
+            match self.topic_named(name)? {
+                Some(topic) if !is_topic_of(&topic, &edit.name) => {}
+                _ if is_temporary => session.authorize(Operation::Delete, Resource::Topic(name))?,
+                Some(topic) => self.set_temporary(&topic, false).await?,
+                None => {}
+            }
+        }
+        edit.set.extend([keys::START.with(self.start_of_queue(&edit.name, &existing)?)]);
+        let edit = QueueEdit { topics, dry_run: false, owns_topics: true, ..edit };
+        is_new(self.create_queue(session, edit, 0).await)
+    }
+
+    fn topic_named(&self, name: &str) -> Result<Option<Arc<Topic>>, BrokerError> {
+        Ok(self.gate.local()?.metadata().state().topic(name).cloned())
+    }
+
+    /// Creates a topic. Returns its name if it existed before.
+    async fn find_or_create<'a>(
+        &self,
+        session: &Session,
+        name: &'a str,
+        settings: &Settings,
+    ) -> Result<Option<&'a str>, BrokerError> {
+        let settings = settings.clone();
+        let request = TopicRequest { name: name.to_owned(), settings, ..TopicRequest::default() };
+        let existed = self.topic_named(name)?.is_some()
+            || !is_new(self.topics.create_topic(session, request, false).await)?;
+        Ok(existed.then_some(name))
+    }
+
+    /// Sets whether a node may delete a topic in its own name.
+    async fn set_temporary(&self, topic: &Topic, is_temporary: bool) -> Result<(), BrokerError> {
+        let mut edit = TopicEdit { name: topic.name.clone(), ..TopicEdit::default() };
+        match (topic.settings.contains_key(TEMPORARY), is_temporary) {
+            (false, true) => edit.set.extend([flag(TEMPORARY)]),
+            (true, false) => edit.unset.push(TEMPORARY.to_owned()),
+            _ => return Ok(()),
+        }
+        self.topics.alter_topic(&self.gate.own_session(), &edit, false).await.map(drop)
     }
 
     /// Returns the setting `start` for a new queue, given those of its topics that existed before.
     ///
     /// Other clients can publish as soon as the queue is in the metadata. With `latest`, the queue
     /// would skip the messages that are stored before its ledgers begin.
-    ///
-    /// # Errors
-    /// [`BrokerError`], if the node is not ready.
-    pub fn start_of_queue<'a>(
-        &self,
-        queue: &str,
-        existing: impl IntoIterator<Item = &'a str>,
-    ) -> Result<String, BrokerError> {
+    fn start_of_queue(&self, queue: &str, existing: &[&str]) -> Result<Beginning, BrokerError> {
         let local = self.gate.local()?;
         let state = local.metadata().state();
         // Another client may be creating the same queue.
         let is_own = |name| state.topic(name).is_none_or(|topic| is_topic_of(topic, queue));
-        let lags = existing.into_iter().map(|name| match is_own(name) {
+        let lags = existing.iter().map(|name| match is_own(name) {
             true => limits::QUEUE_CLOCK_LAG,
             false => Duration::ZERO,
         });
-        let Some(lag) = lags.max() else { return Ok("earliest".to_owned()) };
-        let now = Duration::from_millis(local.env.clock.now().millis_since(Timestamp::EPOCH));
-        Ok(humantime::format_rfc3339_millis(UNIX_EPOCH + now.saturating_sub(lag)).to_string())
+        let Some(lag) = lags.max() else { return Ok(Beginning::Earliest) };
+        let lag = i64::try_from(lag.as_millis()).unwrap_or(0);
+        Ok(Beginning::Time(local.env.clock.now().saturating_add_millis(-lag)))
     }
 
-    /// Deletes a queue. Also deletes the topic that [`Self::create_queue_with_topic`] has created for
-    /// it, unless another queue reads that topic.
+    /// Deletes a queue with its [own topics](Self::delete_own_topics).
     ///
     /// # Errors
     /// [`BrokerError`].
@@ -132,22 +190,78 @@ impl Queues {
         }
         // Another node may have added a reader a moment ago.
         find_fresh(local, |_| None::<()>).await?;
-        let own = {
-            let state = local.metadata().state();
-            let readers = |id| state.queues().of_topic(id).map(|(_, queue)| queue.name.as_str());
-            let topic = state.topic(name).filter(|topic| is_topic_of(topic, name));
-            topic.map(|topic| topic.id).filter(|id| readers(*id).eq([name]))
-        };
-        // The queue is deleted last, so that an interrupted call can be repeated.
-        if let Some(topic) = own {
-            self.topics.delete_topic(session, name, topic).await?;
+        let queue = local.metadata().state().queues().get(name).cloned();
+        if let Some(queue) = queue {
+            self.delete_own_topics(session, &queue, |_| true).await?;
         }
         self.delete_queue(session, name).await
     }
+
+    /// Deletes the topics that were created for a queue, and that no other queue reads. The caller has
+    /// refreshed the metadata. It deletes the queue last, so that an interrupted call can be repeated.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn delete_own_topics(
+        &self,
+        session: &Session,
+        queue: &Queue,
+        may_delete: TopicFilter,
+    ) -> Result<(), BrokerError> {
+        let mut topics = own_topics(&self.gate.local()?.metadata().state(), queue);
+        topics.retain(|topic| may_delete(topic));
+        if topics.len() > 1 {
+            for topic in &topics {
+                session.authorize(Operation::Delete, Resource::Topic(&topic.name))?;
+            }
+            // Deleting must also work if the cluster has no room for a label.
+            drop(self.announce_deletion(queue, &topics).await);
+        }
+        for topic in topics {
+            match self.topics.delete_topic(session, &topic.name, topic.id).await {
+                Ok(_)
+                | Err(
+                    BrokerError::Plan(
+                        PlanError::UnknownTopic { .. } | PlanError::TopicReplaced { .. },
+                    )
+                    | BrokerError::Refused(Refusal::UnknownTopic | Refusal::TopicReplaced { .. }),
+                ) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets publishers treat a queue as deleted, so that they get no error for a missing topic. A
+    /// client that declares the queue again can then finish the deletion. Otherwise, its new queue
+    /// would read the topics that are about to be deleted.
+    async fn announce_deletion(
+        &self,
+        queue: &Queue,
+        topics: &[Arc<Topic>],
+    ) -> Result<(), BrokerError> {
+        try_join_all(topics.iter().map(|it| self.set_temporary(it, true))).await?;
+        let (local, name) = (self.gate.local()?, queue.name.clone());
+        if local.metadata().state().queues().get(&name).is_some_and(|it| it.id == queue.id) {
+            let edit = QueueEdit { name, set: [flag(DELETING)].into(), ..QueueEdit::default() };
+            self.alter_queue(&self.gate.own_session(), edit).await?;
+            await_applied(local, local.metadata().applied()).await;
+        }
+        Ok(())
+    }
 }
 
-fn to_settings<const N: usize>(pairs: [(&str, &str); N]) -> Settings {
-    pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).into()
+fn own_topics(state: &State, queue: &Queue) -> Vec<Arc<Topic>> {
+    let readers = |id| state.queues().of_topic(id).map(|(_, it)| it.id);
+    let read = queue.topics.keys().filter_map(|id| state.topic_by_id(*id));
+    read.filter(|it| is_topic_of(it, &queue.name) && readers(it.id).eq([queue.id]))
+        .cloned()
+        .collect()
+}
+
+fn flag(label: &str) -> (String, String) {
+    (label.to_owned(), "true".to_owned())
 }
 
 /// Returns `false` if a creation has failed because the name is in use.

@@ -1,61 +1,23 @@
-//! Finds a partition with deliverable messages and leases them.
-//!
-//! A call takes from one partition at a time, so it never leases more than it returns. It first
-//! tries a few partitions, chosen by the weights of their topics, and then watches all of them.
+//! The calls with which listeners receive messages. They count against the session's quota.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use duramen_auth::Digest;
 use duramen_boxed::boxed;
-use duramen_net::{Account, Charge};
-use duramen_queue::{Call, DeliveryId, Reply, Take, Taken};
-use duramen_types::{ErrorKind, PartitionId, TopicPartition};
-use futures::StreamExt as _;
-use tokio::time::Instant;
+use duramen_net::Account;
+use duramen_queue::limits::LEASE_MIN;
+use duramen_queue::{Outcome, Take, headers};
+use duramen_record::PlainRecord;
 
 use super::Queues;
-use super::actor::release;
-use super::format::Receipt;
-use super::sources::{OpenQueue, Source};
+use super::lease::{ReceiveRequest, Received};
+use super::sources::Source;
 use crate::access::authorize::{Caller, Operation};
 use crate::access::session::Session;
 use crate::error::BrokerError;
-use crate::limits;
 
-/// A worker's request for messages.
-#[derive(Clone, Debug)]
-pub struct ReceiveRequest {
-    /// How many messages to take, and how long to wait for them.
-    pub take: Take,
-    /// The topic and the partition to try first.
-    pub preferred: Option<(String, PartitionId)>,
-    /// The only partitions to take from; `None` for all.
-    pub partitions: Option<BTreeSet<TopicPartition>>,
-}
-
-/// Leased messages of one partition.
-#[derive(Debug)]
-pub struct Received {
-    /// The partition.
-    pub source: Source,
-    /// At least one message.
-    pub taken: Taken,
-    /// The memory of the messages, which is charged to the client's connection.
-    pub charge: Charge,
-}
-
-impl Received {
-    /// Returns the size of the messages.
-    pub(super) fn bytes(&self) -> usize {
-        self.taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum()
-    }
-
-    /// Returns the receipt of one of the deliveries.
-    #[must_use]
-    pub const fn receipt(&self, delivery: DeliveryId) -> Receipt {
-        Receipt { partition: self.source.id, ledger: self.source.ledger, delivery }
-    }
-}
+/// The longest `message-id` that is shown as an id, as in AMQP.
+const MESSAGE_ID_BYTES: usize = 255;
 
 impl Queues {
     /// Leases messages of a queue. Returns `None` if there were none in time.
@@ -76,190 +38,91 @@ impl Queues {
         read.ok_or(BrokerError::ShuttingDown)
     }
 
-    #[boxed]
-    pub(super) async fn lease(
-        &self,
-        caller: &Caller,
-        name: &str,
-        request: &ReceiveRequest,
-        account: &Account,
-    ) -> Result<Option<Received>, BrokerError> {
-        Call::Take(request.take.clone()).check()?;
-        let started = Instant::now();
-        let deadline = started + request.take.wait.min(limits::FETCH_WAIT_MAX);
-        let (mut answered_at, mut needed) = (started, None);
-        loop {
-            let open = self.open_queue(caller, Operation::Read, name).await?;
-            let (reserved, wait) = match needed.take() {
-                Some(bytes) => (Some(account.take(bytes, bytes).await), Duration::ZERO),
-                None => (None, deadline.saturating_duration_since(Instant::now())),
-            };
-            let search = Search { open: &open, request, started };
-            match Box::pin(search.run(wait.min(limits::WAIT_SLICE))).await {
-                Ok(Some((source, taken))) => {
-                    let bytes = taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum();
-                    let reserved = reserved.and_then(|mut it| it.resize(bytes).then_some(it));
-                    if let Some(charge) = reserved.or_else(|| account.take_now(bytes)) {
-                        return Ok(Some(Received { source, taken, charge }));
-                    }
-                    // The client has not read its earlier responses.
-                    let releasing = release(&taken);
-                    drop(taken);
-                    open.call(&source, releasing).await?;
-                    needed = Some(bytes);
-                }
-                Ok(None) if Instant::now() >= deadline => return Ok(None),
-                Ok(None) => answered_at = Instant::now(),
-                Err(error) => {
-                    let is_transient = matches!(error.kind(), ErrorKind::Retry | ErrorKind::Fenced);
-                    if !is_transient || answered_at.elapsed() >= limits::LEADER_WAIT {
-                        return Err(error);
-                    }
-                    tokio::time::sleep(limits::FORWARD_RETRY).await;
-                }
-            }
-        }
-    }
-
-    /// Waits for up to a second until a queue has a deliverable message. Unlike [`Self::receive`],
-    /// this leases nothing, so the caller can cancel it without delaying a message.
+    /// Like [`Self::receive`], but fills the response from several partitions, and returns
+    /// nothing if the node stops. A lease of zero expires before the call returns.
     ///
     /// # Errors
-    /// [`BrokerError`]. Partitions without a leader are skipped if any other one answers.
+    /// [`BrokerError`], also if the caller loses its permission while it waits.
     #[boxed]
-    pub async fn wait_for_message(
+    pub async fn poll_queue(
         &self,
         session: &Session,
         name: &str,
-    ) -> Result<bool, BrokerError> {
-        let open = self.open_queue(session, Operation::Read, name).await?;
-        let mut sources = open.sources();
-        let first = open.local.env.random.below(sources.len() as u64);
-        sources.rotate_left(usize::try_from(first).unwrap_or(0));
-        let watch = |it: &Source| {
-            open.call_within((it.id, it.ledger), Call::Watch(limits::WAIT_SLICE), Duration::ZERO)
-        };
-        let mut watches: futures::stream::FuturesUnordered<_> =
-            sources.iter().take(limits::PARTITIONS_WATCHED).map(watch).collect();
-        let mut result = Err(BrokerError::NoLeader);
-        while let Some(reply) = watches.next().await {
-            if matches!(reply, Ok(Reply::Available(true))) {
-                return Ok(true);
-            }
-            result = result.or(reply.map(|_| false));
-        }
-        result
-    }
-}
-
-struct Search<'a> {
-    open: &'a OpenQueue<'a>,
-    request: &'a ReceiveRequest,
-    started: Instant,
-}
-
-type Found = Result<Option<(Source, Taken)>, BrokerError>;
-
-impl Search<'_> {
-    async fn run(&self, wait: Duration) -> Found {
-        let mut sources = self.open.sources();
-        if let Some(only) = &self.request.partitions {
-            sources.retain(|source| only.contains(&source.id));
-        }
-        match sources.as_slice() {
-            [] => {
-                tokio::time::sleep(wait).await;
-                return Ok(None);
-            }
-            [only] => return self.take(only, wait).await,
-            _ => {}
-        }
-        for source in self.first_choices(&sources) {
-            if let Ok(Some(found)) = self.take(source, Duration::ZERO).await {
-                return Ok(Some(found));
+        take: Take,
+        account: &Account,
+    ) -> Result<Vec<Received>, BrokerError> {
+        let stays_visible = take.lease == Some(Duration::ZERO);
+        let take = Take { lease: take.lease.map(|lease| lease.max(LEASE_MIN)), ..take };
+        let collecting = Box::pin(self.collect(session, name, take, account));
+        let all = session.read(collecting, |all| all.iter().map(Received::bytes).sum()).await?;
+        let all = all.unwrap_or_default();
+        let mut expiries = Vec::new();
+        for part in all.iter().filter(|_| stays_visible) {
+            for delivery in &part.taken.deliveries {
+                expiries.push((part.receipt(delivery.id), Outcome::Extend(Some(Duration::ZERO))));
             }
         }
-        let first = self.random(sources.len());
-        sources.rotate_left(first);
-        self.watch(&sources, wait).await
+        if !expiries.is_empty() {
+            self.settle(session, name, expiries).await?;
+        }
+        Ok(all)
     }
 
-    /// Returns the preferred partition, and one random partition of some topics. A topic comes next
-    /// with a probability that is proportional to its weight.
-    fn first_choices<'s>(&self, sources: &'s [Source]) -> Vec<&'s Source> {
-        let preferred = self.request.preferred.as_ref().and_then(|(topic, partition)| {
-            sources.iter().find(|it| *it.topic == **topic && it.id.partition == *partition)
-        });
-        let mut choices = Vec::from_iter(preferred);
-        let mut lots = Vec::new();
-        for topic in sources.chunk_by(|one, next| one.id.topic == next.id.topic) {
-            let source = &topic[self.random(topic.len())];
-            let weight = self.open.queue.topics.get(&source.id.topic).map_or(1, |it| it.weight);
-            lots.extend((0..weight.min(duramen_metadata::WEIGHT_MAX)).map(|_| source));
-        }
-        while choices.len() < limits::FIRST_CHOICES {
-            lots.retain(|source| choices.last().is_none_or(|last| last.id != source.id));
-            if lots.is_empty() {
-                break;
-            }
-            choices.push(lots[self.random(lots.len())]);
-        }
-        choices
-    }
-
-    /// Takes from the first partition that reports a deliverable message.
-    async fn watch(&self, sources: &[Source], wait: Duration) -> Found {
-        let deadline = Instant::now() + wait;
-        let watch = |source| self.is_available(source, deadline);
-        let mut unwatched = sources.iter();
-        let mut watches = futures::stream::FuturesUnordered::new();
-        watches.extend(unwatched.by_ref().take(limits::PARTITIONS_WATCHED).map(watch));
-        let mut result = Err(BrokerError::NoLeader);
-        while let Some((source, available)) = watches.next().await {
-            if matches!(available, Ok(true)) {
-                if let Ok(Some(found)) = self.take(source, Duration::ZERO).await {
-                    return Ok(Some(found));
-                }
-                // Another worker was faster, or this one may not take the message.
-                if Instant::now() < deadline {
-                    tokio::time::sleep(limits::WATCH_AGAIN).await;
-                    watches.push(watch(source));
-                    continue;
-                }
-            }
-            result = result.or(available.map(|_| None));
-            watches.extend(unwatched.next().map(watch));
-        }
-        result
-    }
-
-    async fn is_available<'s>(
+    async fn collect(
         &self,
-        source: &'s Source,
-        deadline: Instant,
-    ) -> (&'s Source, Result<bool, BrokerError>) {
-        let wait = deadline.saturating_duration_since(Instant::now());
-        let reply = self.call(source, Call::Watch(wait)).await;
-        (source, reply.map(|reply| reply == Reply::Available(true)))
-    }
-
-    async fn take(&self, source: &Source, wait: Duration) -> Found {
-        let before = self.started.elapsed();
-        match self.call(source, Call::Take(Take { wait, ..self.request.take.clone() })).await? {
-            Reply::Taken(taken) if taken.deliveries.is_empty() => Ok(None),
-            Reply::Taken(taken) => {
-                let waited = before.saturating_add(taken.waited);
-                Ok(Some((source.clone(), Taken { waited, ..taken })))
+        caller: &Caller,
+        name: &str,
+        take: Take,
+        account: &Account,
+    ) -> Result<Vec<Received>, BrokerError> {
+        let has_one_source =
+            self.open_queue(caller, Operation::Read, name).await?.sources().len() == 1;
+        let mut request = ReceiveRequest { take, preferred: None, partitions: None };
+        let mut all = Vec::new();
+        loop {
+            let received = match self.lease(caller, name, &request, account).await {
+                Ok(Some(received)) => received,
+                Err(error) if all.is_empty() => return Err(error),
+                Ok(None) | Err(_) => return Ok(all),
+            };
+            let Take { messages_max, wait, .. } = &mut request.take;
+            *messages_max = messages_max.saturating_sub(received.taken.deliveries.len());
+            *wait = Duration::ZERO;
+            let may_have_more = received.taken.is_suspect || !has_one_source;
+            // With a charge, the next call could wait for memory that this call holds.
+            let is_last = *messages_max == 0 || !may_have_more || received.charge.bytes() > 0;
+            all.push(received);
+            if is_last {
+                return Ok(all);
             }
-            _ => Err(BrokerError::UnexpectedAnswer),
         }
     }
+}
 
-    async fn call(&self, source: &Source, call: Call) -> Result<Reply, BrokerError> {
-        self.open.call_within((source.id, source.ledger), call, Duration::ZERO).await
+impl Source {
+    /// Returns a record's `message-id`. If that is no short text, derives a UUID from its position.
+    #[must_use]
+    pub fn shown_id(&self, record: &PlainRecord) -> String {
+        let own = record.header(headers::MESSAGE_ID).and_then(|id| str::from_utf8(id).ok());
+        let own = own.filter(|id| (1..=MESSAGE_ID_BYTES).contains(&id.len()));
+        own.filter(|id| !id.contains(char::is_control)).map_or_else(
+            || hashed_id(&format!("{}/{}/{}", self.id.topic, self.id.partition, record.offset)),
+            str::to_owned,
+        )
     }
+}
 
-    fn random(&self, count: usize) -> usize {
-        usize::try_from(self.open.local.env.random.below(count as u64)).unwrap_or(0)
-    }
+/// Returns a UUID that depends only on a text.
+#[must_use]
+pub fn hashed_id(text: &str) -> String {
+    let hash = Digest::of(text.as_bytes()).0;
+    uuid::Builder::from_custom_bytes(std::array::from_fn(|at| hash[at])).into_uuid().to_string()
+}
+
+/// Returns a random UUID.
+#[must_use]
+pub fn random_id(random: &dyn duramen_env::Random) -> String {
+    let mut bytes = [0; 16];
+    random.fill(&mut bytes);
+    uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
 }

@@ -89,7 +89,7 @@ impl Transactions {
         session: &Session,
         name: &PartitionName,
     ) -> Result<Vec<ProducerState>, BrokerError> {
-        Ok(self.log.reader(session, name).await?.group().producers())
+        Ok(self.log.open_reader(session, Operation::Read, name).await?.group().producers())
     }
 
     /// Returns the unfinished transactions of the cluster that the caller may describe, the oldest

@@ -1,0 +1,247 @@
+//! Finds a partition with deliverable messages and leases them.
+//!
+//! A call takes from one partition at a time, so it never leases more than it returns. It first
+//! tries a few partitions, chosen by the weights of their topics, and then watches all of them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use duramen_boxed::boxed;
+use duramen_net::{Account, Charge};
+use duramen_queue::{Call, DeliveryId, Reply, Take, Taken};
+use duramen_types::{ErrorKind, PartitionId, TopicPartition};
+use futures::StreamExt as _;
+use tokio::time::Instant;
+
+use super::Queues;
+use super::actor::release;
+use super::format::Receipt;
+use super::sources::{OpenQueue, Source};
+use crate::access::authorize::{Caller, Operation};
+use crate::access::session::Session;
+use crate::error::BrokerError;
+use crate::limits;
+
+/// A worker's request for messages.
+#[derive(Clone, Debug)]
+pub struct ReceiveRequest {
+    /// How many messages to take, and how long to wait for them.
+    pub take: Take,
+    /// The topic and the partition to try first.
+    pub preferred: Option<(String, PartitionId)>,
+    /// The only partitions to take from; `None` for all.
+    pub partitions: Option<BTreeSet<TopicPartition>>,
+}
+
+/// Leased messages of one partition.
+#[derive(Debug)]
+pub struct Received {
+    /// The partition.
+    pub source: Source,
+    /// At least one message.
+    pub taken: Taken,
+    /// The memory of the messages, which is charged to the client's connection.
+    pub charge: Charge,
+}
+
+impl Received {
+    /// Returns the size of the messages.
+    pub(super) fn bytes(&self) -> usize {
+        self.taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum()
+    }
+
+    /// Returns the receipt of one of the deliveries.
+    #[must_use]
+    pub const fn receipt(&self, delivery: DeliveryId) -> Receipt {
+        Receipt { partition: self.source.id, ledger: self.source.ledger, delivery }
+    }
+}
+
+impl Queues {
+    #[boxed]
+    pub(super) async fn lease(
+        &self,
+        caller: &Caller,
+        name: &str,
+        request: &ReceiveRequest,
+        account: &Account,
+    ) -> Result<Option<Received>, BrokerError> {
+        Call::Take(request.take.clone()).check()?;
+        let started = Instant::now();
+        let deadline = started + request.take.wait.min(limits::FETCH_WAIT_MAX);
+        let (mut answered_at, mut needed) = (started, None);
+        loop {
+            let open = self.open_queue(caller, Operation::Read, name).await?;
+            let (reserved, wait) = match needed.take() {
+                Some(bytes) => (Some(account.take(bytes, bytes).await), Duration::ZERO),
+                None => (None, deadline.saturating_duration_since(Instant::now())),
+            };
+            let search = Search { open: &open, request, started };
+            match Box::pin(search.run(wait.min(limits::WAIT_SLICE))).await {
+                Ok(Some((source, taken))) => {
+                    let bytes = taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum();
+                    let reserved = reserved.and_then(|mut it| it.resize(bytes).then_some(it));
+                    if let Some(charge) = reserved.or_else(|| account.take_now(bytes)) {
+                        return Ok(Some(Received { source, taken, charge }));
+                    }
+                    // The client has not read its earlier responses.
+                    let releasing = release(&taken);
+                    drop(taken);
+                    open.call(&source, releasing).await?;
+                    needed = Some(bytes);
+                }
+                Ok(None) if Instant::now() >= deadline => return Ok(None),
+                Ok(None) => answered_at = Instant::now(),
+                Err(error) => {
+                    let is_transient = matches!(error.kind(), ErrorKind::Retry | ErrorKind::Fenced);
+                    if !is_transient || answered_at.elapsed() >= limits::LEADER_WAIT {
+                        return Err(error);
+                    }
+                    tokio::time::sleep(limits::FORWARD_RETRY).await;
+                }
+            }
+        }
+    }
+
+    /// Waits for up to a second until a queue has a deliverable message. Unlike [`Self::receive`],
+    /// this leases nothing, so the caller can cancel it without delaying a message.
+    ///
+    /// # Errors
+    /// [`BrokerError`]. Partitions without a leader are skipped if any other one answers.
+    #[boxed]
+    pub async fn wait_for_message(
+        &self,
+        session: &Session,
+        name: &str,
+    ) -> Result<bool, BrokerError> {
+        let open = self.open_queue(session, Operation::Read, name).await?;
+        let mut sources = open.sources();
+        let first = open.local.env.random.below(sources.len() as u64);
+        sources.rotate_left(usize::try_from(first).unwrap_or(0));
+        let watch = |it: &Source| {
+            open.call_within((it.id, it.ledger), Call::Watch(limits::WAIT_SLICE), Duration::ZERO)
+        };
+        let mut watches: futures::stream::FuturesUnordered<_> =
+            sources.iter().take(limits::PARTITIONS_WATCHED).map(watch).collect();
+        let mut result = Err(BrokerError::NoLeader);
+        while let Some(reply) = watches.next().await {
+            if matches!(reply, Ok(Reply::Available(true))) {
+                return Ok(true);
+            }
+            result = result.or(reply.map(|_| false));
+        }
+        result
+    }
+}
+
+struct Search<'a> {
+    open: &'a OpenQueue<'a>,
+    request: &'a ReceiveRequest,
+    started: Instant,
+}
+
+type Found = Result<Option<(Source, Taken)>, BrokerError>;
+
+impl Search<'_> {
+    async fn run(&self, wait: Duration) -> Found {
+        let mut sources = self.open.sources();
+        if let Some(only) = &self.request.partitions {
+            sources.retain(|source| only.contains(&source.id));
+        }
+        match sources.as_slice() {
+            [] => {
+                tokio::time::sleep(wait).await;
+                return Ok(None);
+            }
+            [only] => return self.take(only, wait).await,
+            _ => {}
+        }
+        for source in self.first_choices(&sources) {
+            if let Ok(Some(found)) = self.take(source, Duration::ZERO).await {
+                return Ok(Some(found));
+            }
+        }
+        let first = self.random(sources.len());
+        sources.rotate_left(first);
+        self.watch(&sources, wait).await
+    }
+
+    /// Returns the preferred partition, and one random partition of some topics. A topic comes next
+    /// with a probability that is proportional to its weight.
+    fn first_choices<'s>(&self, sources: &'s [Source]) -> Vec<&'s Source> {
+        let preferred = self.request.preferred.as_ref().and_then(|(topic, partition)| {
+            sources.iter().find(|it| *it.topic == **topic && it.id.partition == *partition)
+        });
+        let mut choices = Vec::from_iter(preferred);
+        let mut lots = Vec::new();
+        for topic in sources.chunk_by(|one, next| one.id.topic == next.id.topic) {
+            let source = &topic[self.random(topic.len())];
+            let weight = self.open.queue.topics.get(&source.id.topic).map_or(1, |it| it.weight);
+            lots.extend((0..weight.min(duramen_metadata::WEIGHT_MAX)).map(|_| source));
+        }
+        while choices.len() < limits::FIRST_CHOICES {
+            lots.retain(|source| choices.last().is_none_or(|last| last.id != source.id));
+            if lots.is_empty() {
+                break;
+            }
+            choices.push(lots[self.random(lots.len())]);
+        }
+        choices
+    }
+
+    /// Takes from the first partition that reports a deliverable message.
+    async fn watch(&self, sources: &[Source], wait: Duration) -> Found {
+        let deadline = Instant::now() + wait;
+        let watch = |source| self.is_available(source, deadline);
+        let mut unwatched = sources.iter();
+        let mut watches = futures::stream::FuturesUnordered::new();
+        watches.extend(unwatched.by_ref().take(limits::PARTITIONS_WATCHED).map(watch));
+        let mut result = Err(BrokerError::NoLeader);
+        while let Some((source, available)) = watches.next().await {
+            if matches!(available, Ok(true)) {
+                if let Ok(Some(found)) = self.take(source, Duration::ZERO).await {
+                    return Ok(Some(found));
+                }
+                // Another worker was faster, or this one may not take the message.
+                if Instant::now() < deadline {
+                    tokio::time::sleep(limits::WATCH_AGAIN).await;
+                    watches.push(watch(source));
+                    continue;
+                }
+            }
+            result = result.or(available.map(|_| None));
+            watches.extend(unwatched.next().map(watch));
+        }
+        result
+    }
+
+    async fn is_available<'s>(
+        &self,
+        source: &'s Source,
+        deadline: Instant,
+    ) -> (&'s Source, Result<bool, BrokerError>) {
+        let wait = deadline.saturating_duration_since(Instant::now());
+        let reply = self.call(source, Call::Watch(wait)).await;
+        (source, reply.map(|reply| reply == Reply::Available(true)))
+    }
+
+    async fn take(&self, source: &Source, wait: Duration) -> Found {
+        let before = self.started.elapsed();
+        match self.call(source, Call::Take(Take { wait, ..self.request.take.clone() })).await? {
+            Reply::Taken(taken) if taken.deliveries.is_empty() => Ok(None),
+            Reply::Taken(taken) => {
+                let waited = before.saturating_add(taken.waited);
+                Ok(Some((source.clone(), Taken { waited, ..taken })))
+            }
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+
+    async fn call(&self, source: &Source, call: Call) -> Result<Reply, BrokerError> {
+        self.open.call_within((source.id, source.ledger), call, Duration::ZERO).await
+    }
+
+    fn random(&self, count: usize) -> usize {
+        usize::try_from(self.open.local.env.random.below(count as u64)).unwrap_or(0)
+    }
+}
