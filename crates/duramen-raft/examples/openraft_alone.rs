@@ -16,7 +16,7 @@ use futures::{Stream, TryStreamExt as _};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::{
     EntryResponder, IOFlushed, LogState, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder,
@@ -60,6 +60,7 @@ async fn main() {
 async fn start_group() -> Arc<Vec<Replica>> {
     let config = Arc::new(Config {
         enable_tick: false,
+        enable_elect: false,
         election_timeout_min: 59_000,
         election_timeout_max: 60_000,
         heartbeat_interval: 10_000,
@@ -103,9 +104,9 @@ impl RaftNetworkV2<Types> for Network {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         if request.entries.is_empty() && request.prev_log_id.is_some_and(|id| id.index > 1) {
-            return Ok(AppendEntriesResponse::Success);
+            return Ok(Ok(request.prev_log_id));
         }
         Ok(self.replica().append_entries(request).await.unwrap())
     }

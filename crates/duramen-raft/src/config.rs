@@ -40,9 +40,9 @@ fn base() -> Config {
         // acknowledged.
         heartbeat_min_interval: Some(120),
         enable_tick: false,
+        enable_elect: false,
         enable_pre_vote: Some(true),
-        // Otherwise, a leader whose own sync lagged could resume its old term with different
-        // entries.
+        // Otherwise, all former leaders would campaign at a start, past the queue of elections.
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         quorum_loss_probe_interval: None,
@@ -57,7 +57,7 @@ fn base() -> Config {
         notification_channel_size: Some(4_096),
         state_machine_channel_size: Some(256),
         install_snapshot_timeout: millis(limits::CALL_TIMEOUT),
-        backoff: "50ms 100ms 200ms 400ms 800ms 1s".to_owned(),
+        backoff: Some("50ms 100ms 200ms 400ms 800ms 1s".to_owned()),
         ..Config::default()
     }
 }

@@ -114,6 +114,9 @@ pub const TAIL_BYTES_MIN: u64 = 128 << 10;
 /// has no such timeout, and a hung stream would block the follower and retention forever.
 pub const APPEND_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Entries that a follower may name when its log conflicts with a request. openraft names eight.
+pub const HINT_ENTRIES_MAX: usize = 64;
+
 /// Requests in flight in one append stream.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 

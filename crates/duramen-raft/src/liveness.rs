@@ -23,7 +23,8 @@ mod leader;
 mod source;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::Notify;
 
 pub(crate) use self::attention::{Attention, Mark, WakeList};
 pub(crate) use self::beats::Beats;
@@ -40,8 +41,8 @@ pub(crate) struct Liveness {
     pub(crate) attention: Attention,
     pub(crate) following: Following,
     pub(crate) covers: Covers,
-    /// The term of the last vote, which may not be saved yet.
-    term: AtomicU64,
+    /// Notified when the replica changes its vote or stops.
+    pub(crate) ended: Notify,
 }
 
 impl Liveness {
@@ -51,14 +52,8 @@ impl Liveness {
             attention: Attention::new(group, woken),
             following: Following::new(group, vote),
             covers: Covers::new(group),
-            term: AtomicU64::new(vote.map_or(0, |vote| vote.leader_id.term)),
+            ended: Notify::new(),
         }
-    }
-
-    /// Ends all covers before another vote is saved.
-    pub(crate) fn vote_changes(&self, vote: &Vote) {
-        self.term.store(vote.leader_id.term, Ordering::SeqCst);
-        self.end();
     }
 
     /// Allows covers for the leader of a saved vote.
@@ -72,11 +67,7 @@ impl Liveness {
     pub(crate) fn end(&self) {
         self.following.set_vote(None);
         self.covers.set_vote(None);
+        self.ended.notify_waiters();
         self.attention.mark(Mark::Check);
-    }
-
-    /// Whether the replica has moved on to a later term than that of a vote.
-    pub(crate) fn has_passed(&self, vote: &Vote) -> bool {
-        self.term.load(Ordering::SeqCst) > vote.leader_id.term
     }
 }

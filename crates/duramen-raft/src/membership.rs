@@ -153,7 +153,7 @@ impl RaftGroup {
         let membership = metrics.membership_config.membership();
         GroupMembers {
             voters: membership.voter_ids().map(ReplicaId::new).collect(),
-            learners: membership.learner_ids().map(ReplicaId::new).collect(),
+            learners: membership.non_write_voter_ids().map(ReplicaId::new).collect(),
         }
     }
 
@@ -187,7 +187,7 @@ impl RaftGroup {
     #[must_use]
     pub fn has_learners(&self) -> bool {
         let metrics = self.server().borrow_watched();
-        metrics.membership_config.membership().learner_ids().next().is_some()
+        metrics.membership_config.membership().non_write_voter_ids().next().is_some()
     }
 
     /// Whether the last change of members is complete and committed. If not, repeating it completes
@@ -386,7 +386,10 @@ fn changed(answer: Answer) -> Result<(), ChangeError> {
             ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::EmptyMembership(_)
                 | ChangeMembershipError::UnsupportedMembershipTransition(_)
-                | ChangeMembershipError::NodeMetadataChanged(_),
+                | ChangeMembershipError::NodeMetadataChanged(_)
+                | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+                | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+                | ChangeMembershipError::UserDefined(_),
             ) => ChangeError::Invalid,
             ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::UncommittedLeaderLog(_),

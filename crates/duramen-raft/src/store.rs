@@ -318,7 +318,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if is_founding {
             replica.commit.durable().await?;
         }
-        replica.liveness.vote_changes(vote);
+        replica.liveness.end();
         let saved = replica.hard_state.save(replica.group, replica.id, *vote).await;
         saved.inspect_err(|error| {
             replica.fail_stop.fail(format!("a vote could not be saved: {error}"));

@@ -23,11 +23,11 @@ pub(crate) type Vote = openraft::Vote<leader_id_std::LeaderId<u64, RaftNodeId>>;
 /// Voters and learners.
 pub(crate) type Membership = openraft::Membership<RaftNodeId, ()>;
 /// Membership and the entry that set it.
-pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeader, RaftNodeId, ()>;
+pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeader, Membership>;
 /// The log id and membership of a snapshot.
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeader, RaftNodeId, ()>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeader, Membership>;
 /// A snapshot: metadata and content.
-pub(crate) type Snapshot = openraft::Snapshot<CommittedLeader, RaftNodeId, (), SnapshotFile>;
+pub(crate) type Snapshot = openraft::Snapshot<CommittedLeader, Membership, SnapshotFile>;
 
 /// A decoded snapshot. A large state is mapped from its file and uses no memory.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,6 +54,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, RaftNodeId>;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<RaftNodeId, ()>;
     type Payload = LogPayload;
     type Entry = Entry;
     type AsyncRuntime = EnvRuntime;
@@ -148,8 +150,7 @@ impl fmt::Display for LogPayload {
 
 impl RaftPayload for LogPayload {
     type D = Proposal;
-    type NodeId = RaftNodeId;
-    type Node = ();
+    type Membership = Membership;
 
     fn blank() -> Self {
         Self::Blank
@@ -212,10 +213,6 @@ impl RaftEntry for Entry {
 
     fn log_id_parts(&self) -> (&CommittedLeader, u64) {
         (&self.log_id.leader_id, self.log_id.index)
-    }
-
-    fn set_log_id(&mut self, new: LogId) {
-        self.log_id = new;
     }
 
     fn get_membership(&self) -> Option<Membership> {

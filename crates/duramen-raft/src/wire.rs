@@ -1,14 +1,17 @@
 //! Converts between openraft's types and the messages of the peer protocol.
 
+mod answer;
+
 use duramen_log::{Frame, FrameHeader, PayloadSum};
 use duramen_proto::internal as pb;
 use duramen_types::{
     LogIndex, NodeId, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
 };
-use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::vote::leader_id_std::LeaderId;
 use prost::Message as _;
 
+pub(crate) use self::answer::AppendAnswer;
 use crate::entry;
 use crate::types::{Entry, GroupId, LogId, Membership, StoredMembership, TypeConfig, Vote};
 use crate::version::NewerVersion;
@@ -96,17 +99,20 @@ pub(crate) fn vote_call_to_wire(request: &VoteRequest<TypeConfig>) -> pb::VoteCa
     pb::VoteCall {
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.map(log_id_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// Decodes a request for a replica whose last vote is `own`. A transfer need not name the leader that
+/// began it: the candidate asks for the next term, so the followers of any later leader refuse it.
 pub(crate) fn vote_call_from_wire(
     call: pb::VoteCall,
+    own: Vote,
 ) -> Result<VoteRequest<TypeConfig>, WireError> {
     Ok(VoteRequest {
         vote: vote_from_wire(call.vote)?,
         last_log_id: call.last_log_id.map(log_id_from_wire).transpose()?,
-        leadership_transfer: call.leadership_transfer,
+        leadership_transfer_from: call.leadership_transfer.then_some(own),
     })
 }
 
@@ -214,46 +220,6 @@ pub(crate) fn frame_from_wire(wire: pb::LogEntry) -> Result<Frame, WireError> {
     Ok(Frame { header, payload: wire.payload })
 }
 
-pub(crate) fn append_result_to_wire(
-    response: &AppendEntriesResponse<TypeConfig>,
-) -> pb::AppendResult {
-    use pb::append_result::Result as Wire;
-    let result = match response {
-        AppendEntriesResponse::Success => Wire::Success(true),
-        AppendEntriesResponse::PartialSuccess(matching) => {
-            Wire::Partial(pb::PartialSuccess { matching: matching.map(log_id_to_wire) })
-        }
-        AppendEntriesResponse::Conflict => Wire::Conflict(true),
-        AppendEntriesResponse::HigherVote(vote) => Wire::HigherVote(vote_to_wire(vote)),
-    };
-    pb::AppendResult { result: Some(result) }
-}
-
-/// A follower's response to an append request: a Raft response, or the reason why it rejected the
-/// request.
-pub(crate) enum AppendAnswer {
-    Raft(AppendEntriesResponse<TypeConfig>),
-    Refused(String),
-}
-
-pub(crate) fn append_result_from_wire(
-    result: Option<pb::AppendResult>,
-) -> Result<AppendAnswer, WireError> {
-    use pb::append_result::Result as Wire;
-    let result = result.and_then(|result| result.result).ok_or(missing("append result"))?;
-    Ok(match result {
-        Wire::Success(_) => AppendAnswer::Raft(AppendEntriesResponse::Success),
-        Wire::Partial(partial) => AppendAnswer::Raft(AppendEntriesResponse::PartialSuccess(
-            partial.matching.map(log_id_from_wire).transpose()?,
-        )),
-        Wire::Conflict(_) => AppendAnswer::Raft(AppendEntriesResponse::Conflict),
-        Wire::HigherVote(vote) => {
-            AppendAnswer::Raft(AppendEntriesResponse::HigherVote(vote_from_wire(Some(vote))?))
-        }
-        Wire::Refused(reason) => AppendAnswer::Refused(reason),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
@@ -296,13 +262,9 @@ mod tests {
         let wrong = WireError::Invalid { part: "log index" };
         let vote = Some(pb::Vote { term: 1, voted_for: 2, committed: false });
         let call = pb::VoteCall { vote, last_log_id: Some(LARGEST), leadership_transfer: false };
-        assert_eq!(vote_call_from_wire(call).unwrap_err(), wrong);
+        assert_eq!(vote_call_from_wire(call, Vote::new(1, 1)).unwrap_err(), wrong);
         let reply = pb::VoteReply { vote, granted: true, last_log_id: Some(LARGEST) };
         assert_eq!(vote_reply_from_wire(reply).unwrap_err(), wrong);
-        let partial = pb::PartialSuccess { matching: Some(LARGEST) };
-        let result = Some(pb::append_result::Result::Partial(partial));
-        let result = append_result_from_wire(Some(pb::AppendResult { result }));
-        assert_eq!(result.err(), Some(wrong.clone()));
         let entry = pb::LogEntry { term: 1, index: u64::MAX, ..pb::LogEntry::default() };
         assert_eq!(entry_from_wire(entry).unwrap_err(), wrong);
         let membership = pb::Membership { log_id: Some(LARGEST), ..pb::Membership::default() };

@@ -1083,7 +1083,7 @@ pub struct CompactedPayload {
     #[prost(fixed32, tag = "2")]
     pub crc: u32,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppendReply {
     #[prost(uint64, tag = "1")]
     pub stream: u64,
@@ -1092,8 +1092,11 @@ pub struct AppendReply {
     #[prost(message, optional, tag = "3")]
     pub result: ::core::option::Option<AppendResult>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AppendResult {
+    /// With `conflict`. Without it, the leader searches for the follower's end by bisection.
+    #[prost(message, optional, tag = "6")]
+    pub hint: ::core::option::Option<ConflictHint>,
     #[prost(oneof = "append_result::Result", tags = "1, 2, 3, 4, 5")]
     pub result: ::core::option::Option<append_result::Result>,
 }
@@ -1115,6 +1118,12 @@ pub mod append_result {
         #[prost(string, tag = "5")]
         Refused(::prost::alloc::string::String),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ConflictHint {
+    /// Some entries of the follower in ascending order, ending with its last one.
+    #[prost(message, repeated, tag = "1")]
+    pub log_ids: ::prost::alloc::vec::Vec<LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PartialSuccess {

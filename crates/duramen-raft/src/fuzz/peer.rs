@@ -12,7 +12,7 @@ use duramen_record::{BatchBuilder, Compression, ProducerStamp, RecordRef};
 use duramen_types::{
     LogIndex, NodeId, Offset, ProducerEpoch, ProducerId, Sequence, Term, Timestamp,
 };
-use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{VoteRequest, VoteResponse};
 use prost::Message as _;
 
 use super::{membership, partition, snapshot_file, stored_membership, vote};
@@ -22,6 +22,7 @@ use crate::network::receiver::append_request;
 use crate::state_transfer::StatePart;
 use crate::tracker::Tracker;
 use crate::types::{LogId, SnapshotFile};
+use crate::wire::AppendAnswer;
 use crate::{entry, wire};
 
 const LOSSY: Verdict = Verdict::Broken("a message changes when it is decoded and encoded");
@@ -110,17 +111,9 @@ fn append(request: pb::AppendRequest) -> Verdict {
 }
 
 fn append_result(result: Option<pb::AppendResult>) -> Verdict {
-    match wire::append_result_from_wire(result.clone()) {
-        Err(_) => Verdict::Refused,
-        Ok(wire::AppendAnswer::Refused(_)) => Verdict::Accepted,
-        Ok(wire::AppendAnswer::Raft(response)) => {
-            let again = wire::append_result_to_wire(&response);
-            match wire::append_result_from_wire(Some(again)) {
-                Ok(wire::AppendAnswer::Raft(same)) if same == response => Verdict::Accepted,
-                _ => LOSSY,
-            }
-        }
-    }
+    let Ok(answer) = AppendAnswer::from_wire(result) else { return Verdict::Refused };
+    let again = AppendAnswer::from_wire(Some(answer.clone().into_wire()));
+    if again == Ok(answer) { Verdict::Accepted } else { LOSSY }
 }
 
 fn hibernate(call: pb::HibernateCall) -> Verdict {
@@ -135,10 +128,10 @@ fn hibernate(call: pb::HibernateCall) -> Verdict {
 
 fn call(call: Call) -> Verdict {
     match call {
-        Call::Vote(call) | Call::PreVote(call) => match wire::vote_call_from_wire(call) {
+        Call::Vote(call) | Call::PreVote(call) => match wire::vote_call_from_wire(call, vote(1)) {
             Err(_) => Verdict::Refused,
             Ok(request) => {
-                let again = wire::vote_call_from_wire(wire::vote_call_to_wire(&request));
+                let again = wire::vote_call_from_wire(wire::vote_call_to_wire(&request), vote(1));
                 if again == Ok(request) { Verdict::Accepted } else { LOSSY }
             }
         },
@@ -332,7 +325,7 @@ pub(super) fn frames() -> Vec<Vec<u8>> {
     let group = Some(wire::group_to_wire(partition(), 1, 2));
     let id = LogId::new_term_index(3, 39);
     let (log_id, wire_vote) = (Some(wire::log_id_to_wire(id)), Some(wire::vote_to_wire(&vote(3))));
-    let result = |response| Some(wire::append_result_to_wire(&response));
+    let result = |answer: AppendAnswer| Some(answer.into_wire());
     let beat = pb::Heartbeat {
         group: group.clone(),
         vote: wire_vote,
@@ -354,10 +347,10 @@ pub(super) fn frames() -> Vec<Vec<u8>> {
         ..pb::Hello::default()
     };
     let results = vec![
-        AppendEntriesResponse::Success,
-        AppendEntriesResponse::PartialSuccess(Some(id)),
-        AppendEntriesResponse::Conflict,
-        AppendEntriesResponse::HigherVote(vote(8)),
+        AppendAnswer::Success,
+        AppendAnswer::Conflict(Some(vec![id])),
+        AppendAnswer::Conflict(None),
+        AppendAnswer::HigherVote(vote(8)),
     ];
     let replies = results.into_iter().filter_map(result).collect();
     let heartbeats = vec![beat.clone(), beat];
@@ -373,7 +366,7 @@ pub(super) fn frames() -> Vec<Vec<u8>> {
         Frame::AppendReply(pb::AppendReply {
             stream: 1,
             seq: 2,
-            result: result(AppendEntriesResponse::Success),
+            result: result(AppendAnswer::Success),
         }),
     ];
     let encode = |frame| pb::PeerFrame { frame: Some(frame) }.encode_to_vec();

@@ -63,7 +63,8 @@ impl RaftGroup {
         let (mut is_needed, mut is_calm, mut asks_next) = (is_urgent, true, false);
         for Member { id, session, matched } in reachable {
             let cover = covers.of(id, session);
-            if matches!(cover, Cover::Void | Cover::Refused) {
+            let is_unheard = cover == Cover::None && self.acknowledged.answered_at(id) < Some(session.started);
+if is_unheard || matches!(cover, Cover::Void | Cover::Refused) {
                 // It may have restarted, and then knows no commit index or lacks entries.
                 self.acknowledged.forget_informed(id);
             }

@@ -150,7 +150,7 @@ impl OfflineReplica {
         log.close().map_err(io::Error::other)?;
         let sets = stored.membership().get_joint_config().iter();
         let voters = sets.map(|set| set.iter().copied().map(ReplicaId::new).collect()).collect();
-        let has_learners = stored.membership().learner_ids().next().is_some();
+        let has_learners = stored.membership().non_write_voter_ids().next().is_some();
         Ok(LogEnd { last, offset, append_time, voters, has_learners })
     }
 

@@ -16,6 +16,8 @@ use crate::wire;
 pub(crate) struct Session {
     /// Whether the node expects covers only for idle groups, as earlier versions do.
     pub(crate) is_idle_only: bool,
+/// An earlier answer of the node may come from another process.
+pub(crate) started: Instant,
     state: Mutex<Changes>,
 }
 
@@ -30,7 +32,7 @@ struct Changes {
 
 impl Session {
     pub(super) fn new(is_idle_only: bool) -> Self {
-        Self { is_idle_only, state: Mutex::default() }
+        Self { is_idle_only, started: Instant::now(), state: Mutex::default() }
     }
 
     /// Returns the next beat, with the changes since the last one.

@@ -17,12 +17,13 @@ use std::sync::{Mutex, MutexGuard};
 
 use duramen_env::panics::poisoned;
 use duramen_types::{LogIndex, ReplicaId, Term};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
 use crate::liveness::followed_by_majority;
 use crate::metrics;
 use crate::types::{GroupId, LogId, RaftNodeId, TypeConfig, Vote, end_of};
+use crate::wire::AppendAnswer;
 
 /// A replica that lacks an entry which it acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +120,12 @@ impl Acknowledged {
         self.lock().unanswered.get(&replica).copied()
     }
 
-    /// When the last request was sent that a majority of each set of voters has answered.
+    /// When the last request was sent that a replica has answered.
+pub(crate) fn answered_at(&self, replica: ReplicaId) -> Option<Instant> {
+self.lock().answered.get(&replica).copied()
+}
+
+/// When the last request was sent that a majority of each set of voters has answered.
     pub(crate) fn answered_by_majority(
         &self,
         sets: &[BTreeSet<RaftNodeId>],
@@ -150,13 +156,9 @@ impl Acknowledged {
     }
 
     /// Records a response. Fails if the response must be ignored.
-    pub(super) fn answered(
-        &self,
-        asked: &Asked,
-        answer: &AppendEntriesResponse<TypeConfig>,
-    ) -> Result<(), Distrust> {
+    pub(super) fn answered(&self, asked: &Asked, answer: &AppendAnswer) -> Result<(), Distrust> {
         // A later term is relevant even if the replica has lost entries.
-        if matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+        if matches!(answer, AppendAnswer::HigherVote(_) | AppendAnswer::Refused(_)) {
             return Ok(());
         }
         let mut memory = self.lock();
@@ -168,14 +170,13 @@ impl Acknowledged {
         let latest = memory.answered.entry(asked.to).or_insert(asked.sent);
         *latest = asked.sent.max(*latest);
         match answer {
-            AppendEntriesResponse::Success => {
+            AppendAnswer::Success => {
                 memory.note(asked.to, asked.last);
                 let informed = memory.informed.entry(asked.to).or_default();
                 *informed = asked.committed.max(*informed);
             }
-            AppendEntriesResponse::PartialSuccess(matching) => memory.note(asked.to, *matching),
-            AppendEntriesResponse::HigherVote(_) => {}
-            AppendEntriesResponse::Conflict => {
+            AppendAnswer::HigherVote(_) | AppendAnswer::Refused(_) => {}
+            AppendAnswer::Conflict(_) => {
                 if let Some(loss) = memory.conflicted(asked)? {
                     memory.losses.insert(asked.to, loss);
                     drop(memory);
@@ -261,7 +262,7 @@ mod tests {
 
     use super::*;
 
-    type Answer = AppendEntriesResponse<TypeConfig>;
+    type Answer = AppendAnswer;
 
     const REPLICA: ReplicaId = ReplicaId::new(12);
 
@@ -289,7 +290,7 @@ mod tests {
     }
 
     fn conflict(told: &Acknowledged, asked: &Asked) -> Result<(), Distrust> {
-        told.answered(asked, &Answer::Conflict)
+        told.answered(asked, &Answer::Conflict(None))
     }
 
     fn told() -> Acknowledged {
@@ -314,10 +315,9 @@ mod tests {
     }
 
     #[test]
-    fn partial_acknowledgements_and_snapshots_count_as_well() {
+    fn snapshots_count_as_well() {
         let told = told();
-        let asked = ask(&told, 3, 9);
-        assert_eq!(told.answered(&asked, &Answer::PartialSuccess(Some(id(5)))), Ok(()));
+        acknowledge(&told, 3, 5);
         let asked = ask(&told, 3, 6);
         assert_eq!(conflict(&told, &asked), Ok(()), "it was never acknowledged");
         told.installed(REPLICA, &vote(3), Some(id(8)));
@@ -329,11 +329,11 @@ mod tests {
     fn search_for_the_last_common_entry_reports_no_loss() {
         let told = told();
         for (prev, answer) in [
-            (16, Answer::Conflict),
+            (16, Answer::Conflict(None)),
             (8, Answer::Success),
-            (12, Answer::Conflict),
+            (12, Answer::Conflict(None)),
             (10, Answer::Success),
-            (11, Answer::Conflict),
+            (11, Answer::Conflict(None)),
         ] {
             let asked = ask(&told, 3, prev);
             assert_eq!(told.answered(&asked, &answer), Ok(()), "{prev}");

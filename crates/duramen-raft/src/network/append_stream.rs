@@ -12,12 +12,12 @@ use duramen_env::planted::{Planted, is_planted};
 use duramen_proto::internal as pb;
 use futures::{Stream, StreamExt as _};
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::AppendEntriesRequest;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::acknowledged::{Acknowledged, Asked};
-use super::client::{Target, distrusted, unreachable};
+use super::client::{Outcome, Target, outcome, unreachable};
 use super::link::{AppendAnswer, AppendLane, Link};
 use crate::limits;
 use crate::types::TypeConfig;
@@ -45,14 +45,12 @@ struct State<S> {
     ended: bool,
 }
 
-type Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
-
 /// Sends the requests of `input` over a connection, pipelined.
 pub(super) fn pipelined<S>(
     (target, acknowledged): (Target, Arc<Acknowledged>),
     link: Arc<Link>,
     input: S,
-) -> impl Stream<Item = Item> + Send
+) -> impl Stream<Item = Outcome> + Send
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
 {
@@ -92,7 +90,7 @@ impl<S> State<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
 {
-    async fn next(&mut self) -> Option<Item> {
+    async fn next(&mut self) -> Option<Outcome> {
         loop {
             if let Some(item) = self.take_ready() {
                 return Some(item);
@@ -147,8 +145,7 @@ where
             Err(_) => return Err(unreachable("the peer link is full")),
         }
         if is_planted(Planted::AcknowledgeWithoutMajority) {
-            let result = pb::append_result::Result::Success(true);
-            self.early.insert(seq, Some(pb::AppendResult { result: Some(result) }));
+            self.early.insert(seq, Some(wire::AppendAnswer::Success.into_wire()));
         }
         self.bytes += bytes;
         self.pending.push_back(Pending { seq, asked, bytes, sent: Instant::now() });
@@ -156,28 +153,11 @@ where
     }
 
     /// Returns the response to the oldest request, if it has arrived.
-    fn take_ready(&mut self) -> Option<Item> {
+    fn take_ready(&mut self) -> Option<Outcome> {
         let front = self.pending.front()?;
         let result = self.early.remove(&front.seq)?;
         let pending = self.pending.pop_front()?;
         self.bytes -= pending.bytes;
-        Some(match wire::append_result_from_wire(result) {
-            // Only an append with a previous entry can conflict.
-            Ok(wire::AppendAnswer::Raft(AppendEntriesResponse::Conflict))
-                if pending.asked.prev.is_none() =>
-            {
-                Err(unreachable("the follower sent an invalid response"))
-            }
-            Ok(wire::AppendAnswer::Raft(response)) => {
-                match self.acknowledged.answered(&pending.asked, &response) {
-                    Ok(()) => {
-                        Ok(response.into_stream_result(pending.asked.prev, pending.asked.last))
-                    }
-                    Err(distrust) => Err(distrusted(&distrust)),
-                }
-            }
-            Ok(wire::AppendAnswer::Refused(reason)) => Err(unreachable(&reason)),
-            Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
-        })
+        Some(outcome(&self.acknowledged, &pending.asked, result))
     }
 }

@@ -3,7 +3,7 @@
 mod snapshot;
 
 use std::collections::BTreeMap;
-use std::future::{Future, ready};
+use std::future::Future;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, SnapshotResponse,
     TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
@@ -27,18 +27,44 @@ use super::links::Links;
 use crate::limits;
 use crate::replica::Replica;
 use crate::types::{GroupId, LogId, RaftNodeId, Snapshot, SnapshotFile, TypeConfig, Vote};
-use crate::wire;
+use crate::wire::{self, AppendAnswer};
 
 /// The node of each replica of a group.
 pub(crate) type Members = Arc<RwLock<BTreeMap<ReplicaId, NodeId>>>;
+
+const LATE: &str = "the replica did not answer in time";
 
 pub(super) fn unreachable(reason: &str) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
 /// Makes a response that openraft must not see look like an unreachable replica.
-pub(super) fn distrusted(distrust: &Distrust) -> RPCError<TypeConfig> {
+fn distrusted(distrust: &Distrust) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(distrust))
+}
+
+/// What openraft learns about an append or a heartbeat.
+pub(super) type Outcome = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// Records a follower's answer, and translates it for openraft.
+pub(super) fn outcome(
+    acknowledged: &Acknowledged,
+    asked: &Asked,
+    answer: Option<pb::AppendResult>,
+) -> Outcome {
+    let answer = AppendAnswer::from_wire(answer).map_err(|error| Unreachable::new(&error))?;
+    acknowledged.answered(asked, &answer).map_err(|distrust| distrusted(&distrust))?;
+    match (answer, asked.prev) {
+        (AppendAnswer::Success, _) => Ok(Ok(asked.last)),
+        (AppendAnswer::Conflict(hint), Some(log_id)) => {
+            Ok(Err(AppendError::Conflict { log_id, hint: hint.map(ConflictHint::new) }))
+        }
+        (AppendAnswer::Conflict(_), None) => {
+            Err(unreachable("the follower sent an invalid response"))
+        }
+        (AppendAnswer::HigherVote(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+        (AppendAnswer::Refused(reason), _) => Err(unreachable(&reason)),
+    }
 }
 
 /// Creates the network clients of one group.
@@ -151,8 +177,10 @@ impl GroupNetwork {
         self.links.get(node, class).ok_or_else(|| unreachable("the node's address is not known"))
     }
 
-    /// Waits for the bulk link, so that nothing is read or retried for a node that is away.
+    /// Waits for the bulk link, so that nothing is read or retried for a node that is away. openraft
+    /// does not cancel the wait when the leader steps down or stops.
     async fn wait_for_link(&self) -> Result<Arc<Link>, RPCError<TypeConfig>> {
+        let ended = self.replica.liveness.ended.notified();
         let connected = async {
             loop {
                 let connected = self.links.connected.notified();
@@ -172,10 +200,11 @@ impl GroupNetwork {
             }
         };
         tokio::select! {
-            biased;
-            link = connected => link,
-            () = patience => Err(unreachable("the peer link is down")),
-        }
+                    biased;
+                    link = connected => link,
+                    () = ended => Err(unreachable("the replica no longer leads")),
+        () = patience => Err(unreachable("the peer link is down")),
+                }
     }
 
     async fn call(
@@ -195,7 +224,7 @@ impl GroupNetwork {
         let reply = link.call(self.target.address(), call);
         let reply = tokio::time::timeout(timeout, reply)
             .await
-            .map_err(|_| unreachable("the replica did not answer in time"))?
+            .map_err(|_| unreachable(LATE))?
             .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
         match reply.reply {
             Some(pb::raft_reply::Reply::Refused(reason)) => Err(unreachable(&reason)),
@@ -217,10 +246,7 @@ impl GroupNetwork {
         }
     }
 
-    async fn heartbeat(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn heartbeat(&self, request: AppendEntriesRequest<TypeConfig>) -> Outcome {
         let link = self.link(pb::LinkClass::Urgent)?;
         let asked = self.target.ask(&self.acknowledged, &request);
         let heartbeat = pb::Heartbeat {
@@ -231,20 +257,12 @@ impl GroupNetwork {
         };
         let down = |error: LinkError| RPCError::Unreachable(Unreachable::new(&error));
         let result = link.heartbeat(heartbeat).await.map_err(down)?;
-        match wire::append_result_from_wire(Some(result)) {
-            Ok(wire::AppendAnswer::Raft(response)) => {
-                let believed = self.acknowledged.answered(&asked, &response);
-                if matches!(
-                    (&believed, &response),
-                    (Err(Distrust::Lost(_)), AppendEntriesResponse::Conflict)
-                ) {
-                    self.tell_lost(&request.vote, asked.prev).await;
-                }
-                believed.map(|()| response).map_err(|distrust| distrusted(&distrust))
-            }
-            Ok(wire::AppendAnswer::Refused(reason)) => Err(unreachable(&reason)),
-            Err(error) => Err(RPCError::Unreachable(Unreachable::new(&error))),
+        let is_conflict = matches!(result.result, Some(pb::append_result::Result::Conflict(_)));
+        let outcome = outcome(&self.acknowledged, &asked, Some(result));
+        if is_conflict && !self.acknowledged.is_trusted(self.target.to) {
+            Box::pin(self.tell_lost(&request.vote, asked.prev)).await;
         }
+        outcome
     }
 
     /// Tells the replica that it lacks an entry which it acknowledged, because it cannot know this
@@ -260,22 +278,7 @@ impl GroupNetwork {
     }
 }
 
-/// Returns a stream that fails after its first request. openraft backs off only after it has made a
-/// request, so an earlier error would cause a busy loop.
-fn refused<S>(
-    mut input: S,
-    error: RPCError<TypeConfig>,
-) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>> + Send
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
-{
-    futures::stream::once(async move {
-        drop(input.next().await);
-        Err(error)
-    })
-}
-
-type AppendStream<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendStream<'s> = BoxStream<'s, Outcome>;
 
 impl RaftNetworkV2<TypeConfig> for GroupNetwork {
     type SnapshotData = SnapshotFile;
@@ -284,11 +287,10 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Outcome {
         let once = futures::stream::iter([request]);
         let mut answers = self.stream_append(once, option).await?;
-        let answer = answers.next().await.ok_or_else(|| unreachable("no answer"))??;
-        Ok(answer.into())
+        answers.next().await.ok_or_else(|| unreachable("no answer"))?
     }
 
     fn stream_append<'s, S>(
@@ -304,37 +306,26 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
                 let Some(request) = input.next().await else {
                     return Ok(futures::stream::empty().boxed());
                 };
-                let prev = request.prev_log_id;
-                let response = self.heartbeat(request).await?;
-                if matches!(response, AppendEntriesResponse::Conflict) && prev.is_none() {
-                    return Err(unreachable("the follower sent an invalid response"));
-                }
-                let result = response.into_stream_result(prev, prev);
+                // openraft sends no other heartbeat to this replica until this one ends.
+                let result =
+                    tokio::time::timeout(limits::HEARTBEAT_INTERVAL, self.heartbeat(request));
+                let result = result.await.map_err(|_| unreachable(LATE))??;
                 Ok(futures::stream::iter([Ok(result)]).boxed())
             };
             return beats.boxed();
         }
         let network = &*self;
         let opening = async move {
-            let link = match network.link(pb::LinkClass::Bulk) {
-                Ok(link) if link.is_up() => link,
-                Ok(_) => match Box::pin(network.wait_for_link()).await {
-                    Ok(link) => link,
-                    Err(error) => return futures::stream::iter([Err(error)]).boxed(),
-                },
-                Err(error) => return refused(input, error).boxed(),
+            let link = match network.link(pb::LinkClass::Bulk)? {
+                link if link.is_up() => link,
+                _ => Box::pin(network.wait_for_link()).await?,
             };
             let told = (network.target, Arc::clone(&network.acknowledged));
-            // openraft reads the commit index after it has checked its term. If it pauses in
-            // between, it sends the index of a later term, and a follower commits a wrong entry.
-            let replica = Arc::clone(&network.replica);
-            let input = input.take_while(move |it| ready(!replica.liveness.has_passed(&it.vote)));
             let links = Arc::clone(&network.links);
             let input = Box::pin(with_entries(input, move || links.is_crowded()));
-            pipelined(told, link, input).boxed()
+            Ok(pipelined(told, link, input).boxed())
         };
-        // The wait is part of the stream, because openraft can only cancel that.
-        ready(Ok(opening.boxed().flatten_stream().boxed())).boxed()
+        opening.boxed()
     }
 
     async fn vote(
@@ -411,21 +402,5 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
             }
             None => Err(unreachable("the replica sent an empty answer")),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stream_that_cannot_be_opened_fails_only_once_a_request_was_made() {
-        let waiting = futures::stream::pending::<AppendEntriesRequest<TypeConfig>>();
-        let mut early = Box::pin(refused(waiting, unreachable("no link")));
-        assert!(early.next().now_or_never().is_none(), "openraft has made no request yet");
-        let asked = futures::stream::empty::<AppendEntriesRequest<TypeConfig>>();
-        let mut late = Box::pin(refused(asked, unreachable("no link")));
-        assert!(matches!(late.next().now_or_never(), Some(Some(Err(_)))));
-        assert!(matches!(late.next().now_or_never(), Some(None)));
     }
 }

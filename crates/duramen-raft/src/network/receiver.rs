@@ -16,9 +16,7 @@ use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_frame::Frame;
 use futures::stream::{FuturesUnordered, SelectAll};
 use futures::{FutureExt as _, Stream, StreamExt as _};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
@@ -32,7 +30,7 @@ use crate::log_transfer::LogPart;
 use crate::registry::RaftGroups;
 use crate::state_transfer::{StateId, StatePart, install_timeout};
 use crate::types::{LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
-use crate::wire::{self, WireError};
+use crate::wire::{self, AppendAnswer, WireError};
 
 type Parked = Pin<Box<dyn Future<Output = Frame> + Send>>;
 pub(crate) type Replies = Pin<Box<dyn Stream<Item = Frame> + Send>>;
@@ -141,7 +139,7 @@ fn late<E>(_: E) -> String {
 }
 
 fn refused(reason: String) -> pb::AppendResult {
-    pb::AppendResult { result: Some(pb::append_result::Result::Refused(reason)) }
+    AppendAnswer::Refused(reason).into_wire()
 }
 
 async fn append(groups: Arc<RaftGroups>, request: pb::AppendRequest) -> Frame {
@@ -193,11 +191,12 @@ async fn append_to(
     let doubts = following.doubts_before().filter(|_| request.vote.committed);
     match group.raft().append_entries(request).await {
         Ok(response) => {
-            let is_accepted = !matches!(response, AppendEntriesResponse::HigherVote(_));
+            let answer = AppendAnswer::from(response);
+            let is_accepted = !matches!(answer, AppendAnswer::HigherVote(_));
             if let Some(doubts) = doubts.filter(|_| is_accepted) {
                 following.end_doubt(doubts);
             }
-            wire::append_result_to_wire(&response)
+            answer.into_wire()
         }
         Err(error) => refused(error.to_string()),
     }
@@ -242,10 +241,17 @@ async fn heartbeat(groups: &RaftGroups, beat: pb::Heartbeat) -> pb::AppendResult
         leader_commit: beat.leader_commit,
         ..pb::AppendRequest::default()
     };
-    match append_request(request) {
+    let (log, mut flushed) = (&group.replica.log, group.raft().watch_log_progress());
+let last = log.end_index().prev();
+let answer = match append_request(request) {
         Ok(request) => append_to(&group, request).await,
         Err(error) => refused(error.to_string()),
-    }
+    };
+// A replica whose disk hangs must fall silent, although it has the entry that the heartbeat names.
+if matches!(answer.result, Some(pb::append_result::Result::Success(_))) {
+drop(flushed.wait_until(|_| log.durable_index() >= last).await);
+}
+answer
 }
 
 async fn call_group(groups: Arc<RaftGroups>, call: pb::RaftCall) -> Frame {
@@ -277,12 +283,12 @@ pub(crate) async fn answer(
     let raft = group.raft();
     match call.ok_or_else(|| "the call is empty".to_owned())? {
         Call::Vote(call) => {
-            let request = wire::vote_call_from_wire(call).map_err(text)?;
-            if group.is_settled() && !request.leadership_transfer {
+            let request = wire::vote_call_from_wire(call, group.vote()).map_err(text)?;
+            if group.is_settled() && !call.leadership_transfer {
                 return Err(SETTLED.to_owned());
             }
             let is_released =
-                request.leadership_transfer || group.is_handed_over(group.status().term.get());
+                call.leadership_transfer || group.is_handed_over(group.status().term.get());
             let _doubt = group.replica.liveness.following.doubt(is_released).ok_or(SETTLED)?;
             group.replica.liveness.attention.mark(Mark::Check);
             let response = raft.vote(request).await.map_err(text)?;
@@ -293,7 +299,7 @@ pub(crate) async fn answer(
         }
         Call::PreVote(_) if group.is_settled() => Err(SETTLED.to_owned()),
         Call::PreVote(call) => {
-            let request = wire::vote_call_from_wire(call).map_err(text)?;
+            let request = wire::vote_call_from_wire(call, group.vote()).map_err(text)?;
             if group.outranks(&request) {
                 return Err("the replica has just begun its own campaign".to_owned());
             }

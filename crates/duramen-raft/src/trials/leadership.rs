@@ -12,13 +12,10 @@ use duramen_types::{
     LogIndex, NodeId, PartitionId, ReplicaId, Term, Timestamp, TopicId, TopicPartition,
 };
 use futures::StreamExt as _;
-use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2 as _};
-use openraft::raft::AppendEntriesRequest;
 
 use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::{address, replica};
 use crate::limits;
-use crate::network::GroupNetworkFactory;
 use crate::network::receiver::answer_heartbeats;
 use crate::registry::RaftGroups;
 use crate::wire;
@@ -322,25 +319,19 @@ fn follower_that_starts_elections_does_not_disturb_a_healthy_leader() {
 }
 
 #[test]
-fn stream_of_an_earlier_term_sends_nothing() {
-    let mut cluster = Cluster::of_three(22);
-    let (old, next) = (cluster.leader(PARTITION), cluster.followers(PARTITION)[0]);
-    let vote = cluster.group(old, PARTITION).vote();
-    let is_answered = |cluster: &mut Cluster| {
-        cluster.call(old, move |host| async move {
-            let group = host.group(PARTITION).unwrap();
-            let (links, members) = (Arc::clone(&group.links), Arc::clone(group.members()));
-            let mut network = GroupNetworkFactory::new(links, Arc::clone(&group.replica), members);
-            let mut network = network.new_client(replica(next, 1).get(), &()).await;
-            let (prev_log_id, leader_commit, entries) = (None, None, Vec::new());
-            let request = AppendEntriesRequest { vote, prev_log_id, leader_commit, entries };
-            network.append_entries(request, RPCOption::new(limits::CALL_TIMEOUT)).await.is_ok()
-        })
-    };
-    assert!(is_answered(&mut cluster));
-    hand_over(&mut cluster, PARTITION, next);
-    cluster.settle(PARTITION, &[1, 2, 3]);
-    assert!(!is_answered(&mut cluster));
+fn follower_that_restarts_before_its_first_cover_hears_its_leader_again() {
+for phase in 0..8 {
+let mut cluster = Cluster::of_three(22);
+cluster.write(1);
+cluster.pass(phase * limits::TICK);
+let (old, next) = (cluster.leader(PARTITION), cluster.followers(PARTITION)[0]);
+hand_over(&mut cluster, PARTITION, next);
+cluster.settle(PARTITION, &[1, 2, 3]);
+cluster.pass(Duration::from_millis(10));
+cluster.crash(old, None);
+cluster.start(old);
+cluster.until("it hears its leader", |it| it.group(old, PARTITION).has_serving_leader());
+}
 }
 
 #[test]
