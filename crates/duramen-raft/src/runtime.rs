@@ -2,6 +2,7 @@
 //! very short sleeps.
 
 mod mpsc;
+mod watch;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -13,11 +14,12 @@ use std::time::Duration;
 use duramen_env::{Boxed, panics};
 use futures::future::Either;
 use openraft::{AsyncRuntime, Instant as _, OptionalSend};
-use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime, TokioWatch};
+use openraft_rt_tokio::{TokioMutex, TokioOneshot, TokioRuntime};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use self::mpsc::BoxedMpsc;
+use self::mpsc::SmallMpsc;
+use self::watch::SmallWatch;
 
 thread_local! {
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
@@ -73,8 +75,8 @@ impl AsyncRuntime for EnvRuntime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = SmallRng;
-    type Mpsc = BoxedMpsc;
-    type Watch = TokioWatch;
+    type Mpsc = SmallMpsc;
+    type Watch = SmallWatch;
     type Oneshot = TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = TokioMutex<T>;
 
@@ -177,5 +179,10 @@ mod tests {
         EnvRuntime::sleep(Duration::from_millis(2)).await;
         EnvRuntime::sleep_until(begin + Duration::from_millis(4)).await;
         assert!(begin.elapsed() >= Duration::from_millis(4));
+    }
+
+    #[test]
+    fn runtime_passes_the_suite_of_openraft() {
+        openraft::testing::runtime::Suite::<EnvRuntime>::test_all();
     }
 }

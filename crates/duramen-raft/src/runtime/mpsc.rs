@@ -1,74 +1,157 @@
-//! Tokio's channels for openraft, with boxed messages.
+//! Bounded channels for openraft that keep their messages in one small buffer.
 //!
-//! Tokio allocates space for 32 messages per channel. openraft has several channels per group and
-//! messages of several hundred bytes. On a node with thousands of idle groups, this unused space
-//! took an eighth of the memory.
+//! Tokio's channel cycles through blocks of 32 messages. With thousands of groups, these take much
+//! memory, and each message misses the processor's cache.
 
-use std::future::Future;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, Mutex};
+use std::task::{Poll, Waker};
 
-use futures::TryFutureExt as _;
+use duramen_env::panics::lock;
 use openraft::OptionalSend;
 use openraft::async_runtime::{
     Mpsc, MpscReceiver, MpscSender, MpscWeakSender, SendError, TryRecvError,
 };
-use tokio::sync::mpsc;
+use tokio::sync::Semaphore;
+use tokio::task::coop::cooperative;
 
-/// Bounded channels with boxed messages.
-pub(crate) struct BoxedMpsc;
+/// An empty channel keeps room for this many messages: the notifications of one entry.
+const KEPT_MESSAGES: usize = 8;
 
-pub(crate) struct Sender<T>(mpsc::Sender<Box<T>>);
-pub(crate) struct Receiver<T>(mpsc::Receiver<Box<T>>);
-pub(crate) struct WeakSender<T>(mpsc::WeakSender<Box<T>>);
+pub(crate) struct SmallMpsc;
+
+struct Shared<T> {
+    state: Mutex<State<T>>,
+    /// One permit for each free place. It is closed when the receiver is dropped.
+    room: Semaphore,
+}
+
+struct State<T> {
+    messages: VecDeque<T>,
+    senders: usize,
+    receiver: Option<Waker>,
+}
+
+pub(crate) struct Sender<T>(Arc<Shared<T>>);
+pub(crate) struct Receiver<T>(Arc<Shared<T>>);
+pub(crate) struct WeakSender<T>(Arc<Shared<T>>);
+
+impl Mpsc for SmallMpsc {
+    type Sender<T: OptionalSend> = Sender<T>;
+    type Receiver<T: OptionalSend> = Receiver<T>;
+    type WeakSender<T: OptionalSend> = WeakSender<T>;
+
+    fn channel<T: OptionalSend>(places: usize) -> (Sender<T>, Receiver<T>) {
+        let state = Mutex::new(State { messages: VecDeque::new(), senders: 1, receiver: None });
+        let shared = Arc::new(Shared { state, room: Semaphore::new(places) });
+        (Sender(Arc::clone(&shared)), Receiver(shared))
+    }
+
+    fn buffer_size_range() -> RangeInclusive<usize> {
+        1..=Semaphore::MAX_PERMITS
+    }
+}
+
+impl<T: OptionalSend> MpscSender<SmallMpsc, T> for Sender<T> {
+    async fn send(&self, message: T) -> Result<(), SendError<T>> {
+        let room = &self.0.room;
+        let place = match room.try_acquire() {
+            Ok(place) => Ok(place),
+            Err(_) => Box::pin(room.acquire()).await,
+        };
+        let mut state = lock(&self.0.state);
+        // Under the lock, so that no message remains after the receiver has dropped the others.
+        match place {
+            Ok(place) if !room.is_closed() => place.forget(),
+            _ => return Err(SendError(message)),
+        }
+        state.messages.push_back(message);
+        let receiver = state.receiver.take();
+        drop(state);
+        receiver.into_iter().for_each(Waker::wake);
+        Ok(())
+    }
+
+    fn downgrade(&self) -> WeakSender<T> {
+        WeakSender(Arc::clone(&self.0))
+    }
+}
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Self(self.0.clone())
+        lock(&self.0.state).senders += 1;
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        let mut state = lock(&self.0.state);
+        state.senders -= 1;
+        let receiver = if state.senders == 0 { state.receiver.take() } else { None };
+        drop(state);
+        receiver.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl<T> Receiver<T> {
+    /// Takes a message. If there is none yet, the next one wakes `waker`.
+    fn take(&self, waker: Option<&Waker>) -> Result<T, TryRecvError> {
+        let mut state = lock(&self.0.state);
+        if let Some(message) = state.messages.pop_front() {
+            drop(state);
+            self.0.room.add_permits(1);
+            return Ok(message);
+        }
+        if let Some(waker) = waker {
+            state.messages.shrink_to(KEPT_MESSAGES);
+            if !state.receiver.as_ref().is_some_and(|known| known.will_wake(waker)) {
+                state.receiver = Some(waker.clone());
+            }
+        }
+        Err(if state.senders == 0 { TryRecvError::Disconnected } else { TryRecvError::Empty })
+    }
+}
+
+impl<T: OptionalSend> MpscReceiver<T> for Receiver<T> {
+    fn recv(&mut self) -> impl Future<Output = Option<T>> + OptionalSend {
+        cooperative(poll_fn(|context| match self.take(Some(context.waker())) {
+            Err(TryRecvError::Empty) => Poll::Pending,
+            taken => Poll::Ready(taken.ok()),
+        }))
+    }
+
+    fn try_recv(&mut self) -> Result<T, TryRecvError> {
+        self.take(None)
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.0.room.close();
+        let mut state = lock(&self.0.state);
+        let left = (std::mem::take(&mut state.messages), state.receiver.take());
+        // A message may own a sender.
+        drop(state);
+        drop(left);
+    }
+}
+
+impl<T: OptionalSend> MpscWeakSender<SmallMpsc, T> for WeakSender<T> {
+    fn upgrade(&self) -> Option<Sender<T>> {
+        let mut state = lock(&self.0.state);
+        (state.senders > 0).then(|| {
+            state.senders += 1;
+            Sender(Arc::clone(&self.0))
+        })
     }
 }
 
 impl<T> Clone for WeakSender<T> {
     fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
-impl Mpsc for BoxedMpsc {
-    type Sender<T: OptionalSend> = Sender<T>;
-    type Receiver<T: OptionalSend> = Receiver<T>;
-    type WeakSender<T: OptionalSend> = WeakSender<T>;
-
-    fn channel<T: OptionalSend>(buffer: usize) -> (Sender<T>, Receiver<T>) {
-        let (sender, receiver) = mpsc::channel(buffer);
-        (Sender(sender), Receiver(receiver))
-    }
-}
-
-impl<T: OptionalSend> MpscSender<BoxedMpsc, T> for Sender<T> {
-    fn send(&self, message: T) -> impl Future<Output = Result<(), SendError<T>>> + OptionalSend {
-        self.0.send(Box::new(message)).map_err(|error| SendError(*error.0))
-    }
-
-    fn downgrade(&self) -> WeakSender<T> {
-        WeakSender(self.0.downgrade())
-    }
-}
-
-impl<T: OptionalSend> MpscReceiver<T> for Receiver<T> {
-    async fn recv(&mut self) -> Option<T> {
-        self.0.recv().await.map(|message| *message)
-    }
-
-    fn try_recv(&mut self) -> Result<T, TryRecvError> {
-        self.0.try_recv().map(|message| *message).map_err(|error| match error {
-            mpsc::error::TryRecvError::Empty => TryRecvError::Empty,
-            mpsc::error::TryRecvError::Disconnected => TryRecvError::Disconnected,
-        })
-    }
-}
-
-impl<T: OptionalSend> MpscWeakSender<BoxedMpsc, T> for WeakSender<T> {
-    fn upgrade(&self) -> Option<Sender<T>> {
-        self.0.upgrade().map(Sender)
+        Self(Arc::clone(&self.0))
     }
 }
 
@@ -80,7 +163,7 @@ mod tests {
 
     #[tokio::test]
     async fn messages_keep_their_order_and_capacity_is_limited() {
-        let (sender, mut receiver) = BoxedMpsc::channel(2);
+        let (sender, mut receiver) = SmallMpsc::channel(2);
         for message in [1, 2] {
             assert_eq!(sender.send(message).now_or_never(), Some(Ok(())));
         }
@@ -92,7 +175,7 @@ mod tests {
 
     #[tokio::test]
     async fn weak_sender_does_not_keep_the_channel_open() {
-        let (sender, mut receiver) = BoxedMpsc::channel(1);
+        let (sender, mut receiver) = SmallMpsc::channel(1);
         let weak = sender.downgrade();
         let again = weak.clone().upgrade().unwrap();
         drop(sender);
@@ -101,7 +184,7 @@ mod tests {
         assert!(weak.upgrade().is_none());
         assert_eq!(receiver.recv().await, Some(7));
         assert_eq!(receiver.try_recv(), Err(TryRecvError::Disconnected));
-        let (sender, receiver) = BoxedMpsc::channel(1);
+        let (sender, receiver) = SmallMpsc::channel(1);
         drop(receiver);
         assert_eq!(sender.send(8).await, Err(SendError(8)));
     }
