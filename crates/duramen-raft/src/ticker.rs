@@ -57,7 +57,7 @@ struct Ticker {
     beats: Beats,
     links: Arc<Links>,
     elections: Elections,
-    /// Replicas with work. They are visited once for each beat.
+    /// Replicas in use. Those with work are visited once for each beat.
     awake: Schedule,
     /// Idle replicas that may have lost their leader, or have a member back.
     checks: Schedule,
@@ -76,7 +76,10 @@ impl Ticker {
             // Leaders come first, because their followers campaign unless they are covered again.
             self.checks.add_all(self.groups.ids(None, usize::MAX), &self.led, now);
         }
-        self.groups.sources.newly_late(now).into_iter().for_each(|id| self.checks.add(id, now));
+        for id in self.groups.sources.newly_late(now) {
+            // A replica in use must not wait behind idle ones.
+            if self.awake.contains(id) { &mut self.awake } else { &mut self.checks }.add(id, now);
+        }
         self.groups.woken.take().into_iter().for_each(|id| self.awake.add(id, now));
         self.visit_due(now);
         self.links.note_awake(self.awake.len());
@@ -136,6 +139,7 @@ impl Ticker {
         match visited.next {
             Next::Visit => self.awake.add(id, now + limits::VISIT_INTERVAL),
             Next::Retry => self.retries.add(id, now + limits::VISIT_INTERVAL),
+            Next::Hibernate(at) => self.awake.add(id, at),
             Next::Nothing => {}
         }
         match visited.candidacy {

@@ -38,6 +38,8 @@ pub(crate) enum Next {
     Visit,
     /// Another visit when there is time for it.
     Retry,
+    /// A visit at this time, at which it is no longer in use.
+    Hibernate(Instant),
     Nothing,
 }
 
@@ -69,7 +71,11 @@ impl Visits {
     }
 
     pub(super) fn is_in_use(&self, now: Instant) -> bool {
-        self.used_at.is_some_and(|at| now < at + limits::HIBERNATE_AFTER)
+        self.in_use_until(now).is_some()
+    }
+
+    fn in_use_until(&self, now: Instant) -> Option<Instant> {
+        self.used_at.map(|at| at + limits::HIBERNATE_AFTER).filter(|until| now < *until)
     }
 
     pub(super) fn has_just_changed(&self, now: Instant) -> bool {
@@ -121,7 +127,12 @@ impl RaftGroup {
         let is_urgent = is_metadata || (self.is_shard() && candidacy.is_some());
         let is_idle = self.fit_memory(&mut visits, round) && !is_urgent && next != Next::Visit;
         let is_calm = next == Next::Nothing && candidacy.is_none();
-        if !(is_idle && liveness.attention.rest(is_calm)) {
+        let is_paused = is_calm && !is_urgent && !visits.has_just_changed(now);
+        if let Some(until) = visits.in_use_until(now).filter(|_| is_paused)
+            && liveness.attention.rest(false)
+        {
+            next = Next::Hibernate(until);
+        } else if !(is_idle && liveness.attention.rest(is_calm)) {
             next = Next::Visit;
         }
         Visited { is_leader: status.is_leader, was_marked: mark.is_some(), next, candidacy }

@@ -38,6 +38,10 @@ impl Schedule {
         }
     }
 
+    pub(super) fn contains(&self, group: GroupId) -> bool {
+        self.due.contains_key(&group)
+    }
+
     pub(super) fn is_due(&self, group: GroupId, now: Instant) -> bool {
         self.due.get(&group).is_some_and(|due| *due <= now)
     }
