@@ -90,6 +90,14 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// `NotFound` if the directory does not exist.
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>>;
 
+    /// Returns only the names of [`Self::list`], which is much faster in a large directory.
+    ///
+    /// # Errors
+    /// `NotFound` if the directory does not exist.
+    fn names(&self, dir: &Path) -> io::Result<Vec<String>> {
+        Ok(self.list(dir)?.into_iter().map(|entry| entry.name).collect())
+    }
+
     /// Renames a file or directory. Replaces an existing file of the new name atomically.
     ///
     /// # Errors

@@ -5,7 +5,7 @@
 //! replica is taken out of service, reported, and replaced (`repair`). To decide whether a replica
 //! is new, the node needs metadata that includes all marks of its earlier processes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_metadata::{Command, FormedMark, Topic};
 use duramen_raft::{GroupId, GroupOpenError, GroupSpec, StateMachine};
-use duramen_types::{ReplicaId, TopicPartition};
+use duramen_types::{ReplicaId, TopicId, TopicPartition};
 use futures::StreamExt as _;
 
 use super::{initialize, repair};
@@ -37,14 +37,18 @@ pub(super) struct Placed {
     pub(super) topic: Arc<Topic>,
 }
 
+/// The version of each topic that its open replicas have.
+type Applied = BTreeMap<TopicId, Arc<Topic>>;
+
 /// Never returns.
 pub(crate) async fn run(local: &LocalNode, services: &dyn Services) {
     let mut changes = local.metadata().changes();
     let (mut initializer, mut scan) = (initialize::Initializer::default(), Scan::default());
+    let mut applied = Applied::new();
     loop {
         changes.borrow_and_update();
         local.follow_nodes();
-        let settled = reconcile(local, services, &mut initializer).await;
+        let settled = reconcile(local, services, &mut initializer, &mut applied).await;
         loop {
             tokio::select! {
                 biased;
@@ -75,6 +79,7 @@ async fn reconcile(
     local: &LocalNode,
     services: &dyn Services,
     initializer: &mut initialize::Initializer,
+    applied: &mut Applied,
 ) -> bool {
     let placed = local.placed();
     close_damaged(local).await;
@@ -84,7 +89,7 @@ async fn reconcile(
     let created = initializer.run(local, &placed).await;
     let losses = repair::losses(&local.replicas.all().into_iter().collect());
     let repaired = repair::run(local, losses).await;
-    apply_configuration(local, &placed);
+    *applied = apply_configuration(local, &placed, applied);
     removed && formed && opened && created && repaired
 }
 
@@ -105,6 +110,14 @@ impl LocalNode {
             })
         });
         topics.collect()
+    }
+
+    /// Tells a partition's group on which nodes its members are now.
+    pub(super) fn place_members(&self, id: TopicPartition) {
+        if let Some(partition) = self.metadata().state().partition(id) {
+            let members = partition.members().map(|held| (held.id, held.node)).collect();
+            self.host.set_members(GroupId::Partition(id), members);
+        }
     }
 
     /// Waits once until the copy of the metadata includes everything that earlier processes of this
@@ -325,15 +338,15 @@ fn spec(local: &LocalNode, placed: &Placed, machine: Option<Box<dyn StateMachine
 }
 
 /// Applies changed topic configurations to the logs, and changed placements to Raft.
-fn apply_configuration(local: &LocalNode, placed: &[Placed]) {
-    let state = local.metadata().state().clone();
-    for placed in placed {
+fn apply_configuration(local: &LocalNode, placed: &[Placed], applied: &Applied) -> Applied {
+    let is_applied =
+        |it: &Placed| applied.get(&it.id.topic).is_some_and(|topic| Arc::ptr_eq(topic, &it.topic));
+    for placed in placed.iter().filter(|it| !is_applied(it)) {
         if let Some(handle) = local.replicas.get(placed.id) {
-            if let Some(partition) = state.partition(placed.id) {
-                let members = partition.members().map(|held| (held.id, held.node)).collect();
-                local.host.set_members(GroupId::Partition(placed.id), members);
-            }
+            local.place_members(placed.id);
             handle.group.set_log_options(partition_log(&placed.topic));
         }
     }
+    let topics = placed.chunk_by(|a, b| a.id.topic == b.id.topic);
+    topics.map(|run| (run[0].id.topic, Arc::clone(&run[0].topic))).collect()
 }

@@ -216,8 +216,7 @@ fn next(partition: &Partition, view: &View, is_removed: &dyn Fn(ReplicaId) -> bo
 /// Executes a step. If it fails, the next pass determines the step again.
 async fn take(local: &LocalNode, due: Due) {
     let (id, group, step) = (due.id, &due.group, &due.step);
-    let members = due.partition.members().map(|held| (held.id, held.node)).collect();
-    local.host.set_members(GroupId::Partition(id), members);
+    local.place_members(id);
     let done = async {
         match step {
             Step::Nothing => Ok(()),

@@ -165,13 +165,13 @@ impl RaftHost {
 
 /// Whether a directory contains any replicas.
 pub(super) fn has_replicas(env: &Env, dir: &Path) -> io::Result<bool> {
-    Ok(env.disk.exists(&dir.join(METADATA))? || !env.disk.list(&dir.join(PARTITIONS))?.is_empty())
+    Ok(env.disk.exists(&dir.join(METADATA))? || !env.disk.names(&dir.join(PARTITIONS))?.is_empty())
 }
 
 /// Lists the partition replicas in a data directory.
 pub(super) fn replicas_in(env: &Env, dir: &Path) -> io::Result<Vec<(TopicPartition, ReplicaId)>> {
-    let entries = env.disk.list(&dir.join(PARTITIONS))?;
-    Ok(entries.iter().filter_map(|entry| parse_replica_dir(&entry.name)).collect())
+    let names = env.disk.names(&dir.join(PARTITIONS))?;
+    Ok(names.iter().filter_map(|name| parse_replica_dir(name)).collect())
 }
 
 /// Parses a directory name into partition and replica.
