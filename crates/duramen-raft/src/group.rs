@@ -343,7 +343,7 @@ impl RaftGroup {
     pub async fn propose(&self, proposal: Proposal, term: Term) -> Result<Proposed, ProposeError> {
         check_entry_bytes(proposal.payload_bytes())?;
         let started = Instant::now();
-        let _demand = self.prepare_proposal().await;
+        let _demand = self.prepare_write().await;
         let (responder, answer) = OneshotResponder::new_pair();
         let write = self.raft.write(proposal).with_leader(term.get()).responder(responder);
         write.await.map_err(|_| ProposeError::Stopped)?;

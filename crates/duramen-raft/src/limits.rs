@@ -48,6 +48,9 @@ pub const BEAT_LATE: Duration = Duration::from_millis(500);
 
 const _: () = assert!(BEAT_LATE.as_millis() + TICK.as_millis() < ELECTION_TIMEOUT_MIN.as_millis());
 
+/// The last answered beat of a healthy node is younger: one interval, and two ticks for the answer.
+pub const BEAT_RECENT: Duration = Duration::from_millis(200);
+
 /// A node that has not answered this many beats gets no more, and counts as silent.
 pub const BEATS_UNANSWERED_MAX: usize = 6;
 

@@ -24,7 +24,9 @@ mod source;
 
 use std::sync::Arc;
 
+use duramen_types::ReplicaId;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 pub(crate) use self::attention::{Attention, Mark, WakeList};
 pub(crate) use self::beats::Beats;
@@ -33,6 +35,7 @@ pub(crate) use self::leader::{Ask, Cover, Covers, Session, followed_by_majority}
 #[cfg(feature = "fuzz")]
 pub(crate) use self::source::call_from_wire;
 pub(crate) use self::source::{BeatReceiver, Sources};
+use crate::limits;
 use crate::types::{GroupId, Vote};
 
 /// The covers of one replica, and whether it hibernates.
@@ -43,6 +46,8 @@ pub(crate) struct Liveness {
     pub(crate) covers: Covers,
     /// Notified when the replica changes its vote or stops.
     pub(crate) ended: Notify,
+    /// Has a clone for each proposal that waits for the lease of openraft, and trusts beats.
+    pub(crate) renewals: Arc<()>,
 }
 
 impl Liveness {
@@ -53,6 +58,7 @@ impl Liveness {
             following: Following::new(group, vote),
             covers: Covers::new(group),
             ended: Notify::new(),
+            renewals: Arc::default(),
         }
     }
 
@@ -69,5 +75,12 @@ impl Liveness {
         self.covers.set_vote(None);
         self.ended.notify_waiters();
         self.attention.mark(Mark::Check);
+    }
+
+    /// When a beat has just confirmed a member, if that can replace the heartbeat before a proposal.
+    pub(crate) fn renewed_by_beat(&self, member: ReplicaId) -> Option<Instant> {
+        let confirmed = self.covers.confirmed(member)?;
+        let is_wanted = Arc::strong_count(&self.renewals) > 1;
+        (is_wanted && confirmed.elapsed() < limits::BEAT_RECENT).then_some(confirmed)
     }
 }

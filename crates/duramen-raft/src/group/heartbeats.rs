@@ -63,8 +63,9 @@ impl RaftGroup {
         let (mut is_needed, mut is_calm, mut asks_next) = (is_urgent, true, false);
         for Member { id, session, matched } in reachable {
             let cover = covers.of(id, session);
-            let is_unheard = cover == Cover::None && self.acknowledged.answered_at(id) < Some(session.started);
-if is_unheard || matches!(cover, Cover::Void | Cover::Refused) {
+            let is_unheard =
+                cover == Cover::None && self.acknowledged.answered_at(id) < Some(session.started);
+            if is_unheard || matches!(cover, Cover::Void | Cover::Refused) {
                 // It may have restarted, and then knows no commit index or lacks entries.
                 self.acknowledged.forget_informed(id);
             }
@@ -152,6 +153,12 @@ if is_unheard || matches!(cover, Cover::Void | Cover::Refused) {
     /// Whether openraft has had a response from a majority within the last heartbeat interval.
     fn is_answered(&self) -> bool {
         self.answered_ago().is_some_and(|ago| ago < limits::HEARTBEAT_INTERVAL)
+    }
+
+    /// Like [`Self::prepare_proposal`], but members that have just answered a beat need no heartbeat.
+    pub(super) async fn prepare_write(&self) -> Demand {
+        let _renewal = Arc::clone(&self.replica.liveness.renewals);
+        self.prepare_proposal().await
     }
 
     /// Prepares a proposal. openraft does not see beats, and rejects proposals if a majority has

@@ -96,7 +96,7 @@ impl RaftGroup {
     /// Returns a time in the past if this replica does not lead, or if a majority has been silent
     /// for [`limits::MAJORITY_SILENCE_MAX`].
     pub async fn wait_for_write_lease(&self) -> Instant {
-        let _demand = self.prepare_proposal().await;
+        let _demand = self.prepare_write().await;
         let mut metrics = self.raft.metrics();
         let silent_for = self.led_ago().unwrap_or(Duration::MAX);
         let until = Instant::now() + limits::MAJORITY_SILENCE_MAX.saturating_sub(silent_for);

@@ -16,8 +16,8 @@ use crate::wire;
 pub(crate) struct Session {
     /// Whether the node expects covers only for idle groups, as earlier versions do.
     pub(crate) is_idle_only: bool,
-/// An earlier answer of the node may come from another process.
-pub(crate) started: Instant,
+    /// An earlier answer of the node may come from another process.
+    pub(crate) started: Instant,
     state: Mutex<Changes>,
 }
 

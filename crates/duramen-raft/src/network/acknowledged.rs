@@ -121,11 +121,11 @@ impl Acknowledged {
     }
 
     /// When the last request was sent that a replica has answered.
-pub(crate) fn answered_at(&self, replica: ReplicaId) -> Option<Instant> {
-self.lock().answered.get(&replica).copied()
-}
+    pub(crate) fn answered_at(&self, replica: ReplicaId) -> Option<Instant> {
+        self.lock().answered.get(&replica).copied()
+    }
 
-/// When the last request was sent that a majority of each set of voters has answered.
+    /// When the last request was sent that a majority of each set of voters has answered.
     pub(crate) fn answered_by_majority(
         &self,
         sets: &[BTreeSet<RaftNodeId>],
@@ -186,6 +186,19 @@ self.lock().answered.get(&replica).copied()
             }
         }
         Ok(())
+    }
+
+    /// Records that a beat, sent at this time, was answered for a replica. Returns `false` if that
+    /// proves too little, because a request is unanswered or the replica has lost entries.
+    pub(super) fn confirmed(&self, to: ReplicaId, vote: &Vote, sent: Instant) -> bool {
+        let mut memory = self.lock();
+        let is_enough = memory.term == vote.leader_id.term
+            && memory.trust(to).is_ok()
+            && !memory.unanswered.contains_key(&to);
+        if is_enough {
+            memory.answered.entry(to).and_modify(|latest| *latest = sent.max(*latest));
+        }
+        is_enough
     }
 
     /// Records that a replica has installed a snapshot.

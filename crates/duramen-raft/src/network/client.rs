@@ -248,6 +248,11 @@ impl GroupNetwork {
 
     async fn heartbeat(&self, request: AppendEntriesRequest<TypeConfig>) -> Outcome {
         let link = self.link(pb::LinkClass::Urgent)?;
+        let beat = self.replica.liveness.renewed_by_beat(self.target.to).filter(|_| link.is_up());
+        if beat.is_some_and(|sent| self.acknowledged.confirmed(self.target.to, &request.vote, sent))
+        {
+            return Ok(Ok(request.prev_log_id));
+        }
         let asked = self.target.ask(&self.acknowledged, &request);
         let heartbeat = pb::Heartbeat {
             group: Some(self.target.address()),

@@ -242,16 +242,16 @@ async fn heartbeat(groups: &RaftGroups, beat: pb::Heartbeat) -> pb::AppendResult
         ..pb::AppendRequest::default()
     };
     let (log, mut flushed) = (&group.replica.log, group.raft().watch_log_progress());
-let last = log.end_index().prev();
-let answer = match append_request(request) {
+    let last = log.end_index().prev();
+    let answer = match append_request(request) {
         Ok(request) => append_to(&group, request).await,
         Err(error) => refused(error.to_string()),
     };
-// A replica whose disk hangs must fall silent, although it has the entry that the heartbeat names.
-if matches!(answer.result, Some(pb::append_result::Result::Success(_))) {
-drop(flushed.wait_until(|_| log.durable_index() >= last).await);
-}
-answer
+    // A replica whose disk hangs must fall silent, although it has the entry that the heartbeat names.
+    if matches!(answer.result, Some(pb::append_result::Result::Success(_))) {
+        drop(flushed.wait_until(|_| log.durable_index() >= last).await);
+    }
+    answer
 }
 
 async fn call_group(groups: Arc<RaftGroups>, call: pb::RaftCall) -> Frame {

@@ -9,13 +9,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use openraft::storage::{RaftLogReader as _, RaftLogStorageExt as _};
-use openraft::entry::RaftEntry as _;
 use duramen_env::{Env, SimClock, SimDisk};
 use duramen_log::{Log, LogIdentity, LogOptions};
 use duramen_partition::ClusterTime;
 use duramen_types::{ClusterId, NodeId, ReplicaId, Timestamp};
 use openraft::StorageError;
+use openraft::entry::RaftEntry as _;
+use openraft::storage::{RaftLogReader as _, RaftLogStorageExt as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 use tokio::sync::Semaphore;
 
@@ -117,11 +117,15 @@ cases! {
 
 #[tokio::test(start_paused = true)]
 async fn last_entry_of_each_term_is_found() {
-let (mut store, _machine) = Stores(options()).store();
-let ids: Vec<_> = [0, 1, 1, 2, 2, 3, 3].into_iter().zip(0..).map(|(term, index)| LogId::new_term_index(term, index)).collect();
-store.blocking_append(ids.iter().copied().map(Entry::new_blank)).await.unwrap();
-for (first, last, expected) in [(0, 6, &[0, 2, 4, 6][..]), (2, 5, &[2, 4, 5]), (5, 6, &[6])] {
-let found = store.get_key_log_ids(ids[first]..=ids[last]).await.unwrap();
-assert!(found.into_iter().eq(expected.iter().map(|index| ids[*index])), "from {first}");
-}
+    let (mut store, _machine) = Stores(options()).store();
+    let ids: Vec<_> = [0, 1, 1, 2, 2, 3, 3]
+        .into_iter()
+        .zip(0..)
+        .map(|(term, index)| LogId::new_term_index(term, index))
+        .collect();
+    store.blocking_append(ids.iter().copied().map(Entry::new_blank)).await.unwrap();
+    for (first, last, expected) in [(0, 6, &[0, 2, 4, 6][..]), (2, 5, &[2, 4, 5]), (5, 6, &[6])] {
+        let found = store.get_key_log_ids(ids[first]..=ids[last]).await.unwrap();
+        assert!(found.into_iter().eq(expected.iter().map(|index| ids[*index])), "from {first}");
+    }
 }

@@ -145,9 +145,9 @@ fn records_in_quick_succession_cost_one_request_to_each_follower() {
 
 #[test]
 fn rare_records_on_a_crowded_node_cost_no_requests_for_their_commits() {
-    // A heartbeat renews the lease before the entry. The third request is the commit.
-    assert_eq!(requests_for_a_rare_record(8), 3.0);
-    assert_eq!(requests_for_a_rare_record(64), 2.0);
+    // Beats renew the lease. The second request is the commit.
+    assert_eq!(requests_for_a_rare_record(8), 2.0);
+    assert_eq!(requests_for_a_rare_record(64), 1.0);
 }
 
 /// Writes to each group once a second. Returns the requests to one follower for one record.

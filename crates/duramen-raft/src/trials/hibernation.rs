@@ -290,15 +290,15 @@ fn requests(cluster: &Cluster, leader: u64) -> u64 {
 }
 
 #[test]
-fn rare_writes_cost_three_requests_for_each_follower_and_pauses_none() {
+fn rare_writes_cost_two_requests_for_each_follower_and_pauses_none() {
     let (mut cluster, leader) = asleep(70);
     let before = requests(&cluster, leader);
     for _ in 0..10 {
         cluster.write(1);
         cluster.pass(Duration::from_secs(2));
     }
-    // One renews the lease, one has the entry, and one its commit.
-    assert_eq!(requests(&cluster, leader) - before, 10 * 2 * 3);
+    // Beats renew the lease. One request has the entry, and one its commit.
+    assert_eq!(requests(&cluster, leader) - before, 10 * 2 * 2);
     cluster.check(&NODES);
 }
 

@@ -320,18 +320,18 @@ fn follower_that_starts_elections_does_not_disturb_a_healthy_leader() {
 
 #[test]
 fn follower_that_restarts_before_its_first_cover_hears_its_leader_again() {
-for phase in 0..8 {
-let mut cluster = Cluster::of_three(22);
-cluster.write(1);
-cluster.pass(phase * limits::TICK);
-let (old, next) = (cluster.leader(PARTITION), cluster.followers(PARTITION)[0]);
-hand_over(&mut cluster, PARTITION, next);
-cluster.settle(PARTITION, &[1, 2, 3]);
-cluster.pass(Duration::from_millis(10));
-cluster.crash(old, None);
-cluster.start(old);
-cluster.until("it hears its leader", |it| it.group(old, PARTITION).has_serving_leader());
-}
+    for phase in 0..8 {
+        let mut cluster = Cluster::of_three(22);
+        cluster.write(1);
+        cluster.pass(phase * limits::TICK);
+        let (old, next) = (cluster.leader(PARTITION), cluster.followers(PARTITION)[0]);
+        hand_over(&mut cluster, PARTITION, next);
+        cluster.settle(PARTITION, &[1, 2, 3]);
+        cluster.pass(Duration::from_millis(10));
+        cluster.crash(old, None);
+        cluster.start(old);
+        cluster.until("it hears its leader", |it| it.group(old, PARTITION).has_serving_leader());
+    }
 }
 
 #[test]
