@@ -162,7 +162,12 @@ impl RaftGroup {
     #[must_use]
     pub fn established_voters(&self) -> BTreeSet<ReplicaId> {
         let metrics = self.server().borrow_watched();
-        let old = metrics.membership_config.membership().get_joint_config().first();
+        let committed = metrics.committed_membership_config.membership().get_joint_config();
+        let old = match &committed[..] {
+            // A change of one voter may have no step with both sets.
+            [old] => Some(old),
+            _ => metrics.membership_config.membership().get_joint_config().first(),
+        };
         old.into_iter().flatten().copied().map(ReplicaId::new).collect()
     }
 

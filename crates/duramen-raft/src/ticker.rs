@@ -39,6 +39,7 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
         hibernating: BTreeSet::new(),
         heartbeats: 0,
         last_checked: None,
+        tail_share: limits::TAIL_BYTES_MAX,
     };
     let mut last_beat = interval.tick().await;
     loop {
@@ -47,8 +48,7 @@ pub(crate) async fn run(groups: Arc<RaftGroups>, links: Arc<Links>) {
         if is_beat {
             last_beat = due;
         }
-        // Otherwise, tokio would refuse all messages to Raft after the first 128 of a tick.
-        tokio::task::unconstrained(async { ticker.tick(Instant::now(), is_beat) }).await;
+        ticker.tick(Instant::now(), is_beat);
     }
 }
 
@@ -68,6 +68,8 @@ struct Ticker {
     /// Rounds of heartbeats that idle groups may still send in this tick.
     heartbeats: usize,
     last_checked: Option<GroupId>,
+    /// The memory of each awake log at the last tick. When it falls, all of them must shrink.
+    tail_share: u64,
 }
 
 impl Ticker {
@@ -75,6 +77,7 @@ impl Ticker {
         if self.beats.receive(&self.groups) {
             // Leaders come first, because their followers campaign unless they are covered again.
             self.checks.add_all(self.groups.ids(None, usize::MAX), &self.led, now);
+            self.awake.hurry(now);
         }
         for id in self.groups.sources.newly_late(now) {
             // A replica in use must not wait behind idle ones.
@@ -83,6 +86,10 @@ impl Ticker {
         self.groups.woken.take().into_iter().for_each(|id| self.awake.add(id, now));
         self.visit_due(now);
         self.links.note_awake(self.awake.len());
+        let share = tail_share(self.awake.len() + 1);
+        if share < std::mem::replace(&mut self.tail_share, share) {
+            self.awake.hurry(now);
+        }
         for id in self.elections.advance(&self.groups, now) {
             self.checks.add(id, now + limits::VISIT_INTERVAL);
         }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use duramen_metadata::{
     AdvanceReplacement, Command, Outcome, Partition, Replacement, ReplacementStep, Replica,
 };
-use duramen_raft::{GroupId, GroupMembers, RaftGroup, ReplicaLag};
+use duramen_raft::{GroupMembers, RaftGroup, ReplicaLag};
 use duramen_types::{ReplicaId, TopicPartition};
 use futures::StreamExt as _;
 use tokio::time::Instant;

@@ -14,6 +14,7 @@ use duramen_env::Clock;
 use duramen_net::grpc::Messages;
 use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_frame::Frame;
+use duramen_types::LogIndex;
 use futures::stream::{FuturesUnordered, SelectAll};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest};
@@ -189,6 +190,7 @@ async fn append_to(
     }
     let following = &group.replica.liveness.following;
     let doubts = following.doubts_before().filter(|_| request.vote.committed);
+    let unsynced = request.entries.is_empty().then(|| group.replica.log.end_index());
     match group.raft().append_entries(request).await {
         Ok(response) => {
             let answer = AppendAnswer::from(response);
@@ -196,10 +198,21 @@ async fn append_to(
             if let Some(doubts) = doubts.filter(|_| is_accepted) {
                 following.end_doubt(doubts);
             }
+            if let Some(end) = unsynced.filter(|_| answer == AppendAnswer::Success) {
+                wait_for_sync(group, end).await;
+            }
             answer.into_wire()
         }
         Err(error) => refused(error.to_string()),
     }
+}
+
+/// Lets a replica whose disk hangs fall silent. openraft answers a request without entries as soon
+/// as the entry that it names is synced.
+async fn wait_for_sync(group: &RaftGroup, end: LogIndex) {
+    let log = &group.replica.log;
+    let is_synced = |_: &_| log.durable_index() >= end.min(log.end_index()).prev();
+    drop(group.raft().watch_log_progress().wait_until(is_synced).await);
 }
 
 /// Returns the replies to a batch of heartbeats. All groups that are ready at the same time share
@@ -241,17 +254,10 @@ async fn heartbeat(groups: &RaftGroups, beat: pb::Heartbeat) -> pb::AppendResult
         leader_commit: beat.leader_commit,
         ..pb::AppendRequest::default()
     };
-    let (log, mut flushed) = (&group.replica.log, group.raft().watch_log_progress());
-    let last = log.end_index().prev();
-    let answer = match append_request(request) {
+    match append_request(request) {
         Ok(request) => append_to(&group, request).await,
         Err(error) => refused(error.to_string()),
-    };
-    // A replica whose disk hangs must fall silent, although it has the entry that the heartbeat names.
-    if matches!(answer.result, Some(pb::append_result::Result::Success(_))) {
-        drop(flushed.wait_until(|_| log.durable_index() >= last).await);
     }
-    answer
 }
 
 async fn call_group(groups: Arc<RaftGroups>, call: pb::RaftCall) -> Frame {

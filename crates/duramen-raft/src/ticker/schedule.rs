@@ -32,6 +32,13 @@ impl Schedule {
         }
     }
 
+    /// Makes all groups due.
+    pub(super) fn hurry(&mut self, now: Instant) {
+        while let Some(&(_, group)) = self.order.last().filter(|(due, _)| *due > now) {
+            self.add(group, now);
+        }
+    }
+
     pub(super) fn remove(&mut self, group: GroupId) {
         if let Some(due) = self.due.remove(&group) {
             self.order.remove(&(due, group));

@@ -11,7 +11,7 @@ use duramen_types::{FeatureLevel, ReplicaId, Term};
 use openraft::raft::VoteRequest;
 use openraft::vote::leader_id_std::LeaderId;
 
-use super::cluster::{Cluster, PARTITION};
+use super::cluster::{Cluster, PARTITION, hold_syncs};
 use super::node::{address, replica};
 use crate::liveness::BeatReceiver;
 use crate::network::receiver::answer;
@@ -371,8 +371,9 @@ fn replica_that_campaigns_does_not_renew_the_lease_of_its_old_leader() {
     let candidate = cluster.followers(PARTITION)[0];
     cluster.cut(leader, &[candidate]);
     cluster.until("it campaigns", |cluster| cluster.group(candidate, PARTITION).is_electing());
-    // While this is held, the campaign counts as under way.
     let group = cluster.group(candidate, PARTITION);
+    assert!(group.replica.liveness.following.doubts_before().is_some(), "the campaign is a doubt");
+    // While this is held, the campaign counts as under way.
     let doubt = group.replica.liveness.following.doubt(true);
     cluster.heal(leader, &[candidate]);
     for _ in 0..40 {
@@ -385,6 +386,22 @@ fn replica_that_campaigns_does_not_renew_the_lease_of_its_old_leader() {
     }
     drop(doubt);
     until_asleep(&mut cluster, &NODES);
+}
+
+#[test]
+fn follower_with_a_hung_disk_stays_silent() {
+    let (mut cluster, leader) = asleep(78);
+    let hung = cluster.followers(PARTITION)[0];
+    let _held = hold_syncs(&mut cluster, hung);
+    for round in 0..300 {
+        cluster.write(1);
+        cluster.pass(Duration::from_millis(20));
+        let lags = cluster.call(leader, |host| async move {
+            host.group(PARTITION).unwrap().replication().unwrap()
+        });
+        let silent_for = lags[&replica(hung, 1)].silent_for.unwrap();
+        assert!(silent_for >= Duration::from_millis(20) * round, "{silent_for:?} in round {round}");
+    }
 }
 
 #[test]
