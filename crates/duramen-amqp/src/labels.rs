@@ -38,7 +38,7 @@ pub(crate) const TYPE: &str = "label.amqp.type";
 pub(crate) const INTERNAL: &str = "label.amqp.internal";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;
-pub(crate) use duramen_broker::labels::{ALTERNATE, BINDING, DELETING, TEMPORARY};
+pub(crate) use duramen_broker::labels::{ALTERNATE, BINDING, DELETING};
 pub(crate) use duramen_metadata::{DEAD_EXCHANGE, DEAD_ROUTING_KEY};
 
 /// Returns the name of the Duramen queue that stores an exchange.

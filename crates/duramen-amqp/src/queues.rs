@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
 use duramen_broker::{BrokerError, Confirmed, Operation, OwnedQueue, Session};
-use duramen_metadata::{Settings, Topic};
+use duramen_metadata::Settings;
 use duramen_queue::keys::{self, DeadLetters, Span};
 use duramen_queue::{Outcome, Start};
 
@@ -14,7 +14,7 @@ use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
     self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE, Declared,
-    EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, TEMPORARY, USED_AT, topic_name,
+    EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, USED_AT, topic_name,
 };
 use crate::node::{Node, with_retries};
 use crate::removal::Removal;
@@ -180,7 +180,7 @@ impl Client {
         if delete.if_empty && counts.ready > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' not empty")));
         }
-        with_retries(|| node.delete_queue(&self.session, &removal, |_| true))
+        with_retries(|| node.delete_queue(&self.session, &removal, false))
             .await
             .map(|()| counts.ready)
     }
@@ -224,7 +224,9 @@ impl Node {
         }
         let mut queue = OwnedQueue {
             topics: topics.zip(limits::PRIORITY_WEIGHTS).collect(),
-            is_temporary: [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it)),
+            is_temporary: Some(
+                [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it)),
+            ),
             ..OwnedQueue::new(name, set)
         };
         let largest = limits::TOPIC_MESSAGE_BYTES.to_string();
@@ -233,9 +235,9 @@ impl Node {
     }
 
     /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
-    /// topics, so only those with the label [`TEMPORARY`] are deleted with it.
+    /// topics, so only those that are labelled as temporary are deleted with it.
     pub(crate) async fn delete_abandoned(&self, it: &Confirmed<Removal>) -> Result<(), Failure> {
-        self.delete_queue(&self.own, it, |topic| topic.settings.contains_key(TEMPORARY)).await
+        self.delete_queue(&self.own, it, true).await
     }
 
     /// Deletes a queue, its bindings, and its own topics.
@@ -243,10 +245,12 @@ impl Node {
         &self,
         session: &Session,
         removal: &Confirmed<Removal>,
-        may_delete: fn(&Topic) -> bool,
+        only_temporary: bool,
     ) -> Result<(), Failure> {
         let queue = &removal.queue;
-        self.broker.queues().delete_own_topics(session, &queue.0, may_delete).await?;
+        let topics: Vec<_> =
+            (0..queue.levels()).map(|level| topic_name(queue.name(), level)).collect();
+        self.broker.queues().delete_own_topics(session, &queue.0, &topics, only_temporary).await?;
         self.delete_declared(session, removal).await?;
         Box::pin(self.remove_bindings_to(queue.name())).await
     }

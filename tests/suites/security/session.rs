@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-use duramen_auth::{Change, Mode, QuotaEntity, QuotaKind, Selector};
+use duramen_auth::{
+    Acl, Change, Mode, Operation, Pattern, Permission, QuotaEntity, QuotaKind, ResourceKind,
+    Selector,
+};
 use duramen_broker::{
     BrokerError, Credential, FetchLimits, OutputTopic, PartitionName, PeekRequest, PlainRecord,
-    Position, ProducePayload, ProduceRequest, ReceiveRequest, Received, Session,
+    Position, ProducePayload, ProduceRequest, QueueEdit, ReceiveRequest, Received, Session,
 };
+use duramen_metadata::TopicRequest;
 use duramen_net::{Account, Remote};
 use duramen_queue::{Outcome, Output, Take};
 use duramen_types::{MetadataIndex, PartitionId, TopicId};
@@ -18,14 +22,19 @@ const QUEUE: &str = "jobs";
 /// Starts a node with a queue that has one message. Returns the session of a second administrator.
 async fn start() -> (Node, Session) {
     let node = Node::start(Mode::Enforce).await;
-    let (queues, users) = (node.broker.queues(), node.broker.users());
+    let queues = node.broker.queues();
     queues.create_queue_with_topic(&node.admin, QUEUE, Default::default()).await.unwrap();
     node.broker.log().publish(&node.admin, QUEUE, vec![record()]).await.unwrap();
-    users.create_user(&node.admin, "ada", None, true).await.unwrap();
-    let key = users.create_key(&node.admin, "ada", false).await.unwrap().1;
+    let session = log_in(&node, "ada", true).await;
+    (node, session)
+}
+
+async fn log_in(node: &Node, name: &str, is_admin: bool) -> Session {
+    let users = node.broker.users();
+    users.create_user(&node.admin, name, None, is_admin).await.unwrap();
+    let key = users.create_key(&node.admin, name, false).await.unwrap().1;
     let remote = Remote::encrypted([10, 0, 0, 1].into(), None);
-    let session = node.broker.gate().login(&remote, Credential::Bearer(key.expose())).await;
-    (node, session.unwrap())
+    node.broker.gate().login(&remote, Credential::Bearer(key.expose())).await.unwrap()
 }
 
 fn record() -> PlainRecord {
@@ -113,4 +122,45 @@ async fn waiting_receive_ends_when_its_user_is_deleted() {
     let (received, deleted) = tokio::join!(receive(&node, &session), deleting);
     deleted.unwrap();
     assert!(matches!(received, Err(BrokerError::Unauthenticated { .. })), "{received:?}");
+}
+
+#[tokio::test]
+async fn deleted_queue_keeps_another_topic_with_the_label_of_its_own() {
+    let (node, _) = start().await;
+    let (queues, admin) = (node.broker.queues(), &node.admin);
+    let settings = queues.known_topic(admin, QUEUE).unwrap().unwrap().settings.clone();
+    let archive = TopicRequest { name: "archive".into(), settings, ..Default::default() };
+    node.broker.topics().create_topic(admin, archive, false).await.unwrap();
+    let edit =
+        QueueEdit { name: QUEUE.into(), topics: vec![("archive".into(), 1)], ..Default::default() };
+    queues.alter_queue(admin, edit).await.unwrap();
+    queues.delete_queue_with_topic(admin, QUEUE).await.unwrap();
+    let exists = |name| queues.known_topic(admin, name).unwrap().is_some();
+    assert_eq!([QUEUE, "archive"].map(exists), [false, true]);
+}
+
+#[tokio::test]
+async fn queue_for_a_leftover_topic_needs_the_permission_to_delete_it() {
+    let (node, _) = start().await;
+    let labels = [("label.created-for-queue", "left"), ("label.amqp.temporary", "true")];
+    let settings = labels.map(|(key, value)| (key.into(), value.into())).into();
+    let left = TopicRequest { name: "left".into(), settings, ..Default::default() };
+    node.broker.topics().create_topic(&node.admin, left, false).await.unwrap();
+    let session = log_in(&node, "bob", false).await;
+    let allow = |(operation, kind)| Acl {
+        user: "bob".into(),
+        kind,
+        name: "left".into(),
+        pattern: Pattern::Literal,
+        operation,
+        host: None,
+        permission: Permission::Allow,
+    };
+    let acls = [(Operation::All, ResourceKind::Queue), (Operation::Read, ResourceKind::Topic)];
+    let change = Change::AddAcls(acls.map(allow).into());
+    node.broker.users().change_access(&node.admin, change).await.unwrap();
+    let created =
+        node.broker.queues().create_queue_with_topic(&session, "left", Default::default());
+    let error = created.await.unwrap_err().to_string();
+    assert!(error.contains("no permission for delete"), "{error}");
 }

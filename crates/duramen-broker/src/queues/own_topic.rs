@@ -21,8 +21,6 @@ use crate::forward::send::await_applied;
 use crate::labels::{CREATED_FOR, DELETING, EXCHANGE_PREFIX, TEMPORARY, is_topic_of};
 use crate::limits;
 
-type TopicFilter = fn(&Topic) -> bool;
-
 /// A queue to create, with the topics that exist for it.
 #[derive(Clone, Debug)]
 pub struct OwnedQueue {
@@ -34,8 +32,9 @@ pub struct OwnedQueue {
     pub topics: Vec<(String, u32)>,
     /// The settings of new topics.
     pub topic_settings: Settings,
-    /// Whether a node may later delete the topics in its own name.
-    pub is_temporary: bool,
+    /// Whether a node may later delete the topics in its own name. With `None`, existing topics
+    /// stay as they are, and a temporary one needs the permission to delete it.
+    pub is_temporary: Option<bool>,
 }
 
 impl OwnedQueue {
@@ -59,7 +58,7 @@ impl OwnedQueue {
             settings: usual.into_iter().chain(further).collect(),
             topics: vec![(name.to_owned(), 1)],
             topic_settings: of_topics.map(|(key, value)| (key.into(), value.into())).into(),
-            is_temporary: false,
+            is_temporary: None,
         }
     }
 }
@@ -111,19 +110,22 @@ impl Queues {
         if !is_new(self.create_queue(session, edit.clone(), 0).await)? {
             return Ok(false);
         }
-        topic_settings.extend(is_temporary.then(|| flag(TEMPORARY)));
+        topic_settings.extend((is_temporary == Some(true)).then(|| flag(TEMPORARY)));
         let creating = topics.iter().map(|it| self.find_or_create(session, &it.0, &topic_settings));
         let existing: Vec<_> = try_join_all(creating).await?.into_iter().flatten().collect();
-        for name in &existing {
+        let owns_topics = is_temporary.is_some();
+        for name in existing.iter().filter(|_| owns_topics) {
             match self.topic_named(name)? {
                 Some(topic) if !is_topic_of(&topic, &edit.name) => {}
-                _ if is_temporary => session.authorize(Operation::Delete, Resource::Topic(name))?,
+                _ if is_temporary == Some(true) => {
+                    session.authorize(Operation::Delete, Resource::Topic(name))?
+                }
                 Some(topic) => self.set_temporary(&topic, false).await?,
                 None => {}
             }
         }
         edit.set.extend([keys::START.with(self.start_of_queue(&edit.name, &existing)?)]);
-        let edit = QueueEdit { topics, dry_run: false, owns_topics: true, ..edit };
+        let edit = QueueEdit { topics, dry_run: false, owns_topics, ..edit };
         is_new(self.create_queue(session, edit, 0).await)
     }
 
@@ -192,13 +194,14 @@ impl Queues {
         find_fresh(local, |_| None::<()>).await?;
         let queue = local.metadata().state().queues().get(name).cloned();
         if let Some(queue) = queue {
-            self.delete_own_topics(session, &queue, |_| true).await?;
+            self.delete_own_topics(session, &queue, &[name.to_owned()], false).await?;
         }
         self.delete_queue(session, name).await
     }
 
-    /// Deletes the topics that were created for a queue, and that no other queue reads. The caller has
-    /// refreshed the metadata. It deletes the queue last, so that an interrupted call can be repeated.
+    /// Deletes those of the named topics that were created for a queue, and that no other queue
+    /// reads. The caller has refreshed the metadata. It deletes the queue last, so that an
+    /// interrupted call can be repeated.
     ///
     /// # Errors
     /// [`BrokerError`].
@@ -207,10 +210,12 @@ impl Queues {
         &self,
         session: &Session,
         queue: &Queue,
-        may_delete: TopicFilter,
+        names: &[String],
+        only_temporary: bool,
     ) -> Result<(), BrokerError> {
         let mut topics = own_topics(&self.gate.local()?.metadata().state(), queue);
-        topics.retain(|topic| may_delete(topic));
+        topics.retain(|topic| names.contains(&topic.name));
+        topics.retain(|topic| !only_temporary || topic.settings.contains_key(TEMPORARY));
         if topics.len() > 1 {
             for topic in &topics {
                 session.authorize(Operation::Delete, Resource::Topic(&topic.name))?;
