@@ -29,6 +29,8 @@ use crate::{
 pub enum Doubt {
     /// The target no longer has all records from this offset on.
     TargetIncomplete(Offset),
+    /// A request of an earlier run was stored after the producer had begun a new epoch.
+    LateBatch,
     /// Stored records are skipped by their number, which compaction of the source may have changed.
     SourceCompacted,
     /// The target has this many more records of the copy than the source has now.
@@ -43,7 +45,7 @@ pub trait Job {
     /// Stores the progress durably.
     fn save(&self, progress: &Progress) -> impl Future<Output = Result<(), Self::Error>>;
 
-    /// Returns when to send a record; `None` to send it at once.
+    /// Returns when to send a record; `None` to send it at once, or an error to end the run before it.
     fn due(&self, _record: &ConsumerRecord) -> Result<Option<Instant>, Self::Error> {
         Ok(None)
     }
@@ -102,20 +104,21 @@ impl<J: Job> Transfer<'_, J> {
                 opened = Box::pin(self.resume(progress, forgotten)) => opened?,
             };
             let stored = progress.targets.iter().map(|(id, it)| (*id, it.stored)).collect();
-            let (items, sent) = mpsc::channel(limits::COPY_DELIVERIES / self.sharing);
+            let (items, sent) = mpsc::channel(limits::COPY_DELIVERIES);
             let feeding = Box::pin(self.feed(source, &producer, stored, items));
             let feeding = Box::pin(feed_until(stop.as_mut(), feeding, &producer));
             let (fed, tracked) = tokio::join!(feeding, Box::pin(self.track(progress, sent)));
             // The error that stopped the producer is the cause of all failed deliveries.
             let closed = producer.close().await;
             progress.is_exact = tracked.is_ok() && closed.is_ok();
-            let fed = fed?;
             match closed {
-                Err(ClientError::SequenceLost { partition, code, .. }) if retries > 0 => {
+                Err(ClientError::SequenceLost { partition, code, .. })
+                    if retries > 0 && fed.is_ok() =>
+                {
                     retries -= 1;
                     forgotten = (code == ErrorCode::UnknownProducer).then_some(partition);
                 }
-                closed => return closed.map_err(Into::into).and(tracked).and(fed),
+                closed => return closed.map_err(Into::into).and(tracked).and(fed.flatten()),
             }
         }
     }

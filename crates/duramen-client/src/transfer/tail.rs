@@ -38,8 +38,7 @@ impl<J: Job> Transfer<'_, J> {
             if !progress.is_exact {
                 let found =
                     target.after(last.get(&id), bounds.log_start_offset, bounds.compacted_offset);
-                *target = found
-                    .ok_or_else(|| self.job.lost(id, Doubt::TargetIncomplete(target.offset)))?;
+                *target = found.map_err(|doubt| self.job.lost(id, doubt))?;
             }
             target.offset = target.offset.max(bounds.high_watermark);
         }
@@ -101,14 +100,18 @@ impl<J: Job> Transfer<'_, J> {
 }
 
 impl Target {
-    /// Adds the records up to the last batch that was found. Returns `None` if retention or
+    /// Adds the records up to the last batch that was found. Fails if retention or
     /// compaction may have removed a later one.
-    fn after(self, last: Option<&Last>, start: Offset, compacted: Offset) -> Option<Self> {
+    fn after(self, last: Option<&Last>, start: Offset, compacted: Offset) -> Result<Self, Doubt> {
+        let incomplete = Doubt::TargetIncomplete(self.offset);
         let Some(&Last { epoch, sequence, offset }) = last else {
-            return (self.offset >= start.max(compacted)).then_some(self);
+            return (self.offset >= start.max(compacted)).then_some(self).ok_or(incomplete);
         };
+        if epoch != self.epoch {
+            return Err(Doubt::LateBatch);
+        }
         let stored = self.stored.saturating_add(sequence.distance_from(self.sequence).into());
-        (epoch == self.epoch && offset >= compacted).then_some(Self { sequence, stored, ..self })
+        (offset >= compacted).then_some(Self { sequence, stored, ..self }).ok_or(incomplete)
     }
 }
 
@@ -130,7 +133,7 @@ mod tests {
             sequence: Sequence::new(sequence),
             offset: Offset::new(150),
         });
-        let found = target.after(last.as_ref(), Offset::new(start), Offset::new(compacted))?;
+        let found = target.after(last.as_ref(), Offset::new(start), Offset::new(compacted)).ok()?;
         Some((found.sequence.get(), found.stored))
     }
 

@@ -7,6 +7,7 @@ use duramen_client::{Client, TopicId};
 use duramen_command::error::CliError;
 use duramen_proto::v1::CatalogTopic;
 use duramen_queue::Policy;
+use duramen_queue::keys::DEAD_LETTERS;
 use duramen_report::shell::duramen;
 
 use super::RestoreOptions;
@@ -122,7 +123,7 @@ pub(super) fn select(
                 "queue {name:?}: skipped dead.letters, because the saved topic {topic} is not in \
                  the cluster; to use another one with its name: {set}"
             ));
-            queue.settings.remove("dead.letters");
+            queue.settings.remove(DEAD_LETTERS.name());
         }
         new_queues.push(queue);
     }
@@ -133,7 +134,7 @@ pub(super) fn select(
 /// An AMQP exchange is a queue without topics, and its bindings are labels. It has no dead-letter
 /// setting, for which a queue without topics would get the permissions of the restoring user.
 fn is_exchange(queue: &SavedQueue) -> bool {
-    let is_owned = |key: &String| key == "dead.letters" || key.contains("dead-letter");
+    let is_owned = |key: &String| key == DEAD_LETTERS.name() || key.contains("dead-letter");
     queue.topics.is_empty()
         && queue.name.starts_with(EXCHANGE_PREFIX)
         && !queue.settings.keys().any(is_owned)

@@ -194,6 +194,11 @@ impl Job for Run<'_> {
                  on, so it is unknown which records the interrupted replay stored there. Check the \
                  topic, or add --restart to write all records again"
             ),
+            Doubt::LateBatch => format!(
+                "partition {partition} of {target} has stored a late request of an earlier run, so \
+                 some records may be there twice. Check the topic, or add --restart to write all \
+                 records again"
+            ),
             Doubt::SourceCompacted => format!(
                 "partition {partition} of {source} is compacted, so it is unknown which of its \
                  records the interrupted replay has stored. Add --restart to write all records again"
