@@ -156,11 +156,11 @@ async fn oversized_requests_are_rejected() {
 const FILES_MAX: usize = 512;
 
 /// Starts a node with a limit of open files. The soft limit is too low for any replica.
-async fn start_with_few_files() -> Outcome<Cluster> {
+async fn start_with_few_files(files_max: usize) -> Outcome<Cluster> {
     let addresses = free_addresses(1)?;
     let dir = tempfile::Builder::new().prefix("duramen-files-").tempdir()?;
     let mut node = Node::new(&program(), dir.path(), 1, &addresses);
-    let limited = format!("ulimit -S -n 128; ulimit -H -n {FILES_MAX}; exec \"$0\" \"$@\"");
+    let limited = format!("ulimit -S -n 128; ulimit -H -n {files_max}; exec \"$0\" \"$@\"");
     node.set_launcher(vec!["sh".to_owned(), "-c".to_owned(), limited]);
     Cluster::of(&program(), dir, vec![node]).await
 }
@@ -175,7 +175,7 @@ async fn produce_everywhere(client: &Client, topic: &str, partitions: u32) -> Ou
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_rejects_topics_and_connections_that_need_too_many_files() {
-    let mut cluster = start_with_few_files().await.unwrap();
+    let mut cluster = start_with_few_files(FILES_MAX).await.unwrap();
     let client = cluster.client().await.unwrap();
     let error = client.admin().create_topic(NewTopic::new("wide").partitions(65)).await;
     let error = error.unwrap_err().to_string();
@@ -196,5 +196,24 @@ async fn node_rejects_topics_and_connections_that_need_too_many_files() {
     assert!(open < FILES_MAX - 64, "{open} files are open");
     assert!(cluster.nodes[0].has_died().unwrap().is_none());
     drop(idle);
+    cluster.passed();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_serves_more_partitions_than_it_may_open_files() {
+    let mut cluster = start_with_few_files(768).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    client.admin().create_topic(NewTopic::new("wide").partitions(800)).await.unwrap();
+    produce_everywhere(&client, "wide", 800).await.unwrap();
+    // A stop moves all records from the journal to their segments.
+    cluster.terminate_all().await.unwrap();
+    cluster.start_all().unwrap();
+    cluster.wait_ready().await.unwrap();
+    let options = ConsumerOptions::default().start(Start::First);
+    let mut consumer = client.consumer("wide", options).await.unwrap();
+    let mut read = std::collections::BTreeSet::new();
+    while read.len() < 800 {
+        assert!(read.insert(consumer.next().await.unwrap().unwrap().partition));
+    }
     cluster.passed();
 }
