@@ -60,7 +60,7 @@ pub const SUCCESSOR_DELAY: Duration = Duration::from_millis(150);
 
 /// Elections that a node runs at a time. Each takes about a millisecond of work, and all must end
 /// within an election timeout even if other nodes share the cores.
-pub const ELECTIONS_RUNNING_MAX: usize = 96;
+pub const ELECTIONS_RUNNING_MAX: usize = 160;
 
 /// A partition that was written within this time is elected before idle ones.
 pub const ELECTION_URGENT_FOR: Duration = Duration::from_secs(60);
