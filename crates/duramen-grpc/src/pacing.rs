@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use duramen_auth::limits::BURST;
-use duramen_broker::limits::QUOTA_DELAY_MAX;
 use duramen_broker::{Broker, BrokerError, Meter, Session};
 use duramen_proto::v1;
 use prost::Message;
@@ -39,12 +38,12 @@ impl ProducePacer {
         }
         let now = Instant::now();
         if let Some(end) = self.rejects_until.filter(|end| now < *end) {
-            return Err(BrokerError::Throttled(end - now + QUOTA_DELAY_MAX));
+            return Err(BrokerError::Throttled(end - now + Meter::PATIENCE));
         }
         self.delayed.take_if(|(_, end)| now > *end + BURST);
         let patience = match request.timeout_ms {
             0 => Duration::MAX,
-            _ if !broker.client_memory().has_room_to_wait(0) => QUOTA_DELAY_MAX,
+            _ if !broker.client_memory().has_room_to_wait(0) => Meter::PATIENCE,
             millis => Duration::from_millis(millis.into()) / 2,
         };
         for (meter, amount) in [(session.requests(), 1), (session.writes(), request.encoded_len())]

@@ -30,7 +30,6 @@ use tokio::time::Instant;
 
 pub(crate) use self::candidacy::Candidacy;
 use self::clock::GroupClock;
-use self::heartbeats::Demand;
 use self::maintenance::maintain;
 use self::visit::Visits;
 pub(crate) use self::visit::{Next, Round};
@@ -42,6 +41,7 @@ use crate::metrics;
 use crate::network::{Acknowledged, Links, Loss, Members};
 use crate::replica::Replica;
 use crate::types::{Applied, GroupId, LogId, TypeConfig, Vote, term_of};
+use crate::waiters::{Waiter, Waiters};
 
 pub(crate) type RaftHandle = Raft<TypeConfig, Machine>;
 
@@ -99,7 +99,7 @@ pub struct Proposed {
     answer: tokio::sync::oneshot::Receiver<ClientWriteResult<TypeConfig>>,
     term: Term,
     started: Instant,
-    _demand: Demand,
+    _demand: Waiter,
 }
 
 impl Proposed {
@@ -137,7 +137,8 @@ pub struct RaftGroup {
     acknowledged: Arc<Acknowledged>,
     clock: GroupClock,
     visits: std::sync::Mutex<Visits>,
-    demand: Demand,
+    /// The callers that wait for this replica as their leader.
+    demand: Waiters,
     condition: watch::Receiver<NodeCondition>,
     pub(crate) links: Arc<Links>,
     /// One past the highest index that a leader has reported as committed.
@@ -185,7 +186,7 @@ impl RaftGroup {
             acknowledged,
             clock,
             visits: std::sync::Mutex::default(),
-            demand: Demand::default(),
+            demand: Waiters::default(),
             condition,
             links,
             leader_commit_end: AtomicU64::new(0),
@@ -263,20 +264,19 @@ impl RaftGroup {
     /// Returns this replica's current role. Does no I/O and does not wait.
     #[must_use]
     pub fn status(&self) -> GroupStatus {
-        let stopped = self.is_stopped();
         let metrics = self.watched.server.borrow_watched();
+        let stopped = metrics.state == ServerState::Shutdown;
         GroupStatus {
             term: Term::new(metrics.vote.leader_id.term),
-            is_leader: !stopped && metrics.state == ServerState::Leader,
+            is_leader: metrics.state == ServerState::Leader,
             leader: metrics.current_leader.filter(|_| !stopped).map(ReplicaId::new),
             stopped,
         }
     }
 
-    /// Whether openraft has stopped, by itself or on request. Its other metrics keep their last
-    /// values, so a stopped leader would otherwise continue to serve clients.
+    /// Whether openraft has stopped, by itself or on request.
     pub(crate) fn is_stopped(&self) -> bool {
-        self.watched.all.borrow_watched().running_state.is_err()
+        self.watched.server.borrow_watched().state == ServerState::Shutdown
     }
 
     /// Returns why this replica needs repair, if it does: Raft could not read the log, or the

@@ -2,7 +2,7 @@
 //! network. The only crate that names openraft.
 //!
 //! - [`RaftHost`] holds all groups of a node; [`RaftGroup`] is one replica of one of them.
-//! - A partition's Raft log *is* its data: there is no second write. [`duramen_partition`] knows
+//! - A partition's Raft log *is* its data. [`duramen_partition`] knows
 //!   what the entries mean, and describes how a replica calls it.
 //! - A replica acknowledges an entry once the entry and everything before it are on its disk. An
 //!   entry is committed once a majority has acknowledged it.
@@ -46,6 +46,7 @@ mod tracker;
 mod trials;
 mod types;
 mod version;
+mod waiters;
 mod wire;
 
 pub use disk_room::{DiskRoom, keep_spare, release_spare};

@@ -2,8 +2,7 @@
 //!
 //! A leader asks the node of each follower to *cover* that replica. Each beat then tells the
 //! follower that its leader is alive, and each answer renews the leader's read lease. A beat only
-//! lists the covers that begin or end. A covered group without work *hibernates*, and is not
-//! visited by the ticker.
+//! lists the covers that begin or end. A covered group without work *hibernates*, and has no timer.
 //!
 //! - Only Raft changes terms, votes and logs. Covers decide who campaigns and who serves reads.
 //! - A leader ends its covers before it changes its vote, and when it stops or is stuck.
@@ -37,6 +36,7 @@ pub(crate) use self::source::call_from_wire;
 pub(crate) use self::source::{BeatReceiver, Sources};
 use crate::limits;
 use crate::types::{GroupId, Vote};
+use crate::waiters::Waiters;
 
 /// The covers of one replica, and whether it hibernates.
 #[derive(Debug)]
@@ -46,8 +46,8 @@ pub(crate) struct Liveness {
     pub(crate) covers: Covers,
     /// Notified when the replica changes its vote or stops.
     pub(crate) ended: Notify,
-    /// Has a clone for each proposal that waits for the lease of openraft, and trusts beats.
-    pub(crate) renewals: Arc<()>,
+    /// The proposals that wait for the lease of openraft, and trust beats.
+    pub(crate) renewals: Waiters,
 }
 
 impl Liveness {
@@ -58,7 +58,7 @@ impl Liveness {
             following: Following::new(group, vote),
             covers: Covers::new(group),
             ended: Notify::new(),
-            renewals: Arc::default(),
+            renewals: Waiters::default(),
         }
     }
 
@@ -80,7 +80,6 @@ impl Liveness {
     /// When a beat has just confirmed a member, if that can replace the heartbeat before a proposal.
     pub(crate) fn renewed_by_beat(&self, member: ReplicaId) -> Option<Instant> {
         let confirmed = self.covers.confirmed(member)?;
-        let is_wanted = Arc::strong_count(&self.renewals) > 1;
-        (is_wanted && confirmed.elapsed() < limits::BEAT_RECENT).then_some(confirmed)
+        (self.renewals.any() && confirmed.elapsed() < limits::BEAT_RECENT).then_some(confirmed)
     }
 }

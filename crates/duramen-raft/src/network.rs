@@ -1,6 +1,6 @@
 //! Connects replicas: implements openraft's network traits on top of the connections between nodes.
 //!
-//! Each node has two connections to every other node. The *urgent* one is for votes, heartbeats,
+//! Each node has two connections to every other node. The *urgent* one is for beats, votes, heartbeats,
 //! transfers and snapshots. The *bulk* one is for entries, so that many entries cannot delay a
 //! vote. All groups share these connections. When a connection is lost, requests in flight fail. An
 //! append stream ends when there are no more responses, because openraft sets no timeout. Replicas

@@ -25,7 +25,7 @@ thread_local! {
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
 }
 
-/// Seeds the randomness of this thread's elections. For simulations, which run a whole cluster in
+/// Seeds openraft's randomness in this thread. For simulations, which run a whole cluster in
 /// one thread.
 pub fn seed_elections(seed: u64) {
     SEEDED.with_borrow_mut(|rng| *rng = Some(SmallRng::seed_from_u64(seed)));

@@ -22,6 +22,9 @@ pub struct Meter<'a> {
 }
 
 impl<'a> Meter<'a> {
+    /// The longest debt for which a call is delayed instead of rejected.
+    pub const PATIENCE: Duration = QUOTA_DELAY_MAX;
+
     pub(super) const fn new(guard: &'a Guard, caller: &'a Caller, kind: QuotaKind) -> Self {
         Self { guard, caller, kind }
     }

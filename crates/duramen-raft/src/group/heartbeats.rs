@@ -1,5 +1,6 @@
 //! When a leader asks for covers, and when it still needs heartbeats of its own.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +12,9 @@ use tokio::time::Instant;
 use super::RaftGroup;
 use super::visit::{Next, Round, Visits};
 use crate::limits;
-use crate::liveness::{Ask, Cover, Mark, Session};
-use crate::types::{GroupId, LogId, end_of};
-
-/// Tells the ticker that a caller waits for the leader, until it is dropped.
-pub(crate) type Demand = Arc<()>;
+use crate::liveness::{Ask, Beats, Cover, Mark, Session};
+use crate::types::{GroupId, LogId, RaftNodeId, end_of};
+use crate::waiters::Waiter;
 
 /// Another member whose node answers beats.
 struct Member<'a> {
@@ -37,14 +36,7 @@ impl RaftGroup {
             let metrics = self.data().borrow_watched();
             (metrics.last_log, metrics.replication.clone().unwrap_or_default())
         };
-        let mut reachable = Vec::new();
-        for (id, matched) in matched.iter().filter(|(id, _)| **id != self.replica().get()) {
-            let id = ReplicaId::new(*id);
-            match self.node_of(id).and_then(|node| round.beats.session(node)) {
-                Some(session) => reachable.push(Member { id, session, matched: *matched }),
-                None => self.acknowledged.forget_informed(id),
-            }
-        }
+        let reachable = self.reachable_members(&matched, round.beats);
         let (working_for, stalled_for) = self.note_work(visits, now, !reachable.is_empty());
         // Everything depends on the metadata, so its heartbeats never stop.
         let may_cover = self.id() != GroupId::Metadata
@@ -62,13 +54,7 @@ impl RaftGroup {
         let is_held = visits.has_just_changed(now) || (is_in_use && self.links.is_crowded());
         let (mut is_needed, mut is_calm, mut asks_next) = (is_urgent, true, false);
         for Member { id, session, matched } in reachable {
-            let cover = covers.of(id, session);
-            let is_unheard =
-                cover == Cover::None && self.acknowledged.answered_at(id) < Some(session.started);
-            if is_unheard || matches!(cover, Cover::Void | Cover::Refused) {
-                // It may have restarted, and then knows no commit index or lacks entries.
-                self.acknowledged.forget_informed(id);
-            }
+            let cover = self.cover_of(id, session);
             // An earlier version would also agree during a campaign, which a heartbeat ends.
             let is_idle = !is_in_use && matched == last && self.acknowledged.informed(id).is_some();
             if !may_cover || (session.is_idle_only && !is_idle) || !self.acknowledged.is_trusted(id)
@@ -103,6 +89,36 @@ impl RaftGroup {
         }
     }
 
+    fn reachable_members<'a>(
+        &self,
+        matched: &BTreeMap<RaftNodeId, Option<LogId>>,
+        beats: &'a Beats,
+    ) -> Vec<Member<'a>> {
+        let mut reachable = Vec::new();
+        for (id, matched) in matched.iter().filter(|(id, _)| **id != self.replica().get()) {
+            let id = ReplicaId::new(*id);
+            match self.node_of(id).and_then(|node| beats.session(node)) {
+                Some(session) => reachable.push(Member { id, session, matched: *matched }),
+                None => self.acknowledged.forget_informed(id),
+            }
+        }
+        reachable
+    }
+
+    /// Returns a member's cover, and forgets what the member knew if it may have restarted.
+    fn cover_of(&self, id: ReplicaId, session: &Arc<Session>) -> Cover {
+        let cover = self.replica.liveness.covers.of(id, session);
+        let may_have_restarted = match cover {
+            Cover::None => self.acknowledged.answered_at(id) < Some(session.started),
+            Cover::Void | Cover::Refused => true,
+            Cover::Asked | Cover::Agreed => false,
+        };
+        if may_have_restarted {
+            self.acknowledged.forget_informed(id);
+        }
+        cover
+    }
+
     /// Whether the leader takes no more records, and its syncs do not end. The followers can commit
     /// all its entries meanwhile, so it seems to have no work.
     fn is_disk_hung(&self, visits: &mut Visits, now: Instant) -> bool {
@@ -114,8 +130,13 @@ impl RaftGroup {
 
     /// Returns for how long the leader has had work, and for how long it has sent nothing meanwhile.
     /// A leader that is stuck on its disk sends nothing, although its node still beats.
-    fn note_work(&self, visits: &mut Visits, now: Instant, may_send: bool) -> (Duration, Duration) {
-        if !may_send || (Arc::strong_count(&self.demand) == 1 && self.has_applied_all()) {
+    fn note_work(
+        &self,
+        visits: &mut Visits,
+        now: Instant,
+        reaches_any: bool,
+    ) -> (Duration, Duration) {
+        if !reaches_any || (!self.demand.any() && self.has_applied_all()) {
             (visits.working_since, visits.stalled) = (None, None);
             return (Duration::ZERO, Duration::ZERO);
         }
@@ -156,15 +177,15 @@ impl RaftGroup {
     }
 
     /// Like [`Self::prepare_proposal`], but members that have just answered a beat need no heartbeat.
-    pub(super) async fn prepare_write(&self) -> Demand {
-        let _renewal = Arc::clone(&self.replica.liveness.renewals);
+    pub(super) async fn prepare_write(&self) -> Waiter {
+        let _renewal = self.replica.liveness.renewals.enter();
         self.prepare_proposal().await
     }
 
     /// Prepares a proposal. openraft does not see beats, and rejects proposals if a majority has
     /// not responded recently. So after a pause, this waits for one round of heartbeats.
-    pub(crate) async fn prepare_proposal(&self) -> Demand {
-        let demand = Arc::clone(&self.demand);
+    pub(crate) async fn prepare_proposal(&self) -> Waiter {
+        let demand = self.demand.enter();
         self.replica.liveness.attention.mark(Mark::Check);
         let is_stale = || self.answered_ago().is_some_and(|ago| ago >= limits::LEASE_RENEWAL);
         if is_stale() && self.has_applied_all() && self.has_majority(|it| self.links.answers(it)) {

@@ -34,7 +34,7 @@ impl RaftGroup {
     /// Time since the last request was sent that a majority has answered.
     fn request_age(&self) -> Option<Duration> {
         let believed = self.answered_ago()?;
-        // openraft also counts a request that only names a commit, even if it was never sent.
+        // openraft also counts heartbeats that were never sent.
         let members = Arc::clone(&self.watched.server.borrow_watched().membership_config);
         let voters = members.membership().get_joint_config();
         let now = Instant::now();
@@ -49,7 +49,8 @@ impl RaftGroup {
         Some(self.replica.liveness.covers.confirmed_by_majority(voters)?.elapsed())
     }
 
-    /// Time since a majority last responded according to openraft, which does not see beats.
+    /// Time since a majority last responded according to openraft. It sees beats only as the
+    /// heartbeats that this leader answers itself, which makes them seem younger.
     pub(crate) fn answered_ago(&self) -> Option<Duration> {
         let metrics = self.watched.all.borrow_watched();
         let mut voters = metrics.membership_config.membership().voter_ids();

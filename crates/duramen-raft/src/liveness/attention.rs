@@ -20,7 +20,7 @@ pub(crate) enum Mark {
 }
 
 const HIBERNATING: u8 = 0;
-/// The replica is idle, but waits for its campaign or for a member.
+/// The replica is idle, but waits for its campaign, a member or its next write.
 const WAITING: u8 = 1;
 const UNMARKED: u8 = 2;
 

@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_proto::internal as pb;
@@ -18,7 +17,7 @@ use tokio::time::Instant;
 
 use super::acknowledged::{Acknowledged, Asked};
 use super::client::{Outcome, Target, outcome, unreachable};
-use super::link::{AppendAnswer, AppendLane, Link};
+use super::link::{AppendLane, Link, NumberedResult};
 use crate::limits;
 use crate::types::TypeConfig;
 use crate::wire;
@@ -36,18 +35,18 @@ struct State<S> {
     input: S,
     input_ended: bool,
     lane: AppendLane,
-    answers: mpsc::Receiver<AppendAnswer>,
+    answers: mpsc::Receiver<NumberedResult>,
     early: BTreeMap<u64, Option<pb::AppendResult>>,
     pending: VecDeque<Pending>,
     bytes: usize,
     next_seq: u64,
-    answer_timeout: Duration,
     ended: bool,
 }
 
 /// Sends the requests of `input` over a connection, pipelined.
 pub(super) fn pipelined<S>(
-    (target, acknowledged): (Target, Arc<Acknowledged>),
+    target: Target,
+    acknowledged: Arc<Acknowledged>,
     link: Arc<Link>,
     input: S,
 ) -> impl Stream<Item = Outcome> + Send
@@ -66,7 +65,6 @@ where
         pending: VecDeque::new(),
         bytes: 0,
         next_seq: 0,
-        answer_timeout: limits::APPEND_ANSWER_TIMEOUT,
         ended: false,
     };
     futures::stream::unfold(state, |mut state| async move {
@@ -82,7 +80,7 @@ where
 
 enum Step {
     Request(Option<AppendEntriesRequest<TypeConfig>>),
-    Answer(Option<AppendAnswer>),
+    Answer(Option<NumberedResult>),
     TimedOut,
 }
 
@@ -121,7 +119,7 @@ where
             && self.pending.len() < limits::APPENDS_IN_FLIGHT_MAX
             && self.bytes < limits::APPEND_BYTES_IN_FLIGHT_MAX;
         let oldest = self.pending.front().map(|pending| pending.sent);
-        let deadline = oldest.unwrap_or_else(Instant::now) + self.answer_timeout;
+        let deadline = oldest.unwrap_or_else(Instant::now) + limits::APPEND_ANSWER_TIMEOUT;
         tokio::select! {
             biased;
             answer = self.answers.recv() => Step::Answer(answer),
@@ -138,7 +136,8 @@ where
         let seq = self.next_seq;
         self.next_seq += 1;
         let (message, bytes) = self.target.append_message(seq, &request);
-        let sent = tokio::time::timeout(self.answer_timeout, self.lane.send(message)).await;
+        let sent =
+            tokio::time::timeout(limits::APPEND_ANSWER_TIMEOUT, self.lane.send(message)).await;
         match sent {
             Ok(Ok(())) => {}
             Ok(Err(error)) => return Err(RPCError::Unreachable(Unreachable::new(&error))),

@@ -19,10 +19,10 @@ use openraft::raft::{
     TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
-use super::acknowledged::{Acknowledged, Asked, Distrust};
+use super::acknowledged::{Acknowledged, Asked};
 use super::append_stream::pipelined;
 use super::commits::with_entries;
-use super::link::{Link, LinkError};
+use super::link::Link;
 use super::links::Links;
 use crate::limits;
 use crate::replica::Replica;
@@ -38,9 +38,9 @@ pub(super) fn unreachable(reason: &str) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(reason))
 }
 
-/// Makes a response that openraft must not see look like an unreachable replica.
-fn distrusted(distrust: &Distrust) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(distrust))
+/// Makes any error look like an unreachable replica.
+fn failed(error: impl std::error::Error + 'static) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&error))
 }
 
 /// What openraft learns about an append or a heartbeat.
@@ -52,8 +52,8 @@ pub(super) fn outcome(
     asked: &Asked,
     answer: Option<pb::AppendResult>,
 ) -> Outcome {
-    let answer = AppendAnswer::from_wire(answer).map_err(|error| Unreachable::new(&error))?;
-    acknowledged.answered(asked, &answer).map_err(|distrust| distrusted(&distrust))?;
+    let answer = AppendAnswer::from_wire(answer).map_err(failed)?;
+    acknowledged.answered(asked, &answer).map_err(failed)?;
     match (answer, asked.prev) {
         (AppendAnswer::Success, _) => Ok(Ok(asked.last)),
         (AppendAnswer::Conflict(hint), Some(log_id)) => {
@@ -200,11 +200,11 @@ impl GroupNetwork {
             }
         };
         tokio::select! {
-                    biased;
-                    link = connected => link,
-                    () = ended => Err(unreachable("the replica no longer leads")),
-        () = patience => Err(unreachable("the peer link is down")),
-                }
+            biased;
+            link = connected => link,
+            () = ended => Err(unreachable("the replica no longer leads")),
+            () = patience => Err(unreachable("the peer link is down")),
+        }
     }
 
     async fn call(
@@ -225,7 +225,7 @@ impl GroupNetwork {
         let reply = tokio::time::timeout(timeout, reply)
             .await
             .map_err(|_| unreachable(LATE))?
-            .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
+            .map_err(failed)?;
         match reply.reply {
             Some(pb::raft_reply::Reply::Refused(reason)) => Err(unreachable(&reason)),
             Some(reply) => Ok(reply),
@@ -238,10 +238,9 @@ impl GroupNetwork {
         call: pb::raft_call::Call,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // A replica that lost entries could elect a stale leader.
-        self.acknowledged.trust(self.target.to).map_err(|distrust| distrusted(&distrust))?;
+        self.acknowledged.trust(self.target.to).map_err(failed)?;
         match self.call(call).await? {
-            pb::raft_reply::Reply::Vote(reply) => wire::vote_reply_from_wire(reply)
-                .map_err(|error| RPCError::Unreachable(Unreachable::new(&error))),
+            pb::raft_reply::Reply::Vote(reply) => wire::vote_reply_from_wire(reply).map_err(failed),
             _ => Err(unreachable("the replica sent an unexpected response")),
         }
     }
@@ -260,8 +259,7 @@ impl GroupNetwork {
             prev_log_id: request.prev_log_id.map(wire::log_id_to_wire),
             leader_commit: request.leader_commit.map(wire::log_id_to_wire),
         };
-        let down = |error: LinkError| RPCError::Unreachable(Unreachable::new(&error));
-        let result = link.heartbeat(heartbeat).await.map_err(down)?;
+        let result = link.heartbeat(heartbeat).await.map_err(failed)?;
         let is_conflict = matches!(result.result, Some(pb::append_result::Result::Conflict(_)));
         let outcome = outcome(&self.acknowledged, &asked, Some(result));
         if is_conflict && !self.acknowledged.is_trusted(self.target.to) {
@@ -278,7 +276,7 @@ impl GroupNetwork {
             missing: missing.map(wire::log_id_to_wire),
         };
         if let Err(error) = self.call(pb::raft_call::Call::Lost(lost)).await {
-            tracing::debug!(replica = %self.target.to, %error, "reported a loss to the replica");
+            tracing::debug!(replica = %self.target.to, %error, "could not report a loss to the replica");
         }
     }
 }
@@ -307,7 +305,7 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
         if self.heartbeat {
-            let beats = async move {
+            let heartbeat = async move {
                 let Some(request) = input.next().await else {
                     return Ok(futures::stream::empty().boxed());
                 };
@@ -317,7 +315,7 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
                 let result = result.await.map_err(|_| unreachable(LATE))??;
                 Ok(futures::stream::iter([Ok(result)]).boxed())
             };
-            return beats.boxed();
+            return heartbeat.boxed();
         }
         let network = &*self;
         let opening = async move {
@@ -325,10 +323,9 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
                 link if link.is_up() => link,
                 _ => Box::pin(network.wait_for_link()).await?,
             };
-            let told = (network.target, Arc::clone(&network.acknowledged));
             let links = Arc::clone(&network.links);
             let input = Box::pin(with_entries(input, move || links.is_crowded()));
-            Ok(pipelined(told, link, input).boxed())
+            Ok(pipelined(network.target, Arc::clone(&network.acknowledged), link, input).boxed())
         };
         opening.boxed()
     }
@@ -393,15 +390,13 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
         match reply.result {
             Some(Wire::Accepted(_)) => Ok(Ok(())),
             Some(Wire::VoteChanged(vote)) => {
-                let actual = wire::vote_from_wire(Some(vote))
-                    .map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
+                let actual = wire::vote_from_wire(Some(vote)).map_err(failed)?;
                 let expected = *request.from_leader();
                 Ok(Err(TransferLeaderError::VoteChanged { expected, actual }))
             }
             Some(Wire::NotFlushed(state)) => {
                 let actual = state.flushed.map(wire::log_id_from_wire).transpose();
-                let actual =
-                    actual.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))?;
+                let actual = actual.map_err(failed)?;
                 let expected = request.last_log_id().copied();
                 Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual }))
             }

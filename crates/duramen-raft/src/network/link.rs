@@ -34,7 +34,7 @@ pub(super) enum LinkError {
 }
 
 /// The response to one append of a stream: its sequence number and the result.
-pub(super) type AppendAnswer = (u64, Option<pb::AppendResult>);
+pub(super) type NumberedResult = (u64, Option<pb::AppendResult>);
 
 enum Outgoing {
     Call(pb::RaftCall),
@@ -49,7 +49,7 @@ struct Waiting {
     calls: BTreeMap<u64, oneshot::Sender<pb::RaftReply>>,
     /// Waiters for heartbeat responses, by batch id and position; `None` once answered.
     heartbeats: BTreeMap<u64, Vec<Option<oneshot::Sender<pb::AppendResult>>>>,
-    streams: BTreeMap<u64, mpsc::Sender<AppendAnswer>>,
+    streams: BTreeMap<u64, mpsc::Sender<NumberedResult>>,
     beats: BTreeMap<u64, oneshot::Sender<pb::BeatReply>>,
     clocks: BTreeMap<u64, oneshot::Sender<Timestamp>>,
 }
@@ -213,7 +213,7 @@ impl Link {
 
     /// Opens a stream of appends; the receiver yields the responses and is closed when the link is
     /// lost.
-    pub(super) fn open_stream(link: Arc<Self>) -> (AppendLane, mpsc::Receiver<AppendAnswer>) {
+    pub(super) fn open_stream(link: Arc<Self>) -> (AppendLane, mpsc::Receiver<NumberedResult>) {
         let (answers, receiver) = mpsc::channel(limits::APPENDS_IN_FLIGHT_MAX + 1);
         let stream = link.shared.next_id();
         link.shared.lock().streams.insert(stream, answers);
