@@ -30,7 +30,16 @@ const CALLS: [(&str, &[&str]); 10] = [
     ("forget_replica", &[SURVIVOR]),
     ("give_up_journal", &[SURVIVOR]),
     // With its own identity, a listener can delete topics and queues.
-    ("own_session", &["duramen-broker/src/housekeeping.rs", "duramen-amqp/src/node.rs"]),
+    (
+        "own_session",
+        &[
+            "duramen-broker/src/access/session.rs",
+            "duramen-broker/src/housekeeping.rs",
+            "duramen-amqp/src/node.rs",
+            // Only sets labels with it, for a client that may create or delete the queue.
+            "duramen-broker/src/queues/own_topic.rs",
+        ],
+    ),
 ];
 
 /// Checks a Rust file.
