@@ -75,11 +75,17 @@ def mark(cell):
     return f" ({'; '.join(notes)})" if notes else ""
 
 
+def run_counts(cells: dict) -> str:
+    """Returns how many runs the cells summarize. Appended runs may have another `--repeat`."""
+    counts = {cell["runs"] + cell["failed"] for cell in cells.values()}
+    return " or ".join(map(str, sorted(counts)))
+
+
 def table(results):
     """Returns tables for a README: one for three nodes and one for a single node."""
     cells = medians(results)
     text = [
-        f"Medians of {results['about']['repeat']}. MB = 10^6 bytes of payload; after it, server "
+        f"Medians of {run_counts(cells)}. MB = 10^6 bytes of payload; after it, server "
         "CPU seconds per GB, all nodes added. End to end: p50 / p99 / p99.9 in µs. Memory: "
         "anonymous, all nodes added, the most of any row.",
         "",
@@ -226,7 +232,7 @@ def frame(row, cells, about, parts, legend):
     parts.append(text(16, bottom + 22, legend, 11, FAINT))
     parts.append(text(
         16, bottom + 40, f"{about['cpus']} cores of {about['cpu']}, servers and client together; "
-        f"medians of {about['repeat']}; {about['date']}", 11, FAINT))
+        f"medians of {run_counts(cells)}; {about['date']}", 11, FAINT))
     return "\n".join([*parts, "</svg>", ""])
 
 
