@@ -80,10 +80,16 @@ impl Boundary {
         self.check_order(header)?;
         if header.is_gap() {
             check_gap(header)?;
-        } else if header.chain != chain_after(self.chain, header) {
+        } else if self.knows_chain() && header.chain != chain_after(self.chain, header) {
             return Err(FrameFault::Chain);
         }
         Ok(Self::after(header))
+    }
+
+    /// The frame before the first segment is unknown if that segment's head was lost. The head that
+    /// recovery writes then has neither its term nor its chain hash.
+    fn knows_chain(&self) -> bool {
+        self.term.is_some() || self.chain != 0 || self.index == LogIndex::ZERO
     }
 
     /// Checks the rules that also apply to new frames: terms never decrease, and internal frames

@@ -456,3 +456,26 @@ fn truncation_keeps_committed_frames_if_the_index_and_the_first_header_are_damag
     assert_eq!(log.truncate_after(Some(committed)).unwrap_err().kind(), ErrorKind::Corrupt);
     assert_eq!(log.end_index(), at(40));
 }
+
+#[test]
+fn damaged_head_of_a_partly_trimmed_first_segment_loses_nothing_at_later_opens() {
+    let world = World::new(1);
+    let log = world.create();
+    append(&log, 0..40, 1).unwrap();
+    log.sync().unwrap();
+    log.set_committed(at(39));
+    log.trim_to(start_at(&log, log.segments()[1].first_index.get() + 1)).unwrap();
+    log.remove_garbage().unwrap();
+    let (before, name) = (all(&log), world.segment_names().remove(0));
+    drop(log);
+    world.sim.corrupt(&world.path(&name), 44, Corruption::FlipBit(7)).unwrap();
+    // The first open writes a new head, and the second one reads it.
+    for open in 1..=2 {
+        world.disk.remove_file(&world.path(&name.replace(".log", ".index"))).unwrap();
+        let (log, recovery) = world.open();
+        assert!(recovery.damaged.is_empty(), "open {open}: {recovery:?}");
+        assert_eq!(all(&log), before);
+        log.close().unwrap();
+    }
+    assert_eq!(verify_dir(&world.disk, &world.dir, &mut |_| {}).unwrap().problems, []);
+}
