@@ -381,8 +381,9 @@ def test_queue_that_is_declared_during_its_deletion_gets_new_topics():
                 finally:
                     os.kill(cluster.nodes[3]["pid"], signal.SIGCONT)
                 deleted.result()
-            new = topic_ids()
-            assert len(new) == 3 and new.isdisjoint(old) and exists(declarer, "jobs")
+            # The command may ask the node that was paused, which can still be behind.
+            wait_for(lambda: len(new := topic_ids()) == 3 and new.isdisjoint(old))
+            assert exists(declarer, "jobs")
     finally:
         cluster.stop()
 
