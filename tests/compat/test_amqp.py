@@ -91,8 +91,8 @@ class Consumer(list):
         return [body.decode() for _, _, body in self]
 
 
-def duramen(cluster, line, stdin=None):
-    command = [PROGRAM, *line.split(), "--servers", cluster.grpc]
+def duramen(cluster, line, stdin=None, node=None):
+    command = [PROGRAM, *line.split(), "--servers", cluster.nodes[node]["grpc"] if node else cluster.grpc]
     return subprocess.run(command, input=stdin, check=True, capture_output=True, text=True).stdout
 
 
@@ -363,7 +363,8 @@ def test_topic_of_an_earlier_temporary_queue_becomes_durable_with_the_next_queue
 
 def test_queue_that_is_declared_during_its_deletion_gets_new_topics():
     arguments, cluster = {"x-max-priority": 2}, Cluster(3)
-    topic_ids = lambda: {it["id"] for it in json.loads(duramen(cluster, "topic list --json"))}
+    # The node that was paused can be behind, so the list starts at the declarer's node.
+    topic_ids = lambda: {it["id"] for it in json.loads(duramen(cluster, "topic list --json", node=1))}
     try:
         declarer, deleter = (connect(addresses(cluster)[at]).channel() for at in (0, 2))
         declarer.confirm_delivery()
@@ -381,9 +382,8 @@ def test_queue_that_is_declared_during_its_deletion_gets_new_topics():
                 finally:
                     os.kill(cluster.nodes[3]["pid"], signal.SIGCONT)
                 deleted.result()
-            # The command may ask the node that was paused, which can still be behind.
-            wait_for(lambda: len(new := topic_ids()) == 3 and new.isdisjoint(old))
-            assert exists(declarer, "jobs")
+            new = topic_ids()
+            assert len(new) == 3 and new.isdisjoint(old) and exists(declarer, "jobs")
     finally:
         cluster.stop()
 
