@@ -18,6 +18,7 @@ use std::fmt;
 /// | 5 | Compacted topics and transactions. |
 /// | 6 | Labels, the history of nodes, and commits with outputs. |
 /// | 7 | Removed entries, the journal, owners of dead letters, names with colons, any Avro default. |
+/// | 8 | `LogAppendTime`, limits of timestamps, and further values of topic settings. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.
@@ -42,8 +43,10 @@ impl FeatureLevel {
     /// The level at which compaction removes whole entries. Nodes that support it also let beats
     /// replace the heartbeats of busy groups.
     pub const SEVEN: Self = Self(7);
+    /// The level that adds Kafka's remaining topic settings.
+    pub const EIGHT: Self = Self(8);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::SEVEN;
+    pub const NEWEST: Self = Self::EIGHT;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]
