@@ -186,7 +186,10 @@ async fn create(
         let alone = topic().config(&key, &value).validate_only();
         match admin.create_topic(alone).await {
             Ok(_) => new = new.config(key, value),
-            Err(ClientError::Refused { code: ErrorCode::InvalidConfig, .. }) => {
+            Err(ClientError::Refused {
+                code: ErrorCode::InvalidConfig | ErrorCode::InvalidRequest,
+                ..
+            }) => {
                 output::note(&format!("{name}: skipped the unsupported setting {key}={value}"));
             }
             Err(error) => return Err(error.into()),

@@ -63,10 +63,9 @@ pub(crate) fn of_topic(topic: &TopicDescription) -> Vec<Setting> {
             is_fixed: false,
             kind: match key.values {
                 InertValues::Number => Kind::Long,
-                InertValues::Flag => Kind::Boolean,
+                InertValues::Flag | InertValues::Off(_) => Kind::Boolean,
                 InertValues::Text => Kind::List,
-                InertValues::Only(["false"]) => Kind::Boolean,
-                InertValues::Only(["1", ..]) => Kind::Int,
+                InertValues::Int | InertValues::Count => Kind::Int,
                 InertValues::Only(_) => Kind::String,
             },
             documentation: "Has no effect.",

@@ -31,10 +31,10 @@ const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// Kafka's tools use 32-bit positions within a segment.
 const SEGMENT_BYTES_MAX: u64 = i32::MAX as u64;
 
-/// A smaller limit would reject ordinary batches.
+/// Nodes below feature level 8 ignore a smaller limit, and one above [`MESSAGE_BYTES_MAX`].
 const MESSAGE_BYTES_MIN: u64 = 1 << 10;
 
-/// A batch is in memory several times before it is on disk.
+/// A batch is in memory several times before it is on disk. A larger setting counts as this.
 const MESSAGE_BYTES_MAX: u64 = 64 << 20;
 
 /// A configuration key of a topic.
@@ -171,9 +171,10 @@ impl ConfigKey {
     pub const fn expected(self) -> &'static str {
         match self {
             Self::CompressionType => "producer, uncompressed, gzip, snappy, lz4 or zstd",
-            Self::MaxMessageBytes => "bytes from 1KiB to 64MiB",
-            Self::RetentionBytes => "bytes from 1, such as 10GiB, or unlimited (-1)",
-            Self::RetentionHoldBytes => "bytes from 0, such as 10GiB, or unlimited (-1)",
+            Self::MaxMessageBytes => "bytes from 0 to 2147483647",
+            Self::RetentionBytes | Self::RetentionHoldBytes => {
+                "bytes from 0, such as 10GiB, or unlimited (-1)"
+            }
             Self::RetentionMs => "milliseconds or a duration such as 7d, or unlimited (-1)",
             Self::SegmentBytes => "bytes from 64KiB to 2147483647",
             Self::SegmentMs
@@ -206,6 +207,8 @@ impl ConfigKey {
     /// [`ConfigError::BadValue`].
     pub fn canonical(self, value: &str) -> Result<String, ConfigError> {
         let value = value.trim();
+        // Java also reads integers with a plus sign or leading zeros.
+        let integer = value.parse::<i64>().ok();
         let number = match self {
             Self::CleanupPolicy => return canonical_policy(value).ok_or_else(|| self.bad(value)),
             Self::MinCleanableDirtyRatio => {
@@ -220,10 +223,14 @@ impl ConfigKey {
                 };
             }
             Self::RetentionBytes | Self::RetentionHoldBytes | Self::RetentionMs
-                if value == UNLIMITED || value.eq_ignore_ascii_case("unlimited") =>
+                if integer == Some(-1) || value.eq_ignore_ascii_case("unlimited") =>
             {
                 return Ok(UNLIMITED.into());
             }
+            Self::RetentionBytes if integer.is_some_and(i64::is_negative) => {
+                return Ok(UNLIMITED.into());
+            }
+            _ if integer.is_some() => integer.and_then(|it| u64::try_from(it).ok()),
             Self::RetentionMs
             | Self::SegmentMs
             | Self::DeleteRetentionMs
@@ -235,12 +242,10 @@ impl ConfigKey {
             | Self::SegmentBytes => parse_bytes(value),
         };
         let range = match self {
-            Self::MaxMessageBytes => MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX,
+            Self::MaxMessageBytes => 0..=SEGMENT_BYTES_MAX,
             Self::SegmentBytes => SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX,
-            Self::RetentionHoldBytes | Self::DeleteRetentionMs | Self::MinCompactionLagMs => {
-                0..=LARGEST
-            }
-            _ => 1..=LARGEST,
+            Self::SegmentMs | Self::MaxCompactionLagMs => 1..=LARGEST,
+            _ => 0..=LARGEST,
         };
         match number.filter(|number| range.contains(number)) {
             Some(number) => Ok(number.to_string()),
@@ -303,24 +308,22 @@ impl TopicConfig {
             hold_bytes: number(ConfigKey::RetentionHoldBytes),
             segment_bytes: number(ConfigKey::SegmentBytes),
             segment_ms: number(ConfigKey::SegmentMs),
-            max_message_bytes: u32::try_from(number(ConfigKey::MaxMessageBytes))
-                .unwrap_or(u32::MAX),
+            max_message_bytes: u32::try_from(
+                number(ConfigKey::MaxMessageBytes).min(MESSAGE_BYTES_MAX),
+            )
+            .unwrap_or(u32::MAX),
         }
     }
+}
 
-    /// Checks that the values are compatible with each other.
-    ///
-    /// # Errors
-    /// [`ConfigError::MessageLargerThanSegment`].
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        if u64::from(self.max_message_bytes) > self.segment_bytes {
-            return Err(ConfigError::MessageLargerThanSegment {
-                max_message_bytes: self.max_message_bytes,
-                segment_bytes: self.segment_bytes,
-            });
-        }
-        Ok(())
-    }
+/// Whether nodes below feature level 8 would ignore or reject one of these settings.
+pub(crate) fn needs_level_eight(settings: &Settings) -> bool {
+    let number = |key: ConfigKey| key.number_in(settings).unwrap_or(LARGEST);
+    let messages = MESSAGE_BYTES_MIN..=MESSAGE_BYTES_MAX.min(number(ConfigKey::SegmentBytes));
+    !messages.contains(&number(ConfigKey::MaxMessageBytes))
+        || number(ConfigKey::RetentionMs) == 0
+        || number(ConfigKey::RetentionBytes) == 0
+        || ConfigKey::CleanupPolicy.value_in(settings).is_empty()
 }
 
 #[cfg(test)]
@@ -343,7 +346,7 @@ mod tests {
             max_message_bytes: (1 << 20) + 12,
         };
         assert_eq!(TopicConfig::of(&Settings::new()), expected);
-        assert_eq!(expected.check(), Ok(()));
+        assert!(!needs_level_eight(&Settings::new()));
     }
 
     #[test]
@@ -363,9 +366,9 @@ mod tests {
         assert_eq!(canonical(ConfigKey::SegmentBytes, "1GiB").as_deref(), Some("1073741824"));
         assert_eq!(canonical(ConfigKey::SegmentMs, "unlimited"), None);
         assert_eq!(canonical(ConfigKey::SegmentBytes, "1KiB"), None);
-        assert_eq!(canonical(ConfigKey::MaxMessageBytes, "1GiB"), None);
-        assert_eq!(canonical(ConfigKey::RetentionMs, "0"), None);
-        assert_eq!(canonical(ConfigKey::RetentionBytes, "-2"), None);
+        assert_eq!(canonical(ConfigKey::MaxMessageBytes, "2GiB"), None);
+        assert_eq!(canonical(ConfigKey::SegmentMs, "0"), None);
+        assert_eq!(canonical(ConfigKey::RetentionMs, "-2"), None);
         assert_eq!(canonical(ConfigKey::CompressionType, "zstd").as_deref(), Some("zstd"));
         assert_eq!(canonical(ConfigKey::CompressionType, "zip"), None);
     }
@@ -395,8 +398,16 @@ mod tests {
     }
 
     #[test]
-    fn segment_must_be_larger_than_the_largest_batch() {
-        let config = settings(&[("segment.bytes", "65536")]);
-        assert!(TopicConfig::of(&config).check().is_err());
+    fn values_that_older_nodes_ignore_need_a_level() {
+        for pair in [
+            ("segment.bytes", "65536"),
+            ("max.message.bytes", "1023"),
+            ("max.message.bytes", "67108865"),
+            ("retention.ms", "0"),
+            ("retention.bytes", "0"),
+            ("cleanup.policy", ""),
+        ] {
+            assert!(needs_level_eight(&settings(&[pair])), "{pair:?}");
+        }
     }
 }

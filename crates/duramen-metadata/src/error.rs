@@ -146,17 +146,6 @@ pub enum ConfigError {
     /// The labels exceed [`label::BYTES_MAX`](duramen_types::label::BYTES_MAX).
     #[error("a topic may have {} bytes of labels", duramen_types::label::BYTES_MAX)]
     LabelsTooLarge,
-    /// The largest batch would not fit into a segment.
-    #[error(
-        "max.message.bytes {max_message_bytes} is larger than segment.bytes {segment_bytes}: \
-         a segment must hold the largest batch"
-    )]
-    MessageLargerThanSegment {
-        /// The resulting value of `max.message.bytes`.
-        max_message_bytes: u32,
-        /// The resulting value of `segment.bytes`.
-        segment_bytes: u64,
-    },
     /// Records would have to be compacted before they may be.
     #[error("min.compaction.lag.ms {lag_ms_min} is larger than max.compaction.lag.ms {lag_ms_max}")]
     CompactionLags {

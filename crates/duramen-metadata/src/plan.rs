@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use duramen_types::{FeatureLevel, NodeId, PartitionId, ReplicaId, Timestamp, TopicId, label};
 
 use crate::command::{Command, NewPartitions, NewTopic, TopicChange};
-use crate::config::{CompactionConfig, ConfigKey, InertKey, Settings, TopicConfig};
+use crate::config::{CompactionConfig, ConfigKey, InertKey, Settings, needs_level_eight};
 use crate::error::{ConfigError, PlanError};
 use crate::limits::{
     GROUP_SHARDS, GROUPS_TOPIC, NAME_BYTES_MAX, PARTITIONS_MAX, REPLICATION_FACTOR_DEFAULT,
@@ -373,7 +373,9 @@ fn check_name(name: &str) -> Result<(), PlanError> {
 
 /// Checks that all settings of a topic fit together, and that the cluster supports them.
 fn check_settings(state: &State, settings: &Settings) -> Result<(), PlanError> {
-    TopicConfig::of(settings).check()?;
+    if needs_level_eight(settings) {
+        state.require(FeatureLevel::EIGHT)?;
+    }
     match label::bytes(settings) {
         0 => {}
         1..=label::BYTES_MAX => state.require(FeatureLevel::SIX)?,
@@ -543,10 +545,7 @@ mod tests {
             )
         };
         let error = alter(&state, &set, &[]).unwrap_err();
-        assert!(matches!(
-            error,
-            PlanError::Config(ConfigError::MessageLargerThanSegment { segment_bytes: 65_536, .. })
-        ));
+        assert!(matches!(error, PlanError::LevelTooLow { .. }));
         let mut set = set;
         set.insert("max.message.bytes".into(), "32KiB".into());
         let command = alter(&state, &set, &[]).unwrap();

@@ -47,7 +47,7 @@ async fn invalid_names_and_settings_are_rejected_with_a_hint() {
         ("retention.sm", "1", "did you mean retention.ms"),
         ("segment.byte", "65536", "did you mean segment.bytes"),
         ("segment.bytes", "big", "expected bytes"),
-        ("max.message.bytes", "1GiB", "expected bytes"),
+        ("max.message.bytes", "2GiB", "expected bytes"),
     ] {
         let refusal = create(&mut wire, with(key, value)).await.unwrap().unwrap_err();
         assert_eq!(refusal.code(), ErrorCode::InvalidConfig, "{key}={value}");

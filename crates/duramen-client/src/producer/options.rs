@@ -77,7 +77,7 @@ impl ProducerOptions {
         let limit = target.config.iter().find(|entry| entry.name == "max.message.bytes");
         let limit = limit.and_then(|entry| entry.value.parse().ok()).unwrap_or(usize::MAX);
         Self {
-            batch_bytes: limits::BATCH_BYTES.min(limit),
+            batch_bytes: limits::BATCH_BYTES.min(limit).max(1),
             record_bytes_max: limits::BATCH_BYTES_LIMIT,
             ..Self::default()
         }

@@ -54,6 +54,10 @@ pub(super) fn has_policy(settings: &Settings, word: &str) -> bool {
 
 /// Returns a valid policy without spaces and repetitions.
 pub(super) fn canonical_policy(value: &str) -> Option<String> {
+    // Without a policy, nothing is ever removed.
+    if value.is_empty() {
+        return Some(String::new());
+    }
     let mut words = Vec::new();
     for word in value.split(',').map(str::trim) {
         if !matches!(word, "compact" | "delete") {
@@ -67,6 +71,8 @@ pub(super) fn canonical_policy(value: &str) -> Option<String> {
 }
 
 pub(super) fn canonical_ratio(value: &str) -> Option<String> {
+    // Java allows the suffixes of its literals.
+    let value = value.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(value);
     let is_ratio = value.parse().is_ok_and(|ratio: f64| (0.0..=1.0).contains(&ratio));
     (is_ratio && value.len() <= RATIO_BYTES_MAX).then(|| value.to_owned())
 }

@@ -20,10 +20,16 @@ pub struct InertKey {
 pub enum InertValues {
     /// Any whole number.
     Number,
+    /// A whole number, for which Kafka has 32 bits.
+    Int,
+    /// A number of replicas.
+    Count,
     /// `true` or `false`.
     Flag,
     /// Any text.
     Text,
+    /// Only `false`, for this reason.
+    Off(&'static str),
     /// One of these values. Others would change the topic's behavior.
     Only(&'static [&'static str]),
 }
@@ -32,18 +38,18 @@ const fn key(name: &'static str, default_value: &'static str, values: InertValue
     InertKey { name, default_value, values }
 }
 
-use InertValues::{Flag, Number, Only, Text};
+use InertValues::{Count, Flag, Int, Number, Off, Only, Text};
 
 /// All settings without an effect, sorted by name.
-pub const INERT_KEYS: [InertKey; 21] = [
-    key("compression.gzip.level", "-1", Number),
-    key("compression.lz4.level", "9", Number),
-    key("compression.zstd.level", "3", Number),
+pub const INERT_KEYS: [InertKey; 23] = [
+    key("compression.gzip.level", "-1", Int),
+    key("compression.lz4.level", "9", Int),
+    key("compression.zstd.level", "3", Int),
     key("file.delete.delay.ms", "60000", Number),
     key("flush.messages", "9223372036854775807", Number),
     key("flush.ms", "9223372036854775807", Number),
     key("follower.replication.throttled.replicas", "", Text),
-    key("index.interval.bytes", "4096", Number),
+    key("index.interval.bytes", "4096", Int),
     key("leader.replication.throttled.replicas", "", Text),
     key("local.retention.bytes", "-2", Number),
     key("local.retention.ms", "-2", Number),
@@ -52,12 +58,18 @@ pub const INERT_KEYS: [InertKey; 21] = [
     key("message.timestamp.before.max.ms", "9223372036854775807", Number),
     key("message.timestamp.type", "CreateTime", Only(&["CreateTime"])),
     // Acknowledged records are always on a majority of the replicas, such as two of three.
-    key("min.insync.replicas", "1", Only(&["1", "2"])),
+    key("min.insync.replicas", "1", Count),
     key("preallocate", "false", Flag),
-    key("remote.storage.enable", "false", Only(&["false"])),
-    key("segment.index.bytes", "10485760", Number),
+    key("remote.log.copy.disable", "false", Flag),
+    key("remote.log.delete.on.disable", "false", Flag),
+    key("remote.storage.enable", "false", Off("there is no remote storage")),
+    key("segment.index.bytes", "10485760", Int),
     key("segment.jitter.ms", "0", Number),
-    key("unclean.leader.election.enable", "false", Only(&["false"])),
+    key(
+        "unclean.leader.election.enable",
+        "false",
+        Off("such an election loses acknowledged records"),
+    ),
 ];
 
 impl InertKey {
@@ -74,14 +86,18 @@ impl InertKey {
     pub fn canonical(&'static self, value: &str) -> Result<String, ConfigError> {
         let value = value.trim();
         let is_short = value.len() <= INERT_VALUE_BYTES_MAX;
-        let is_valid = match self.values {
-            Number => value.parse::<i64>().is_ok(),
-            Flag => matches!(value, "true" | "false"),
-            Text => true,
-            Only(values) => values.contains(&value),
+        let (number, flag) =
+            (value.parse::<i64>().ok(), value.to_ascii_lowercase().parse::<bool>().ok());
+        let stored = match self.values {
+            Number | Int => number.map(|it| it.to_string()),
+            Count => number.filter(|it| *it > 0).map(|it| it.to_string()),
+            Flag => flag.map(|it| it.to_string()),
+            Off(_) => flag.filter(|it| !it).map(|it| it.to_string()),
+            Text => Some(value.to_owned()),
+            Only(values) => values.contains(&value).then(|| value.to_owned()),
         };
-        if is_short && is_valid {
-            return Ok(value.to_owned());
+        if let Some(stored) = stored.filter(|_| is_short) {
+            return Ok(stored);
         }
         let shown = &value[..value.floor_char_boundary(100)];
         Err(ConfigError::BadInertValue { key: self, value: shown.into() })
@@ -91,7 +107,9 @@ impl InertKey {
     #[must_use]
     pub fn expected(&self) -> String {
         match self.values {
-            Number => "an integer".into(),
+            Number | Int => "an integer".into(),
+            Count => "an integer from 1".into(),
+            Off(reason) => format!("false, because {reason}"),
             Flag => "true or false".into(),
             Text => format!("at most {INERT_VALUE_BYTES_MAX} bytes of text"),
             Only(values) => format!("{} (no other value is supported)", values.join(" or ")),
@@ -113,11 +131,9 @@ mod tests {
 
     #[test]
     fn value_that_would_change_the_topic_is_rejected() {
-        let error = InertKey::find("min.insync.replicas").unwrap().canonical("3").unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "invalid value \"3\" for min.insync.replicas: expected 1 or 2 (no other value is supported)"
-        );
+        let key = InertKey::find("unclean.leader.election.enable").unwrap();
+        let error = key.canonical("True").unwrap_err().to_string();
+        assert!(error.ends_with("false, because such an election loses acknowledged records"));
         assert!(InertKey::find("flush.ms").unwrap().canonical("often").is_err());
         assert!(InertKey::find("retention.ms").is_none());
     }
