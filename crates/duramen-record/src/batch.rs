@@ -3,8 +3,6 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-#[cfg(feature = "server")]
-use duramen_types::Timestamp;
 
 use crate::limits::HEADER_BYTES;
 use crate::records::Records;
@@ -103,10 +101,10 @@ impl<'a> BatchView<'a> {
     /// Checks a batch that a client produces, before it is stored. The checks of
     /// [`validate`](Self::validate) apply. In addition, it must be an ordinary batch with the
     /// client's timestamps, and its payload must hold the records that the header announces: the
-    /// same number, with offset deltas 0, 1, 2 …, with the same largest timestamp, in at most
+    /// same number, with offset deltas 0, 1, 2 …, in at most
     /// `limit` decompressed bytes. The payload is decompressed piece by piece and not kept.
     ///
-    /// The header may omit the largest timestamp; see [`BatchHeader::stated_max_timestamp`].
+    /// The header's largest timestamp may be wrong; see [`restamp_time`](crate::restamp_time).
     ///
     /// # Errors
     /// The first error found. [`BatchError::Forbidden`] for control batches, transactional
@@ -139,20 +137,15 @@ impl<'a> BatchView<'a> {
         if header.offset_count() != header.record_count {
             return bad("last offset delta", i64::from(header.last_offset_delta));
         }
-        let opened = if compression == Compression::None {
-            // Increasing offset deltas up to this last one have no gaps.
-            let (mut max_timestamp, mut has_null_key) = (Timestamp::MIN, false);
-            for record in self.records(self.raw_payload()) {
-                let record = record?;
-                max_timestamp = max_timestamp.max(record.timestamp);
-                has_null_key |= record.key.is_none();
-            }
-            Opened { bytes: 0, max_timestamp, has_null_key }
-        } else {
-            contents::check(header, self.raw_payload(), decoders, limit)?
-        };
-        if header.stated_max_timestamp().is_some_and(|stated| stated != opened.max_timestamp) {
-            return bad("max timestamp", header.max_timestamp.as_millis());
+        if compression != Compression::None {
+            return contents::check(header, self.raw_payload(), decoders, limit);
+        }
+        // Increasing offset deltas up to this last one have no gaps.
+        let mut opened = Opened::EMPTY;
+        for record in self.records(self.raw_payload()) {
+            let record = record?;
+            opened.add_timestamp(record.timestamp);
+            opened.has_null_key |= record.key.is_none();
         }
         Ok(opened)
     }

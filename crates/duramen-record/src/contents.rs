@@ -6,6 +6,7 @@ use std::io::{BufRead, ErrorKind};
 use duramen_types::Timestamp;
 
 use crate::compression::lz4;
+use crate::format::NO_TIMESTAMP;
 use crate::{BatchError, BatchHeader, Compression, Decoders, varint};
 
 /// Largest size of a varint.
@@ -19,8 +20,27 @@ pub struct Opened {
     pub bytes: usize,
     /// Largest timestamp of the records.
     pub max_timestamp: Timestamp,
+    /// Smallest timestamp of the records that have one.
+    pub min_timestamp: Timestamp,
     /// Whether a record has no key.
     pub has_null_key: bool,
+}
+
+impl Opened {
+    pub(crate) const EMPTY: Self = Self {
+        bytes: 0,
+        max_timestamp: Timestamp::MIN,
+        min_timestamp: Timestamp::from_millis(i64::MAX),
+        has_null_key: false,
+    };
+
+    #[inline]
+    pub(crate) fn add_timestamp(&mut self, timestamp: Timestamp) {
+        self.max_timestamp = self.max_timestamp.max(timestamp);
+        if timestamp != NO_TIMESTAMP {
+            self.min_timestamp = self.min_timestamp.min(timestamp);
+        }
+    }
 }
 
 /// Checks that a compressed payload holds the records that the header announces: the same number,
@@ -66,8 +86,7 @@ fn walk(
         compression: header.attributes.compression()?,
         limit,
         base_timestamp: header.base_timestamp.as_millis(),
-        max_timestamp: i64::MIN,
-        has_null_key: false,
+        opened: Opened::EMPTY,
         index: 0,
         taken: 0,
         end: 0,
@@ -82,8 +101,7 @@ fn walk(
     if contents.index != expected {
         return Err(BatchError::RecordCount { expected });
     }
-    let max_timestamp = Timestamp::from_millis(contents.max_timestamp);
-    Ok(Opened { bytes: contents.taken, max_timestamp, has_null_key: contents.has_null_key })
+    Ok(Opened { bytes: contents.taken, ..contents.opened })
 }
 
 /// A decompressed payload that is read from its start.
@@ -92,9 +110,7 @@ struct Contents<'a, R> {
     compression: Compression,
     limit: usize,
     base_timestamp: i64,
-    /// Largest timestamp of the records read so far.
-    max_timestamp: i64,
-    has_null_key: bool,
+    opened: Opened,
     /// Index of the current record in the batch.
     index: u32,
     /// Number of bytes that have been read.
@@ -135,13 +151,13 @@ impl<R: BufRead> Contents<'_, R> {
         let delta = self.varint("timestamp delta")?;
         let timestamp =
             self.base_timestamp.checked_add(delta).ok_or(self.bad("timestamp delta"))?;
-        self.max_timestamp = self.max_timestamp.max(timestamp);
+        self.opened.add_timestamp(Timestamp::from_millis(timestamp));
         if self.varint("offset delta")? != i64::from(self.index) {
             return Err(self.bad("offset delta"));
         }
         match self.length("key")? {
             Some(length) => self.skip(length, "key")?,
-            None => self.has_null_key = true,
+            None => self.opened.has_null_key = true,
         }
         self.nullable("value")?;
         let headers = self.length("headers")?.ok_or(self.bad("headers"))?;

@@ -33,6 +33,9 @@ const CHECKED_FROM: usize = 21;
 /// Leader epoch of a batch that no leader has appended yet.
 const NO_LEADER_EPOCH: i32 = -1;
 
+/// Stands for a missing timestamp.
+pub const NO_TIMESTAMP: Timestamp = Timestamp::from_millis(-1);
+
 const CODEC_MASK: u16 = 0b0000_0111;
 const LOG_APPEND_TIME: u16 = 1 << 3;
 const TRANSACTIONAL: u16 = 1 << 4;
@@ -204,7 +207,7 @@ impl BatchHeader {
     /// as the Go client sarama does.
     #[must_use]
     pub fn stated_max_timestamp(&self) -> Option<Timestamp> {
-        Some(self.max_timestamp).filter(|time| time.as_millis() != -1)
+        Some(self.max_timestamp).filter(|time| *time != NO_TIMESTAMP)
     }
 
     /// Writes the header, including the checksum, to the beginning of a complete batch.
@@ -235,10 +238,7 @@ impl BatchHeader {
             return Err(too_large);
         };
         place.copy_from_slice(&header);
-        let crc = checksum(batch);
-        if let Some(place) = batch.get_mut(CHECKED_FROM - 4..CHECKED_FROM) {
-            place.copy_from_slice(&crc.to_be_bytes());
-        }
+        seal(batch);
         Ok(())
     }
 }
@@ -302,11 +302,42 @@ pub fn restamp_producer(batch: &mut [u8], producer: ProducerStamp) -> Result<(),
     header[43..51].copy_from_slice(&id.to_be_bytes());
     header[51..53].copy_from_slice(&epoch.to_be_bytes());
     header[53..57].copy_from_slice(&sequence.to_be_bytes());
+    seal(batch);
+    Ok(())
+}
+
+/// What the largest timestamp in a batch's header stands for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchTime {
+    /// The largest of the records' own timestamps.
+    Created(Timestamp),
+    /// The time of the append, which readers take as the timestamp of every record.
+    Appended(Timestamp),
+}
+
+/// Sets the largest timestamp of a verified batch, and computes its checksum again.
+///
+/// # Errors
+/// [`BatchError::Truncated`] if there is no header.
+pub fn restamp_time(batch: &mut [u8], time: BatchTime) -> Result<(), BatchError> {
+    let truncated = BatchError::Truncated { needed: HEADER_BYTES, available: batch.len() };
+    let header = batch.first_chunk_mut::<HEADER_BYTES>().ok_or(truncated)?;
+    let attributes = u16::from_be_bytes([header[21], header[22]]);
+    let (attributes, time) = match time {
+        BatchTime::Created(time) => (attributes & !LOG_APPEND_TIME, time),
+        BatchTime::Appended(time) => (attributes | LOG_APPEND_TIME, time),
+    };
+    header[21..23].copy_from_slice(&attributes.to_be_bytes());
+    header[35..43].copy_from_slice(&time.as_millis().to_be_bytes());
+    seal(batch);
+    Ok(())
+}
+
+fn seal(batch: &mut [u8]) {
     let crc = checksum(batch);
     if let Some(place) = batch.get_mut(CHECKED_FROM - 4..CHECKED_FROM) {
         place.copy_from_slice(&crc.to_be_bytes());
     }
-    Ok(())
 }
 
 /// Returns the signed producer fields, or -1 for each without a producer.

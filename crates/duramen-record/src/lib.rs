@@ -40,7 +40,10 @@ pub use compression::{Compression, UnknownCompression};
 pub use contents::Opened;
 pub use control::{Marker, empty_batch};
 pub use error::{BatchError, BuildError};
-pub use format::{Attributes, BatchHeader, ProducerStamp, restamp_producer, stamp};
+pub use format::{
+    Attributes, BatchHeader, BatchTime, NO_TIMESTAMP, ProducerStamp, restamp_producer,
+    restamp_time, stamp,
+};
 pub use limits::{BATCH_BYTES_MAX, HEADER_BYTES, RECORDS_MAX};
 pub use partitioner::{murmur2, partition_for_key};
 pub use plain::{PlainRecord, overhead_bytes};

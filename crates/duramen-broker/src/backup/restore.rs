@@ -266,7 +266,11 @@ impl<'a> Target<'a> {
         }
         if is_whole {
             // The topic's limit may have been higher when the batch was produced.
-            return Ok(self.log.checks.check(batch.bytes(), usize::MAX).await?.max_timestamp);
+            let latest = self.log.checks.check(batch.bytes(), usize::MAX).await?.max_timestamp;
+            if header.stated_max_timestamp().is_some_and(|stated| stated != latest) {
+                return Err(BrokerError::invalid("batches", "must state their max timestamp"));
+            }
+            return Ok(latest);
         }
         // The backup also has an empty batch for each marker and each aborted batch.
         if header.record_count == 0 && header.attributes.compression()? == Compression::None {

@@ -145,7 +145,8 @@ impl Log {
         if source == Source::Client {
             checked.check_keys(&found.topic)?;
         }
-        let Checked { summaries, records, max_timestamp, producer, .. } = checked;
+        let Checked { summaries, records, max_timestamp, producer, corrected, .. } = checked;
+        let batches = corrected.unwrap_or(batches);
         if let Some(run) = producer {
             local.metadata().check_issued(run.producer).await?;
         }

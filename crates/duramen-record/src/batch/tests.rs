@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    BatchBuilder, BuildError, HeaderRef, ProducerStamp, RecordRef, record_bytes, restamp_producer,
-    stamp,
+    BatchBuilder, BatchTime, BuildError, HeaderRef, ProducerStamp, RecordRef, record_bytes,
+    restamp_producer, restamp_time, stamp,
 };
 
 /// Written by kafka-python 3.0.12: three records, producer 4242, epoch 3, sequence 17.
@@ -354,14 +354,16 @@ fn wrong_record_count_is_rejected_for_every_codec() {
 }
 
 #[test]
-fn wrong_max_timestamp_is_rejected_for_every_codec() {
+fn wrong_max_timestamp_can_be_corrected_for_every_codec() {
     for codec in Compression::ALL {
         let mut batch = claiming(codec, 100, 100);
         for claimed in [FIRST - 1, FIRST + 1, i64::MAX] {
             batch[35..43].copy_from_slice(&claimed.to_be_bytes());
             reseal(&mut batch);
-            let error = BatchError::BadField { field: "max timestamp", value: claimed };
-            assert_eq!(refusal(&batch), error, "{codec}");
+            let view = BatchView::parse(&batch).unwrap();
+            let opened = view.validate_produced(&mut Decoders::default(), LIMIT).unwrap();
+            restamp_time(&mut batch, BatchTime::Created(opened.max_timestamp)).unwrap();
+            assert_eq!(batch, claiming(codec, 100, 100), "{codec}");
         }
     }
 }

@@ -7,12 +7,13 @@
 
 use std::cell::RefCell;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use duramen_env::Tasks;
 use duramen_metadata::Topic;
 use duramen_raft::{BatchId, BatchSummary};
 use duramen_record::{
-    Batch, BatchError, BatchHeader, Compression, Decoders, Opened, split_batches,
+    Batch, BatchError, BatchHeader, BatchTime, Compression, Decoders, Opened, restamp_time,
+    split_batches,
 };
 use duramen_types::Timestamp;
 
@@ -37,6 +38,8 @@ pub(crate) struct Checked {
     pub(crate) producer: Option<BatchId>,
     /// Whether a record has no key.
     pub(crate) has_null_key: bool,
+    /// A copy of the batches, if a header did not state the largest timestamp of its records.
+    pub(crate) corrected: Option<Bytes>,
 }
 
 /// Checks batches. Limits how many large requests are checked at once.
@@ -98,7 +101,7 @@ fn check(
     if bytes > bytes_max {
         return Err(BrokerError::TooLarge { bytes, bytes_max });
     }
-    let mut checked = None;
+    let (mut checked, mut corrected, mut position) = (None, None, 0);
     let mut opened_left = allowed.opened_max;
     for batch in split_batches(batches.clone()) {
         let batch = batch?;
@@ -107,8 +110,14 @@ fn check(
         };
         opened_left = opened_left.saturating_sub(opened.bytes);
         checked = Some(Checked::with(checked, batch.header(), opened)?);
+        let end = position + batch.bytes().len();
+        if batch.header().max_timestamp != opened.max_timestamp {
+            let copy = corrected.get_or_insert_with(|| BytesMut::from(&batches[..]));
+            restamp_time(&mut copy[position..end], BatchTime::Created(opened.max_timestamp))?;
+        }
+        position = end;
     }
-    Ok(checked)
+    Ok(checked.map(|checked| Checked { corrected: corrected.map(BytesMut::freeze), ..checked }))
 }
 
 /// Checks one batch. Returns the number of bytes that the decoder read or wrote, whichever is
@@ -167,6 +176,7 @@ impl Checked {
                 max_timestamp,
                 producer,
                 has_null_key,
+                corrected: None,
             });
         };
         all.summaries.push(summary);
