@@ -122,6 +122,16 @@ pub enum BrokerError {
     /// A record without a key was produced to a compacted topic.
     #[error("the topic is compacted, so every record needs a key")]
     KeyMissing,
+    /// A record's timestamp is too far from the node's time.
+    #[error("the timestamp {timestamp_ms} is further from the node's time than {key} = {limit_ms}")]
+    TimestampOutOfRange {
+        /// The record's timestamp.
+        timestamp_ms: i64,
+        /// The topic's setting.
+        key: &'static str,
+        /// Its value.
+        limit_ms: u64,
+    },
     /// A batch is too large.
     #[error("a batch of {bytes} bytes exceeds max.message.bytes = {bytes_max}")]
     TooLarge {
@@ -330,6 +340,7 @@ impl BrokerError {
             | Self::OffsetOutOfRange { .. }
             | Self::Batch(_)
             | Self::KeyMissing
+            | Self::TimestampOutOfRange { .. }
             | Self::TooLarge { .. }
             | Self::EntryTooLarge { .. }
             | Self::TooManyRecords { .. }

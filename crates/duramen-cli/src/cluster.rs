@@ -3,7 +3,7 @@
 mod balance;
 
 use clap::{Args, Subcommand};
-use duramen_client::{ClusterDescription, Finalized, NodeDescription};
+use duramen_client::{Admin, ClusterDescription, ConfigEntry, Finalized, NodeDescription};
 use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
 use duramen_command::error::CliError;
@@ -12,6 +12,9 @@ use duramen_report::objects::{ClusterJson, NodeJson};
 use serde::Serialize;
 
 use super::recover;
+
+/// The feature level from which topics apply their limits of timestamps.
+const TIMESTAMP_LIMITS_LEVEL: u32 = 8;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -71,8 +74,11 @@ pub(crate) async fn run(command: ClusterCommand, context: Context) -> Result<(),
 }
 
 async fn finalize(args: FinalizeArgs, context: Context) -> Result<(), CliError> {
-    let finalized = args.client.connect(&context).await?.admin().finalize_cluster().await?;
-    let Finalized { level, previous } = finalized;
+    let admin = args.client.connect(&context).await?.admin();
+    let Finalized { level, previous } = admin.finalize_cluster().await?;
+    if previous < TIMESTAMP_LIMITS_LEVEL && level >= TIMESTAMP_LIMITS_LEVEL {
+        note_timestamp_limits(&admin).await;
+    }
     if context.json {
         return output::json(&FinalizedJson { level, previous });
     }
@@ -80,6 +86,24 @@ async fn finalize(args: FinalizeArgs, context: Context) -> Result<(), CliError> 
         return output::line(&format!("the cluster already has feature level {level}"));
     }
     output::line(&format!("the cluster now has feature level {level} instead of {previous}"))
+}
+
+/// Names the limits that were only stored until now.
+async fn note_timestamp_limits(admin: &Admin) {
+    let topics = match admin.list_topics().await {
+        Ok(topics) => topics,
+        Err(error) => {
+            return output::note(&format!("could not list the limits of timestamps: {error}"));
+        }
+    };
+    for topic in topics {
+        for ConfigEntry { name, value, .. } in topic.config {
+            let is_limit = value.parse().is_ok_and(|ms: i64| ms < i64::MAX);
+            if name.starts_with("message.timestamp.") && is_limit {
+                output::note(&format!("topic {} now applies {name}={value}", topic.name));
+            }
+        }
+    }
 }
 
 async fn describe(args: DescribeArgs, context: Context) -> Result<(), CliError> {

@@ -160,6 +160,11 @@ async fn create(
     let admin = client.admin();
     let existing = admin.list_topics().await?.into_iter().find(|topic| topic.name == name);
     if let Some(topic) = existing {
+        if topic.config.iter().any(|it| it.value == "LogAppendTime") {
+            return Err(CliError::Failed(format!(
+                "topic {name:?} would replace the timestamps: reset message.timestamp.type"
+            )));
+        }
         let present = topic.partitions.len();
         if present == partitions {
             return Ok(());
@@ -183,6 +188,11 @@ async fn create(
     let topic = || NewTopic::new(name).partitions(u32::try_from(partitions).unwrap_or(u32::MAX));
     let mut new = topic();
     for (key, value) in settings {
+        // These would replace or reject the timestamps of old records.
+        if key.starts_with("message.timestamp.") && value != "CreateTime" {
+            output::note(&format!("{name}: set {key}={value} after the last import"));
+            continue;
+        }
         let alone = topic().config(&key, &value).validate_only();
         match admin.create_topic(alone).await {
             Ok(_) => new = new.config(key, value),

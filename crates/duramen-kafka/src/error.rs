@@ -56,6 +56,7 @@ pub(crate) mod code {
     pub(crate) const TOPIC_AUTHORIZATION_FAILED: i16 = 29;
     pub(crate) const GROUP_AUTHORIZATION_FAILED: i16 = 30;
     pub(crate) const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
+    pub(crate) const INVALID_TIMESTAMP: i16 = 32;
     pub(crate) const UNSUPPORTED_SASL_MECHANISM: i16 = 33;
     pub(crate) const ILLEGAL_SASL_STATE: i16 = 34;
     pub(crate) const UNSUPPORTED_VERSION: i16 = 35;
@@ -128,6 +129,7 @@ pub(crate) const fn partition_code(error: &BrokerError) -> i16 {
         BrokerError::Batch(batch) => batch_code(batch),
         BrokerError::Transaction(error) => transaction_code(*error, code::REQUEST_TIMED_OUT),
         BrokerError::KeyMissing => code::INVALID_RECORD,
+        BrokerError::TimestampOutOfRange { .. } => code::INVALID_TIMESTAMP,
         BrokerError::TooLarge { .. }
         | BrokerError::EntryTooLarge { .. }
         | BrokerError::TooManyRecords { .. } => code::MESSAGE_TOO_LARGE,

@@ -46,7 +46,7 @@ pub(crate) fn of_topic(topic: &TopicDescription) -> Vec<Setting> {
             kind: match key {
                 Some(ConfigKey::CleanupPolicy) => Kind::List,
                 Some(ConfigKey::MinCleanableDirtyRatio) => Kind::Double,
-                Some(ConfigKey::CompressionType) => Kind::String,
+                Some(ConfigKey::CompressionType | ConfigKey::MessageTimestampType) => Kind::String,
                 Some(ConfigKey::MaxMessageBytes | ConfigKey::SegmentBytes) => Kind::Int,
                 _ => Kind::Long,
             },
@@ -66,7 +66,6 @@ pub(crate) fn of_topic(topic: &TopicDescription) -> Vec<Setting> {
                 InertValues::Flag | InertValues::Off(_) => Kind::Boolean,
                 InertValues::Text => Kind::List,
                 InertValues::Int | InertValues::Count => Kind::Int,
-                InertValues::Only(_) => Kind::String,
             },
             documentation: "Has no effect.",
         }

@@ -5,6 +5,7 @@
 
 mod compaction;
 mod inert;
+mod timestamps;
 mod value;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ use crate::error::ConfigError;
 pub use compaction::CompactionConfig;
 use compaction::{canonical_policy, canonical_ratio, has_policy};
 pub use inert::{INERT_KEYS, InertKey, InertValues};
+pub use timestamps::TimestampConfig;
+use timestamps::{CREATE_TIME, LOG_APPEND_TIME};
 use value::{parse_bytes, parse_millis};
 
 /// The explicit settings of a topic: keys and values in their stored form.
@@ -50,6 +53,12 @@ pub enum ConfigKey {
     MaxCompactionLagMs,
     /// `max.message.bytes`
     MaxMessageBytes,
+    /// `message.timestamp.after.max.ms`
+    MessageTimestampAfterMaxMs,
+    /// `message.timestamp.before.max.ms`
+    MessageTimestampBeforeMaxMs,
+    /// `message.timestamp.type`
+    MessageTimestampType,
     /// `min.cleanable.dirty.ratio`
     MinCleanableDirtyRatio,
     /// `min.compaction.lag.ms`
@@ -68,12 +77,15 @@ pub enum ConfigKey {
 
 impl ConfigKey {
     /// All keys, sorted by name.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 15] = [
         Self::CleanupPolicy,
         Self::CompressionType,
         Self::DeleteRetentionMs,
         Self::MaxCompactionLagMs,
         Self::MaxMessageBytes,
+        Self::MessageTimestampAfterMaxMs,
+        Self::MessageTimestampBeforeMaxMs,
+        Self::MessageTimestampType,
         Self::MinCleanableDirtyRatio,
         Self::MinCompactionLagMs,
         Self::RetentionBytes,
@@ -92,6 +104,9 @@ impl ConfigKey {
             Self::DeleteRetentionMs => "delete.retention.ms",
             Self::MaxCompactionLagMs => "max.compaction.lag.ms",
             Self::MaxMessageBytes => "max.message.bytes",
+            Self::MessageTimestampAfterMaxMs => "message.timestamp.after.max.ms",
+            Self::MessageTimestampBeforeMaxMs => "message.timestamp.before.max.ms",
+            Self::MessageTimestampType => "message.timestamp.type",
             Self::MinCleanableDirtyRatio => "min.cleanable.dirty.ratio",
             Self::MinCompactionLagMs => "min.compaction.lag.ms",
             Self::RetentionBytes => "retention.bytes",
@@ -127,6 +142,15 @@ impl ConfigKey {
             Self::MaxMessageBytes => {
                 "The maximum size of a record batch in bytes, after compression."
             }
+            Self::MessageTimestampAfterMaxMs => {
+                "Rejects records whose timestamp is further in the future, in milliseconds."
+            }
+            Self::MessageTimestampBeforeMaxMs => {
+                "Rejects records whose timestamp is further in the past, in milliseconds."
+            }
+            Self::MessageTimestampType => {
+                "CreateTime keeps the producer's timestamps. LogAppendTime sets the leader's."
+            }
             Self::RetentionBytes => {
                 "The maximum size of each partition in bytes. The oldest segments are deleted \
                  first. -1 means no limit."
@@ -153,7 +177,10 @@ impl ConfigKey {
         match self {
             Self::CleanupPolicy => "delete",
             Self::DeleteRetentionMs => "86400000",
-            Self::MaxCompactionLagMs => "9223372036854775807",
+            Self::MessageTimestampAfterMaxMs
+            | Self::MessageTimestampBeforeMaxMs
+            | Self::MaxCompactionLagMs => "9223372036854775807",
+            Self::MessageTimestampType => CREATE_TIME,
             Self::MinCleanableDirtyRatio => "0.5",
             Self::MinCompactionLagMs => "0",
             Self::CompressionType => "producer",
@@ -180,7 +207,10 @@ impl ConfigKey {
             Self::SegmentMs
             | Self::DeleteRetentionMs
             | Self::MaxCompactionLagMs
+            | Self::MessageTimestampAfterMaxMs
+            | Self::MessageTimestampBeforeMaxMs
             | Self::MinCompactionLagMs => "milliseconds or a duration such as 7d",
+            Self::MessageTimestampType => "CreateTime or LogAppendTime",
             Self::CleanupPolicy => "delete, compact or compact,delete",
             Self::MinCleanableDirtyRatio => "a number from 0 to 1",
         }
@@ -209,18 +239,22 @@ impl ConfigKey {
         let value = value.trim();
         // Java also reads integers with a plus sign or leading zeros.
         let integer = value.parse::<i64>().ok();
+        let one_of = |known: &[&str]| {
+            known.contains(&value).then(|| value.to_owned()).ok_or_else(|| self.bad(value))
+        };
         let number = match self {
             Self::CleanupPolicy => return canonical_policy(value).ok_or_else(|| self.bad(value)),
             Self::MinCleanableDirtyRatio => {
                 return canonical_ratio(value).ok_or_else(|| self.bad(value));
             }
             Self::CompressionType => {
-                let known = ["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
-                return if known.contains(&value) {
-                    Ok(value.into())
-                } else {
-                    Err(self.bad(value))
-                };
+                return one_of(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]);
+            }
+            Self::MessageTimestampType => return one_of(&[CREATE_TIME, LOG_APPEND_TIME]),
+            Self::MessageTimestampAfterMaxMs | Self::MessageTimestampBeforeMaxMs
+                if integer.is_some_and(i64::is_negative) =>
+            {
+                Some(LARGEST)
             }
             Self::RetentionBytes | Self::RetentionHoldBytes | Self::RetentionMs
                 if integer == Some(-1) || value.eq_ignore_ascii_case("unlimited") =>
@@ -235,6 +269,8 @@ impl ConfigKey {
             | Self::SegmentMs
             | Self::DeleteRetentionMs
             | Self::MaxCompactionLagMs
+            | Self::MessageTimestampAfterMaxMs
+            | Self::MessageTimestampBeforeMaxMs
             | Self::MinCompactionLagMs => parse_millis(value),
             Self::MaxMessageBytes
             | Self::RetentionBytes
@@ -324,6 +360,7 @@ pub(crate) fn needs_level_eight(settings: &Settings) -> bool {
         || number(ConfigKey::RetentionMs) == 0
         || number(ConfigKey::RetentionBytes) == 0
         || ConfigKey::CleanupPolicy.value_in(settings).is_empty()
+        || TimestampConfig::of(settings).is_append_time
 }
 
 #[cfg(test)]
@@ -406,6 +443,7 @@ mod tests {
             ("retention.ms", "0"),
             ("retention.bytes", "0"),
             ("cleanup.policy", ""),
+            ("message.timestamp.type", "LogAppendTime"),
         ] {
             assert!(needs_level_eight(&settings(&[pair])), "{pair:?}");
         }

@@ -424,9 +424,13 @@ mod tests {
     }
 
     fn cluster(nodes: u64) -> State {
+        cluster_at(FeatureLevel::NEWEST, nodes)
+    }
+
+    fn cluster_at(level: FeatureLevel, nodes: u64) -> State {
         let mut state = State::default();
         let cluster = ClusterId::from_bytes([1; 16]);
-        let form = Command::FormCluster { cluster, level: FeatureLevel::NEWEST };
+        let form = Command::FormCluster { cluster, level };
         state.apply(MetadataIndex::new(1), &form);
         for id in 1..=nodes {
             state.apply(MetadataIndex::new(1 + id), &Command::RegisterNode(node(id)));
@@ -533,7 +537,7 @@ mod tests {
 
     #[test]
     fn altering_checks_the_resulting_settings() {
-        let mut state = cluster(1);
+        let mut state = cluster_at(FeatureLevel::SEVEN, 1);
         let topic = create(&state, &named("a")).unwrap();
         state.apply(MetadataIndex::new(9), &Command::CreateTopic(topic));
         let set = Settings::from([("segment.bytes".into(), "64KiB".into())]);

@@ -10,7 +10,7 @@ use duramen_transaction::{Step, Verdict, format};
 use duramen_types::{LogIndex, Term, Timestamp};
 
 use crate::kinds;
-use crate::proposal::{Batches, ProducerRun, Proposal, Restored};
+use crate::proposal::{BatchSummary, Batches, ProducerRun, Proposal, Restored};
 use crate::replicated_log::{Partition, ReplicatedLog};
 
 /// The content of an entry that a leader appends.
@@ -24,6 +24,8 @@ pub struct NewEntry {
     pub records: u32,
     /// The largest record timestamp; [`Timestamp::MIN`] if there is none.
     pub max_timestamp: Timestamp,
+    /// The append time that the entry must get, because its records carry it.
+    pub append_time: Option<Timestamp>,
     /// How to update the state after the append.
     pub tracking: Tracking,
 }
@@ -46,12 +48,26 @@ impl NewEntry {
     #[must_use]
     pub const fn internal(kind: u8, payload: Bytes) -> Self {
         let (kind, max_timestamp) = (FrameKind::Internal(kind), Timestamp::MIN);
-        Self { kind, payload, records: 0, max_timestamp, tracking: Tracking::Frame }
+        Self {
+            kind,
+            payload,
+            records: 0,
+            append_time: None,
+            max_timestamp,
+            tracking: Tracking::Frame,
+        }
     }
 
     #[inline]
     const fn data(payload: Bytes, records: u32, tracking: Tracking) -> Self {
-        Self { kind: FrameKind::Data, payload, records, max_timestamp: Timestamp::MIN, tracking }
+        Self {
+            kind: FrameKind::Data,
+            payload,
+            records,
+            max_timestamp: Timestamp::MIN,
+            append_time: None,
+            tracking,
+        }
     }
 }
 
@@ -122,9 +138,17 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         runs: Vec<ProducerRun>,
         term: Term,
     ) -> io::Result<NewEntry> {
-        let Batches { records, max_timestamp, .. } = batches;
-        let payload = batches.stamped(self.replica.log().end_offset(), term);
+        let gets_append_time =
+            batches.summaries.first().is_some_and(BatchSummary::gets_append_time);
+        let append_time = gets_append_time.then(|| self.replica.append_time());
+        let (records, max_timestamp) =
+            (batches.records, append_time.unwrap_or(batches.max_timestamp));
+        let payload = batches.stamped(self.replica.log().end_offset(), term, append_time);
         let payload = payload.map_err(io::Error::other)?;
-        Ok(NewEntry { max_timestamp, ..NewEntry::data(payload, records, Tracking::Runs(runs)) })
+        Ok(NewEntry {
+            max_timestamp,
+            append_time,
+            ..NewEntry::data(payload, records, Tracking::Runs(runs))
+        })
     }
 }

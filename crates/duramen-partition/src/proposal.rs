@@ -6,7 +6,9 @@
 use std::fmt;
 
 use bytes::{Bytes, BytesMut};
-use duramen_record::{BatchError, BatchHeader, ProducerStamp, split_batches, stamp};
+use duramen_record::{
+    BatchError, BatchHeader, BatchTime, ProducerStamp, restamp_time, split_batches, stamp,
+};
 use duramen_transaction::Step;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
@@ -103,6 +105,7 @@ pub struct BatchSummary {
     records: u32,
     producer: Option<ProducerStamp>,
     is_transactional: bool,
+    gets_append_time: bool,
 }
 
 impl From<&BatchHeader> for BatchSummary {
@@ -113,11 +116,23 @@ impl From<&BatchHeader> for BatchSummary {
             records: header.offset_count(),
             producer: header.producer,
             is_transactional: header.attributes.is_transactional(),
+            gets_append_time: false,
         }
     }
 }
 
 impl BatchSummary {
+    /// Lets the time of the append replace the timestamps of the batch's records.
+    pub const fn use_append_time(&mut self) {
+        self.gets_append_time = true;
+    }
+
+    /// Whether [`Self::use_append_time`] was called.
+    #[must_use]
+    pub const fn gets_append_time(&self) -> bool {
+        self.gets_append_time
+    }
+
     /// Whether the batch belongs to a transaction.
     #[must_use]
     pub const fn is_transactional(&self) -> bool {
@@ -184,7 +199,12 @@ impl Batches {
 
     /// Writes offsets and the leader epoch into the batches. Copies the payload only if it is
     /// shared.
-    pub(crate) fn stamped(self, mut offset: Offset, term: Term) -> Result<Bytes, BatchError> {
+    pub(crate) fn stamped(
+        self,
+        mut offset: Offset,
+        term: Term,
+        append_time: Option<Timestamp>,
+    ) -> Result<Bytes, BatchError> {
         let mut payload =
             self.payload.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&shared[..]));
         let mut rest = &mut payload[..];
@@ -192,6 +212,9 @@ impl Batches {
             let truncated = BatchError::Truncated { needed: summary.bytes, available: rest.len() };
             let batch = rest.split_off_mut(..summary.bytes).ok_or(truncated)?;
             stamp(batch, offset, term)?;
+            if let Some(time) = append_time {
+                restamp_time(batch, BatchTime::Appended(time))?;
+            }
             offset = offset.saturating_add(u64::from(summary.records));
         }
         debug_assert!(rest.is_empty(), "a batch has no summary");

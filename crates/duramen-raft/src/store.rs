@@ -103,10 +103,11 @@ impl LogStore {
             }
             LogPayload::Stored => return Err(io::Error::other("a stored entry was proposed")),
         };
-        let NewEntry { kind, payload, records, max_timestamp, tracking } = new;
+        let NewEntry { kind, payload, records, max_timestamp, append_time, tracking } = new;
         let append = |payload| {
             let frame = self.new_frame(id, kind, payload);
-            self.append_frame(NewFrame { records, max_timestamp, ..frame })
+            let append_time = append_time.unwrap_or(frame.append_time);
+            self.append_frame(NewFrame { records, max_timestamp, append_time, ..frame })
         };
         match tracking {
             Tracking::Frame => {

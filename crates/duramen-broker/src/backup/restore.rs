@@ -264,7 +264,9 @@ impl<'a> Target<'a> {
         if !is_whole || header.attributes.is_transactional() {
             local.metadata().state().require(FeatureLevel::FIVE)?;
         }
-        if is_whole {
+        if header.attributes.is_log_append_time() {
+            local.metadata().state().require(FeatureLevel::EIGHT)?;
+        } else if is_whole {
             // The topic's limit may have been higher when the batch was produced.
             let latest = self.log.checks.check(batch.bytes(), usize::MAX).await?.max_timestamp;
             if header.stated_max_timestamp().is_some_and(|stated| stated != latest) {
@@ -274,14 +276,14 @@ impl<'a> Target<'a> {
         }
         // The backup also has an empty batch for each marker and each aborted batch.
         if header.record_count == 0 && header.attributes.compression()? == Compression::None {
-            return check_compacted(batch);
+            return check_changed(batch);
         }
         let batch = batch.clone();
         self.log
             .opening_reads
             .reserve()
             .await
-            .run("batch-check", move || check_compacted(&batch))
+            .run("batch-check", move || check_changed(&batch))
             .await
     }
 
@@ -325,14 +327,13 @@ impl<'a> Target<'a> {
     }
 }
 
-/// Checks a batch from which compaction has removed records. Returns their largest timestamp.
-fn check_compacted(batch: &Batch) -> Result<Timestamp, BrokerError> {
+/// Checks a batch that a node has compacted or given its time. Returns its largest timestamp.
+fn check_changed(batch: &Batch) -> Result<Timestamp, BrokerError> {
     let (records, attributes) = (batch.header().offset_count(), batch.header().attributes);
     if records > limits::BATCH_RECORDS_MAX {
         return Err(BrokerError::TooManyRecords { records });
     }
-    if attributes.is_control() || attributes.is_log_append_time() || attributes.has_delete_horizon()
-    {
+    if attributes.is_control() || attributes.has_delete_horizon() {
         return Err(BrokerError::invalid("batches", "must have the flags of produced batches"));
     }
     batch.view().validate()?;

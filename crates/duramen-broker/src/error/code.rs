@@ -37,9 +37,10 @@ impl BrokerError {
             | Self::UnissuedProducer { .. }
             | Self::MetadataUnavailable { .. } => ErrorCode::Unavailable,
             Self::ShuttingDown => ErrorCode::ShuttingDown,
-            Self::InvalidRequest { .. } | Self::EntryTooLarge { .. } | Self::KeyMissing => {
-                ErrorCode::InvalidRequest
-            }
+            Self::InvalidRequest { .. }
+            | Self::EntryTooLarge { .. }
+            | Self::KeyMissing
+            | Self::TimestampOutOfRange { .. } => ErrorCode::InvalidRequest,
             Self::UnknownTopic { .. } => ErrorCode::UnknownTopic,
             Self::TopicReplaced { .. } => ErrorCode::UnknownTopicId,
             Self::UnknownPartition { .. } => ErrorCode::UnknownPartition,

@@ -43,7 +43,7 @@ impl Log {
             return self.produce(&session.self_metered(), request).await;
         }
         let checked = self.checks.check(&batches, found.batch_bytes_max()).await?;
-        checked.check_keys(&found.topic)?;
+        checked.check_for(local, &found.topic)?;
         if let Some(run) = checked.producer {
             local.metadata().check_issued(run.producer).await?;
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_boxed::boxed;
+use duramen_metadata::TimestampConfig;
 use duramen_raft::{BatchSummary, RaftGroup};
 use duramen_record::{BatchBuilder, Compression, HeaderRef, PlainRecord, ProducerStamp, RecordRef};
 use duramen_transaction::{Transaction, TransactionError, TransactionalId};
@@ -72,9 +73,16 @@ pub struct Queued {
     bytes: usize,
     records: u32,
     latencies: Arc<Latencies>,
+    gets_append_time: bool,
 }
 
 impl Queued {
+    /// Whether the records get [`Produced::append_time`] as their timestamp.
+    #[must_use]
+    pub const fn gets_append_time(&self) -> bool {
+        self.gets_append_time
+    }
+
     pub(crate) fn with_timeout(self, started: tokio::time::Instant, timeout: Duration) -> Self {
         Self { started, timeout: effective_timeout(timeout), ..self }
     }
@@ -143,10 +151,14 @@ impl Log {
         let bytes_max = if source == Source::Client { found.batch_bytes_max() } else { usize::MAX };
         let checked = self.checks.check(&batches, bytes_max).await?;
         if source == Source::Client {
-            checked.check_keys(&found.topic)?;
+            checked.check_for(local, &found.topic)?;
         }
-        let Checked { summaries, records, max_timestamp, producer, corrected, .. } = checked;
+        let Checked { mut summaries, records, max_timestamp, producer, corrected, .. } = checked;
         let batches = corrected.unwrap_or(batches);
+        let gets_append_time = TimestampConfig::of(&found.topic.settings).is_append_time;
+        if gets_append_time {
+            summaries.iter_mut().for_each(BatchSummary::use_append_time);
+        }
         if let Some(run) = producer {
             local.metadata().check_issued(run.producer).await?;
         }
@@ -159,7 +171,7 @@ impl Log {
         WriteQueue::of(&handle).traffic.add_produced(records, bytes);
         let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
         let latencies = Arc::clone(&self.latencies);
-        Ok(Queued { answer, timeout, started, bytes, records, latencies })
+        Ok(Queued { answer, timeout, started, bytes, records, latencies, gets_append_time })
     }
 }
 

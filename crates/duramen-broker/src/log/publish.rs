@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Log;
 use super::produce::build;
-use super::produce::checks::Checks;
+use super::produce::checks::{Checks, check_timestamps};
 use crate::access::authorize::{Caller, Operation};
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
@@ -59,6 +59,9 @@ impl Log {
         let local = self.gate.local()?;
         local.metadata().state().require(FeatureLevel::TWO)?;
         check_records(&self.checks, &topic, &records).await?;
+        // The others get the node's time.
+        let given = records.iter().map(|it| it.timestamp).filter(|it| *it != Timestamp::EPOCH);
+        check_timestamps(local, &topic, given)?;
         let any = PartitionId::new(u32::try_from(local.env.random.next_u64() >> 32).unwrap_or(0));
         let mut parts: BTreeMap<_, (Vec<usize>, Vec<PlainRecord>)> = BTreeMap::new();
         for (index, record) in records.into_iter().enumerate() {

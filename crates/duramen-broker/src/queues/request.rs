@@ -47,7 +47,7 @@ impl Queues {
             .checks
             .check(&batch, topic.config().max_message_bytes as usize)
             .await?
-            .check_keys(&topic)?;
+            .check_for(local, &topic)?;
 
         let (sender, reply) = oneshot::channel();
         lock(&self.shared.requests).insert(id, (topic.id, sender));

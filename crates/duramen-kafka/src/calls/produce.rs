@@ -147,17 +147,23 @@ async fn finish(started: Started, side: Side) -> ProduceResponse {
     let mut leaders = BTreeMap::new();
     for (mut topic, queued) in started {
         let stored = queued.into_iter().map(|(index, queued)| async move {
+            let gets_append_time = queued.as_ref().is_ok_and(Queued::gets_append_time);
             let stored = match queued {
                 Ok(queued) => queued.answer().await.map_err(Failure::Broker),
                 Err(failure) => Err(failure),
             };
-            (index, stored)
+            (index, stored, gets_append_time)
         });
-        for (index, stored) in join_all(stored).await {
+        for (index, stored, gets_append_time) in join_all(stored).await {
             if let Err(Failure::Broker(error)) = &stored {
                 leaders.extend(leader_of(error).map(|(node, _)| (node.id, endpoint(node, side))));
             }
-            topic.partition_responses.push(partition(index, topic.topic_id, stored));
+            topic.partition_responses.push(partition(
+                index,
+                topic.topic_id,
+                stored,
+                gets_append_time,
+            ));
         }
         answer.responses.push(topic);
     }
@@ -169,11 +175,18 @@ fn partition(
     index: i32,
     topic_id: TopicId,
     stored: Result<Produced, Failure>,
+    gets_append_time: bool,
 ) -> PartitionProduceResponse {
     let answer = PartitionProduceResponse { index, base_offset: -1, ..Default::default() };
     match stored {
         Ok(produced) => PartitionProduceResponse {
             base_offset: signed(produced.base_offset.get()),
+            // The time of a repeated batch is unknown if the batch has been deleted.
+            log_append_time_ms: if gets_append_time {
+                produced.append_time.as_millis().max(-1)
+            } else {
+                -1
+            },
             log_start_offset: signed(produced.log_start_offset.get()),
             ..answer
         },
@@ -260,7 +273,7 @@ mod tests {
 
     #[test]
     fn only_forgotten_producers_continue_with_a_new_epoch() {
-        let answer = |error| partition(0, TopicId::NIL, Err(Failure::Broker(error)));
+        let answer = |error| partition(0, TopicId::NIL, Err(Failure::Broker(error)), false);
         let forgotten = answer(BrokerError::UnknownProducer);
         assert_eq!((forgotten.error_code, forgotten.log_start_offset), (59, 0));
         let retries = answer(BrokerError::TooManyProducers);

@@ -95,7 +95,8 @@ mod tests {
         assert_eq!(of("delete"), Some((false, true)));
         assert_eq!(of("compact,compact"), Some((true, false)));
         assert_eq!(of("delete, compact"), Some((true, true)));
-        assert_eq!([of(""), of("compact,"), of("compress")], [None; 3]);
+        assert_eq!(of(""), Some((false, false)));
+        assert_eq!([of("compact,"), of("compress")], [None; 2]);
         assert_eq!(CompactionConfig::of(&Settings::new()), None);
     }
 

@@ -30,18 +30,16 @@ pub enum InertValues {
     Text,
     /// Only `false`, for this reason.
     Off(&'static str),
-    /// One of these values. Others would change the topic's behavior.
-    Only(&'static [&'static str]),
 }
 
 const fn key(name: &'static str, default_value: &'static str, values: InertValues) -> InertKey {
     InertKey { name, default_value, values }
 }
 
-use InertValues::{Count, Flag, Int, Number, Off, Only, Text};
+use InertValues::{Count, Flag, Int, Number, Off, Text};
 
 /// All settings without an effect, sorted by name.
-pub const INERT_KEYS: [InertKey; 23] = [
+pub const INERT_KEYS: [InertKey; 20] = [
     key("compression.gzip.level", "-1", Int),
     key("compression.lz4.level", "9", Int),
     key("compression.zstd.level", "3", Int),
@@ -54,9 +52,6 @@ pub const INERT_KEYS: [InertKey; 23] = [
     key("local.retention.bytes", "-2", Number),
     key("local.retention.ms", "-2", Number),
     key("message.downconversion.enable", "true", Flag),
-    key("message.timestamp.after.max.ms", "9223372036854775807", Number),
-    key("message.timestamp.before.max.ms", "9223372036854775807", Number),
-    key("message.timestamp.type", "CreateTime", Only(&["CreateTime"])),
     // Acknowledged records are always on a majority of the replicas, such as two of three.
     key("min.insync.replicas", "1", Count),
     key("preallocate", "false", Flag),
@@ -94,7 +89,6 @@ impl InertKey {
             Flag => flag.map(|it| it.to_string()),
             Off(_) => flag.filter(|it| !it).map(|it| it.to_string()),
             Text => Some(value.to_owned()),
-            Only(values) => values.contains(&value).then(|| value.to_owned()),
         };
         if let Some(stored) = stored.filter(|_| is_short) {
             return Ok(stored);
@@ -112,7 +106,6 @@ impl InertKey {
             Off(reason) => format!("false, because {reason}"),
             Flag => "true or false".into(),
             Text => format!("at most {INERT_VALUE_BYTES_MAX} bytes of text"),
-            Only(values) => format!("{} (no other value is supported)", values.join(" or ")),
         }
     }
 }

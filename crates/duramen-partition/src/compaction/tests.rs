@@ -199,7 +199,7 @@ impl World {
             records: batches.records,
             append_time: Timestamp::EPOCH,
             max_timestamp: batches.max_timestamp,
-            payload: batches.stamped(log.end_offset(), term).unwrap(),
+            payload: batches.stamped(log.end_offset(), term, None).unwrap(),
         };
         let header = log.append(std::slice::from_ref(&frame)).unwrap()[0];
         log.sync().unwrap();

@@ -39,9 +39,10 @@ impl Gathering {
         let bytes = self.bytes.saturating_add(item.bytes);
         // The end of a transaction can make the log reject an entry. Producers without sequence
         // numbers must not be affected, because their retries would be stored out of order.
-        let fits = self.items.first().is_none_or(|first| {
-            bytes <= limits::ENTRY_BYTES && is_transactional(first) == is_transactional(&item)
-        });
+        let fits = self
+            .items
+            .first()
+            .is_none_or(|first| bytes <= limits::ENTRY_BYTES && kind(first) == kind(&item));
         match self.records.checked_add(item.records) {
             Some(records) if fits => {
                 (self.bytes, self.records) = (bytes, records);
@@ -68,9 +69,13 @@ impl Gathering {
     }
 }
 
-/// Either all batches of a request are transactional, or none.
-fn is_transactional(item: &ProduceItem) -> bool {
-    item.summaries.first().is_some_and(BatchSummary::is_transactional)
+/// What all batches of an entry must agree on. Those of a request always do.
+fn kind(item: &ProduceItem) -> (bool, bool) {
+    let first = item.summaries.first();
+    (
+        first.is_some_and(BatchSummary::is_transactional),
+        first.is_some_and(BatchSummary::gets_append_time),
+    )
 }
 
 /// Takes the batches of an entry as one buffer. A single large request is not copied: usually

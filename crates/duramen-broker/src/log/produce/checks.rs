@@ -9,14 +9,15 @@ use std::cell::RefCell;
 
 use bytes::{Bytes, BytesMut};
 use duramen_env::Tasks;
-use duramen_metadata::Topic;
+use duramen_metadata::{TimestampConfig, Topic};
 use duramen_raft::{BatchId, BatchSummary};
 use duramen_record::{
-    Batch, BatchError, BatchHeader, BatchTime, Compression, Decoders, Opened, restamp_time,
-    split_batches,
+    Batch, BatchError, BatchHeader, BatchTime, Compression, Decoders, NO_TIMESTAMP, Opened,
+    restamp_time, split_batches,
 };
-use duramen_types::Timestamp;
+use duramen_types::{FeatureLevel, Timestamp};
 
+use crate::access::serving_node::ServingNode;
 use crate::compute::ComputeSlots;
 use crate::error::BrokerError;
 use crate::limits;
@@ -34,6 +35,7 @@ pub(crate) struct Checked {
     pub(crate) records: u32,
     /// Largest timestamp of the records.
     pub(crate) max_timestamp: Timestamp,
+    min_timestamp: Timestamp,
     /// The producer and the sequence numbers of all batches, if they are idempotent.
     pub(crate) producer: Option<BatchId>,
     /// Whether a record has no key.
@@ -151,7 +153,42 @@ fn check_batch(
     }
 }
 
+/// Rejects timestamps that are further from the node's time than a topic allows.
+pub(crate) fn check_timestamps(
+    local: &ServingNode,
+    topic: &Topic,
+    timestamps: impl IntoIterator<Item = Timestamp>,
+) -> Result<(), BrokerError> {
+    let config = TimestampConfig::of(&topic.settings);
+    // Older nodes store the limits, but do not apply them.
+    if !config.has_limits() || local.metadata().level() < FeatureLevel::EIGHT {
+        return Ok(());
+    }
+    let now = local.host.time().now();
+    for timestamp in timestamps.into_iter().filter(|it| *it != NO_TIMESTAMP) {
+        if let Some((key, limit_ms)) = config.exceeded(timestamp, now) {
+            return Err(BrokerError::TimestampOutOfRange {
+                timestamp_ms: timestamp.as_millis(),
+                key: key.name(),
+                limit_ms,
+            });
+        }
+    }
+    Ok(())
+}
+
 impl Checked {
+    /// Checks what a topic requires of a client's records.
+    pub(crate) fn check_for(&self, local: &ServingNode, topic: &Topic) -> Result<(), BrokerError> {
+        self.check_keys(topic)?;
+        // If no record has a timestamp, there is no smallest one.
+        check_timestamps(
+            local,
+            topic,
+            [self.min_timestamp.min(self.max_timestamp), self.max_timestamp],
+        )
+    }
+
     /// Rejects a client's records without keys if the topic is compacted.
     pub(crate) fn check_keys(&self, topic: &Topic) -> Result<(), BrokerError> {
         if self.has_null_key && topic.compaction().is_some() {
@@ -164,7 +201,7 @@ impl Checked {
     fn with(
         before: Option<Self>,
         batch: &BatchHeader,
-        Opened { max_timestamp, has_null_key, .. }: Opened,
+        Opened { max_timestamp, min_timestamp, has_null_key, .. }: Opened,
     ) -> Result<Self, BrokerError> {
         let records = batch.record_count;
         let summary = BatchSummary::from(batch);
@@ -174,6 +211,7 @@ impl Checked {
                 summaries: vec![summary],
                 records,
                 max_timestamp,
+                min_timestamp,
                 producer,
                 has_null_key,
                 corrected: None,
@@ -184,6 +222,7 @@ impl Checked {
         all.records = records
             .ok_or_else(|| BrokerError::invalid("batches", "must have under 2^32 records"))?;
         all.max_timestamp = all.max_timestamp.max(max_timestamp);
+        all.min_timestamp = all.min_timestamp.min(min_timestamp);
         all.has_null_key |= has_null_key;
         let continues = match (&mut all.producer, producer) {
             (None, None) => true,
