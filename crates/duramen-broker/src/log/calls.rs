@@ -133,6 +133,12 @@ impl OffsetReader {
         self.0.locate(position).await
     }
 
+    /// Returns the epoch in which a record was written, if it is stored.
+    #[boxed]
+    pub async fn epoch_at(&self, offset: Offset) -> Option<Term> {
+        self.0.group().appended_at(offset).await.map(|(term, _)| term)
+    }
+
     /// Like [`Reader::check_epoch`].
     ///
     /// # Errors

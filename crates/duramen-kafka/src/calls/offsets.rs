@@ -45,12 +45,14 @@ async fn list_offset(
     let partition_index = asked.partition_index;
     let answer = ListOffsetsPartitionResponse { partition_index, ..Default::default() };
     let position = match asked.timestamp {
-        LATEST => Position::Last(0),
+        LATEST | LATEST_TIERED => Position::Last(0),
         EARLIEST | EARLIEST_LOCAL => Position::First,
         MAX_TIMESTAMP => Position::LatestTimestamp,
-        LATEST_TIERED => return answer,
         timestamp if timestamp < 0 => {
-            return ListOffsetsPartitionResponse { error_code: code::INVALID_REQUEST, ..answer };
+            return ListOffsetsPartitionResponse {
+                error_code: code::UNSUPPORTED_VERSION,
+                ..answer
+            };
         }
         timestamp => Position::Timestamp(Timestamp::from_millis(timestamp)),
     };
@@ -58,9 +60,17 @@ async fn list_offset(
     let listed = async {
         faults::refuse(context, Call::ListOffsets)?;
         let reader = open(context, topic, partition_index, asked.current_leader_epoch).await?;
-        reader.with_isolation(isolation(isolation_level)).locate(position).await
+        let reader = reader.with_isolation(isolation(isolation_level));
+        let mut listed = reader.locate(position).await?;
+        // Clients order positions by their epochs, so an old record must not get the current one.
+        if let Some(epoch) = reader.epoch_at(listed.offset).await {
+            listed.leader_epoch = epoch;
+        }
+        Ok::<_, BrokerError>(listed)
     };
     match listed.await {
+        // No record is in a remote store.
+        Ok(_) if asked.timestamp == LATEST_TIERED => answer,
         // There is no record with this timestamp or a later one.
         Ok(ListedOffset { timestamp: None, .. }) if is_by_time => answer,
         Ok(listed) => ListOffsetsPartitionResponse {
