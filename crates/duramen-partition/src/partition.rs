@@ -119,6 +119,12 @@ impl<R: ReplicatedLog> Partition<'_, R> {
         Ok(self.replica.log().read(header.index, header.index.next(), 0)?.pop())
     }
 
+    /// Returns the index of the entry with an offset, if it is stored. Blocks while it reads the disk.
+    #[must_use]
+    pub fn index_of(&self, offset: Offset) -> Option<LogIndex> {
+        self.replica.log().frame_for_offset(offset).ok().flatten().map(|header| header.index)
+    }
+
     /// Returns the term and the append time of the record at an offset, if it is still stored. May
     /// read the disk.
     pub async fn appended_at(&self, offset: Offset) -> Option<(Term, Timestamp)> {

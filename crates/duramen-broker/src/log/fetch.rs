@@ -256,13 +256,9 @@ impl Reader {
             Position::First => progress.log_start_offset,
             Position::Last(count) => end.saturating_sub(count).max(progress.log_start_offset),
             Position::Timestamp(_) | Position::LatestTimestamp => {
-                let time = match position {
-                    Position::Timestamp(time) => Some(time),
-                    _ => self.latest_timestamp(),
-                };
-                let found = match time {
-                    Some(time) => self.find(time, progress).await?,
-                    None => None,
+                let found = match position {
+                    Position::Timestamp(time) => self.find(time, progress).await?,
+                    _ => self.find_latest(progress).await?,
                 };
                 let found =
                     found.filter(|(offset, _)| *offset < end || end == progress.high_watermark);
@@ -286,6 +282,29 @@ impl Reader {
         latest.filter(|time| *time > Timestamp::MIN)
     }
 
+    /// Finds the first record with the largest timestamp.
+    async fn find_latest(
+        &self,
+        progress: Progress,
+    ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
+        let Some(mut above) = self.latest_timestamp() else { return Ok(None) };
+        if let Some(found) = self.find(above, progress).await? {
+            return Ok(Some(found));
+        }
+        // The segments also count records that are deleted or not committed yet.
+        let mut best = self.find(Timestamp::EPOCH, progress).await?;
+        while let Some((_, time)) = best
+            && above.millis_since(time) > 1
+        {
+            let middle = Timestamp::from_millis(time.as_millis().midpoint(above.as_millis()));
+            match self.find(middle, progress).await? {
+                None => above = middle,
+                found => best = found,
+            }
+        }
+        Ok(best)
+    }
+
     /// Finds the first record with a timestamp or a later one. Returns its offset and timestamp.
     async fn find(
         &self,
@@ -293,6 +312,9 @@ impl Reader {
         progress: Progress,
     ) -> Result<Option<(Offset, Timestamp)>, BrokerError> {
         let (group, begin) = (Arc::clone(self.group()), progress.log_start_offset);
+        if begin >= progress.high_watermark {
+            return Ok(None);
+        }
         let search = move || timestamp::search(&group, time, begin);
         let slot = self.timestamp_searches.reserve().await;
         slot.run("find-timestamp", search).await.map_err(|error| self.storage(&error))?

@@ -38,6 +38,12 @@ impl RaftGroup {
         self.partition().find_timestamp(time, from)
     }
 
+    /// See [`Partition::index_of`].
+    #[must_use]
+    pub fn index_of(&self, offset: Offset) -> Option<LogIndex> {
+        self.partition().index_of(offset)
+    }
+
     /// See [`Partition::appended_at`].
     pub async fn appended_at(&self, offset: Offset) -> Option<(Term, Timestamp)> {
         self.partition().appended_at(offset).await

@@ -15,13 +15,14 @@ type Found = Result<Option<(Offset, Timestamp)>, BrokerError>;
 /// Searches the log for a timestamp. Compaction may have removed the record that the log's index
 /// points to. The search then continues for a limited distance, and may end at a removed record.
 pub(super) fn search(group: &RaftGroup, time: Timestamp, begin: Offset) -> Result<Found, LogError> {
-    let mut from = LogIndex::ZERO;
+    // Records that a client has deleted stay in the log until their segment is removed.
+    let mut from = group.index_of(begin).unwrap_or(LogIndex::ZERO);
     let mut entries_left = limits::TIMESTAMP_SEARCH_ENTRIES_MAX;
     while let Some(frame) = group.find_timestamp(time, from)? {
         let base_offset = frame.header.base_offset;
         entries_left -= 1;
         match first_record_since(frame.payload, time, begin) {
-            Ok(None) if base_offset >= begin && entries_left > 0 => from = frame.header.end_index(),
+            Ok(None) if entries_left > 0 => from = frame.header.end_index(),
             Ok(None) => return Ok(Ok(Some((base_offset.max(begin), time)))),
             found => return Ok(found),
         }
