@@ -4,7 +4,7 @@
 //! and retention removes their segments later.
 
 use duramen_boxed::boxed;
-use duramen_metadata::{Command, Outcome};
+use duramen_metadata::{Command, ConfigKey, Outcome};
 use duramen_types::{Offset, TopicPartition};
 
 use super::Log;
@@ -14,6 +14,21 @@ use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 
 impl Log {
+    /// Whether the `cleanup.policy` of a partition that this node leads allows deletions.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also if the caller may not delete its records.
+    #[boxed]
+    pub async fn allows_deletion(
+        &self,
+        session: &Session,
+        name: &PartitionName,
+    ) -> Result<bool, BrokerError> {
+        let reader = self.open_reader(session, Operation::Delete, name).await?;
+        let topic = self.gate.local()?.find_topic("", reader.topic_id())?;
+        Ok(ConfigKey::CleanupPolicy.value_in(&topic.settings) != "compact")
+    }
+
     /// Deletes the records of a partition before an offset, or all of them. This node must be the
     /// leader. Returns the first remaining offset.
     ///

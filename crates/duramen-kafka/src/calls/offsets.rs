@@ -154,14 +154,14 @@ pub(super) async fn delete_records(
     for DeleteRecordsTopic { name, partitions: asked } in request.topics {
         let mut partitions = Vec::with_capacity(asked.len());
         for DeleteRecordsPartition { partition_index, offset } in asked {
-            let (session, partition) = (context.session(), partition_name(&name, partition_index));
+            let partition = partition_name(&name, partition_index);
             // -1 stands for the high watermark.
             let before = match offset {
                 -1 => None,
                 offset => Some(Offset::new(u64::try_from(offset).unwrap_or(u64::MAX))),
             };
-            let deleted = context.broker.log().delete_records(&session, &partition, before).await;
-            let error_code = deleted.as_ref().err().map_or(code::NONE, partition_code);
+            let deleted = delete_before(context, &partition, before).await;
+            let error_code = deleted.err().unwrap_or(code::NONE);
             let low_watermark = deleted.map_or(-1, |first| signed(first.get()));
             let result =
                 DeleteRecordsPartitionResult { partition_index, low_watermark, error_code };
@@ -170,4 +170,17 @@ pub(super) async fn delete_records(
         topics.push(DeleteRecordsTopicResult { name, partitions });
     }
     DeleteRecordsResponse { topics, ..Default::default() }
+}
+
+/// Refuses a compacted topic, so that a tool's button for emptying topics erases no state.
+async fn delete_before(
+    context: &Context,
+    partition: &PartitionName,
+    before: Option<Offset>,
+) -> Result<Offset, i16> {
+    let (log, session) = (context.broker.log(), context.session());
+    if !log.allows_deletion(&session, partition).await.map_err(|it| partition_code(&it))? {
+        return Err(code::POLICY_VIOLATION);
+    }
+    log.delete_records(&session, partition, before).await.map_err(|it| partition_code(&it))
 }
