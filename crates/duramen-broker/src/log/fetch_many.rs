@@ -154,7 +154,7 @@ impl<'a> Cursor<'a> {
 /// Reads at each cursor and advances it. Also returns the total size in bytes.
 async fn read_parts(
     cursors: &mut [Cursor<'_>],
-    bytes_max: u64,
+    mut bytes_max: u64,
     account: &Account,
     skip_bytes: &mut u64,
 ) -> (Vec<Result<Fetched, BrokerError>>, u64) {
@@ -165,6 +165,17 @@ async fn read_parts(
             cursor.reader.read_records(cursor.offset, left, account, total == 0, skip_bytes).await;
         if let Ok(part) = &part {
             let bytes = part.batches.iter().map(Bytes::len).sum::<usize>() as u64;
+            // Only the first batch of a response may exceed a limit.
+            if total > 0 && bytes > left {
+                // Otherwise, every further partition could also be read in vain.
+                bytes_max = bytes_max.saturating_sub(bytes);
+                parts.push(Ok(cursor.reader.fetched(
+                    cursor.offset,
+                    cursor.reader.progress(),
+                    None,
+                )));
+                continue;
+            }
             cursor.offset = part.next_offset;
             cursor.bytes_left = cursor.bytes_left.saturating_sub(bytes);
             total += bytes;
