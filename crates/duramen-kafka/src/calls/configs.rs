@@ -1,10 +1,11 @@
 //! `DescribeConfigs`, `AlterConfigs` and `IncrementalAlterConfigs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_auth::{Operation, Resource};
 use duramen_broker::{BrokerError, TopicDescription};
 use duramen_metadata::TopicEdit;
+use duramen_types::label;
 
 use super::{distinct, node_id, share};
 use crate::address::address_of;
@@ -94,7 +95,8 @@ pub(super) async fn describe_configs(
         };
         results.push(match found {
             Ok(mut found) => {
-                if let Some(keys) = &resource.configuration_keys {
+                if let Some(keys) = resource.configuration_keys.as_ref().filter(|it| !it.is_empty())
+                {
                     found.retain(|setting| keys.iter().any(|key| key == setting.name));
                 }
                 let (synonyms, documentation) =
@@ -224,7 +226,10 @@ async fn alter(
         }
         let found = context.broker.topics().topic_settings(&session, name);
         let topic = found.map_err(|error| failure(&error))?;
-        let (set, unset) = plan(&settings::of_topic(&topic))?;
+        let known = settings::of_topic(&topic);
+        let (set, mut unset) = plan(&known)?;
+        // MirrorMaker deletes every key that has its default in the source's version of Kafka.
+        unset.retain(|key| label::is_label(key) || known.iter().any(|it| it.name == key));
         let edit = TopicEdit { name: name.to_owned(), set, unset, replication_factor: 0 };
         let altered = context.broker.topics().alter_topic(&session, &edit, validate_only).await;
         altered.map(drop).map_err(|error| failure(&error))
@@ -285,6 +290,9 @@ pub(super) async fn incremental_alter_configs(
 fn plan_increments(configs: Vec<IncrementalConfig>, now: &[Setting]) -> Result<Changes, Failure> {
     let (mut set, mut unset) = (BTreeMap::new(), Vec::new());
     for IncrementalConfig { name, config_operation, value } in configs {
+        if value.is_none() && config_operation != RESET {
+            return Err((code::INVALID_REQUEST, "only a deletion may lack a value".to_owned()));
+        }
         let value = value.unwrap_or_default();
         let current = now.iter().find(|setting| setting.name == name);
         match (config_operation, current) {
@@ -294,9 +302,11 @@ fn plan_increments(configs: Vec<IncrementalConfig>, now: &[Setting]) -> Result<C
                 let mut items: Vec<&str> =
                     current.value.split(',').filter(|item| !item.is_empty()).collect();
                 let given: Vec<&str> = value.split(',').collect();
-                items.retain(|item| !given.contains(item));
                 if config_operation == APPEND {
-                    items.extend(given);
+                    items = distinct([items, given].concat(), |it| *it);
+                } else {
+                    let given = BTreeSet::from_iter(given);
+                    items.retain(|item| !given.contains(item));
                 }
                 set.insert(name, items.join(","));
             }
