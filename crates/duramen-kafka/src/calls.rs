@@ -85,6 +85,7 @@ pub(crate) fn answer<'a>(
         Api::DeleteAcls => call!(acls::delete_acls),
         Api::DescribeConfigs => call!(configs::describe_configs),
         Api::AlterConfigs => call!(configs::alter_configs),
+        Api::AlterReplicaLogDirs => call!(cluster::alter_replica_log_dirs),
         Api::DescribeLogDirs => call!(cluster::describe_log_dirs),
         Api::CreatePartitions => call!(topics::create_partitions),
         Api::DeleteGroups => call!(groups::delete_groups),

@@ -78,6 +78,7 @@ pub(crate) mod code {
     pub(crate) const SECURITY_DISABLED: i16 = 54;
     pub(crate) const OPERATION_NOT_ATTEMPTED: i16 = 55;
     pub(crate) const KAFKA_STORAGE_ERROR: i16 = 56;
+    pub(crate) const LOG_DIR_NOT_FOUND: i16 = 57;
     pub(crate) const SASL_AUTHENTICATION_FAILED: i16 = 58;
     pub(crate) const UNKNOWN_PRODUCER_ID: i16 = 59;
     pub(crate) const REASSIGNMENT_IN_PROGRESS: i16 = 60;

@@ -52,6 +52,7 @@ requests! {
     DeleteAcls: DeleteAclsRequest,
     DescribeConfigs: DescribeConfigsRequest,
     AlterConfigs: AlterConfigsRequest,
+    AlterReplicaLogDirs: AlterReplicaLogDirsRequest,
     DescribeLogDirs: DescribeLogDirsRequest,
     SaslAuthenticate: SaslAuthenticateRequest,
     CreatePartitions: CreatePartitionsRequest,

@@ -79,7 +79,7 @@ impl Transactions {
         Ok(found)
     }
 
-    /// Returns the producers of a partition that this node leads.
+    /// Returns the producers of this node's replica of a partition.
     ///
     /// # Errors
     /// [`BrokerError`].
@@ -89,7 +89,12 @@ impl Transactions {
         session: &Session,
         name: &PartitionName,
     ) -> Result<Vec<ProducerState>, BrokerError> {
-        Ok(self.log.open_reader(session, Operation::Read, name).await?.group().producers())
+        let local = self.gate.admit_user(session)?;
+        local.metadata().wait_for(name.metadata_index).await?;
+        local.authorize_topic(session, Operation::Read, &name.topic, name.topic_id)?;
+        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
+        let replica = local.replicas.get(found.id).map_or_else(|| local.led(&found), Ok)?;
+        Ok(replica.group.producers())
     }
 
     /// Returns the unfinished transactions of the cluster that the caller may describe, the oldest

@@ -82,11 +82,38 @@ pub(super) async fn describe_log_dirs(
     }
     let topic = |(name, partitions)| DescribeLogDirsTopic { name, partitions };
     let result = DescribeLogDirsResult {
-        log_dir: "data".to_owned(),
+        log_dir: LOG_DIR.to_owned(),
         topics: topics.into_iter().map(topic).collect(),
         ..Default::default()
     };
     DescribeLogDirsResponse { results: vec![result], ..Default::default() }
+}
+
+/// The name of a node's only directory.
+const LOG_DIR: &str = "data";
+
+/// Confirms a node's only directory. The plans with which Kafka's tool undoes a move name it.
+pub(super) async fn alter_replica_log_dirs(
+    context: &Context,
+    _: &RequestHeader,
+    request: AlterReplicaLogDirsRequest,
+) -> AlterReplicaLogDirsResponse {
+    let allowed = context.authorize(Operation::Alter, Resource::Cluster);
+    let mut results = Vec::new();
+    for AlterReplicaLogDir { path, topics } in request.dirs {
+        let error_code = match &allowed {
+            Err(error) => admin_code(error),
+            Ok(()) if path == LOG_DIR => code::NONE,
+            Ok(()) => code::LOG_DIR_NOT_FOUND,
+        };
+        let partition =
+            |partition_index| AlterReplicaLogDirPartitionResult { partition_index, error_code };
+        results.extend(topics.into_iter().map(|it| AlterReplicaLogDirTopicResult {
+            topic_name: it.name,
+            partitions: it.partitions.into_iter().map(partition).collect(),
+        }));
+    }
+    AlterReplicaLogDirsResponse { results, ..Default::default() }
 }
 
 /// The election of a replica that may have lost records. Duramen does not support it.

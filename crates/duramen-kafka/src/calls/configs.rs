@@ -267,7 +267,7 @@ pub(super) async fn incremental_alter_configs(
 ) -> IncrementalAlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
     for IncrementalResource { resource_type, resource_name, configs } in request.resources {
-        if resource_type == NODE && configs.iter().all(|it| it.config_operation == RESET) {
+        if resource_type == NODE && configs.iter().all(is_ignored_for_a_node) {
             // A node's settings cannot be changed, so there is nothing to reset. Tools that move
             // partitions reset settings that they have never set.
             let (error_code, error_message) =
@@ -319,6 +319,16 @@ fn plan_increments(configs: Vec<IncrementalConfig>, now: &[Setting]) -> Result<C
         }
     }
     Ok((set, unset))
+}
+
+/// Kafka's tool for moving partitions sets throttles, and resets them afterwards. They have no effect.
+fn is_ignored_for_a_node(config: &IncrementalConfig) -> bool {
+    const THROTTLES: [&str; 3] = [
+        "leader.replication.throttled.rate",
+        "follower.replication.throttled.rate",
+        "replica.alter.log.dirs.io.max.bytes.per.second",
+    ];
+    config.config_operation == RESET || THROTTLES.contains(&&*config.name)
 }
 
 #[cfg(test)]

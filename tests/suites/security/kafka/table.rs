@@ -125,8 +125,11 @@ fn cluster() -> Vec<Case> {
         topic_partitions?[topic = text("orders"), partitions = vec![0]]);
     let cancel = request!(AlterPartitionReassignmentsRequest:
         topics[name = text("orders"), partitions[replicas = None]]);
+    let place = request!(AlterReplicaLogDirsRequest:
+        dirs[path = text("data"), topics[name = text("orders"), partitions = vec![0]]]);
     vec![
         case(1, &[], DescribeClusterRequest::default()),
+        case(2, &[(Alter, Cluster)], place),
         case(4, &[(Describe, Cluster)], DescribeLogDirsRequest::default()),
         case(0, &[(Alter, Cluster)], elect.clone()).answers(84),
         case(2, &[(Alter, Cluster)], elect).answers(84),
