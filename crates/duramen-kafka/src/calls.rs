@@ -34,6 +34,7 @@ use crate::throttle;
 
 use acls::operations;
 pub(crate) use api_versions::unsupported_version;
+pub(crate) use produce::streamed::start as start_streamed_produce;
 pub(crate) use produce::{is_acknowledged, start as start_produce};
 pub(crate) use share::deliveries::close_share_sessions;
 

@@ -27,7 +27,7 @@ use crate::calls::{self, Answer};
 use crate::context::Context;
 use crate::error::Rejected;
 use crate::format::{Reader, RequestHeader, Wire as _, response};
-use crate::frames::{Frame, FrameError, Frames, Received};
+use crate::frames::{Frame, FrameError, Frames, Parts, Received};
 use crate::login::{self, Login};
 use crate::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use crate::{limits, throttle};
@@ -167,6 +167,7 @@ impl Server {
                 frame = next, if may_read => match frame.map_err(|_| Ended::Idle)?? {
                     Received::Start(start, length) => self.admit_start(start, length).await?,
                     Received::Frame(frame) => self.handle(frame).await?,
+                    Received::Streamed(length) => Box::pin(self.handle_streamed(length)).await?,
                     Received::End => return Ok(()),
                 },
                 error = self.login.session().ended() => {
@@ -191,11 +192,43 @@ impl Server {
             self.admit(api, &header, &message, bytes).await?;
         }
         self.answer(api, header, message, frame.charge).await?;
+        self.end_request(api);
+        Ok(())
+    }
+
+    /// Reads and queues a produce request that is too large to be buffered.
+    async fn handle_streamed(&mut self, length: usize) -> Result<(), Ended> {
+        self.finish_produces().await?;
+        let (header, parts) = Parts::open(&mut self.frames, length).await?;
+        if !Api::Produce.versions().contains(&header.version) {
+            return Err(Ended::Unsupported { api: header.api, version: header.version });
+        }
+        if self.context.is_secured() {
+            self.login.admit(&self.context, Api::Produce)?;
+            self.context.session =
+                self.login.session().for_call(header.client_id.as_deref().unwrap_or_default());
+        }
+        let context = &self.context;
+        let queued = async {
+            throttle::wait_for_turn(context, Api::Produce, 0).await;
+            calls::start_streamed_produce(context, header, parts).await.inspect_err(|error| {
+                tracing::warn!(client = %context.host, length, %error, "a large request broke off");
+            })
+        };
+        tokio::select! {
+            biased;
+            error = context.session.ended() => return Err(error.into()),
+            stored = queued => self.produces.push_back(stored?),
+        }
+        self.end_request(Api::Produce);
+        Ok(())
+    }
+
+    fn end_request(&mut self, api: Api) {
         let delay = throttle::delay(&self.context, api);
         self.muted_until = (!delay.is_zero()).then(|| Instant::now() + delay);
         // The permissions that a request remembers take memory that other calls need.
         self.context.session = self.login.session().clone();
-        Ok(())
     }
 
     /// Applies the quota to a large produce request before its records are read, so that throttled

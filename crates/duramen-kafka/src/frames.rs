@@ -3,6 +3,8 @@
 //! Memory is allocated for received bytes, not for the length that a frame claims. A large frame
 //! gets its own buffer, so that its batches can be stored without a copy.
 
+mod parts;
+
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::io;
@@ -15,7 +17,9 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::time::Instant;
 
 use crate::api::Api;
+use crate::format::DecodeError;
 use crate::limits;
+pub(crate) use parts::Parts;
 
 thread_local! {
     /// Shared by the small reads of all connections, so that idle connections need no buffers.
@@ -43,6 +47,9 @@ pub(crate) enum FrameError {
     /// The frame did not arrive in time.
     #[error("a request did not arrive completely in time")]
     Timeout,
+    /// A frame that is read in parts is invalid.
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
 }
 
 /// The receiving side of a connection.
@@ -80,6 +87,8 @@ pub(crate) enum Received {
     /// The first bytes of a large frame of this length. The complete frame follows.
     Start(Bytes, usize),
     Frame(Frame),
+    /// A produce request of this length begins. It must be read with [`Parts`].
+    Streamed(usize),
     /// The client has closed the connection.
     End,
 }
@@ -105,11 +114,17 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                 }
                 continue;
             };
-            let read = tokio::time::timeout_at(begun + limits::FRAME_TIMEOUT, self.read());
-            if read.await.map_err(|_| FrameError::Timeout)?? == 0 {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
-            }
+            self.read_until(begun + limits::FRAME_TIMEOUT).await?;
         }
+    }
+
+    /// Reads more of a frame that has begun.
+    async fn read_until(&mut self, deadline: Instant) -> Result<(), FrameError> {
+        let read = tokio::time::timeout_at(deadline, self.read());
+        if read.await.map_err(|_| FrameError::Timeout)?? == 0 {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
+        }
+        Ok(())
     }
 
     /// Charges the memory of the whole large frame now. Returns `false` if there is no room.
@@ -117,16 +132,24 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         self.large.as_mut().is_some_and(|large| large.charge.resize(large.length))
     }
 
+    fn take_large(&mut self) -> Option<Frame> {
+        let large = self.large.take_if(|large| large.bytes.len() == large.length)?;
+        Some(Frame { bytes: large.bytes.freeze(), charge: Some(large.charge) })
+    }
+
     /// Takes a complete frame, or the start of a large one.
     fn take(&mut self) -> Result<Option<Received>, FrameError> {
-        if let Some(large) = self.large.take_if(|large| large.bytes.len() == large.length) {
-            let (bytes, charge) = (large.bytes.freeze(), Some(large.charge));
-            return Ok(Some(Received::Frame(Frame { bytes, charge })));
+        if let Some(frame) = self.take_large() {
+            return Ok(Some(Received::Frame(frame)));
         }
         if self.large.is_some() || self.ahead.len() < HEAD_BYTES {
             return Ok(None);
         }
         let length = check_length(&self.ahead, self.is_login)?;
+        if length > limits::BUFFERED_PRODUCE_BYTES {
+            self.ahead.advance(LENGTH_BYTES);
+            return Ok(Some(Received::Streamed(length)));
+        }
         if self.ahead.len() >= LENGTH_BYTES + length {
             self.ahead.advance(LENGTH_BYTES);
             let bytes = self.ahead.split_to(length).freeze();
@@ -193,7 +216,7 @@ fn check_length(ahead: &[u8], is_login: bool) -> Result<usize, FrameError> {
     let mut head = &ahead[..HEAD_BYTES];
     let (length, api) = (head.get_i32(), head.get_i16());
     let is_produce = api == Api::Produce.key();
-    let most = if is_produce { limits::PRODUCE_FRAME_BYTES_MAX } else { limits::FRAME_BYTES_MAX };
+    let most = if is_produce { usize::MAX } else { limits::FRAME_BYTES_MAX };
     let lengths = if is_login { 1..=limits::LOGIN_FRAME_BYTES_MAX } else { HEAD_BYTES..=most };
     let valid = usize::try_from(length).ok().filter(|bytes| lengths.contains(bytes));
     valid.ok_or(FrameError::Length { length })
@@ -252,7 +275,7 @@ mod tests {
     async fn claimed_length_allocates_no_memory() {
         let (mut client, server) = tokio::io::duplex(1_000);
         let mut frames = Frames::new(server, account());
-        let head = frame(0, limits::PRODUCE_FRAME_BYTES_MAX);
+        let head = frame(0, limits::BUFFERED_PRODUCE_BYTES);
         client.write_all(&head[..1_000]).await.unwrap();
         assert!(matches!(frames.next().await, Ok(Received::Start(..))));
         let waited = std::time::Duration::from_millis(50);

@@ -2,9 +2,13 @@
 
 use std::time::Duration;
 
-/// Maximum size of a produce request in bytes: the largest request for one partition, and as much
-/// for others. By default, clients send at most 1 MiB.
-pub(crate) const PRODUCE_FRAME_BYTES_MAX: usize = 32 << 20;
+/// Maximum size of a field other than records in a produce request that is read in parts: a text of
+/// the largest length, and some numbers.
+pub(crate) const FIELD_BYTES_MAX: usize = 33 << 10;
+
+/// A larger produce request is streamed: its partitions are read and queued one by one. That needs
+/// less memory, but the request does not overlap with the replication of earlier ones.
+pub(crate) const BUFFERED_PRODUCE_BYTES: usize = 32 << 20;
 
 /// Maximum size of any other request in bytes: the assignment of a group with 100,000 partitions.
 pub(crate) const FRAME_BYTES_MAX: usize = 8 << 20;

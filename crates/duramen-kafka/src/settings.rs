@@ -118,6 +118,12 @@ pub(crate) fn of_node(facts: &NodeFacts) -> Vec<Setting> {
         ("num.partitions", facts.partitions.to_string(), Kind::Int),
         ("offsets.retention.minutes", facts.group_retention_minutes.to_string(), Kind::Int),
         ("offsets.topic.replication.factor", replicas, Kind::Int),
+        ("socket.request.max.bytes", i32::MAX.to_string(), Kind::Int),
+        (
+            "transaction.max.timeout.ms",
+            duramen_transaction::limits::TIMEOUT_MS_MAX.to_string(),
+            Kind::Int,
+        ),
         ("unclean.leader.election.enable", flag(false), Kind::Boolean),
     ];
     settings.into_iter().map(fixed).collect()

@@ -34,14 +34,25 @@ pub(crate) fn debt(context: &Context, api: Api) -> Duration {
 /// Counts a request and waits for its turn. It is counted first, so that the connections of a
 /// client are served in order.
 pub(crate) async fn wait_for_turn(context: &Context, api: Api, bytes: usize) {
-    let mut wait = debt(context, api);
+    take_turn(|| debt(context, api), || count_request(context, api, bytes)).await;
+}
+
+/// Like [`wait_for_turn`], for further bytes of a produce request.
+pub(crate) async fn wait_to_write(context: &Context, bytes: usize) {
+    take_turn(|| context.session.writes().debt(), || context.session.writes().count(bytes)).await;
+}
+
+async fn take_turn(debt: impl Fn() -> Duration, count: impl FnOnce()) {
+    let mut wait = debt();
     // The broker reports only a part of a long delay.
     while wait >= DELAY_MAX {
         sleep(wait).await;
-        wait = debt(context, api);
+        wait = debt();
     }
-    count_request(context, api, bytes);
-    sleep(wait).await;
+    count();
+    if !wait.is_zero() {
+        sleep(wait).await;
+    }
 }
 
 pub(crate) fn count_request(context: &Context, api: Api, bytes: usize) {

@@ -5,6 +5,8 @@
 //! requests are read. Records are stored in the same way for all values of `acks`. `acks=1` gets
 //! the same response as `acks=all`, and `acks=0` gets none.
 
+pub(super) mod streamed;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -32,7 +34,8 @@ use crate::messages::*;
 use crate::{limits, throttle};
 
 /// The topics of a request, with the queued batches of each partition.
-type Started = Vec<(TopicProduceResponse, Vec<(i32, Result<Queued, Failure>)>)>;
+type Started = Vec<(TopicProduceResponse, Vec<Outcome>)>;
+type Outcome = (i32, Result<Queued, Failure>);
 
 /// Why records were not stored.
 enum Failure {
@@ -49,57 +52,100 @@ pub(crate) async fn start(
     let request = ProduceRequest::read(&mut message)?;
     // A large batch is stored without a copy if nothing else refers to its buffer.
     drop(message);
-    let acks = request.acks;
-    let id = request.transactional_id.as_deref().and_then(TransactionalId::new);
-    let refused = if !(-1..=1).contains(&acks) {
-        Some((code::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1"))
-    } else if request.transactional_id.is_some() && id.is_none() {
-        Some((code::INVALID_REQUEST, "the transactional id is invalid"))
-    } else {
-        None
-    };
-    let mut joined = match id.as_ref().filter(|_| refused.is_none()) {
-        Some(id) => {
-            Box::pin(transactions::join(context, header.version, id, &request.topic_data)).await
-        }
-        None => Vec::new(),
+    let mut storing = Storing::new(context, header, &request);
+    storing.queue_all(request.topic_data).await;
+    Ok(storing.answer())
+}
+
+/// A request whose batches are being queued.
+struct Storing<'a> {
+    context: &'a Context,
+    header: RequestHeader,
+    acks: i16,
+    id: Option<TransactionalId>,
+    /// Why no partition is written.
+    refused: Option<(i16, &'static str)>,
+    timeout: Duration,
+    room_until: Instant,
+    fault: ResponseFault,
+    started: Started,
+}
+
+impl<'a> Storing<'a> {
+    fn new(context: &'a Context, header: RequestHeader, request: &ProduceRequest) -> Self {
+        let acks = request.acks;
+        let id = request.transactional_id.as_deref().and_then(TransactionalId::new);
+        let refused = if !(-1..=1).contains(&acks) {
+            Some((code::INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1"))
+        } else if request.transactional_id.is_some() && id.is_none() {
+            Some((code::INVALID_REQUEST, "the transactional id is invalid"))
+        } else {
+            None
+        };
+        let timeout = Duration::from_millis(request.timeout_ms.unsigned_abs().into());
+        let room_until = Instant::now() + timeout.min(limits::ROOM_WAIT);
+        let (fault, started) =
+            (ResponseFault::default(), Started::with_capacity(request.topic_data.len()));
+        Self { context, header, acks, id, refused, timeout, room_until, fault, started }
     }
-    .into_iter();
-    let timeout = Duration::from_millis(request.timeout_ms.unsigned_abs().into());
-    let room_until = Instant::now() + timeout.min(limits::ROOM_WAIT);
-    let mut fault = ResponseFault::default();
-    let mut started = Started::with_capacity(request.topic_data.len());
-    for TopicProduceData { name, topic_id, partition_data } in request.topic_data {
-        let mut queued = Vec::with_capacity(partition_data.len());
-        for PartitionProduceData { index, records } in partition_data {
-            let outcome = match (refused, joined.next()) {
-                (Some((code, reason)), _) => Err(Failure::Other(code, reason)),
-                (None, Some(Err(error))) => Err(Failure::Broker(error)),
-                (None, _) => {
-                    let place = (&*name, topic_id, index);
-                    queue(context, place, (records, id.clone()), (timeout, room_until)).await
-                }
-            };
-            if outcome.is_ok() {
-                fault.produced(context, (&name, topic_id), index);
+
+    async fn queue_all(&mut self, topics: Vec<TopicProduceData>) {
+        let (context, times) = (self.context, (self.timeout, self.room_until));
+        let mut joined = match self.id.as_ref().filter(|_| self.refused.is_none()) {
+            Some(id) => {
+                Box::pin(transactions::join(context, self.header.version, id, &topics)).await
             }
-            queued.push((index, outcome));
+            None => Vec::new(),
         }
-        started.push((TopicProduceResponse { name, topic_id, ..Default::default() }, queued));
-    }
-    let throttle_time_ms = throttle::delay_ms(context, Api::Produce);
-    let side = context.side;
-    Ok(async move {
-        let answer = ProduceResponse { throttle_time_ms, ..finish(started, side).await };
-        fault.happen().await?;
-        if acks != 0 {
-            return Ok(Some(response(&header, Api::Produce, &answer)));
+        .into_iter();
+        for TopicProduceData { name, topic_id, partition_data } in topics {
+            let mut queued = Vec::with_capacity(partition_data.len());
+            for PartitionProduceData { index, records } in partition_data {
+                let outcome = match (self.refused, joined.next()) {
+                    (Some((code, reason)), _) => Err(Failure::Other(code, reason)),
+                    (None, Some(Err(error))) => Err(Failure::Broker(error)),
+                    (None, _) => {
+                        queue(context, (&name, topic_id, index), (records, self.id.clone()), times)
+                            .await
+                    }
+                };
+                if outcome.is_ok() {
+                    self.fault.produced(context, (&name, topic_id), index);
+                }
+                queued.push((index, outcome));
+            }
+            self.add_outcomes(name, topic_id, queued);
         }
-        let mut partitions = answer.responses.iter().flat_map(|it| &it.partition_responses);
-        let is_stored = partitions.all(|partition| partition.error_code == code::NONE);
-        if is_stored { Ok(None) } else { Err(Rejected::Unacknowledged) }
     }
-    .boxed())
+
+    fn add_outcomes(&mut self, name: String, topic_id: TopicId, outcomes: Vec<Outcome>) {
+        match self.started.last_mut() {
+            Some((last, all)) if last.name == name && last.topic_id == topic_id => {
+                all.extend(outcomes)
+            }
+            _ => self
+                .started
+                .push((TopicProduceResponse { name, topic_id, ..Default::default() }, outcomes)),
+        }
+    }
+
+    /// Returns a future that waits until the batches are stored.
+    fn answer(self) -> BoxFuture<'static, Answer> {
+        let Self { context, header, acks, fault, started, .. } = self;
+        let throttle_time_ms = throttle::delay_ms(context, Api::Produce);
+        let side = context.side;
+        async move {
+            let answer = ProduceResponse { throttle_time_ms, ..finish(started, side).await };
+            fault.happen().await?;
+            if acks != 0 {
+                return Ok(Some(response(&header, Api::Produce, &answer)));
+            }
+            let mut partitions = answer.responses.iter().flat_map(|it| &it.partition_responses);
+            let is_stored = partitions.all(|partition| partition.error_code == code::NONE);
+            if is_stored { Ok(None) } else { Err(Rejected::Unacknowledged) }
+        }
+        .boxed()
+    }
 }
 
 /// Whether the client expects a response. Reads only the transactional id and `acks`.

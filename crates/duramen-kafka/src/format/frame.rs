@@ -41,9 +41,7 @@ impl RequestHeader {
         let known = Api::from_key(api).filter(|api| api.versions().contains(&version));
         let is_flexible = known.is_some_and(|api| api.is_flexible(version));
         let mut message = from.of_version(version, is_flexible);
-        for _ in 0..message.tag_count()? {
-            message.tag()?;
-        }
+        message.skip_tags()?;
         Ok((header, message))
     }
 }
@@ -87,9 +85,7 @@ pub(crate) fn read_response(
         return Err(DecodeError::Mismatch);
     }
     if api != Api::ApiVersions {
-        for _ in 0..from.tag_count()? {
-            from.tag()?;
-        }
+        from.skip_tags()?;
     }
     Ok(from)
 }

@@ -158,6 +158,23 @@ impl Reader {
     pub(crate) fn end_tag(&mut self, content: &Self) {
         self.room = content.room;
     }
+
+    /// The number of bytes that are not read yet.
+    pub(crate) const fn bytes_left(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Reads the length of a list or of bytes whose content need not have arrived. Null is 0.
+    pub(crate) fn announced(&mut self) -> Result<usize, DecodeError> {
+        let length =
+            if self.is_flexible { i64::from(self.varint()?) - 1 } else { i32::read(self)?.into() };
+        if length == -1 { Ok(0) } else { usize::try_from(length).map_err(|_| DecodeError::Length) }
+    }
+
+    /// Skips the tagged fields at the end of a structure.
+    pub(crate) fn skip_tags(&mut self) -> Result<(), DecodeError> {
+        (0..self.tag_count()?).try_for_each(|_| self.tag().map(drop))
+    }
 }
 
 type LengthResult = Result<Option<i64>, DecodeError>;
