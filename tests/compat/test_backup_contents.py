@@ -347,3 +347,23 @@ def test_old_backups_are_deleted_without_bulk_deletions(old, store):
     old("topic delete t --yes")
     old(f"backup {S3} --keep 1")
     assert list(store.objects) == ["cluster/manifests/00000002"]
+
+
+def test_append_times_survive_compaction_and_a_restore(old, new):
+    old.create("stamped", options="--partitions 1 --config message.timestamp.type=LogAppendTime")
+    producer, told = ck.Producer({**old.servers.kafka(), "compression.type": "zstd"}), []
+    for keys in ("aab", "c"):
+        for key in keys:
+            producer.produce("stamped", key=key, value="v" * 200, timestamp=5, on_delivery=lambda _, it: told.append(it.timestamp()[1]))
+        assert producer.flush(PATIENCE) == 0
+    assert min(told) > 5
+
+    def timestamps(node):
+        return [json.loads(it)["timestamp"] for it in node("replay stamped --json")]
+
+    assert timestamps(old) == told
+    old(f"topic alter stamped --yes {COMPACTED}")
+    wait_for(lambda: timestamps(old) == told[1:])
+    old(f"backup {S3}")
+    new(f"restore {S3}")
+    assert timestamps(new) == told[1:]

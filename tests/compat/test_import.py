@@ -134,3 +134,15 @@ def test_import_stops_if_the_target_has_other_records_than_the_source(cluster, n
 def test_cluster_is_not_imported_into_itself(cluster, name):
     done = subprocess.run(import_command(cluster, cluster, name), capture_output=True, timeout=60)
     assert done.returncode == 2 and b"the same cluster" in done.stderr
+
+
+def test_settings_for_timestamps_do_not_apply_to_imported_records(cluster, name, request):
+    admin = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka})
+    config = {"message.timestamp.type": "LogAppendTime", "message.timestamp.before.max.ms": "0"}
+    admin.create_topics([ck_admin.NewTopic(name, 2, config=config)])[name].result(timeout=20)
+    produce(cluster, name, range(10))
+    other = Cluster(1)
+    request.addfinalizer(other.stop)
+    assert import_topic(cluster, other, name)["written"] == 10
+    before, after = ([timestamp[1] for *_, timestamp in records(it, name, {0: 0})[0]] for it in (cluster, other))
+    assert before == after

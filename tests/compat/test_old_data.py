@@ -101,6 +101,21 @@ def test_directories_of_2d001e1_open_whole(tmp_path):
         check_producer_continues(nodes, old["kept"])
 
 
+def test_settings_for_timestamps_apply_from_finalize(tmp_path):
+    unpack("2d001e1", tmp_path)
+    with Nodes(PROGRAM, tmp_path, full=False) as nodes:
+        nodes.start(options="--group-retention-days 0")
+        nodes.run("topic create source --partitions 1")
+        nodes.run("produce source", stdin="a\n")
+        nodes.run("topic create recent --partitions 1 --config message.timestamp.before.max.ms=0")
+        stamped, copy = "topic create stamped --config message.timestamp.type=LogAppendTime", f"replay source --to recent --state {tmp_path}/state"
+        assert "level 8" in nodes.attempt(stamped).stderr
+        nodes.run(copy)
+        assert "topic recent now applies message.timestamp.before.max.ms=0" in nodes.attempt("cluster finalize").stderr
+        nodes.run(stamped)
+        wait_for(lambda: "further from the node's time" in nodes.attempt(copy).stderr)
+
+
 def test_directories_of_c73e512_open_whole(tmp_path):
     old = unpack("c73e512", tmp_path)
     with Nodes(PROGRAM, tmp_path) as nodes:

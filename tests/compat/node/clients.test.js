@@ -47,3 +47,16 @@ test("kafkajs gets back what it produced", async (context) => {
   assert.deepEqual(partitions.map((it) => it.offset), ["-1", "-1", "-1"]);
   await admin.disconnect();
 });
+
+test("kafkajs sends bursts of 60 MB, each in one request", { timeout: 180_000 }, async (context) => {
+  const cluster = await startCluster(1);
+  const kafka = new kafkajs.Kafka({ brokers: cluster.kafka, logLevel: kafkajs.logLevel.ERROR });
+  const [admin, producer] = [kafka.admin(), kafka.producer()];
+  context.after(() => Promise.all([admin.disconnect(), producer.disconnect()]).finally(() => cluster.stop()));
+  await Promise.all([admin.connect(), producer.connect()]);
+  await admin.createTopics({ waitForLeaders: true, topics: [{ topic: "bursts", numPartitions: 64 }] });
+  const messages = Array(6000).fill({ value: Buffer.alloc(10_000) });
+  for (let burst = 0; burst < 20; burst++) await producer.send({ topic: "bursts", messages });
+  const ends = await admin.fetchTopicOffsets("bursts");
+  assert.equal(ends.reduce((sum, end) => sum + Number(end.high), 0), 20 * messages.length);
+});

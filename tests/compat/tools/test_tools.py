@@ -103,6 +103,29 @@ def test_reassignment(tool, name, tmp_path):
         reassign([3, 2, 1], "--execute")
 
 
+def test_reassignment_with_a_throttle_and_its_rollback(tool, name, tmp_path):
+    topic, plan = f"{name}-moved", tmp_path / "plan.json"
+    tool("TopicCommand", f"--create --topic {topic} --replica-assignment 1")
+
+    def reassign(action):
+        return tool("reassign.ReassignPartitionsCommand", f"--reassignment-json-file {plan} {action}")
+
+    moves = json.dumps({"version": 1, "partitions": [{"topic": topic, "partition": 0, "replicas": [3]}]})
+    for node in (3, 1):
+        plan.write_text(moves)
+        moves = re.search(r"{.*}", reassign("--execute --throttle 10000000"))[0]
+        deadline = time.monotonic() + 60
+        while "in progress" in (state := reassign("--verify")):
+            assert time.monotonic() < deadline, state
+        assert f"Replicas: {node}\t" in tool("TopicCommand", f"--describe --topic {topic}")
+
+
+def test_no_node_has_hanging_transactions(tool, cluster):
+    for node in cluster.nodes:
+        found = java(CURRENT, f"{PACKAGE}.TransactionsCommand", f"--bootstrap-server {cluster.kafka} find-hanging --broker-id {node}")
+        assert [line.split()[0] for line in found.splitlines()] == ["Topic"]
+
+
 @pytest.mark.parametrize("version", ["0.11.0.3", "2.1.1", "3.3.2"])
 def test_old_java_client_produces_and_consumes(cluster, name, version):
     def events(main, options):
