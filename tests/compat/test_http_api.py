@@ -243,13 +243,12 @@ def test_body_of_a_login_is_small(api):
     assert api.error("POST", "/v1/session", b"x" * 20_481)[0] == 413
 
 
-def test_registry_is_listed_and_says_which_schemas_it_does_not_check(api, name):
+def test_registry_is_listed_and_checks_schemas(api, name):
     assert b"/subjects" in api.open("GET", "/nowhere").read()
     path = f"/compatibility/subjects/{name}/versions"
     check = lambda **body: json.load(api.open("POST", path, body, verbose="true"))
     assert check(schema='"int"') == {"is_compatible": True, "messages": []}
-    answer = check(schema="{}", schemaType="JSON")
-    assert answer["is_compatible"] and "not checked" in answer["messages"][0]
+    assert check(schema="{}", schemaType="JSON") == {"is_compatible": True, "messages": []}
 
 
 def test_values_with_a_schema_are_decoded_and_filtered(apis, api, name):

@@ -153,6 +153,20 @@ impl Schemas {
         self.compute(self.gate.local()?, move |registry| registry.decoder(&schema)).await
     }
 
+    /// Converts a schema that the caller has read; see [`Registry::serialize`].
+    ///
+    /// # Errors
+    /// [`SchemaError`].
+    #[boxed]
+    pub async fn serialize(
+        &self,
+        session: &Session,
+        schema: Arc<Schema>,
+    ) -> Result<Arc<Schema>, SchemaError> {
+        let local = self.gate.admit_user(session)?;
+        self.compute(local, move |registry| registry.serialize(schema)).await
+    }
+
     fn admit_schema(
         &self,
         caller: &Caller,

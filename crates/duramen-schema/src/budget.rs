@@ -3,7 +3,7 @@
 use crate::error::RegistryError;
 use crate::limits::STEPS_MAX;
 
-/// Bytes of JSON that count as one step.
+/// Bytes of text that count as one step.
 const TEXT_BYTES_PER_STEP: usize = 16;
 
 /// The steps that a request has left.
@@ -16,15 +16,19 @@ impl Budget {
     }
 
     pub(crate) fn spend(&mut self, steps: usize) -> Result<(), RegistryError> {
-        let exhausted = || RegistryError::invalid("checking it takes too many steps");
-        self.0 = self.0.checked_sub(steps).ok_or_else(exhausted)?;
-        Ok(())
+        let left = self.0.checked_sub(steps);
+        self.0 = left.unwrap_or(0);
+        left.map(drop).ok_or_else(|| RegistryError::invalid("checking it takes too many steps"))
+    }
+
+    pub(crate) fn read(&mut self, text: &str) -> Result<(), RegistryError> {
+        self.spend(1 + text.len() / TEXT_BYTES_PER_STEP)
     }
 
     /// Parses JSON. The parser rejects more than 127 levels, which bounds every recursion over the
     /// result.
     pub(crate) fn parse(&mut self, text: &str) -> Result<serde_json::Value, RegistryError> {
-        self.spend(1 + text.len() / TEXT_BYTES_PER_STEP)?;
+        self.read(text)?;
         serde_json::from_str(text).map_err(RegistryError::invalid)
     }
 }

@@ -38,6 +38,25 @@ pub const SKIPPED_IDS: u32 = 1_000_000;
 /// Length of a full name in an Avro schema. Names are compared often.
 pub const AVRO_NAME_BYTES_MAX: usize = 512;
 
+/// Declarations of a Protobuf schema and its imports, as estimated before they are parsed. Each
+/// takes about a kilobyte.
+pub const PROTOBUF_PARTS_MAX: usize = 50_000;
+
+/// Length of the full name of a Protobuf type. Each of its fields has a copy.
+pub const PROTOBUF_NAME_BYTES_MAX: usize = 512;
+
+/// Reserved ranges of a Protobuf type. Each field is compared with all of them.
+pub const PROTOBUF_RANGES_MAX: usize = 1_000;
+
+/// Nesting of two JSON schemas that are compared, across references. The comparison is recursive.
+pub const COMPARISON_DEPTH_MAX: usize = 200;
+
+/// Memory of a compiled pattern for the names of properties.
+pub const PATTERN_BYTES: usize = 256 << 10;
+
+/// The steps for compiling it, so that a comparison holds at most 128 patterns.
+pub const PATTERN_STEPS: usize = STEPS_MAX / 128;
+
 /// Work for one request, in steps of about one comparison. This takes a second or two, and is
 /// enough to compare a schema with the largest subject.
 pub const STEPS_MAX: usize = 4 << 20;

@@ -35,12 +35,13 @@ impl fmt::Display for Version {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum SchemaType {
-    /// Avro. Such schemas are validated and checked for compatibility.
+    /// Avro.
     #[default]
+    #[serde(alias = "")]
     Avro,
-    /// JSON Schema. The text only has to be a JSON object or a boolean.
+    /// JSON Schema.
     Json,
-    /// Protocol Buffers. The text is not examined.
+    /// Protocol Buffers, as text or as a descriptor in Base64.
     Protobuf,
 }
 
@@ -53,6 +54,13 @@ pub struct Reference {
     pub subject: String,
     /// Its version.
     pub version: Version,
+}
+
+/// The text of a schema, with the name by which others refer to it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Source<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) text: &'a str,
 }
 
 /// A schema as a client has sent it.

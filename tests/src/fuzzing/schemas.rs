@@ -1,8 +1,8 @@
-//! Decoders of the schema registry: requests, Avro schemas and values, and the records of its topic.
+//! Decoders of the schema registry: requests, schemas, Avro values, and the records of its topic.
 //! Also the searches of the JSON API, which shares its crate.
 
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict, round_trip};
-use duramen_schema::{Change, Record, Registry, Schema, Shown, Version};
+use duramen_schema::{Change, Record, Registry, Schema, SchemaType, Shown, Version};
 use serde_json::json;
 
 use super::queue::verdict;
@@ -12,6 +12,16 @@ const AVRO: &str = r#"{"type":"record","name":"R","namespace":"n","aliases":["Q"
     {"name":"b","type":{"type":"enum","name":"E","symbols":["A","B"],"default":"A"},"default":"B"},
     {"name":"c","type":{"type":"map","values":{"type":"array","items":"long"}},"default":{"k":[1]}},
     {"name":"d","type":{"type":"fixed","name":"m.F","size":4}}]}"#;
+
+const JSON: &str = r##"{"type":"object","required":["a"],"patternProperties":{"^x":{"minimum":1}},"properties":{
+"a":{"oneOf":[{"enum":[1,"b"]},{"items":{"$ref":"#"}}]},"b":{"allOf":[{"items":[false]}]}}}"##;
+
+const PROTOBUF: &str = "package p; import 'google/type/date.proto'; enum E { A = 0; }
+message M { reserved 9; required E a = 1 [default = A]; map<bool, M> b = 2;
+oneof o { google.type.Date c = 3 [(d) = { e: 1 }]; } }";
+
+/// The parsers have their own schemas.
+const PARSER_MEMORY: MemoryLimit = MemoryLimit { base: 16 << 20, per_byte: 4 << 10 };
 
 pub(super) const DECODERS: &[Decoder] = &[
     Decoder {
@@ -26,8 +36,26 @@ pub(super) const DECODERS: &[Decoder] = &[
         memory: MemoryLimit::MESSAGES,
     },
     Decoder {
+        name: "schema-json",
+        run: |bytes| check(SchemaType::Json, JSON, bytes),
+        seeds: || vec![JSON.into()],
+        seal: None,
+        memory: PARSER_MEMORY,
+    },
+    Decoder {
+        name: "schema-protobuf",
+        run: |bytes| check(SchemaType::Protobuf, PROTOBUF, bytes),
+        seeds: || {
+            let descriptor =
+                Registry::default().serialize(schema(SchemaType::Protobuf, PROTOBUF).into());
+            descriptor.iter().map(|it| it.text.as_str()).chain([PROTOBUF]).map(Into::into).collect()
+        },
+        seal: None,
+        memory: PARSER_MEMORY,
+    },
+    Decoder {
         name: "schema-avro",
-        run: avro,
+        run: |bytes| check(SchemaType::Avro, AVRO, bytes),
         seeds: || vec![AVRO.into()],
         seal: None,
         // A name of one letter can stand for a full name of 512 bytes.
@@ -53,29 +81,31 @@ pub(super) const DECODERS: &[Decoder] = &[
     Decoder {
         name: "schema-record",
         run: |bytes| round_trip(bytes, decode, encode),
-        seeds: || register(AVRO).unwrap_or_default().iter().map(encode).collect(),
+        seeds: || register(SchemaType::Avro, AVRO).unwrap_or_default().iter().map(encode).collect(),
         seal: None,
         memory: MemoryLimit::MESSAGES,
     },
 ];
 
-fn schema(text: &str) -> Schema {
-    Schema { text: text.to_owned(), ..Schema::default() }
+fn schema(kind: SchemaType, text: &str) -> Schema {
+    Schema { kind, text: text.to_owned(), ..Schema::default() }
 }
 
-fn register(text: &str) -> Option<Vec<Record>> {
-    let plan = Registry::default().plan(Change::Register("s".into(), schema(text)), "cluster");
+fn register(kind: SchemaType, text: &str) -> Option<Vec<Record>> {
+    let plan =
+        Registry::default().plan(Change::Register("s".into(), schema(kind, text)), "cluster");
     plan.ok().map(|plan| plan.records)
 }
 
 /// An accepted schema must be found again, and must be able to read its own data.
-fn avro(bytes: &[u8]) -> Verdict {
+fn check(kind: SchemaType, other: &str, bytes: &[u8]) -> Verdict {
     let (text, mut registry) = (String::from_utf8_lossy(bytes), Registry::default());
-    let Some(records) = register(&text) else { return Verdict::Refused };
+    let Some(records) = register(kind, &text) else { return Verdict::Refused };
     records.into_iter().for_each(|record| registry.apply(record));
-    let problems = |text| registry.incompatibilities("s", schema(text), Some(Version::LATEST));
-    drop(problems(AVRO));
-    if !registry.is_complete() || registry.look_up("s", schema(&text), Shown::Live).is_err() {
+    let problems =
+        |text| registry.incompatibilities("s", schema(kind, text), Some(Version::LATEST));
+    drop(problems(other));
+    if !registry.is_complete() || registry.look_up("s", schema(kind, &text), Shown::Live).is_err() {
         return Verdict::Broken("a registered schema is not found");
     }
     match problems(&text) {
@@ -86,7 +116,7 @@ fn avro(bytes: &[u8]) -> Verdict {
 
 /// A decoded value must be JSON.
 fn value(bytes: &[u8]) -> Verdict {
-    let Ok(Some(decoder)) = Registry::default().decoder(&schema(AVRO)) else {
+    let Ok(Some(decoder)) = Registry::default().decoder(&schema(SchemaType::Avro, AVRO)) else {
         return Verdict::Broken("the schema has no decoder");
     };
     match decoder.decode(bytes).map(|text| serde_json::from_str::<serde_json::Value>(&text)) {

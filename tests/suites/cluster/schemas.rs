@@ -233,7 +233,7 @@ async fn largest_schemas_are_restored_and_lost_ids_are_not_reused() -> Outcome {
     let (node, backups) = (&addresses(&old)[0], old.dir().join("backups"));
     let backups = backups.to_string_lossy();
     let largest = |number: usize| {
-        let text = format!("{number:08}{}", "\n".repeat(SCHEMA_BYTES_MAX - 8));
+        let text = format!("// {number:05}{}", "\n".repeat(SCHEMA_BYTES_MAX - 8));
         json!({"schema": text, "schemaType": "PROTOBUF"})
     };
     let count = LIST_BYTES_MAX / SCHEMA_BYTES_MAX;

@@ -1,5 +1,8 @@
 //! The JSON and the parameters of Confluent's API.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use duramen_schema::limits::NUMBER_MAX;
 use duramen_schema::{
     Level, Reference, Registered, RegistryError, Schema, SchemaId, SchemaType, Shown, Version,
@@ -20,7 +23,7 @@ struct SchemaRequest {
     references: Option<Vec<ReferenceRequest>>,
     id: Option<i64>,
     version: Option<i64>,
-    metadata: Option<IgnoredAny>,
+    metadata: Option<BTreeMap<String, Option<IgnoredAny>>>,
     rule_set: Option<IgnoredAny>,
 }
 
@@ -43,7 +46,7 @@ pub(super) fn schema(body: &[u8]) -> Result<SentSchema, Failure> {
         Failure::new(if error.is_data() { 42201 } else { 400 }, format!("invalid request: {error}"))
     })?;
     // Rules may require encryption, so they must not be dropped silently.
-    if request.metadata.or(request.rule_set).is_some() {
+    if request.metadata.iter().flatten().any(|(_, it)| it.is_some()) || request.rule_set.is_some() {
         return Err(Failure::new(42201, "metadata and ruleSet are not supported"));
     }
     let reference = |ReferenceRequest { name, subject, version }| {
@@ -110,6 +113,16 @@ pub(super) fn shown(call: &Call) -> Shown {
 pub(super) fn prefix(call: &Call) -> String {
     let prefix = call.parameter("subjectPrefix").unwrap_or_default();
     prefix.strip_prefix(":*:").unwrap_or(&prefix).to_owned()
+}
+
+/// Returns a schema in the form that the parameter `format` names.
+pub(super) async fn formatted(call: &Call, schema: Arc<Schema>) -> Result<Arc<Schema>, Failure> {
+    let is_serialized =
+        call.parameter("format").is_some_and(|it| it.eq_ignore_ascii_case("serialized"));
+    if !is_serialized || schema.kind != SchemaType::Protobuf {
+        return Ok(schema);
+    }
+    Ok(call.broker.schemas().serialize(&call.session, schema).await?)
 }
 
 /// Omits the defaults, which old clients do not know.

@@ -3,7 +3,7 @@
 use axum::Extension;
 use axum::extract::Path;
 use duramen_broker::BrokerError;
-use duramen_schema::{Change, Level, Outcome, SchemaType, Version};
+use duramen_schema::{Change, Level, Outcome, Version};
 use serde_json::json;
 
 use super::{Admitted, format};
@@ -59,14 +59,10 @@ pub(super) async fn check_version(
 
 async fn check(call: &Call, subject: String, version: Option<Version>) -> Reply {
     let schema = format::schema(&call.body)?.schema;
-    let is_checked = schema.kind == SchemaType::Avro;
-    let mut problems =
+    let problems =
         call.broker.schemas().check_schema(&call.session, subject, schema, version).await?;
     let mut result = json!({"is_compatible": problems.is_empty()});
     if call.flag("verbose") {
-        if problems.is_empty() && !is_checked {
-            problems.push("JSON and Protobuf schemas are not checked for compatibility".into());
-        }
         result["messages"] = json!(problems);
     }
     call.reply(&result)

@@ -1,8 +1,10 @@
 //! Reads schemas by their ids.
 
+use std::sync::Arc;
+
 use axum::Extension;
 use axum::extract::Path;
-use duramen_schema::{Registered, SchemaType};
+use duramen_schema::{Registered, Schema, SchemaType};
 use serde_json::json;
 
 use super::{Admitted, format};
@@ -37,13 +39,18 @@ pub(super) async fn list(Extension(call): Admitted) -> Reply {
 }
 
 pub(super) async fn get(Extension(call): Admitted, Path(id): Path<String>) -> Reply {
-    let schema = call.broker.schemas().reader(&call.session).await?.schema(format::id(&id)?)?;
+    let schema = find(&call, &id).await?;
     call.reply(&format::schema_json(&schema))
 }
 
 pub(super) async fn text(Extension(call): Admitted, Path(id): Path<String>) -> Reply {
-    let schema = call.broker.schemas().reader(&call.session).await?.schema(format::id(&id)?)?;
+    let schema = find(&call, &id).await?;
     call.reply_with(schema.text.clone().into_bytes())
+}
+
+async fn find(call: &Call, id: &str) -> Result<Arc<Schema>, Failure> {
+    let schema = call.broker.schemas().reader(&call.session).await?.schema(format::id(id)?)?;
+    format::formatted(call, schema).await
 }
 
 pub(super) async fn subjects(Extension(call): Admitted, Path(id): Path<String>) -> Reply {

@@ -41,7 +41,9 @@ pub(super) async fn text(Extension(call): Admitted, path: VersionPath) -> Reply 
 
 async fn find(call: &Call, Path((subject, version)): VersionPath) -> Result<Registered, Failure> {
     let (version, shown) = (format::version(&version)?, format::shown(call));
-    Ok(call.broker.schemas().reader(&call.session).await?.version(&subject, version, shown)?)
+    let found =
+        call.broker.schemas().reader(&call.session).await?.version(&subject, version, shown)?;
+    Ok(Registered { schema: format::formatted(call, found.schema).await?, ..found })
 }
 
 pub(super) async fn referrers(
@@ -56,6 +58,7 @@ pub(super) async fn referrers(
 pub(super) async fn look_up(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {
     let (schema, shown) = (format::schema(&call.body)?.schema, format::shown(&call));
     let found = call.broker.schemas().look_up_schema(&call.session, subject, schema, shown).await?;
+    let found = Registered { schema: format::formatted(&call, found.schema).await?, ..found };
     call.reply(&format::version_json(&found))
 }
 

@@ -4,19 +4,26 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{Registered, Registry, Shown};
-use crate::avro::{self, Types};
+use crate::avro::Types;
 use crate::budget::Budget;
 use crate::error::RegistryError;
 use crate::level::Level;
 use crate::limits::{PROBLEMS_MAX, REFERENCED_BYTES_MAX, REFERENCES_MAX};
-use crate::schema::{Reference, Schema, SchemaId, SchemaType, Version, too_many_references};
+use crate::parsed::Parsed;
+use crate::protobuf;
+use crate::schema::{
+    Reference, Schema, SchemaId, SchemaType, Source, Version, too_many_references,
+};
 use crate::value::ValueDecoder;
 
-/// The schemas that a schema needs. Each follows those that it needs itself.
+/// The name of the schema itself, in errors and in its descriptor.
+const OWN_NAME: &str = "default";
+
+/// The schemas that a schema needs, with their names. Each follows those that it needs itself.
 #[derive(Default)]
 struct Needed {
     seen: BTreeSet<SchemaId>,
-    ordered: Vec<Arc<Schema>>,
+    ordered: Vec<(String, Arc<Schema>)>,
 }
 
 impl Registry {
@@ -48,15 +55,20 @@ impl Registry {
     /// # Errors
     /// [`RegistryError`].
     pub fn check_defaults(&self, mut schema: Schema) -> Result<(), RegistryError> {
+        if schema.kind != SchemaType::Avro {
+            return Ok(());
+        }
         let budget = &mut Budget::new();
         self.pin_references(&mut schema, Shown::All)?;
         schema.fingerprint(budget)?;
-        match self.parse(&schema, budget)?.and_then(|types| types.unfit_default) {
-            Some(field) => Err(RegistryError::invalid(format_args!(
-                "the default of field {field:?} does not fit its type, which is accepted only after \
+        match self.parse(&schema, budget)? {
+            Parsed::Avro(Types { unfit_default: Some(field), .. }) => {
+                Err(RegistryError::invalid(format_args!(
+                    "the default of field {field:?} does not fit its type, which is accepted only after \
                  `duramen cluster finalize`"
-            ))),
-            None => Ok(()),
+                )))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -101,17 +113,16 @@ impl Registry {
             if old.kind != schema.kind {
                 return Ok(vec![format!("version {version} has another schema type")]);
             }
-            let Some(new) = &new else { continue };
-            let Some(old) = &self.parse(old, budget)? else { continue };
+            let old = self.parse_stored(old, budget)?;
             let mut problems = Vec::new();
             if level.is_backward() {
-                let found = avro::read_problems(new, old, budget)?.into_iter();
+                let found = new.read_problems(&old, budget)?.into_iter();
                 problems.extend(
                     found.map(|it| format!("the new schema cannot read version {version}: {it}")),
                 );
             }
             if level.is_forward() {
-                let found = avro::read_problems(old, new, budget)?.into_iter();
+                let found = old.read_problems(&new, budget)?.into_iter();
                 problems.extend(
                     found.map(|it| format!("version {version} cannot read the new schema: {it}")),
                 );
@@ -129,26 +140,78 @@ impl Registry {
     /// # Errors
     /// [`RegistryError`] if a reference is missing.
     pub fn decoder(&self, schema: &Schema) -> Result<Option<ValueDecoder>, RegistryError> {
-        Ok(match self.parse(schema, &mut Budget::new())? {
-            Some(types) => Some(ValueDecoder::avro(types)),
-            None => (schema.kind == SchemaType::Json).then(ValueDecoder::json),
+        if schema.kind == SchemaType::Avro
+            && let Parsed::Avro(types) = self.parse(schema, &mut Budget::new())?
+        {
+            return Ok(Some(ValueDecoder::avro(types)));
+        }
+        Ok((schema.kind == SchemaType::Json).then(ValueDecoder::json))
+    }
+
+    /// Replaces the text of a stored Protobuf schema with its descriptor in Base64, if it parses.
+    ///
+    /// # Errors
+    /// [`RegistryError`] if that takes too many steps.
+    pub fn serialize(&self, mut schema: Arc<Schema>) -> Result<Arc<Schema>, RegistryError> {
+        if protobuf::descriptor_bytes(&schema.text).is_none()
+            && let Parsed::Protobuf(file) = self.parse_stored(&schema, &mut Budget::new())?
+        {
+            Arc::make_mut(&mut schema).text = protobuf::serialize(&file);
+        }
+        Ok(schema)
+    }
+
+    /// Finds a Protobuf schema in another spelling. Serializers send what they derive from generated
+    /// code, and not the text that was registered.
+    pub(super) fn find_equivalent(
+        &self,
+        schema: &Schema,
+        versions: impl Iterator<Item = Registered>,
+    ) -> Option<Registered> {
+        let budget = &mut Budget::new();
+        let parsed = (schema.kind == SchemaType::Protobuf).then(|| self.parse(schema, budget))?;
+        let Ok(Parsed::Protobuf(wanted)) = parsed else { return None };
+        let imports = |schema: &Schema| -> BTreeSet<_> {
+            schema
+                .references
+                .iter()
+                .flat_map(|it| self.follow(it, Shown::All))
+                .map(|it| it.id)
+                .collect()
+        };
+        let own = imports(schema);
+        versions.filter(|it| imports(&it.schema) == own).find(|it| {
+            match self.parse(&it.schema, budget) {
+                Ok(Parsed::Protobuf(file)) => protobuf::has_same_messages(&wanted, &file),
+                _ => false,
+            }
         })
     }
 
-    /// Resolves the references of a schema. Returns its types if it is an Avro schema.
-    fn parse(&self, schema: &Schema, budget: &mut Budget) -> Result<Option<Types>, RegistryError> {
+    /// Imported schemas and those of older versions of Duramen may not parse.
+    fn parse_stored(&self, schema: &Schema, budget: &mut Budget) -> Result<Parsed, RegistryError> {
+        let parsed = self.parse(schema, budget);
+        // This fails if the cause was the budget.
+        budget.spend(1)?;
+        Ok(parsed.unwrap_or(Parsed::Unchecked))
+    }
+
+    /// Parses a schema with its references.
+    fn parse(&self, schema: &Schema, budget: &mut Budget) -> Result<Parsed, RegistryError> {
         let mut needed = Needed::default();
         self.collect(schema, &mut needed, budget)?;
-        if needed.ordered.iter().map(|it| it.bytes()).sum::<usize>() > REFERENCED_BYTES_MAX {
+        if needed.ordered.iter().map(|(_, it)| it.bytes()).sum::<usize>() > REFERENCED_BYTES_MAX {
             return Err(RegistryError::invalid(format_args!(
                 "the schemas that it refers to have more than {REFERENCED_BYTES_MAX} bytes"
             )));
         }
-        if needed.ordered.iter().any(|it| it.kind != schema.kind) {
+        if needed.ordered.iter().any(|(_, it)| it.kind != schema.kind) {
             return Err(RegistryError::invalid("it refers to a schema of another type"));
         }
-        let texts = needed.ordered.iter().map(|it| it.text.as_str()).chain([schema.text.as_str()]);
-        (schema.kind == SchemaType::Avro).then(|| Types::parse(texts, budget)).transpose()
+        let others = needed.ordered.iter().map(|(name, it)| Source { name, text: &it.text });
+        let sources: Vec<_> =
+            others.chain([Source { name: OWN_NAME, text: &schema.text }]).collect();
+        Parsed::new(schema.kind, &sources, budget)
     }
 
     /// Adds the schemas that a schema needs. The limit of their number bounds the recursion.
@@ -168,7 +231,7 @@ impl Registry {
                 return Err(too_many_references());
             }
             self.collect(&found.schema, needed, budget)?;
-            needed.ordered.push(found.schema);
+            needed.ordered.push((reference.name.clone(), found.schema));
         }
         Ok(())
     }

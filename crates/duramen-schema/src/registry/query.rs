@@ -135,7 +135,8 @@ impl Registry {
         self.pin_references(&mut schema, Shown::All)?;
         let id = self.ids_by_fingerprint.get(schema.fingerprint(&mut Budget::new())?.as_str());
         let found = self.versions(subject, shown).rfind(|it| Some(&it.id) == id);
-        found.ok_or(RegistryError::UnknownSchema)
+        let equivalent = || self.find_equivalent(&schema, self.versions(subject, shown).rev());
+        found.or_else(equivalent).ok_or(RegistryError::UnknownSchema)
     }
 
     /// Returns the level that was set for a subject.

@@ -90,12 +90,17 @@ fn avro(fields: &str) -> Schema {
     Schema { text, ..Schema::default() }
 }
 
-fn protobuf(text: impl ToString) -> Schema {
+/// Returns a schema without types.
+fn protobuf(comment: impl std::fmt::Display) -> Schema {
+    proto_file(format!("// {comment}"))
+}
+
+fn proto_file(text: impl ToString) -> Schema {
     Schema { kind: SchemaType::Protobuf, text: text.to_string(), references: Vec::new() }
 }
 
 fn largest(number: usize) -> Schema {
-    protobuf(format!("{number:08}{}", " ".repeat(SCHEMA_BYTES_MAX - 8)))
+    protobuf(format!("{number:08}{}", " ".repeat(SCHEMA_BYTES_MAX - 11)))
 }
 
 fn referring(schema: Schema, subjects: impl IntoIterator<Item = impl ToString>) -> Schema {
@@ -153,13 +158,16 @@ fn each_level_checks_its_directions_and_versions() {
 }
 
 #[test]
-fn other_types_are_stored_but_do_not_follow_avro() {
+fn other_types_are_checked_and_do_not_follow_avro() {
     let mut topic = Topic::default();
-    let json = |text: &str| Schema { kind: SchemaType::Json, ..protobuf(text) };
+    let json = |text: &str| Schema { kind: SchemaType::Json, ..proto_file(text) };
     assert_eq!(topic.register("j", json(r#"{"type":"string","title":"t"}"#)), Ok(1));
     assert_eq!(topic.register("j", json(r#"{"title": "t", "type": "string"}"#)), Ok(1));
-    assert_eq!(topic.register("j", json(r#"{"type":"integer"}"#)), Ok(2));
-    for invalid in [json("{"), json("7"), protobuf(" ")] {
+    assert!(matches!(
+        topic.register("j", json(r#"{"type":"integer"}"#)),
+        Err(RegistryError::Incompatible(_))
+    ));
+    for invalid in [json("{"), json("7"), proto_file(" "), proto_file("this is no schema")] {
         assert!(matches!(topic.register("k", invalid), Err(RegistryError::InvalidSchema(_))));
     }
     assert!(matches!(topic.register("j", avro("a")), Err(RegistryError::Incompatible(_))));
@@ -283,7 +291,7 @@ fn records_have_fixed_bytes() {
 fn changes_and_their_results_have_fixed_bytes() {
     let schema = Schema {
         references: vec![Reference { name: "n".into(), subject: "r".into(), version: Version(7) }],
-        ..protobuf("t")
+        ..proto_file("t")
     };
     let changes = [
         Change::Register("s".into(), schema),
@@ -308,7 +316,10 @@ fn subjects_schemas_and_references_have_limits() {
     for subject in ["", "a\n", &"s".repeat(SUBJECT_NAME_BYTES_MAX + 1)] {
         assert_eq!(topic.register(subject, avro("a")), Err(RegistryError::InvalidSubject));
     }
-    assert_eq!(topic.register("s", protobuf(largest(0).text + " ")), Err(RegistryError::TooLarge));
+    assert_eq!(
+        topic.register("s", proto_file(largest(0).text + " ")),
+        Err(RegistryError::TooLarge)
+    );
 
     topic.register("0", protobuf("link")).unwrap();
     for link in 1..=REFERENCES_MAX + 1 {
@@ -343,7 +354,7 @@ fn full_subject_is_rebuilt_and_can_be_deleted() {
 #[test]
 fn full_registry_accepts_only_changes_that_need_no_room() {
     let mut topic = Topic::default();
-    topic.registry.bytes = REGISTRY_BYTES_MAX - 1;
+    topic.registry.bytes = REGISTRY_BYTES_MAX - protobuf("a").bytes();
     topic.register("s", protobuf("a")).unwrap();
     assert_eq!(topic.register("s", protobuf("b")), Err(RegistryError::RegistryFull));
     let stored = Some(StoredVersion { id: SchemaId(1), deleted: false });
