@@ -193,6 +193,9 @@ impl Schemas {
         change.check()?;
         permissions::authorize(&self.gate.guard, session, &change)?;
         self.gate.guard.audit(session, &permissions::describe(&change))?;
+        if matches!(change, Change::SetMode { .. } | Change::Import(..)) {
+            local.metadata().state().require(FeatureLevel::EIGHT).map_err(BrokerError::from)?;
+        }
         let has_old_nodes = local.metadata().state().require(FeatureLevel::SEVEN).is_err();
         if has_old_nodes && let Change::Register(_, schema) = &change {
             let schema = schema.clone();

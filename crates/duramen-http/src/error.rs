@@ -70,6 +70,7 @@ impl From<RegistryError> for Failure {
             RegistryError::InvalidSchema(_) => 42201,
             RegistryError::SubjectFull
             | RegistryError::RegistryFull
+            | RegistryError::NotPermitted(_)
             | RegistryError::NumbersUsed => 42205,
             RegistryError::Referenced(_) => 42206,
             RegistryError::InvalidSubject => 42208,

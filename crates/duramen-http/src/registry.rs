@@ -2,11 +2,13 @@
 
 mod format;
 mod levels;
+mod modes;
 mod schemas;
 mod subjects;
 
 use std::sync::Arc;
 
+use axum::extract::Path;
 use axum::handler::Handler;
 use axum::routing::{MethodFilter, MethodRouter, on};
 use axum::{Extension, Router};
@@ -19,6 +21,9 @@ use crate::error::Failure;
 
 /// The argument with which a handler receives its request.
 type Admitted = Extension<Arc<Call>>;
+
+/// A subject. `None` stands for all subjects without their own setting.
+type Scope = Option<Path<String>>;
 
 type Route = (Method, &'static str, MethodRouter);
 
@@ -70,8 +75,12 @@ pub(crate) fn routes() -> Vec<Route> {
         route(M::GET, "/config/{subject}", levels::get),
         route(M::PUT, "/config/{subject}", levels::set),
         route(M::DELETE, "/config/{subject}", levels::reset),
-        route(M::GET, "/mode", levels::mode),
-        route(M::GET, "/mode/{subject}", levels::mode),
+        route(M::GET, "/mode", modes::get),
+        route(M::PUT, "/mode", modes::set),
+        route(M::DELETE, "/mode", modes::reset),
+        route(M::GET, "/mode/{subject}", modes::get),
+        route(M::PUT, "/mode/{subject}", modes::set),
+        route(M::DELETE, "/mode/{subject}", modes::reset),
     ]
 }
 

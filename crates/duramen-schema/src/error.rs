@@ -62,6 +62,9 @@ pub enum RegistryError {
     /// The highest id or version is used.
     #[error("all ids, or all versions of the subject, are used")]
     NumbersUsed,
+    /// The mode or the existing numbers do not allow the change.
+    #[error("{0}")]
+    NotPermitted(String),
 }
 
 impl RegistryError {

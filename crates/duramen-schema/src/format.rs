@@ -5,6 +5,7 @@
 //! | `schema/ID` | `{"fingerprint":HEX,"schema":{"type":TYPE,"text":TEXT,"references":[…]}}` |
 //! | `version/NUMBER/SUBJECT` | `{"id":ID,"deleted":BOOLEAN}` |
 //! | `level/SUBJECT`, `level/` | a level, such as `"FULL"`; the second key is for all subjects |
+//! | `mode/SUBJECT`, `mode/` | a mode, such as `"IMPORT"` |
 //! | `counters` | `{"cluster":TEXT,"last_id":ID,"keys":NUMBER}` |
 //!
 //! A record without a value removes its key. Every batch ends with `counters`, which is never
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::DecodeError;
 use crate::level::Level;
+use crate::mode::Mode;
 use crate::schema::{Schema, SchemaId, Version};
 
 /// Sets or removes the value of one key.
@@ -27,6 +29,7 @@ pub(crate) enum Entry {
     Version(String, Version, Option<StoredVersion>),
     /// The empty subject stands for all subjects.
     Level(String, Option<Level>),
+    Mode(String, Option<Mode>),
     Counters(Counters),
 }
 
@@ -64,6 +67,7 @@ impl Record {
             Entry::Level(subject, level) => {
                 (format!("level/{subject}"), level.as_ref().map(to_json))
             }
+            Entry::Mode(subject, mode) => (format!("mode/{subject}"), mode.as_ref().map(to_json)),
             Entry::Counters(counters) => ("counters".to_owned(), Some(to_json(counters))),
         };
         (key.into_bytes(), value)
@@ -83,6 +87,7 @@ impl Record {
                 Entry::Version(subject.to_owned(), Version(number(version)?), from_json(value)?)
             }
             Some(("level", subject)) => Entry::Level(subject.to_owned(), from_json(value)?),
+            Some(("mode", subject)) => Entry::Mode(subject.to_owned(), from_json(value)?),
             None if key == "counters" => {
                 Entry::Counters(serde_json::from_slice(value.unwrap_or_default())?)
             }

@@ -1,6 +1,7 @@
 //! The state of the registry: the last value of each key, and indexes of them.
 
 mod check;
+mod modes;
 mod plan;
 mod query;
 #[cfg(test)]
@@ -13,6 +14,7 @@ pub use self::plan::{Change, Deletion, Outcome, Plan};
 pub use self::query::{Registered, Shown};
 use crate::format::{Counters, Entry, Record, StoredVersion};
 use crate::level::Level;
+use crate::mode::Mode;
 use crate::schema::{Schema, SchemaId, Version};
 
 type Versions = BTreeMap<Version, StoredVersion>;
@@ -26,8 +28,10 @@ pub struct Registry {
     subjects: BTreeMap<Arc<str>, Versions>,
     /// The empty subject stands for all subjects.
     levels: BTreeMap<Arc<str>, Level>,
+    modes: BTreeMap<Arc<str>, Mode>,
     counters: Counters,
-    ids_by_fingerprint: BTreeMap<Arc<str>, SchemaId>,
+    /// An import can give equal schemas several ids.
+    ids_by_fingerprint: BTreeSet<(Arc<str>, SchemaId)>,
     /// All versions, ordered by their schemas.
     uses: BTreeSet<(SchemaId, Arc<str>, Version)>,
     /// The size of all schemas.
@@ -42,17 +46,19 @@ impl Registry {
             Entry::Schema(id, stored) => {
                 if let Some((old, fingerprint)) = self.schemas.remove(&id) {
                     self.bytes -= old.bytes();
-                    self.ids_by_fingerprint.remove(&fingerprint);
+                    self.ids_by_fingerprint.remove(&(fingerprint, id));
                 }
                 let Some(stored) = stored else { return };
                 let fingerprint = Arc::<str>::from(stored.fingerprint);
                 self.bytes += stored.schema.bytes();
-                self.ids_by_fingerprint.insert(Arc::clone(&fingerprint), id);
+                self.ids_by_fingerprint.insert((Arc::clone(&fingerprint), id));
                 self.schemas.insert(id, (Arc::new(stored.schema), fingerprint));
             }
             Entry::Version(subject, version, stored) => self.set_version(&subject, version, stored),
             Entry::Level(subject, Some(level)) => drop(self.levels.insert(subject.into(), level)),
             Entry::Level(subject, None) => drop(self.levels.remove(subject.as_str())),
+            Entry::Mode(subject, Some(mode)) => drop(self.modes.insert(subject.into(), mode)),
+            Entry::Mode(subject, None) => drop(self.modes.remove(subject.as_str())),
             Entry::Counters(counters) => self.counters = counters,
         }
     }
@@ -93,7 +99,17 @@ impl Registry {
         self.counters = Counters { cluster: "unknown".to_owned(), last_id, keys: self.keys() };
     }
 
+    fn has_fingerprint(&self, id: SchemaId, fingerprint: &str) -> bool {
+        self.schemas.get(&id).is_some_and(|(_, own)| **own == *fingerprint)
+    }
+
+    fn lowest_id(&self, fingerprint: &str) -> Option<SchemaId> {
+        let (found, id) =
+            self.ids_by_fingerprint.range((Arc::from(fingerprint), SchemaId(0))..).next()?;
+        (**found == *fingerprint).then_some(*id)
+    }
+
     fn keys(&self) -> usize {
-        self.schemas.len() + self.uses.len() + self.levels.len()
+        self.schemas.len() + self.uses.len() + self.levels.len() + self.modes.len()
     }
 }

@@ -186,7 +186,7 @@ async fn registry_answers_with_the_results_and_codes_of_confluent() -> Outcome {
         ("POST /subjects/s/versions", &text, json!({"id": 5})),
         ("GET /subjects/s/versions/3/schema", &none, json!("string")),
         ("DELETE /config/s", &none, json!({"compatibilityLevel": "NONE"})),
-        ("PUT /mode", &none, json!(405)),
+        ("POST /mode", &none, json!(405)),
         ("GET /associations/resources/-/t", &none, json!(404)),
     ];
     for (line, body, expected) in rows {

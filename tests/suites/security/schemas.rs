@@ -31,7 +31,7 @@ enum Needs {
 const DESCRIBE: Needs = Needs::Topic(Operation::Describe);
 
 /// The routes in an order in which they all succeed.
-const TABLE: [(&str, Needs); 26] = [
+const TABLE: [(&str, Needs); 30] = [
     ("POST /subjects/{subject}/versions", Needs::Topic(Operation::Write)),
     ("GET /schemas", Needs::Filtered),
     ("GET /schemas/types", Needs::Nothing),
@@ -42,6 +42,10 @@ const TABLE: [(&str, Needs); 26] = [
     ("GET /contexts", Needs::Nothing),
     ("GET /mode", Needs::Nothing),
     ("GET /mode/{subject}", Needs::Nothing),
+    ("PUT /mode", Needs::Cluster(Operation::AlterConfigs)),
+    ("DELETE /mode", Needs::Cluster(Operation::AlterConfigs)),
+    ("PUT /mode/{subject}", Needs::Topic(Operation::AlterConfigs)),
+    ("DELETE /mode/{subject}", Needs::Topic(Operation::AlterConfigs)),
     ("GET /subjects", Needs::Filtered),
     ("POST /subjects/{subject}", DESCRIBE),
     ("GET /subjects/{subject}/versions", DESCRIBE),
@@ -105,7 +109,11 @@ async fn every_route_of_the_registry_needs_its_permission_and_no_other() {
     assert_eq!(routes, rows.into(), "every route needs a row");
     let node = Node::start(Mode::Enforce).await;
     for (number, (line, needs)) in TABLE.into_iter().enumerate() {
-        let body = if line.starts_with("PUT") { r#"{"compatibility": "FULL"}"# } else { SCHEMA };
+        let body = match line {
+            _ if line.starts_with("PUT /mode") => r#"{"mode": "READONLY"}"#,
+            _ if line.starts_with("PUT") => r#"{"compatibility": "FULL"}"#,
+            _ => SCHEMA,
+        };
         assert_eq!(
             send(&node, &node.broker.gate().anonymous([0; 4].into()), line, body).await.0,
             401,
@@ -192,4 +200,15 @@ async fn abandoned_registration_does_not_share_its_id_with_the_next_one() {
         node.broker.topics().describe_topic(&node.admin, SCHEMAS_TOPIC, MetadataIndex::ZERO).await;
     let end = topic.unwrap().0.partitions[0].offsets.unwrap().1;
     assert_eq!(end.get(), 3 * versions as u64, "a registration has replaced another one");
+}
+
+#[tokio::test]
+async fn owner_of_a_subject_cannot_choose_ids() {
+    let node = Node::start(Mode::Enforce).await;
+    let owner =
+        user(&node, "owner", &[(Permission::Allow, Needs::Topic(Operation::All), "orders")]).await;
+    assert_eq!(send(&node, &owner, "PUT /mode/{subject}", r#"{"mode": "import"}"#).await.0, 200);
+    let (line, body) = ("POST /subjects/{subject}/versions", r#"{"schema": "\"int\"", "id": 77}"#);
+    assert_eq!(send(&node, &owner, line, body).await.0, 403);
+    assert_eq!(send(&node, &node.admin, line, body).await, (200, r#"{"id":77}"#.into()));
 }

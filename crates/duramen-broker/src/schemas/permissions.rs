@@ -25,7 +25,13 @@ pub(crate) fn authorize(
             Operation::Write
         }
         Change::Delete(..) => Operation::Delete,
-        Change::SetLevel(..) => Operation::AlterConfigs,
+        Change::SetLevel(..) | Change::SetMode { .. } => Operation::AlterConfigs,
+        Change::Import(_, schema, ..) => {
+            // All subjects share the ids.
+            guard.authorize_quietly(caller, Operation::AlterConfigs, Resource::Cluster)?;
+            authorize_references(guard, caller, schema)?;
+            Operation::Write
+        }
     };
     guard.authorize_quietly(caller, operation, change.subject().map_or(Resource::Cluster, topic_of))
 }
@@ -45,6 +51,9 @@ pub(super) fn describe(change: &Change) -> String {
     let subject = change.subject().map_or("all subjects".into(), |it| format!("subject {it:?}"));
     match change {
         Change::Register(..) => format!("register a schema in {subject}"),
+        Change::Import(_, _, id, _) => format!("import schema {} into {subject}", id.0),
+        Change::SetMode { mode: Some(mode), .. } => format!("set mode {mode:?} for {subject}"),
+        Change::SetMode { mode: None, .. } => format!("reset the mode for {subject}"),
         Change::Delete(_, version, how) => {
             let verb = if *how == Deletion::Soft { "soft-delete" } else { "permanently delete" };
             let part = version.map(|it| format!("version {it} of ")).unwrap_or_default();

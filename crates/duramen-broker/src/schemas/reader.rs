@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use duramen_schema::{
-    Level, Registered, Registry, RegistryError, Schema, SchemaId, Shown, Version,
+    Level, Mode, Registered, Registry, RegistryError, Schema, SchemaId, Shown, Version,
 };
 
 use super::SchemaError;
@@ -125,5 +125,12 @@ impl SchemaReader<'_> {
     pub fn own_level(&self, subject: &str) -> Result<Level, SchemaError> {
         self.authorize(subject)?;
         Ok(self.registry.own_level(subject).ok_or(RegistryError::NoLevel)?)
+    }
+
+    /// Returns the mode that applies to a subject. For a subject that is not visible, returns that of
+    /// all subjects without their own.
+    #[must_use]
+    pub fn mode(&self, subject: Option<&str>) -> Mode {
+        self.registry.mode(subject.filter(|it| self.is_visible(it)))
     }
 }

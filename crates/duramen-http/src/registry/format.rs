@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use duramen_schema::limits::NUMBER_MAX;
 use duramen_schema::{
-    Level, Reference, Registered, RegistryError, Schema, SchemaId, SchemaType, Shown, Version,
+    Level, Mode, Reference, Registered, RegistryError, Schema, SchemaId, SchemaType, Shown, Version,
 };
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -37,8 +37,9 @@ struct ReferenceRequest {
 /// A schema from a request.
 pub(super) struct SentSchema {
     pub(super) schema: Schema,
-    /// Whether the client has also sent an id or a version, as tools do that copy a registry.
-    pub(super) has_numbers: bool,
+    /// Tools that copy a registry also send these numbers.
+    pub(super) id: Option<SchemaId>,
+    pub(super) version: Option<Version>,
 }
 
 pub(super) fn schema(body: &[u8]) -> Result<SentSchema, Failure> {
@@ -58,7 +59,14 @@ pub(super) fn schema(body: &[u8]) -> Result<SentSchema, Failure> {
         text: request.schema.ok_or_else(|| Failure::new(42201, "the schema is missing"))?,
         references: references.collect::<Result<_, Failure>>()?,
     };
-    Ok(SentSchema { schema, has_numbers: request.id.max(request.version) > Some(0) })
+    let chosen = |number: Option<i64>| {
+        number.filter(|it| *it > 0).map(|it| u32::try_from(it).unwrap_or(u32::MAX))
+    };
+    Ok(SentSchema {
+        schema,
+        id: chosen(request.id).map(SchemaId),
+        version: chosen(request.version).map(Version),
+    })
 }
 
 /// Reads the schema in the body of a request.
@@ -68,18 +76,27 @@ pub fn read_schema(body: &[u8]) -> Option<Schema> {
     schema(body).ok().map(|sent| sent.schema)
 }
 
-/// Reads a request with settings, of which only the level is supported.
-pub(super) fn level(body: &[u8]) -> Result<Level, Failure> {
+/// Reads a request with settings, of which only one is supported. Returns it in upper case.
+fn setting(body: &[u8], key: &str) -> Result<Value, Failure> {
     if body.len() > SETTINGS_BYTES_MAX {
         return Err(http::StatusCode::PAYLOAD_TOO_LARGE.into());
     }
     let mut settings: Map<String, Value> = serde_json::from_slice(body)
         .map_err(|error| Failure::new(400, format!("invalid request: {error}")))?;
-    let name = settings.remove("compatibility").unwrap_or_default();
+    let name = settings.remove(key).unwrap_or_default();
     if let Some((key, _)) = settings.iter().find(|(_, value)| !value.is_null()) {
         return Err(Failure::new(42205, format!("the setting {key:?} is not supported")));
     }
-    serde_json::from_value(name.as_str().map(str::to_uppercase).into()).map_err(|_| {
+    Ok(name.as_str().map(str::to_uppercase).into())
+}
+
+pub(super) fn mode(body: &[u8]) -> Result<Mode, Failure> {
+    serde_json::from_value(setting(body, "mode")?)
+        .map_err(|_| Failure::new(42204, "mode must be READWRITE, READONLY or IMPORT"))
+}
+
+pub(super) fn level(body: &[u8]) -> Result<Level, Failure> {
+    serde_json::from_value(setting(body, "compatibility")?).map_err(|_| {
         let levels = "NONE, or BACKWARD, FORWARD or FULL with or without _TRANSITIVE";
         Failure::new(42203, format!("compatibility must be {levels}"))
     })

@@ -6,12 +6,9 @@ use duramen_broker::BrokerError;
 use duramen_schema::{Change, Level, Outcome, Version};
 use serde_json::json;
 
-use super::{Admitted, format};
+use super::{Admitted, Scope, format};
 use crate::call::{Call, Reply};
 use crate::error::Failure;
-
-/// `None` stands for all subjects without their own level.
-type Scope = Option<Path<String>>;
 
 pub(super) async fn get(Extension(call): Admitted, scope: Scope) -> Reply {
     let reader = call.broker.schemas().reader(&call.session).await?;
@@ -40,10 +37,6 @@ async fn change(call: &Call, scope: Scope, level: Option<Level>) -> Result<Level
         Outcome::LevelSet(before) => Ok(before),
         _ => Err(BrokerError::UnexpectedAnswer.into()),
     }
-}
-
-pub(super) async fn mode(Extension(call): Admitted) -> Reply {
-    call.reply(&json!({"mode": "READWRITE"}))
 }
 
 pub(super) async fn check_subject(Extension(call): Admitted, Path(subject): Path<String>) -> Reply {

@@ -66,15 +66,14 @@ pub(super) async fn register(Extension(call): Admitted, Path(subject): Path<Stri
     // A serializer fails if its registration is rejected, so only later records are delayed.
     call.session.writes().count(call.body.len());
     let sent = format::schema(&call.body)?;
-    if sent.has_numbers {
-        return Err(Failure::new(42205, "the registry chooses ids and versions: omit them"));
-    }
-    match call
-        .broker
-        .schemas()
-        .change_schemas(&call.session, Change::Register(subject, sent.schema))
-        .await?
-    {
+    let change = match (sent.id, sent.version) {
+        (Some(id), version) => Change::Import(subject, sent.schema, id, version),
+        (None, None) => Change::Register(subject, sent.schema),
+        (None, Some(_)) => {
+            return Err(Failure::new(42205, "a version needs an id, in mode IMPORT"));
+        }
+    };
+    match call.broker.schemas().change_schemas(&call.session, change).await? {
         Outcome::Registered(id) => call.reply(&json!({"id": id})),
         _ => Err(BrokerError::UnexpectedAnswer.into()),
     }

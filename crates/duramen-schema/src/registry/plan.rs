@@ -13,6 +13,7 @@ use crate::limits::{
     KEYS_MAX, NUMBER_MAX, REGISTRY_BYTES_MAX, SKIPPED_IDS, SUBJECT_BYTES_MAX,
     SUBJECT_NAME_BYTES_MAX, VERSIONS_MAX,
 };
+use crate::mode::Mode;
 use crate::schema::{Schema, SchemaId, Version};
 
 /// A request to change the registry. Nodes send it to each other, so the order of the variants and
@@ -25,6 +26,17 @@ pub enum Change {
     Delete(String, Option<Version>, Deletion),
     /// Sets or removes the level of a subject, or that of all subjects without their own.
     SetLevel(Option<String>, Option<Level>),
+    /// Sets or removes a mode.
+    SetMode {
+        /// The subject; `None` for all subjects without their own mode.
+        subject: Option<String>,
+        /// The new mode.
+        mode: Option<Mode>,
+        /// Whether an import may begin although there are schemas.
+        is_forced: bool,
+    },
+    /// Adds a schema with its id, as the given version or else as the next one.
+    Import(String, Schema, SchemaId, Option<Version>),
 }
 
 /// How versions are deleted.
@@ -36,7 +48,7 @@ pub enum Deletion {
     Permanent,
 }
 
-/// The result of a [`Change`] of the same position.
+/// The result of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The schema's id.
@@ -45,6 +57,8 @@ pub enum Outcome {
     Deleted(Vec<Version>),
     /// The level that applied before.
     LevelSet(Level),
+    /// The mode that applied before.
+    ModeSet(Mode),
 }
 
 /// A decided change.
@@ -57,12 +71,14 @@ pub struct Plan {
 }
 
 impl Change {
-    /// Returns the subject that changes; `None` for the level of all subjects.
+    /// Returns the subject that changes; `None` for a setting of all subjects.
     #[must_use]
     pub fn subject(&self) -> Option<&str> {
         match self {
-            Self::Register(subject, _) | Self::Delete(subject, ..) => Some(subject),
-            Self::SetLevel(subject, _) => subject.as_deref(),
+            Self::Register(subject, _) | Self::Delete(subject, ..) | Self::Import(subject, ..) => {
+                Some(subject)
+            }
+            Self::SetLevel(subject, _) | Self::SetMode { subject, .. } => subject.as_deref(),
         }
     }
 
@@ -77,7 +93,11 @@ impl Change {
         {
             return Err(RegistryError::InvalidSubject);
         }
-        if let Self::Register(_, schema) = self { schema.check_size() } else { Ok(()) }
+        if let Self::Register(_, schema) | Self::Import(_, schema, ..) = self {
+            schema.check_size()
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -92,12 +112,22 @@ impl Registry {
         if !["", cluster].contains(&self.counters.cluster.as_str()) {
             counters.last_id.0 = counters.last_id.0.saturating_add(SKIPPED_IDS);
         }
+        let allowed = self.check_mode(&change);
         let (mut entries, outcome) = match change {
             Change::Register(subject, schema) => self.register(subject, schema, &mut counters)?,
             Change::Delete(subject, version, how) => self.delete(&subject, version, how)?,
             Change::SetLevel(subject, level) => self.set_level(subject, level)?,
+            Change::SetMode { subject, mode, is_forced } => {
+                self.set_mode(subject, mode, is_forced)?
+            }
+            Change::Import(subject, schema, id, version) => {
+                counters.last_id = counters.last_id.max(id);
+                (self.import(subject, schema, id, version)?, Outcome::Registered(id))
+            }
         };
         if !entries.is_empty() {
+            // Serializers register their schemas again at each start, which works in every mode.
+            allowed?;
             counters.keys = self.keys_after(&entries);
             if counters.keys > KEYS_MAX.max(self.keys()) {
                 return Err(RegistryError::RegistryFull);
@@ -117,6 +147,7 @@ impl Registry {
                     (versions.is_some_and(|it| it.contains_key(version)), new.is_some())
                 }
                 Entry::Level(subject, new) => (self.own_level(subject).is_some(), new.is_some()),
+                Entry::Mode(subject, new) => (self.own_mode(subject).is_some(), new.is_some()),
                 Entry::Counters(_) => (false, false),
             };
             keys + usize::from(after) - usize::from(before)
@@ -132,9 +163,10 @@ impl Registry {
         let budget = &mut Budget::new();
         self.pin_references(&mut schema, Shown::Live)?;
         let fingerprint = schema.fingerprint(budget)?;
-        let known = self.ids_by_fingerprint.get(fingerprint.as_str()).copied();
-        let all: Vec<Registered> = self.versions(&subject, Shown::All).collect();
-        if let Some(same) = all.iter().find(|it| Some(it.id) == known && !it.is_deleted) {
+        if let Some(same) = self
+            .versions(&subject, Shown::Live)
+            .find(|it| self.has_fingerprint(it.id, &fingerprint))
+        {
             return Ok((Vec::new(), Outcome::Registered(same.id)));
         }
         let (earlier, level) = (self.compared_versions(&subject), self.level(Some(&subject)));
@@ -142,26 +174,43 @@ impl Registry {
         if !problems.is_empty() {
             return Err(RegistryError::Incompatible(problems));
         }
-        let bytes = all.iter().map(|it| it.schema.bytes()).sum::<usize>() + schema.bytes();
+        let id = match self.lowest_id(&fingerprint) {
+            Some(id) => id,
+            None => SchemaId(next(counters.last_id.0)?),
+        };
+        counters.last_id = counters.last_id.max(id);
+        Ok((
+            self.add_version(subject, None, id, StoredSchema { fingerprint, schema })?,
+            Outcome::Registered(id),
+        ))
+    }
+
+    /// Returns the entries for a new version, by default the next one, if there is room for it.
+    pub(super) fn add_version(
+        &self,
+        subject: String,
+        version: Option<Version>,
+        id: SchemaId,
+        stored: StoredSchema,
+    ) -> Result<Vec<Entry>, RegistryError> {
+        let all: Vec<Registered> = self.versions(&subject, Shown::All).collect();
+        let bytes = all.iter().map(|it| it.schema.bytes()).sum::<usize>() + stored.schema.bytes();
         if all.len() >= VERSIONS_MAX || bytes > SUBJECT_BYTES_MAX {
             return Err(RegistryError::SubjectFull);
         }
         let mut entries = Vec::new();
-        let id = match known {
-            Some(id) => id,
-            None if self.bytes + schema.bytes() > REGISTRY_BYTES_MAX => {
+        if !self.schemas.contains_key(&id) {
+            if self.bytes + stored.schema.bytes() > REGISTRY_BYTES_MAX {
                 return Err(RegistryError::RegistryFull);
             }
-            None => {
-                counters.last_id = SchemaId(next(counters.last_id.0)?);
-                let stored = StoredSchema { fingerprint, schema };
-                entries.push(Entry::Schema(counters.last_id, Some(stored)));
-                counters.last_id
-            }
+            entries.push(Entry::Schema(id, Some(stored)));
+        }
+        let version = match version {
+            Some(version) => version,
+            None => Version(next(all.last().map_or(0, |it| it.version.0))?),
         };
-        let version = Version(next(all.last().map_or(0, |it| it.version.0))?);
         entries.push(Entry::Version(subject, version, Some(StoredVersion { id, deleted: false })));
-        Ok((entries, Outcome::Registered(id)))
+        Ok(entries)
     }
 
     fn delete(

@@ -133,8 +133,9 @@ impl Registry {
     ) -> Result<Registered, RegistryError> {
         self.version(subject, Version::LATEST, shown)?;
         self.pin_references(&mut schema, Shown::All)?;
-        let id = self.ids_by_fingerprint.get(schema.fingerprint(&mut Budget::new())?.as_str());
-        let found = self.versions(subject, shown).rfind(|it| Some(&it.id) == id);
+        let fingerprint = schema.fingerprint(&mut Budget::new())?;
+        let found =
+            self.versions(subject, shown).rfind(|it| self.has_fingerprint(it.id, &fingerprint));
         let equivalent = || self.find_equivalent(&schema, self.versions(subject, shown).rev());
         found.or_else(equivalent).ok_or(RegistryError::UnknownSchema)
     }

@@ -1,5 +1,7 @@
 //! Tests of the registry, with a topic in memory.
 
+mod modes;
+
 use std::collections::BTreeMap;
 
 use serde_json::json;
