@@ -5,19 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{ArgGroup, Args};
-use duramen_command::connect::ClientArgs;
 use duramen_command::context::Context;
-use duramen_command::error::{CliError, full_text};
+use duramen_command::error::CliError;
+use duramen_command::http_client::HttpArgs;
 use duramen_command::output;
 use duramen_command::table;
-use duramen_env::Connection;
-use duramen_report::escape;
 use duramen_report::objects::{ErrorJson, ExplanationJson};
 use duramen_report::time::TimeSpec;
-use http::header::{AUTHORIZATION, HOST};
-use http::{Request, StatusCode};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_util::rt::TokioIo;
+use http::Method;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -28,9 +23,6 @@ Examples:
 
 The command uses the HTTP port of a node. Unless security is enforced, that port answers only on
 the node's own machine; see http_access. For a queue, use `duramen queue explain`.";
-
-/// An answer has a few sentences, which may quote a long key.
-const ANSWER_BYTES: usize = 1 << 20;
 
 /// Options of `duramen explain`.
 #[derive(Debug, Args)]
@@ -56,21 +48,16 @@ pub struct ExplainArgs {
     /// Seconds for the search of a key, at most 60
     #[arg(long, default_value_t = duramen_http::limits::SEARCH_SECONDS)]
     seconds: u64,
-    /// HTTP address of a node [default: the address that a node advertises]
-    #[arg(long, value_name = "HOST:PORT")]
-    http: Option<String>,
     #[command(flatten)]
-    client: ClientArgs,
+    node: HttpArgs,
 }
 
 /// Runs the command.
 pub(crate) async fn run(args: ExplainArgs, context: Context) -> Result<(), CliError> {
-    let (address, connection) = connect(&args, &context).await?;
-    let asking = get(&context, connection, &address, args.path(&context));
-    let timeout = args.client.timeout.saturating_add(Duration::from_secs(args.seconds));
-    let answer = tokio::time::timeout(timeout, asking).await.unwrap_or_else(|it| Err(it.into()));
-    let failed = |text: String| CliError::Failed(format!("{address}: {}", escape::line(&text)));
-    let (status, body) = answer.map_err(|error| failed(full_text(&*error)))?;
+    let mut node = args.node.connect(&context).await?;
+    node.timeout = node.timeout.saturating_add(Duration::from_secs(args.seconds));
+    let (status, body) = node.send(Method::GET, &args.path(&context), Bytes::new()).await?;
+    let failed = |text: String| node.failed(&text);
     if let Ok(ErrorJson { text, hint, .. }) = serde_json::from_slice(&body) {
         return Err(failed(text + &hint.map(|hint| format!("; {hint}")).unwrap_or_default()));
     }
@@ -106,52 +93,4 @@ impl ExplainArgs {
             form_urlencoded::Serializer::new(String::new()).extend_pairs(present).finish()
         )
     }
-}
-
-/// Connects to the first node that accepts, beginning with the one that describes the cluster.
-async fn connect(args: &ExplainArgs, context: &Context) -> Result<(String, Connection), CliError> {
-    let addresses = match &args.http {
-        Some(url) => {
-            let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
-            vec![address.trim_end_matches('/').to_owned()]
-        }
-        None => {
-            let mut cluster =
-                args.client.connect(context).await?.admin().describe_cluster().await?;
-            cluster.nodes.retain(|node| node.alive && !node.http_address.is_empty());
-            cluster.nodes.sort_by_key(|node| node.id != cluster.this_node);
-            cluster.nodes.into_iter().map(|node| node.http_address).collect()
-        }
-    };
-    let env = match &context.login.tls {
-        Some(tls) => tls.secure(context.env.clone())?,
-        None => context.env.clone(),
-    };
-    let mut errors = String::new();
-    for address in addresses {
-        let connecting = env.net.connect(&address);
-        match tokio::time::timeout(duramen_net::limits::HANDSHAKE_TIMEOUT, connecting).await {
-            Ok(Ok(connection)) => return Ok((address, connection)),
-            Ok(Err(error)) => errors += &format!("\n  {address}: {error}"),
-            Err(_) => errors += &format!("\n  {address}: no answer"),
-        }
-    }
-    Err(CliError::Failed(format!("could not reach the HTTP port of a node; use --http{errors}")))
-}
-
-async fn get(
-    context: &Context,
-    connection: Connection,
-    address: &str,
-    path: String,
-) -> Result<(StatusCode, Bytes), Box<dyn std::error::Error + Send + Sync>> {
-    let mut request = Request::get(path).header(HOST, address).body(Empty::<Bytes>::new())?;
-    request
-        .headers_mut()
-        .extend(context.login.credentials.iter().map(|it| (AUTHORIZATION, it.header())));
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(connection)).await?;
-    let _connection = context.env.tasks.request("http-client", connection);
-    let (head, body) = sender.send_request(request).await?.into_parts();
-    Ok((head.status, Limited::new(body, ANSWER_BYTES).collect().await?.to_bytes()))
 }

@@ -17,6 +17,7 @@ mod profile;
 mod queue;
 mod quota;
 mod recover;
+mod schema;
 mod survey;
 mod top;
 mod topic;
@@ -36,6 +37,7 @@ pub use produce::ProduceArgs;
 pub use profile::ProfileCommand;
 pub use queue::QueueCommand;
 pub use quota::QuotaCommand;
+pub use schema::SchemaCommand;
 pub use top::TopArgs;
 pub use topic::TopicCommand;
 pub use txn::TxnCommand;
@@ -55,6 +57,7 @@ duramen_command::impl_run! {
     ProfileCommand => async |command, context| profile::run(command, &context),
     QueueCommand => queue::run,
     QuotaCommand => quota::run,
+    SchemaCommand => schema::run,
     TopArgs => top::run,
     TopicCommand => topic::run,
     TxnCommand => txn::run,

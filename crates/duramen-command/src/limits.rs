@@ -56,3 +56,9 @@ pub const DOCTOR_EXAMPLES: usize = 5;
 
 /// How long a command spends on a hint that it can do without.
 pub const HINT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Size of an answer over HTTP: enough for the subjects of a full schema registry.
+pub const HTTP_ANSWER_BYTES: usize = 32 << 20;
+
+/// The wait before a request that a schema registry has throttled is sent again.
+pub const THROTTLED_PAUSE: Duration = Duration::from_secs(1);

@@ -80,6 +80,9 @@ pub(crate) enum Command {
     /// List and abort the transactions of Kafka clients
     #[command(subcommand)]
     Txn(duramen_cli::TxnCommand),
+    /// Register, check, print and delete schemas
+    #[command(subcommand)]
+    Schema(duramen_cli::SchemaCommand),
     /// Create, inspect and process queues
     #[command(subcommand)]
     Queue(duramen_cli::QueueCommand),
@@ -160,6 +163,7 @@ impl Command {
             Self::Acl(command) => command.run(context).await,
             Self::Quota(command) => command.run(context).await,
             Self::Txn(command) => command.run(context).await,
+            Self::Schema(command) => command.run(context).await,
             Self::Doctor(args) => args.run(context).await,
             Self::Explain(args) => args.run(context).await,
             Self::Top(args) => args.run(context).await,

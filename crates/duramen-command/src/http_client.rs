@@ -1,0 +1,124 @@
+//! A client of HTTP/1, for the HTTP port of a node and for other schema registries.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::Args;
+use duramen_client::Credentials;
+use duramen_env::Env;
+use duramen_report::escape;
+use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use http::{Method, Request, StatusCode};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use tokio::time::timeout;
+
+use crate::connect::ClientArgs;
+use crate::context::Context;
+use crate::error::{CliError, full_text};
+use crate::limits::HTTP_ANSWER_BYTES;
+
+/// Options of the commands that call the HTTP port of a node.
+#[derive(Debug, Args)]
+#[expect(missing_docs, reason = "the comments of flattened fields would replace the help")]
+pub struct HttpArgs {
+    /// HTTP address of a node [default: the address that a node advertises]
+    #[arg(long, value_name = "HOST:PORT")]
+    http: Option<String>,
+    #[command(flatten)]
+    pub client: ClientArgs,
+}
+
+impl HttpArgs {
+    /// Finds the first node that accepts, beginning with the one that describes the cluster.
+    pub async fn connect(&self, context: &Context) -> Result<HttpClient, CliError> {
+        let addresses = match &self.http {
+            Some(url) => {
+                let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
+                vec![address.trim_end_matches('/').to_owned()]
+            }
+            None => {
+                let mut cluster =
+                    self.client.connect(context).await?.admin().describe_cluster().await?;
+                cluster.nodes.retain(|node| node.alive && !node.http_address.is_empty());
+                cluster.nodes.sort_by_key(|node| node.id != cluster.this_node);
+                cluster.nodes.into_iter().map(|node| node.http_address).collect()
+            }
+        };
+        let env = match &context.login.tls {
+            Some(tls) => tls.secure(context.env.clone())?,
+            None => context.env.clone(),
+        };
+        let (credentials, mut errors) = (context.login.credentials.clone(), String::new());
+        for address in addresses {
+            let connected =
+                timeout(duramen_net::limits::HANDSHAKE_TIMEOUT, env.net.connect(&address)).await;
+            match connected {
+                Ok(Ok(_)) => {
+                    let (root, timeout) = (String::new(), self.client.timeout);
+                    return Ok(HttpClient { env, address, root, credentials, timeout });
+                }
+                Ok(Err(error)) => errors += &format!("\n  {address}: {error}"),
+                Err(_) => errors += &format!("\n  {address}: no answer"),
+            }
+        }
+        Err(CliError::Failed(format!(
+            "could not reach the HTTP port of a node; use --http{errors}"
+        )))
+    }
+}
+
+/// Calls one server, with a connection for each request. It follows no redirect.
+#[derive(Debug)]
+pub struct HttpClient {
+    /// Its network decides whether TLS is used.
+    pub env: Env,
+    /// The server's `host:port`.
+    pub address: String,
+    /// The start of all paths.
+    pub root: String,
+    /// Sent with every request.
+    pub credentials: Option<Credentials>,
+    /// The time for one request.
+    pub timeout: Duration,
+}
+
+impl HttpClient {
+    /// Sends a request whose body is JSON or empty.
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(StatusCode, Bytes), CliError> {
+        let answer = timeout(self.timeout, Box::pin(self.exchange(method, path, body))).await;
+        answer.unwrap_or_else(|it| Err(it.into())).map_err(|error| self.failed(&full_text(&*error)))
+    }
+
+    /// Returns an error that names the server.
+    pub fn failed(&self, text: &str) -> CliError {
+        CliError::Failed(format!("{}: {}", self.address, escape::line(text)))
+    }
+
+    async fn exchange(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<(StatusCode, Bytes), Box<dyn std::error::Error + Send + Sync>> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{}{path}", self.root))
+            .header(HOST, &self.address)
+            .header(CONTENT_TYPE, "application/json")
+            .body(Full::new(body))?;
+        request
+            .headers_mut()
+            .extend(self.credentials.iter().map(|it| (AUTHORIZATION, it.header())));
+        let connection = TokioIo::new(self.env.net.connect(&self.address).await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(connection).await?;
+        let _connection = self.env.tasks.request("http-client", connection);
+        let (head, body) = sender.send_request(request).await?.into_parts();
+        Ok((head.status, Limited::new(body, HTTP_ANSWER_BYTES).collect().await?.to_bytes()))
+    }
+}
