@@ -11,6 +11,8 @@
 //! no channel binding, and names and passwords are not normalized. The caller supplies all random
 //! values.
 
+mod client;
+
 use std::fmt;
 use std::num::NonZeroU32;
 
@@ -20,6 +22,7 @@ use ring::{digest, hmac, pbkdf2};
 use serde::{Deserialize, Deserializer, Serialize};
 use subtle::ConstantTimeEq;
 
+pub use self::client::ScramClient;
 use crate::limits::{ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX, SCRAM_MESSAGE_BYTES_MAX};
 
 /// Twice Kafka's default. A client repeats the iterations for every connection.

@@ -5,7 +5,6 @@ mod copy;
 mod image;
 mod memory;
 mod needs;
-mod packer;
 mod progress;
 mod readers;
 mod report;

@@ -1,35 +1,47 @@
 //! `duramen import`: copies topics and committed offsets from another system.
 
-mod copy;
+mod create;
 mod offsets;
+mod partition;
+mod progress;
+mod renumbered;
+mod schemas;
+mod source;
+mod target;
+mod topic;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
-use duramen_client::{Client, ClientError, ErrorCode, NewTopic};
-use duramen_command::connect::ClientArgs;
+use duramen_client::Client;
 use duramen_command::context::Context;
-use duramen_command::error::CliError;
+use duramen_command::error::{CliError, full_text};
+use duramen_command::http_client::HttpArgs;
 use duramen_command::limits::SPINNER_TICK;
 use duramen_command::output;
+use duramen_command::registry::Registry;
 use duramen_command::signals::Signals;
 use duramen_kafka::KafkaSource;
 use duramen_report::escape;
 use duramen_report::numbers;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
+use tokio::time::Instant;
 
-use copy::TopicCopy;
+use self::schemas::SchemaCopy;
+use self::source::SourceArgs;
+use self::topic::TopicCopy;
+use crate::limits;
 
 const EXAMPLES: &str = "\
 Examples:
   duramen import kafka --from kafka-1:9092 --topics orders,payments
-  duramen import kafka --from kafka-1:9092,kafka-2:9092 --json
+  duramen import kafka --from kafka-1:9092,kafka-2:9092 --from-registry http://registry:8081 --follow
+  duramen import kafka --from kafka-1:9093 --from-user mover --from-password-file secret.txt
 
-Records keep their partition, order, key, value, headers and timestamp. They also keep their offset
-if the Kafka cluster still has the first record of the partition and no gaps. Otherwise, the offsets
-of consumer groups are translated, so that each group continues with the same record.
+Records keep their partition, offset, key, value, headers and timestamp, and each consumer group
+continues with the same record.
 
 Run the same command again to resume an interrupted import, or to copy new records. To move an
 application: import, stop its producers and consumers, import again, and start them with the address
@@ -46,17 +58,19 @@ pub enum ImportCommand {
 /// Options of `duramen import kafka`.
 #[derive(Debug, Args)]
 pub struct KafkaArgs {
-    /// Addresses of some nodes of the Kafka cluster; the others are discovered
-    #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT")]
-    from: Vec<String>,
     /// Topics to copy; default: all
     #[arg(long, value_delimiter = ',', value_name = "TOPIC")]
     topics: Vec<String>,
     /// Do not copy the committed offsets of consumer groups
     #[arg(long)]
     without_groups: bool,
+    /// Keep copying new records, offsets, topics and schemas until Ctrl-C
+    #[arg(long)]
+    follow: bool,
     #[command(flatten)]
-    client: ClientArgs,
+    target: HttpArgs,
+    #[command(flatten)]
+    source: SourceArgs,
 }
 
 /// The result for one topic.
@@ -64,7 +78,7 @@ pub struct KafkaArgs {
 struct Summary {
     topic: String,
     partitions: usize,
-    /// Records written by this run.
+    /// Records written by this round.
     written: u64,
     /// Records written by all runs.
     total: u64,
@@ -77,7 +91,7 @@ pub(crate) async fn run(command: ImportCommand, context: Context) -> Result<(), 
     let ImportCommand::Kafka(args) = command;
     let mut signals = Signals::with_forced_exit(&context.env)?;
     tokio::select! {
-        done = import(&args, &context) => done,
+        done = Box::pin(import(&args, &context)) => done,
         () = signals.next() => {
             output::note("run the same command again to resume");
             Err(CliError::Interrupted)
@@ -86,56 +100,141 @@ pub(crate) async fn run(command: ImportCommand, context: Context) -> Result<(), 
 }
 
 async fn import(args: &KafkaArgs, context: &Context) -> Result<(), CliError> {
-    let client = args.client.connect(context).await?;
-    let mut source = KafkaSource::connect(context.env.clone(), args.from.clone())
-        .await
-        .map_err(CliError::failed)?;
-    if source.cluster() == client.cluster_id().to_string() {
-        return Err(CliError::Usage("--from and --servers name the same cluster".into()));
+    let mut import = Import::open(args, context).await?;
+    import.round().await?.iter().try_for_each(|summary| summary.print(context))?;
+    if !args.follow {
+        return Ok(());
     }
-    let found: BTreeMap<String, usize> =
-        source.topics().map(|(name, partitions)| (name.to_owned(), partitions)).collect();
-    if let Some(unknown) = args.topics.iter().find(|topic| !found.contains_key(*topic)) {
-        return Err(CliError::Failed(format!("the Kafka cluster has no topic {unknown:?}")));
+    let mut failing_since = None;
+    loop {
+        tokio::time::sleep(limits::FOLLOW_PAUSE).await;
+        match import.round().await {
+            Ok(summaries) => {
+                failing_since = None;
+                let mut changed = summaries.iter().filter(|it| it.written > 0 || it.offsets > 0);
+                changed.try_for_each(|summary| summary.print(context))?;
+            }
+            Err(error)
+                if failing_since.get_or_insert_with(Instant::now).elapsed()
+                    < limits::FOLLOW_PATIENCE =>
+            {
+                output::note(&format!("trying again: {}", full_text(&error)));
+            }
+            Err(error) => return Err(error),
+        }
     }
-    let is_asked = |name: &String| args.topics.is_empty() || args.topics.contains(name);
-    let topics: BTreeMap<_, _> = found.into_iter().filter(|(name, _)| is_asked(name)).collect();
-    for (name, partitions) in &topics {
-        create(&client, &mut source, name, *partitions).await?;
+}
+
+/// What an import keeps between its rounds.
+struct Import<'a> {
+    args: &'a KafkaArgs,
+    client: Client,
+    source: KafkaSource,
+    /// Each has its own connections.
+    readers: Vec<KafkaSource>,
+    schemas: Option<SchemaCopy>,
+    /// The topics that exist on both sides, with their numbers of partitions.
+    topics: BTreeMap<String, usize>,
+    offsets: offsets::Written,
+}
+
+impl<'a> Import<'a> {
+    async fn open(args: &'a KafkaArgs, context: &Context) -> Result<Self, CliError> {
+        let registry = args.source.registry(&context.env, args.target.client.timeout)?;
+        let client = args.target.client.connect(context).await?;
+        let source = args.source.kafka(&context.env).await?;
+        if source.cluster() == client.cluster_id().to_string() {
+            return Err(CliError::Usage("--from and --servers name the same cluster".into()));
+        }
+        if let Some(unknown) =
+            args.topics.iter().find(|topic| source.topics().all(|(it, _)| it != *topic))
+        {
+            return Err(CliError::Failed(format!("the Kafka cluster has no topic {unknown:?}")));
+        }
+        let mut schemas = None;
+        if let Some(from) = registry {
+            // An id that is taken must stop the import before any record carries it.
+            schemas
+                .insert(SchemaCopy::new(from, Registry(args.target.connect(context).await?)))
+                .run()
+                .await?;
+        }
+        let readers = (0..limits::IMPORT_PARTITIONS).map(|_| source.another()).collect();
+        Ok(Self {
+            args,
+            client,
+            source,
+            readers,
+            schemas,
+            topics: BTreeMap::new(),
+            offsets: BTreeMap::new(),
+        })
     }
-    let bar = progress_bar();
-    let mut copied = Vec::with_capacity(topics.len());
-    for (name, partitions) in &topics {
-        bar.set_message(escape::line(name).into_owned());
-        copied.push(TopicCopy::run(&client, &source, (name, *partitions), &bar).await?);
+
+    async fn create_topics(&mut self) -> Result<(), CliError> {
+        self.source.refresh().await.map_err(CliError::failed)?;
+        let found = self.source.topics().map(|(name, partitions)| (name.to_owned(), partitions));
+        let asked = &self.args.topics;
+        let topics =
+            BTreeMap::from_iter(found.filter(|(name, _)| asked.is_empty() || asked.contains(name)));
+        for (name, partitions) in &topics {
+            if self.topics.get(name) != Some(partitions) {
+                create::create(&self.client, &mut self.source, name, *partitions).await?;
+            }
+        }
+        self.topics = topics;
+        self.readers.iter_mut().for_each(|reader| reader.learn_from(&self.source));
+        Ok(())
     }
-    bar.finish_and_clear();
-    let mut offsets = BTreeMap::new();
-    if !args.without_groups {
-        let names: BTreeSet<String> = topics.keys().cloned().collect();
-        offsets = offsets::copy(&client, &mut source, &names, &copied).await?;
-    }
-    for topic in copied {
-        let summary = Summary {
+
+    /// Copies all that the source has now.
+    async fn round(&mut self) -> Result<Vec<Summary>, CliError> {
+        self.create_topics().await?;
+        let group = format!("import.{}", self.source.cluster());
+        let mut saved = progress::load(&self.client, &group).await?;
+        let (bar, mut copied) = (progress_bar(), Vec::new());
+        for name in self.topics.keys() {
+            bar.set_message(escape::line(name).into_owned());
+            let saved = saved.remove(name).unwrap_or_default();
+            copied.push(
+                TopicCopy::run(&self.client, &mut self.readers, name, (&group, &saved), &bar)
+                    .await?,
+            );
+        }
+        bar.finish_and_clear();
+        if let Some(schemas) = &mut self.schemas {
+            schemas.run().await?;
+        }
+        let mut offsets = BTreeMap::new();
+        if !self.args.without_groups {
+            offsets =
+                offsets::copy(&self.client, &mut self.source, &copied, &mut self.offsets).await?;
+        }
+
+        let summarize = |topic: TopicCopy| Summary {
             partitions: topic.partitions.len(),
             written: topic.written,
-            total: topic.partitions.iter().map(|partition| partition.target.get()).sum(),
+            total: topic.partitions.iter().map(|partition| partition.records).sum(),
             offsets: offsets.get(&topic.name).copied().unwrap_or(0),
             topic: topic.name,
         };
-        if context.json {
-            output::json(&summary)?;
-        } else {
-            output::line(&format!(
-                "{}: {} records copied, {} in total; {} offsets of consumer groups",
-                summary.topic,
-                numbers::grouped(summary.written),
-                numbers::grouped(summary.total),
-                summary.offsets
-            ))?;
-        }
+        Ok(copied.into_iter().map(summarize).collect())
     }
-    Ok(())
+}
+
+impl Summary {
+    fn print(&self, context: &Context) -> Result<(), CliError> {
+        if context.json {
+            return output::json(self);
+        }
+        output::line(&format!(
+            "{}: {} records copied, {} in total; {} offsets of consumer groups",
+            self.topic,
+            numbers::grouped(self.written),
+            numbers::grouped(self.total),
+            self.offsets
+        ))
+    }
 }
 
 fn progress_bar() -> ProgressBar {
@@ -148,63 +247,4 @@ fn progress_bar() -> ProgressBar {
     bar.set_style(style.unwrap_or(ProgressStyle::default_bar()));
     bar.enable_steady_tick(SPINNER_TICK);
     bar
-}
-
-/// Creates a topic with the settings that it has in Kafka, unless it exists.
-async fn create(
-    client: &Client,
-    source: &mut KafkaSource,
-    name: &str,
-    partitions: usize,
-) -> Result<(), CliError> {
-    let admin = client.admin();
-    let existing = admin.list_topics().await?.into_iter().find(|topic| topic.name == name);
-    if let Some(topic) = existing {
-        if topic.config.iter().any(|it| it.value == "LogAppendTime") {
-            return Err(CliError::Failed(format!(
-                "topic {name:?} would replace the timestamps: reset message.timestamp.type"
-            )));
-        }
-        let present = topic.partitions.len();
-        if present == partitions {
-            return Ok(());
-        }
-        return Err(CliError::Failed(format!(
-            "topic {name:?} has {partitions} partitions in Kafka, but {present} in this cluster"
-        )));
-    }
-    let mut settings = source.settings(name).await.map_err(CliError::failed)?;
-    let is_compacted = settings.get("cleanup.policy").is_some_and(|it| it.contains("compact"));
-    if is_compacted {
-        // An import resumes by the number of stored records, and Kafka may have some without keys.
-        output::note(&format!(
-            "{name} is compacted in Kafka. It keeps all records here until you set \
-             cleanup.policy=compact after the last import"
-        ));
-        settings.remove("cleanup.policy");
-        settings.remove("retention.bytes");
-        settings.insert("retention.ms".into(), "-1".into());
-    }
-    let topic = || NewTopic::new(name).partitions(u32::try_from(partitions).unwrap_or(u32::MAX));
-    let mut new = topic();
-    for (key, value) in settings {
-        // These would replace or reject the timestamps of old records.
-        if key.starts_with("message.timestamp.") && value != "CreateTime" {
-            output::note(&format!("{name}: set {key}={value} after the last import"));
-            continue;
-        }
-        let alone = topic().config(&key, &value).validate_only();
-        match admin.create_topic(alone).await {
-            Ok(_) => new = new.config(key, value),
-            Err(ClientError::Refused {
-                code: ErrorCode::InvalidConfig | ErrorCode::InvalidRequest,
-                ..
-            }) => {
-                output::note(&format!("{name}: skipped the unsupported setting {key}={value}"));
-            }
-            Err(error) => return Err(error.into()),
-        }
-    }
-    admin.create_topic(new).await?;
-    Ok(())
 }

@@ -7,6 +7,7 @@ mod dump;
 pub mod fuzz;
 mod import;
 mod limits;
+mod packer;
 mod replay;
 mod verify;
 

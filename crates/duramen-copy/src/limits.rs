@@ -11,6 +11,12 @@ pub(crate) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of partitions of a topic that an import copies at the same time.
 pub(crate) const IMPORT_PARTITIONS: usize = 8;
 
+/// The pause between the rounds of an import that follows its source.
+pub(crate) const FOLLOW_PAUSE: Duration = Duration::from_secs(1);
+
+/// Such an import ends if its rounds have failed for this long. A restart of a node takes less.
+pub(crate) const FOLLOW_PATIENCE: Duration = Duration::from_secs(120);
+
 /// Partitions or files that a backup, a restore or a check works on at the same time.
 pub(crate) const BACKUP_JOBS: usize = 4;
 

@@ -186,6 +186,7 @@ async fn restore(
     let step = match request.step.ok_or_else(|| translate::invalid("step", "must be set"))? {
         Step::SkipTo(offset) => RestoreStep::SkipTo(Offset::new(offset)),
         Step::Batches(batches) => RestoreStep::Batches(batches),
+        Step::ImportedBatches(batches) => RestoreStep::Imported(batches),
         Step::Page(it) => RestoreStep::Page(it.queue, it.page),
         Step::Complete(it) => RestoreStep::Complete {
             end_offset: Offset::new(it.end_offset),

@@ -40,4 +40,4 @@ mod throttle;
 
 pub use context::KafkaOptions;
 pub use serve::serve;
-pub use source::{KafkaSource, SourceBatches, SourceError, SourceOffset};
+pub use source::{KafkaSource, SourceBatches, SourceError, SourceLogin, SourceOffset};

@@ -2,6 +2,7 @@
 //! transactions.
 
 mod link;
+mod login;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,6 +18,7 @@ use crate::format::Wire;
 use crate::limits;
 use crate::messages::*;
 use link::Link;
+pub use login::SourceLogin;
 
 /// The resource type of topics in requests for settings.
 const TOPIC: i8 = 2;
@@ -120,6 +122,7 @@ pub struct SourceOffset {
 #[derive(Debug)]
 pub struct KafkaSource {
     env: Env,
+    login: Option<SourceLogin>,
     seeds: Vec<String>,
     /// The cluster's id, or the first address if it has none.
     cluster: String,
@@ -134,9 +137,13 @@ impl KafkaSource {
     ///
     /// # Errors
     /// [`SourceError::Link`] if none of them is reachable.
-    pub async fn connect(env: Env, seeds: Vec<String>) -> Result<Self, SourceError> {
+    pub async fn connect(
+        env: Env,
+        seeds: Vec<String>,
+        login: Option<SourceLogin>,
+    ) -> Result<Self, SourceError> {
         let (cluster, nodes, topics) = Default::default();
-        let mut source = Self { env, seeds, cluster, nodes, topics, links: BTreeMap::new() };
+        let mut source = Self { env, login, seeds, cluster, nodes, topics, links: BTreeMap::new() };
         source.refresh().await?;
         Ok(source)
     }
@@ -146,12 +153,19 @@ impl KafkaSource {
     pub fn another(&self) -> Self {
         Self {
             env: self.env.clone(),
+            login: self.login.clone(),
             seeds: self.seeds.clone(),
             cluster: self.cluster.clone(),
             nodes: self.nodes.clone(),
             topics: self.topics.clone(),
             links: BTreeMap::new(),
         }
+    }
+
+    /// Takes over the nodes and topics that another source of the same cluster knows.
+    pub fn learn_from(&mut self, other: &Self) {
+        self.nodes.clone_from(&other.nodes);
+        self.topics.clone_from(&other.topics);
     }
 
     /// Returns the cluster's id.
@@ -166,7 +180,10 @@ impl KafkaSource {
     }
 
     /// Updates the nodes, topics and leaders.
-    async fn refresh(&mut self) -> Result<(), SourceError> {
+    ///
+    /// # Errors
+    /// [`SourceError::Link`] if no node is reachable.
+    pub async fn refresh(&mut self) -> Result<(), SourceError> {
         let request = MetadataRequest {
             topics: None,
             allow_auto_topic_creation: false,
@@ -211,7 +228,13 @@ impl KafkaSource {
         let calling = async {
             let mut link = match self.links.remove(address) {
                 Some(link) => link,
-                None => Link::open(&self.env, address).await?,
+                None => {
+                    let mut link = Link::open(&self.env, address).await?;
+                    if let Some(login) = &self.login {
+                        login.run(&self.env, &mut link).await?;
+                    }
+                    link
+                }
             };
             let answer = link.call(api, version_max, request).await?;
             // A connection on which a call has failed is not used again.

@@ -68,6 +68,12 @@ impl Attributes {
         Self(self.0 & !CODEC_MASK)
     }
 
+    /// Removes the flags that have a meaning only in the cluster that stored the batch.
+    #[cfg(feature = "server")]
+    pub(crate) const fn detached(self) -> Self {
+        Self(self.0 & !(TRANSACTIONAL | DELETE_HORIZON))
+    }
+
     /// Returns the stored bits.
     #[must_use]
     pub const fn bits(self) -> u16 {

@@ -49,4 +49,4 @@ pub use partitioner::{murmur2, partition_for_key};
 pub use plain::{PlainRecord, overhead_bytes};
 pub use records::{HeaderRef, Headers, RecordView, Records, RecordsCursor};
 #[cfg(feature = "server")]
-pub use retain::{RetainError, remove_records, retain_records};
+pub use retain::{RetainError, detach, remove_records, retain_records};

@@ -66,6 +66,23 @@ pub fn remove_records(header: &BatchHeader) -> Result<Bytes, RetainError> {
     finish(&BatchHeader { attributes, record_count: 0, ..header.clone() }, vec![0; HEADER_BYTES])
 }
 
+/// Returns a batch of another cluster without its producer and its transaction, and with an exact
+/// max timestamp. `payload` is the result of [`Batch::payload`].
+///
+/// # Errors
+/// [`RetainError`].
+pub fn detach(batch: &Batch, payload: &[u8]) -> Result<Batch, RetainError> {
+    let mut latest = None;
+    for record in batch.records(payload) {
+        latest = latest.max(Some(record?.timestamp));
+    }
+    let header = batch.header().clone();
+    let (attributes, max_timestamp) =
+        (header.attributes.detached(), latest.unwrap_or(header.max_timestamp));
+    let header = BatchHeader { attributes, max_timestamp, producer: None, ..header };
+    Ok(Batch::parse(finish(&header, batch.bytes().to_vec())?)?)
+}
+
 fn finish(header: &BatchHeader, mut bytes: Vec<u8>) -> Result<Bytes, RetainError> {
     header.write(&mut bytes)?;
     stamp(&mut bytes, header.base_offset, header.leader_epoch.unwrap_or(Term::ZERO))?;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_metadata::{
-    Command, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, Topic, TopicChange, TopicRequest,
-    plan_restore_topic,
+    Command, Outcome, RESTORED_FROM, RESTORED_UNTIL, RESTORING, SCHEMAS_TOPIC, Topic, TopicChange,
+    TopicRequest, plan_restore_topic,
 };
 use duramen_node::{find_fresh, wait_formed};
 use duramen_queue::limits::RESTORED_COUNT_MAX;
@@ -47,6 +47,8 @@ pub enum RestoreStep {
         /// A client had deleted the records before this offset.
         delete_before: Offset,
     },
+    /// Like [`Self::Batches`], for an import into a topic that is open for clients.
+    Imported(Bytes),
 }
 
 impl Backup {
@@ -140,8 +142,14 @@ impl Backup {
             .admit_at(session, Operation::Alter, Resource::Cluster, name.metadata_index)
             .await?;
         let _slot = self.restore_steps.try_acquire().map_err(|_| BrokerError::Overloaded)?;
-        let mut target = Target::open(&self.log, local, name).await?;
+        let is_import = matches!(step, RestoreStep::Imported(_));
+        if is_import {
+            local.authorize_topic(session, Operation::Write, &name.topic, name.topic_id)?;
+            local.metadata().state().require(FeatureLevel::EIGHT)?;
+        }
+        let mut target = Target::open(&self.log, local, name, is_import).await?;
         match step {
+            RestoreStep::Imported(batches) => target.append_imported(batches).await?,
             RestoreStep::SkipTo(offset) => target.skip_to(offset).await?,
             RestoreStep::Batches(batches) => target.append(batches).await?,
             RestoreStep::Page(queue, page) => target.import(&queue, page).await?,
@@ -170,6 +178,7 @@ impl<'a> Target<'a> {
         log: &'a Log,
         local: &'a Arc<ServingNode>,
         name: &PartitionName,
+        is_import: bool,
     ) -> Result<Self, BrokerError> {
         let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
         let group = Arc::clone(&local.led(&found)?.group);
@@ -178,7 +187,10 @@ impl<'a> Target<'a> {
         let ledgers = group.with_ledgers(Clone::clone);
         // If a queue has used the partition, this node learns here that the restore has ended.
         local.metadata().wait_for(ledgers.metadata_index()).await?;
-        if !local.find_by_id(found.id)?.topic.is_restoring() {
+        if is_import {
+            found.check_writable()?;
+            found.check_complete()?;
+        } else if !local.find_by_id(found.id)?.topic.is_restoring() {
             return Err(BrokerError::invalid("topic", "is not being restored"));
         }
         if !local.host.may_lead_records(&group) {
@@ -257,12 +269,40 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
+    /// Producers can write to the topic too, so a repeated call is recognized by its first batch.
+    async fn append_imported(&mut self, payload: Bytes) -> Result<(), BrokerError> {
+        for batch in split_batches(payload.clone()) {
+            let batch = batch?;
+            if batch.header().producer.is_some() || batch.header().attributes.is_transactional() {
+                return Err(BrokerError::invalid("batches", "must have no producer"));
+            }
+        }
+        let Some(first) = split_batches(payload.clone()).next().transpose()? else { return Ok(()) };
+        let (base, crc) = (first.header().base_offset, first.header().crc);
+        if base >= self.end_offset {
+            return self.append(payload).await;
+        }
+        let stored = self
+            .group
+            .read(base, 1)
+            .await
+            .map_err(|error| BrokerError::Storage { reason: error.to_string() })?;
+        let mut stored = stored.batches.into_iter().flat_map(split_batches).flatten();
+        if stored.any(|it| (it.header().base_offset, it.header().crc) == (base, crc)) {
+            return Ok(());
+        }
+        Err(BrokerError::invalid("topic", format!("has other records at offset {base}")))
+    }
+
     /// Checks a saved batch. Returns the largest timestamp of its records.
     async fn check(&self, batch: &Batch) -> Result<Timestamp, BrokerError> {
         let (local, header) = (self.local, batch.header());
         let is_whole = header.record_count == header.offset_count();
         if !is_whole || header.attributes.is_transactional() {
             local.metadata().state().require(FeatureLevel::FIVE)?;
+        }
+        if local.find_by_id(self.id)?.topic.name == SCHEMAS_TOPIC && has_modes(batch) {
+            local.metadata().state().require(FeatureLevel::EIGHT)?;
         }
         if header.attributes.is_log_append_time() {
             local.metadata().state().require(FeatureLevel::EIGHT)?;
@@ -339,6 +379,15 @@ fn check_changed(batch: &Batch) -> Result<Timestamp, BrokerError> {
     batch.view().validate()?;
     let payload = batch.payload(limits::DECOMPRESSED_BYTES_MAX)?;
     batch.records(&payload).try_fold(Timestamp::MIN, |max, record| Ok(max.max(record?.timestamp)))
+}
+
+/// Whether a batch of the schema registry sets or removes a mode. Such a batch is small.
+fn has_modes(batch: &Batch) -> bool {
+    let Ok(payload) = batch.payload(limits::OPENED_IN_PLACE_BYTES) else { return false };
+    batch
+        .records(&payload)
+        .map_while(Result::ok)
+        .any(|it| it.key.is_some_and(|key| key.starts_with(b"mode/")))
 }
 
 fn check_count(field: &'static str, count: u64) -> Result<(), BrokerError> {

@@ -126,7 +126,7 @@ mod tests {
 
     use super::*;
     use crate::archive::format::{EXAMPLE, Manifest, Removed, page_path, partition_dir};
-    use crate::backup::packer::tests::{empty, full};
+    use crate::packer::tests::{empty, full};
 
     /// Checks a backup of the offsets 5 to 8 whose queue has its frontier at 6.
     async fn findings(first: &[u8], before: Option<Removed>, compacted: u64) -> Findings {

@@ -14,11 +14,11 @@ use duramen_record::{Batch, split_batches};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::image::Image;
-use super::packer::Packer;
 use super::progress::Progress;
 use crate::archive::Archive;
 use crate::archive::format::{BATCHES, Chunk, Content, LEDGERS, page_path, partition_dir};
 use crate::limits;
+use crate::packer::Packer;
 
 pub(super) struct Copier<'a> {
     admin: BackupAdmin,

@@ -16,7 +16,6 @@ use duramen_queue::PageOutline;
 use duramen_record::RECORDS_MAX;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::packer::Packer;
 use super::progress::Progress;
 use super::report::Summary;
 use super::save::partitions;
@@ -27,6 +26,7 @@ use crate::archive::format::{
     Manifest, SavedPartition, SavedQueue, SavedTopic, page_path, partition_dir,
 };
 use crate::limits;
+use crate::packer::Packer;
 
 struct Restore<'a> {
     client: &'a Client,

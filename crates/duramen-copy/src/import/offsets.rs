@@ -9,17 +9,23 @@ use duramen_command::output;
 use duramen_kafka::{KafkaSource, SourceOffset};
 use duramen_record::Batch;
 
-use super::copy::{Progress, TopicCopy};
+use super::progress::Progress;
+use super::topic::TopicCopy;
 use crate::limits;
 
-/// Copies the offsets for some topics. Returns their number for each topic.
+/// The last offset that this run has written for each group and partition.
+pub(super) type Written = BTreeMap<(String, NamedPartition), Offset>;
+
+/// Copies the offsets for some topics. Returns their number for each topic. An offset is written
+/// only if it has changed, so that a group which has moved already is not set back.
 pub(super) async fn copy(
     client: &Client,
     source: &mut KafkaSource,
-    topics: &BTreeSet<String>,
     copied: &[TopicCopy],
+    written: &mut Written,
 ) -> Result<BTreeMap<String, usize>, CliError> {
-    let found = source.offsets(topics).await.map_err(CliError::failed)?;
+    let topics = copied.iter().map(|it| it.name.clone()).collect();
+    let found = source.offsets(&topics).await.map_err(CliError::failed)?;
     let mut by_partition: BTreeMap<(String, u32), Vec<SourceOffset>> = BTreeMap::new();
     for offset in found {
         by_partition.entry((offset.topic.clone(), offset.partition)).or_default().push(offset);
@@ -37,6 +43,9 @@ pub(super) async fn copy(
             let partition = NamedPartition::new(topic.as_str(), PartitionId::new(partition));
             let behind = after.get(&offset).copied().unwrap_or(0);
             let offset = progress.target.saturating_sub(behind);
+            if written.get(&(group.clone(), partition.clone())) == Some(&offset) {
+                continue;
+            }
             let offset = GroupOffset { metadata, ..GroupOffset::new(partition, offset) };
             by_group.entry(group).or_default().push(offset);
         }
@@ -48,7 +57,7 @@ pub(super) async fn copy(
                 if let Some(refused) = refused.into_iter().next() {
                     return Err(refused.error.into());
                 }
-                for offset in offsets {
+                for offset in &offsets {
                     *counts.entry(offset.partition.topic.to_string()).or_default() += 1;
                 }
             }
@@ -59,12 +68,13 @@ pub(super) async fn copy(
             }
             Err(error) => return Err(error.into()),
         }
+        written.extend(offsets.into_iter().map(|it| ((group.clone(), it.partition), it.offset)));
     }
     Ok(counts)
 }
 
-/// Returns the number of copied records at or after each of these offsets of the source. If the
-/// partition has gaps, this reads the records again.
+/// Returns how far each of these offsets of the source is from the end of the copy. If the copy
+/// has closed gaps, this reads the records again.
 async fn count_after(
     source: &mut KafkaSource,
     (topic, partition): (&str, u32),
@@ -74,9 +84,10 @@ async fn count_after(
     let offsets = offsets.iter().copied();
     let mut after: BTreeMap<Offset, u64> =
         offsets.filter(|it| *it < copied.source).map(|it| (it, 0)).collect();
-    if copied.source.get() - copied.first.get() == copied.target.get() {
+    let begin = copied.renumbered_from.unwrap_or(Offset::ZERO);
+    if copied.source.distance_from(begin) == copied.target.get() {
         for (offset, count) in &mut after {
-            *count = copied.source.get() - offset.get().max(copied.first.get());
+            *count = copied.source.get() - offset.get().max(begin.get());
         }
         return Ok(after);
     }

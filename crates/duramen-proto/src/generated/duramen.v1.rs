@@ -1467,7 +1467,7 @@ pub struct RestorePartitionRequest {
     #[prost(message, optional, tag = "1")]
     pub partition: ::core::option::Option<BackupPartition>,
     /// The steps, in their order.
-    #[prost(oneof = "restore_partition_request::Step", tags = "2, 3, 4, 5")]
+    #[prost(oneof = "restore_partition_request::Step", tags = "2, 3, 4, 5, 6")]
     pub step: ::core::option::Option<restore_partition_request::Step>,
 }
 /// Nested message and enum types in `RestorePartitionRequest`.
@@ -1486,6 +1486,11 @@ pub mod restore_partition_request {
         Page(super::LedgerPage),
         #[prost(message, tag = "5")]
         Complete(super::CompletePartition),
+        /// Like `batches`, for an import into a topic that is open for clients. The batches have no
+        /// producer. The call fails if other batches are at their first offset. Without batches, it only
+        /// returns the end. Needs feature level 8, and also Write on the topic.
+        #[prost(bytes, tag = "6")]
+        ImportedBatches(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -9,7 +9,7 @@ use duramen_types::{Offset, Term};
 /// The batches of the offsets `start..end`.
 ///
 /// `start ≤ written ≤ end`; the offsets from `written` have no records.
-pub(super) struct Packer {
+pub(crate) struct Packer {
     bytes: Vec<u8>,
     start: u64,
     written: u64,
@@ -17,27 +17,27 @@ pub(super) struct Packer {
 }
 
 impl Packer {
-    pub(super) const fn new(start: u64) -> Self {
+    pub(crate) const fn new(start: u64) -> Self {
         Self { bytes: Vec::new(), start, written: start, end: start }
     }
 
     /// The first offset. It moves back if the first batch has records and begins earlier.
-    pub(super) const fn start(&self) -> u64 {
+    pub(crate) const fn start(&self) -> u64 {
         self.start
     }
 
-    pub(super) const fn end(&self) -> u64 {
+    pub(crate) const fn end(&self) -> u64 {
         self.end
     }
 
     /// The bytes so far, without the last run of offsets without records.
-    pub(super) const fn size(&self) -> usize {
+    pub(crate) const fn size(&self) -> usize {
         self.bytes.len()
     }
 
     /// Adds a batch, unless it ends before the next offset. A batch without records may overlap
     /// earlier ones, because compaction merges such batches.
-    pub(super) fn push(&mut self, batch: &Batch) -> Result<(), String> {
+    pub(crate) fn push(&mut self, batch: &Batch) -> Result<(), String> {
         let header = batch.header();
         let (base, next) = (header.base_offset.get(), header.next_offset().get());
         if next <= self.end {
@@ -53,10 +53,7 @@ impl Packer {
         if header.record_count == 0 {
             // A damaged count must not hide records.
             batch.view().verify_checksum().map_err(|error| error.to_string())?;
-            self.end = next;
-            while self.end - self.written > u64::from(BATCH_RECORDS_MAX) {
-                self.write_empty();
-            }
+            self.skip_to(next);
         } else {
             self.write_empty();
             self.bytes.extend_from_slice(batch.bytes());
@@ -65,7 +62,15 @@ impl Packer {
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> Bytes {
+    /// Adds the offsets before `next` without records. It must fit a signed number.
+    pub(crate) fn skip_to(&mut self, next: u64) {
+        self.end = self.end.max(next);
+        while self.end - self.written > u64::from(BATCH_RECORDS_MAX) {
+            self.write_empty();
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> Bytes {
         self.write_empty();
         self.bytes.into()
     }
@@ -77,14 +82,14 @@ impl Packer {
         let count = pending.min(BATCH_RECORDS_MAX);
         if count > 0 {
             let batch = empty_batch(Offset::new(self.written), count, Term::ZERO);
-            self.bytes.extend_from_slice(&batch.expect("`push` has checked the offsets"));
+            self.bytes.extend_from_slice(&batch.expect("the offsets were checked"));
             self.written += u64::from(count);
         }
     }
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use duramen_record::{BatchBuilder, Compression, PlainRecord, split_batches, stamp};
 
     use super::*;

@@ -1,0 +1,101 @@
+//! Copies the partitions of a topic, several at a time.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
+use bytes::Bytes;
+use duramen_client::{Client, ClientError, NamedPartition, PartitionId, ProducerOptions};
+use duramen_command::error::CliError;
+use duramen_command::output;
+use duramen_env::panics::lock;
+use duramen_kafka::KafkaSource;
+use duramen_proto::v1::restore_partition_request::Step;
+use duramen_types::FeatureLevel;
+use futures::future::try_join_all;
+use indicatif::ProgressBar;
+
+use super::progress::{Progress, Saved};
+use super::target::Target;
+use super::{partition, renumbered};
+
+/// A copied topic.
+#[derive(Debug)]
+pub(super) struct TopicCopy {
+    pub(super) name: String,
+    /// The partitions in their order.
+    pub(super) partitions: Vec<Progress>,
+    /// Records written by this round.
+    pub(super) written: u64,
+}
+
+impl TopicCopy {
+    /// Copies all records that are currently in the source. Each reader works on one partition.
+    pub(super) async fn run(
+        client: &Client,
+        readers: &mut [KafkaSource],
+        name: &str,
+        (group, saved): (&str, &Saved),
+        bar: &ProgressBar,
+    ) -> Result<Self, CliError> {
+        let is_renumbered = match saved.values().next() {
+            Some(progress) => progress.renumbered_from.is_some(),
+            None => !can_keep_offsets(client, name).await?,
+        };
+        let mut producer = None;
+        if is_renumbered {
+            let options = ProducerOptions::for_copy(&client.admin().describe_topic(name).await?);
+            producer = Some(client.producer(name, options).await?);
+        }
+        let waiting = Mutex::new(client.admin().list_offsets(name, &BTreeMap::new()).await?);
+        let take = || lock(&waiting).pop_first();
+        let copying = readers.iter_mut().map(|source| async {
+            let mut copied = Vec::new();
+            while let Some((id, offsets)) = take() {
+                let (partition, saved) = (NamedPartition::new(name, id), saved.get(&id).copied());
+                let (start, end) = (offsets.log_start_offset, offsets.high_watermark);
+                let target = Target { client, group, bar, partition, saved, start, end };
+                copied.push((
+                    id,
+                    match &producer {
+                        Some(producer) => renumbered::copy(&target, producer, source).await?,
+                        None => partition::copy(&target, source).await?,
+                    },
+                ));
+            }
+            Ok::<_, CliError>(copied)
+        });
+        let copied = BTreeMap::from_iter(try_join_all(copying).await?.into_iter().flatten());
+        if let Some(producer) = producer {
+            producer.close().await?;
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            written: copied.values().map(|(_, written)| written).sum(),
+            partitions: copied.into_values().map(|(progress, _)| progress).collect(),
+        })
+    }
+}
+
+async fn can_keep_offsets(client: &Client, name: &str) -> Result<bool, CliError> {
+    let asking = async {
+        if client.admin().describe_cluster().await?.level < FeatureLevel::EIGHT.get() {
+            return Ok(false);
+        }
+        let first = NamedPartition::new(name, PartitionId::new(0));
+        client
+            .backup()
+            .restore_partition(&first, Step::ImportedBatches(Bytes::new()))
+            .await
+            .map(|_| true)
+    };
+    let missing = match asking.await {
+        Ok(true) => return Ok(true),
+        Ok(false) => "`duramen cluster finalize`",
+        Err(ClientError::Denied { .. }) => "Alter on the cluster",
+        Err(error) => return Err(error.into()),
+    };
+    output::note(&format!(
+        "{name}: records after a gap get new offsets; keeping them needs {missing}"
+    ));
+    Ok(false)
+}
