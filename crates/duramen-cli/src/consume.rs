@@ -70,6 +70,9 @@ pub struct ConsumeArgs {
     group: group::GroupArgs,
     #[command(flatten)]
     render: RenderArgs,
+    /// Read from replicas in this rack where possible
+    #[arg(long)]
+    rack: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -117,6 +120,7 @@ async fn consume(args: ConsumeArgs, context: Context) -> Result<(), CliError> {
         buffer: Vec::with_capacity(OUTPUT_BYTES),
     };
     let client = args.client.connect(&context).await?;
+    client.set_rack(args.rack.clone().unwrap_or_default());
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let options = signals.interruptible(args.options(&client.admin(), topic, since)).await?;
     let outcome = match signals.interruptible(client.consumer(topic, options)).await {

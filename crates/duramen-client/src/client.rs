@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::Env;
+use duramen_env::panics::lock;
 use duramen_types::{ClusterId, ProducerId};
 
 use crate::admin::Admin;
@@ -66,6 +67,12 @@ impl Client {
     #[must_use]
     pub const fn cluster_id(&self) -> ClusterId {
         self.cluster_id
+    }
+
+    /// Lets the consumers of this client and of its clones read from a replica in this rack, if there is
+    /// one. Call it before they start. They get the same records as from the leader, a little later.
+    pub fn set_rack(&self, rack: impl Into<String>) {
+        *lock(&self.cluster.rack) = rack.into();
     }
 
     /// Returns the client's current totals.

@@ -90,6 +90,8 @@ pub(crate) struct Cluster {
     pub(crate) env: Env,
     pub(crate) options: ClientOptions,
     pub(crate) monitor: Arc<Monitor>,
+    /// The rack that consumers prefer; empty for none.
+    pub(crate) rack: Mutex<String>,
     metadata: Mutex<Metadata>,
     /// The newest metadata index in any response. Later calls request at least this state.
     metadata_index: AtomicU64,
@@ -116,6 +118,7 @@ impl Cluster {
             env,
             options,
             monitor: Arc::default(),
+            rack: Mutex::default(),
             metadata: Mutex::default(),
             metadata_index: AtomicU64::new(0),
             nodes: Mutex::default(),

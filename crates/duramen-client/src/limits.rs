@@ -260,3 +260,7 @@ pub(crate) const PROVIDER_WAIT: Duration = Duration::from_secs(5);
 
 /// How often a worker asks for leaders that it may not see. The nodes audit each denial.
 pub(crate) const DENIED_ROUTES_INTERVAL: Duration = Duration::from_secs(600);
+
+/// How often a consumer with a rack asks the leader where to read. A follower may not know that it
+/// has fallen behind.
+pub(crate) const RACK_RECHECK: Duration = Duration::from_secs(30);

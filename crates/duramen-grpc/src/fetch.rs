@@ -105,6 +105,7 @@ async fn answer(
         next_offset: next_offset.get(),
         data: Some(data),
         unstable_offsets,
+        nearer_node: None,
     };
     Ok(Some(Charged { message, charge }))
 }
@@ -175,7 +176,13 @@ impl Fetching {
     ) -> Result<(), BrokerError> {
         let position = translate::position(self.start.position)?;
         let name = partition_name(&self.start)?;
-        let mut reader = broker.log().reader(session, &name).await?;
+        // Only the leader knows the current offset of any other position.
+        let rack = if matches!(position, Position::Offset(_)) { &*self.start.rack } else { "" };
+        let mut reader = broker.log().reader_in_rack(session, &name, rack).await?;
+        if let Some(node) = reader.nearer_node() {
+            drop(self.out.send(Ok(referral(self.start.partition, error::node(node)))).await);
+            return Ok(());
+        }
         // Plain records have no checksum.
         reader.set_verified_by_client(self.start.format() != v1::FetchFormat::Records);
         let mut offset = reader.locate(position).await?.offset;
@@ -197,7 +204,7 @@ impl Fetching {
             let wanted = wanted(&self.start, self.credit);
             let fetched = {
                 let wanted = (offset, wanted, &self.account);
-                let fetching = fetch_next(broker, session, &name, &mut reader, wanted);
+                let fetching = fetch_next(broker, session, (&name, rack), &mut reader, wanted);
                 tokio::pin!(fetching);
                 // Additional credit must not restart the pending read.
                 loop {
@@ -245,6 +252,11 @@ pub(crate) fn error_response(partition: u32, error: &BrokerError) -> ChargedFetc
     Charged { message, charge: None }
 }
 
+fn referral(partition: u32, node: v1::Node) -> ChargedFetch {
+    let message = v1::FetchResponse { partition, nearer_node: Some(node), ..Default::default() };
+    Charged { message, charge: None }
+}
+
 /// Adds credit. Returns `false` if the client will not send more.
 fn take_credit(credit: &mut u64, request: Result<Option<v1::FetchStreamRequest>, Status>) -> bool {
     match request {
@@ -277,7 +289,7 @@ fn wanted(start: &v1::FetchRequest, credit: u64) -> FetchLimits {
 async fn fetch_next(
     broker: &Broker,
     session: &SelfMetered,
-    name: &PartitionName,
+    (name, rack): (&PartitionName, &str),
     reader: &mut Reader,
     (offset, wanted, account): (Offset, FetchLimits, &Account),
 ) -> Result<Fetched, BrokerError> {
@@ -291,7 +303,7 @@ async fn fetch_next(
         fetched => {
             // Checks whether the topic still exists and the caller is still authorized.
             if fetched.as_ref().is_ok_and(|fetched| fetched.batches.is_empty()) {
-                reader.replace(broker.log().reader(session, name).await?);
+                reader.replace(broker.log().reader_in_rack(session, name, rack).await?);
             }
             fetched
         }

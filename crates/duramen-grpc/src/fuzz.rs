@@ -293,6 +293,7 @@ fn fetch_request() -> v1::FetchRequest {
         max_wait_ms: 500,
         format: v1::FetchFormat::Records.into(),
         metadata_index: 3,
+        rack: "r".into(),
     }
 }
 

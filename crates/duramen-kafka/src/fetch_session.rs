@@ -252,7 +252,7 @@ impl Session {
             let key = (topic.clone(), data.partition_index);
             let Some(known) = self.partitions.get_mut(&key) else { return true };
             let offsets = [data.high_watermark, data.last_stable_offset, data.log_start_offset];
-            let told = Some(offsets).filter(|_| data.error_code == 0);
+            let told = Some(offsets).filter(|_| !is_referral_or_error(data));
             let is_news = std::mem::replace(&mut known.told, told) != told || told.is_none();
             if !data.records.is_empty() {
                 self.turn += 1;
@@ -262,6 +262,11 @@ impl Session {
         });
         !answer.partitions.is_empty()
     }
+}
+
+/// Whether a client must get this answer every time.
+pub(crate) const fn is_referral_or_error(data: &PartitionData) -> bool {
+    data.error_code != 0 || data.preferred_read_replica >= 0
 }
 
 #[cfg(test)]

@@ -124,7 +124,7 @@ pub const HINT_ENTRIES_MAX: usize = 64;
 pub const APPENDS_IN_FLIGHT_MAX: usize = 64;
 
 /// How long a leader may delay telling followers that records are committed, because the next entry
-/// may carry that. Followers serve no records. After a heartbeat interval, the ticker would send it.
+/// may carry that. After a heartbeat interval, the ticker would send it.
 pub const RECORDS_COMMIT_HOLD: Duration = Duration::from_millis(100);
 const _: () = assert!(RECORDS_COMMIT_HOLD.as_millis() < HEARTBEAT_INTERVAL.as_millis());
 

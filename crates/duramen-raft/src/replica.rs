@@ -68,6 +68,8 @@ pub(crate) struct Replica {
     pub(crate) is_to_shed: AtomicBool,
     /// Set when the replica closes. `write_when_room` then stops retrying.
     pub(crate) is_closing: AtomicBool,
+    /// Whether this replica has sent a client to a follower since it was opened.
+    pub(crate) has_follower_reads: AtomicBool,
     pub(crate) level: ClusterLevel,
     pub(crate) time: ClusterTime,
     /// Whether the log has grown enough for a new snapshot.
@@ -160,6 +162,7 @@ impl Replica {
             wake: Notify::new(),
             is_to_shed: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            has_follower_reads: AtomicBool::new(false),
             level: parts.level,
             time: parts.time,
             is_snapshot_due: AtomicBool::new(false),

@@ -34,7 +34,14 @@ async fn watch_after_a_deletion(broker: &Broker) -> Outcome {
             metadata_index: MetadataIndex::ZERO,
         };
         let (offset, isolation) = (Offset::new(end), Isolation::Uncommitted);
-        let target = FetchTarget { partition, leader_epoch: None, offset, bytes_max: 1, isolation };
+        let target = FetchTarget {
+            partition,
+            leader_epoch: None,
+            offset,
+            bytes_max: 1,
+            isolation,
+            rack: "".into(),
+        };
         broker.log().watch_partition(&target, Offset::new(log_start))
     };
     assert!(watch(0, 3).is_none() && watch(2, 2).is_none(), "the client knows too little");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_net::Charge;
 use duramen_transaction::{AbortedRanges, Producer, Transaction, TransactionalId, Verdict};
-use duramen_types::{Offset, Term, Timestamp, TopicId, TopicPartition};
+use duramen_types::{NodeId, Offset, Term, Timestamp, TopicId, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 /// The result of a produce request.
@@ -79,6 +79,9 @@ pub struct Fetched {
     /// The state of transactions.
     #[serde(skip)]
     pub stability: Stability,
+    /// The follower in a Kafka client's rack, from which it should fetch the records instead.
+    #[serde(skip)]
+    pub nearer_node: Option<NodeId>,
 }
 
 /// A producer's claim that a participant belongs to its transaction.

@@ -1,5 +1,7 @@
 //! Authorizes the calls that write and read the records of partitions which this node leads.
 
+use std::sync::Arc;
+
 use duramen_boxed::boxed;
 use duramen_types::{Offset, Term, TopicId};
 
@@ -8,6 +10,7 @@ use super::fetch::{Isolation, ListedOffset, PartitionName, Reader};
 use super::produce::{ProduceRequest, Queued, Source};
 use super::record::{PlainRecords, plain_records};
 use crate::access::authorize::{Caller, Operation, Resource};
+use crate::access::serving_node::{ResolvedPartition, ServingNode};
 use crate::access::session::{SelfMetered, Session};
 use crate::error::BrokerError;
 use crate::forward::values::{Fetched, Position, Produced};
@@ -86,11 +89,20 @@ impl Log {
         operation: Operation,
         name: &PartitionName,
     ) -> Result<Reader, BrokerError> {
+        let (local, found) = self.find_allowed(caller, operation, name).await?;
+        Reader::open(self, local, &found)
+    }
+
+    pub(super) async fn find_allowed(
+        &self,
+        caller: &Caller,
+        operation: Operation,
+        name: &PartitionName,
+    ) -> Result<(&Arc<ServingNode>, ResolvedPartition), BrokerError> {
         let local = self.gate.admit_user(caller)?;
         local.metadata().wait_for(name.metadata_index).await?;
         local.authorize_topic(caller, operation, &name.topic, name.topic_id)?;
-        let found = local.find_for_clients(&name.topic, name.topic_id, name.partition)?;
-        Reader::open(self, local, &found)
+        Ok((local, local.find_for_clients(&name.topic, name.topic_id, name.partition)?))
     }
 
     /// Returns the records of fetched batches in plain form, as many as fit into a response.

@@ -1,5 +1,6 @@
 //! Fetching: returns committed batches of a partition, from a position up to the high watermark.
 
+mod rack;
 mod timestamp;
 
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use duramen_types::{
 };
 use tokio::time::Instant;
 
+use self::rack::Role;
 use super::Log;
 use super::partition::WriteQueue;
 use crate::access::serving_node::{ResolvedPartition, ServingNode};
@@ -129,7 +131,7 @@ pub struct ListedOffset {
     pub timestamp: Option<Timestamp>,
 }
 
-/// A partition that a caller may read and that this node leads.
+/// A partition that a caller may read, at its leader or at a follower in the caller's rack.
 #[derive(Debug)]
 pub struct Reader {
     local: Arc<ServingNode>,
@@ -140,6 +142,7 @@ pub struct Reader {
     term: Term,
     isolation: Isolation,
     checksums: Checksums,
+    role: Role,
 }
 
 impl Reader {
@@ -151,17 +154,27 @@ impl Reader {
         found.check_complete()?;
         let handle = local.led(found)?;
         let (term, _) = handle.group.read_lease().ok_or(BrokerError::NoLeader)?;
-        let local = Arc::clone(local);
-        Ok(Self {
+        Ok(Self::new(log, Arc::clone(local), found.id, handle, term))
+    }
+
+    fn new(
+        log: &Log,
+        local: Arc<ServingNode>,
+        id: TopicPartition,
+        handle: Arc<OpenReplica>,
+        term: Term,
+    ) -> Self {
+        Self {
             local,
             timestamp_searches: Arc::clone(&log.timestamp_searches),
-            id: found.id,
+            id,
             handle,
-            topic_id: found.id.topic,
+            topic_id: id.topic,
             term,
             isolation: Isolation::default(),
             checksums: Checksums::default(),
-        })
+            role: Role::Leader,
+        }
     }
 
     pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
@@ -222,6 +235,7 @@ impl Reader {
             batches,
             charge: charge.map(Arc::new),
             stability: Stability { high_watermark, last_stable_offset, aborted },
+            nearer_node: self.nearer_kafka_node(),
         }
     }
 
@@ -390,6 +404,12 @@ impl Reader {
     }
 
     pub(crate) fn check_range(&self, offset: Offset, now: Progress) -> Result<(), BrokerError> {
+        if matches!(self.role, Role::Follower) {
+            // Clients reset an offset that is out of range, so only the leader may say that.
+            let is_stored =
+                (now.log_start_offset..=self.group().log_end_offset()).contains(&offset);
+            return is_stored.then_some(()).ok_or(BrokerError::NoLeader);
+        }
         if offset < now.log_start_offset || offset > now.high_watermark {
             return Err(BrokerError::OffsetOutOfRange {
                 offset,
@@ -402,7 +422,11 @@ impl Reader {
 
     /// Returns how long this replica may serve reads in the term in which the reader was opened.
     pub(crate) fn lease(&self) -> Result<Duration, BrokerError> {
-        match self.handle.group.read_lease() {
+        let lease = match self.role {
+            Role::Leader | Role::Referring(_) => self.group().read_lease(),
+            Role::Follower => rack::follower_lease(self.group()),
+        };
+        match lease {
             // This replica could also serve in a later term, but the caller's leader epoch would be
             // wrong.
             Some((term, left)) if term == self.term => Ok(left),
@@ -465,6 +489,7 @@ mod tests {
             batches: vec![entry.clone().into()],
             charge: None,
             stability: Stability::default(),
+            nearer_node: None,
         };
         // The offsets and batches of each part.
         type Parts = &'static [(u64, u64, std::ops::Range<usize>)];

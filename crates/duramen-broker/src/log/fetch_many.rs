@@ -2,6 +2,8 @@
 
 mod empty;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_env::Boxed;
@@ -32,6 +34,8 @@ pub struct FetchTarget {
     pub bytes_max: u64,
     /// What the client sees of transactions.
     pub isolation: Isolation,
+    /// The client's rack; may be empty.
+    pub rack: Arc<str>,
 }
 
 impl Log {
@@ -66,7 +70,7 @@ impl Log {
                 read_parts(&mut cursors, bytes_max - counted, account, &mut skip_bytes).await;
             // If a partition has more records than the response may contain, waiting does not help.
             let is_final = |part: &Result<Fetched, BrokerError>| match part {
-                Ok(part) => part.next_offset < part.high_watermark,
+                Ok(part) => part.next_offset < part.high_watermark || part.nearer_node.is_some(),
                 Err(_) => true,
             };
             let is_enough = counted + bytes >= bytes_min || !is_all || parts.iter().any(is_final);
@@ -127,7 +131,7 @@ impl Log {
         session: &SelfMetered,
         target: &FetchTarget,
     ) -> Result<Reader, BrokerError> {
-        let reader = self.reader(session, &target.partition).await?;
+        let reader = self.reader_in_rack(session, &target.partition, &target.rack).await?;
         reader.check_epoch(target.leader_epoch)?;
         Ok(reader.with_isolation(target.isolation))
     }
@@ -210,7 +214,7 @@ impl Reader {
         self.lease()?;
         let now = self.progress();
         self.check_range(offset, now)?;
-        if offset >= self.end(&now) || bytes_max == 0 {
+        if offset >= self.end(&now) || bytes_max == 0 || self.nearer_kafka_node().is_some() {
             return Ok(self.fetched(offset, now, None));
         }
         let read = match may_wait {

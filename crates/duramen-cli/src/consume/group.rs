@@ -71,6 +71,7 @@ pub(super) async fn run(
         None => GroupSubscription::topics(&args.topics),
     };
     let client = args.client.connect(context).await?;
+    client.set_rack(args.rack.clone().unwrap_or_default());
     let mut signals = Signals::with_forced_exit(&context.env)?;
     let mut reader = Reader {
         group,

@@ -1,5 +1,5 @@
-//! Fetches the records of one partition with a stream from its leader. If the stream ends, a new
-//! one is opened.
+//! Fetches the records of one partition with a stream from its leader, or from a follower that the
+//! leader names. If the stream ends, a new one is opened.
 //!
 //! `next` is the offset after the last queued record. Every stream starts there, so no record is
 //! skipped or repeated. More credit is granted as the consumer reads data. A new stream starts with
@@ -8,12 +8,14 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use duramen_env::panics::lock;
 use duramen_net::grpc::Messages;
 use duramen_proto::v1::{self, ErrorCode, fetch_response};
 use duramen_record::{BatchError, split_batches};
 use duramen_types::Offset;
+use futures::future::OptionFuture;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::options::OutOfRange;
@@ -58,8 +60,20 @@ enum Stop {
     Other,
     /// The partition has reached its end position.
     End,
+    /// The next stream goes to another node.
+    Move(Source),
     /// The stream failed or was rejected.
     Failed(Failure),
+}
+
+/// Where a stream is opened.
+enum Source {
+    /// At the leader, which may name a follower in the client's rack.
+    Nearest,
+    /// At this address.
+    Follower(Arc<str>),
+    /// At the leader, because the follower has failed.
+    Leader,
 }
 
 /// The credit of one stream.
@@ -99,6 +113,7 @@ struct Progress {
     /// Whether this session has queued any data.
     begun: bool,
     route: Route,
+    source: Source,
     /// The time of the first failure since the last successful response.
     failing_since: Option<Instant>,
     redirects: u32,
@@ -122,6 +137,7 @@ impl Fetcher {
             next: session.begin,
             begun: false,
             route: Route::default(),
+            source: Source::Nearest,
             failing_since: None,
             redirects: 0,
             unknown_topic: 0,
@@ -132,6 +148,10 @@ impl Fetcher {
             match self.run_stream(&mut progress).await {
                 Stop::Other => return,
                 Stop::End => return self.slot.finish(session, None),
+                Stop::Move(source) => progress.source = source,
+                Stop::Failed(_) if matches!(progress.source, Source::Follower(_)) => {
+                    progress.source = Source::Leader
+                }
                 Stop::Failed(failure) => {
                     progress.failing_since.get_or_insert_with(Instant::now);
                     let recovered = tokio::select! {
@@ -167,7 +187,12 @@ impl Fetcher {
             }
         };
         let partition = self.slot.partition();
-        let address = progress.route.next(&self.cluster, &self.topic, partition);
+        let address = match &progress.source {
+            Source::Follower(address) => Arc::clone(address),
+            Source::Nearest | Source::Leader => {
+                progress.route.next(&self.cluster, &self.topic, partition)
+            }
+        };
         let node = self.cluster.node(&address);
         if progress.failing_since.is_some_and(|since| since.elapsed() >= limits::SLOW_CALL) {
             node.warn_slow(&format!("read {}-{partition}", self.topic.name));
@@ -176,10 +201,8 @@ impl Fetcher {
             topic = %self.topic.name, %partition, %address, next = %progress.next, "fetching"
         );
         let (sender, receiver) = mpsc::channel(limits::CREDIT_QUEUE);
-        let start = v1::FetchStreamRequest {
-            start: Some(self.request(progress.next)),
-            credit_bytes: credit,
-        };
+        let start =
+            v1::FetchStreamRequest { start: Some(self.request(progress)), credit_bytes: credit };
         if sender.try_send(start).is_err() {
             return Stop::Other;
         }
@@ -193,23 +216,35 @@ impl Fetcher {
         match opened {
             Ok(Ok(answers)) => {
                 let grants = Grants { sender, whole, due: 0 };
-                self.read(progress, &node, answers, grants).await
+                let has_rack = !lock(&self.cluster.rack).is_empty();
+                self.read(
+                    progress,
+                    &node,
+                    answers,
+                    grants,
+                    has_rack.then(|| Instant::now() + limits::RACK_RECHECK),
+                )
+                .await
             }
             Ok(Err(status)) => Stop::Failed(node.failure(&status)),
             Err(_elapsed) => Stop::Failed(Failure::Lost(node.no_answer())),
         }
     }
 
-    fn request(&self, next: Offset) -> v1::FetchRequest {
+    fn request(&self, progress: &Progress) -> v1::FetchRequest {
         let max_bytes = limits::FETCH_BYTES.min(self.credit.get());
         v1::FetchRequest {
             topic: self.topic.name.to_string(),
             topic_id: self.topic.id_bytes(),
             partition: self.slot.partition().get(),
-            position: Some(Start::Offset(next).into()),
+            position: Some(Start::Offset(progress.next).into()),
             max_bytes: u32::try_from(max_bytes).unwrap_or(u32::MAX),
             format: v1::FetchFormat::Batches.into(),
             metadata_index: self.cluster.metadata_index(),
+            rack: match progress.source {
+                Source::Leader => String::new(),
+                _ => lock(&self.cluster.rack).clone(),
+            },
             ..v1::FetchRequest::default()
         }
     }
@@ -220,6 +255,7 @@ impl Fetcher {
         node: &Node,
         mut answers: Messages<v1::FetchResponse>,
         mut grants: Grants,
+        recheck: Option<Instant>,
     ) -> Stop {
         loop {
             match self.slot.wanted(progress.session) {
@@ -230,6 +266,9 @@ impl Fetcher {
             let answer = tokio::select! {
                 answer = answers.message() => answer,
                 () = self.slot.changed() => continue,
+                Some(()) = OptionFuture::from(recheck.map(sleep_until)) => {
+                    return Stop::Move(Source::Nearest);
+                }
             };
             match answer {
                 Ok(Some(answer)) => match self.accept(progress, answer) {
@@ -252,6 +291,15 @@ impl Fetcher {
         let fail = |error| Stop::Failed(Failure::Final(error));
         if !answer.topic_id.is_empty() && answer.topic_id != self.topic.id.as_bytes()[..] {
             return Err(fail(self.topic.recreated(&answer.topic_id)));
+        }
+        if let Some(node) = answer.nearer_node {
+            let is_expected = matches!(progress.source, Source::Nearest);
+            (progress.failing_since, progress.route.failures) = (None, 0);
+            return Err(Stop::Move(if is_expected {
+                Source::Follower(node.address.into())
+            } else {
+                Source::Leader
+            }));
         }
         self.slot.saw_high_watermark(Offset::new(answer.high_watermark));
         let mut wasted = 0;

@@ -156,6 +156,7 @@ impl FakeNode {
         }
         Ok(v1::FetchResponse {
             unstable_offsets: 0,
+            nearer_node: None,
             topic_id: start.topic_id.clone(),
             partition: start.partition,
             leader_epoch: partition.epoch,

@@ -1,6 +1,7 @@
 //! `Fetch`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_broker::limits::FETCH_WAIT_MAX;
@@ -11,11 +12,11 @@ use duramen_types::{MetadataIndex, Offset, PartitionId, TopicId};
 use tokio::time::Instant;
 
 use super::produce::{current_leader, endpoints};
-use super::{isolation, term};
+use super::{isolation, node_id, term};
 use crate::context::Context;
 use crate::error::{code, topic_code};
 use crate::faults::{self, ResponseFault};
-use crate::fetch_session::Session;
+use crate::fetch_session::{Session, is_referral_or_error};
 use crate::format::Records;
 use crate::format::signed;
 use crate::messages::*;
@@ -63,7 +64,7 @@ async fn read_session(
         // A fetch that waits for several batches would count them again at each start.
         let topics = match request.min_bytes {
             ..=1 => session.partitions_to_read(|(id, name), asked, log_start| {
-                let target = target((name, *id), asked, Isolation::Uncommitted);
+                let target = target((name, *id), asked, Isolation::Uncommitted, Arc::default());
                 context
                     .broker
                     .log()
@@ -79,7 +80,7 @@ async fn read_session(
         let (response, fault) = read(context, request, topics, deadline, news).await;
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         if !has_news
-            || partitions.any(|it| it.error_code != 0 || !it.records.is_empty())
+            || partitions.any(|it| is_referral_or_error(it) || !it.records.is_empty())
             || Instant::now() >= deadline
         {
             return (response, fault);
@@ -112,8 +113,9 @@ async fn read(
         return Default::default();
     }
     let isolation = isolation(request.isolation_level);
+    let rack = &Arc::from(request.rack_id.as_str());
     let targets = topics.iter().flat_map(|FetchTopic { topic, topic_id, partitions }| {
-        partitions.iter().map(move |it| target((topic, *topic_id), it, isolation))
+        partitions.iter().map(move |it| target((topic, *topic_id), it, isolation, Arc::clone(rack)))
     });
     let targets: Vec<FetchTarget> = targets.collect();
     let wanted = FetchLimits {
@@ -154,6 +156,7 @@ fn target(
     (name, topic_id): (&str, TopicId),
     asked: &FetchPartition,
     isolation: Isolation,
+    rack: Arc<str>,
 ) -> FetchTarget {
     // A negative number maps to a partition that does not exist.
     let partition = PartitionId::new(u32::try_from(asked.partition).unwrap_or(u32::MAX));
@@ -166,6 +169,7 @@ fn target(
             metadata_index: MetadataIndex::ZERO,
         },
         isolation,
+        rack,
         leader_epoch: term(asked.current_leader_epoch),
         // A negative offset maps to `u64::MAX`, which is also out of range.
         offset: Offset::new(u64::try_from(asked.fetch_offset).unwrap_or(u64::MAX)),
@@ -193,6 +197,7 @@ fn partition(
                 last_stable_offset: signed(fetched.stability.last_stable_offset.get()),
                 log_start_offset: signed(fetched.log_start_offset.get()),
                 aborted_transactions: reads_committed.then_some(aborted),
+                preferred_read_replica: fetched.nearer_node.map_or(-1, node_id),
                 records: Records::charged(fetched.batches, fetched.charge),
                 ..Default::default()
             }

@@ -4034,6 +4034,10 @@ pub struct FetchRequest {
     pub format: i32,
     #[prost(uint64, tag = "9")]
     pub metadata_index: u64,
+    /// The client's rack, for a stream that starts at an offset. The leader may then answer with
+    /// `nearer_node`, and a follower in this rack serves the stream. After an error, ask the leader.
+    #[prost(string, tag = "10")]
+    pub rack: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchResponse {
@@ -4056,6 +4060,9 @@ pub struct FetchResponse {
     /// The number of offsets after `high_watermark` that open transactions hold back.
     #[prost(uint64, tag = "21")]
     pub unstable_offsets: u64,
+    /// A follower in the rack of the request. The stream ends; open it again at this node.
+    #[prost(message, optional, tag = "22")]
+    pub nearer_node: ::core::option::Option<Node>,
     #[prost(oneof = "fetch_response::Data", tags = "8, 9, 10")]
     pub data: ::core::option::Option<fetch_response::Data>,
 }

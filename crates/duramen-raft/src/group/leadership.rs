@@ -147,6 +147,11 @@ impl RaftGroup {
         self.has_serving_leader() && ago.is_some_and(|ago| ago < time)
     }
 
+    /// Tells followers about commits without the usual delay, because clients read from them.
+    pub fn expect_follower_reads(&self) {
+        self.replica.has_follower_reads.store(true, Ordering::Relaxed);
+    }
+
     /// Whether the group has a leader that serves: this replica, or one that has sent something to
     /// this replica since it was opened and whose first entry is applied here.
     #[must_use]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use duramen_log::{LogError, LogOptions, SegmentInfo};
 use duramen_partition::TrimTarget;
-use duramen_types::{LogIndex, Timestamp};
+use duramen_types::{LogIndex, Offset, Timestamp};
 
 use super::RaftGroup;
 use crate::liveness::Mark;
@@ -64,6 +64,12 @@ impl RaftGroup {
     #[must_use]
     pub fn replay_start(&self) -> LogIndex {
         self.replica.log.replay_start().first_index
+    }
+
+    /// The offset after the last record in the log, which may not be committed.
+    #[must_use]
+    pub fn log_end_offset(&self) -> Offset {
+        self.replica.log.end_offset()
     }
 
     /// One past the last index in the log.

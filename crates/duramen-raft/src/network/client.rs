@@ -4,6 +4,7 @@ mod snapshot;
 
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use openraft::raft::{
 
 use super::acknowledged::{Acknowledged, Asked};
 use super::append_stream::pipelined;
-use super::commits::with_entries;
+use super::commits::{records_hold, with_entries};
 use super::link::Link;
 use super::links::Links;
 use crate::limits;
@@ -323,8 +324,13 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
                 link if link.is_up() => link,
                 _ => Box::pin(network.wait_for_link()).await?,
             };
-            let links = Arc::clone(&network.links);
-            let input = Box::pin(with_entries(input, move || links.is_crowded()));
+            let (links, replica) = (Arc::clone(&network.links), Arc::downgrade(&network.replica));
+            let has_reads = move || {
+                replica.upgrade().is_some_and(|it| it.has_follower_reads.load(Ordering::Relaxed))
+            };
+            let input = Box::pin(with_entries(input, move || {
+                records_hold(has_reads(), links.is_crowded())
+            }));
             Ok(pipelined(network.target, Arc::clone(&network.acknowledged), link, input).boxed())
         };
         opening.boxed()

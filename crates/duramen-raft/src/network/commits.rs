@@ -2,7 +2,9 @@
 //!
 //! Whenever the committed end moves and there are no new entries, openraft sends an append without
 //! entries. If entries follow each other closely, this doubles the number of messages, although the
-//! information is not urgent, because followers do not serve reads.
+//! information is not urgent, unless followers serve reads.
+
+use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use openraft::raft::AppendEntriesRequest;
@@ -15,7 +17,7 @@ type Request = AppendEntriesRequest<TypeConfig>;
 
 struct State<S, F> {
     input: S,
-    is_crowded: F,
+    records_hold: F,
     is_first: bool,
     /// A request without entries, and until when to hold it back.
     held: Option<(Request, Instant)>,
@@ -26,7 +28,7 @@ struct State<S, F> {
 impl<S, F> State<S, F>
 where
     S: Stream<Item = Request> + Unpin,
-    F: Fn() -> bool,
+    F: Fn() -> Duration,
 {
     async fn next(&mut self) -> Option<Request> {
         loop {
@@ -46,8 +48,7 @@ where
             }
             let hold = match self.urgent {
                 Some(_) => limits::COMMIT_HOLD,
-                None if (self.is_crowded)() => limits::CROWDED_COMMIT_HOLD,
-                None => limits::RECORDS_COMMIT_HOLD,
+                None => (self.records_hold)(),
             };
             let until = held.map_or_else(|| Instant::now() + hold, |(_, at)| at);
             self.held = Some((request, until));
@@ -64,14 +65,24 @@ where
     }
 }
 
+/// Returns how long the commit of records may be held back.
+pub(super) const fn records_hold(has_follower_reads: bool, is_crowded: bool) -> Duration {
+    match (has_follower_reads, is_crowded) {
+        (true, _) => limits::COMMIT_HOLD,
+        (false, true) => limits::CROWDED_COMMIT_HOLD,
+        (false, false) => limits::RECORDS_COMMIT_HOLD,
+    }
+}
+
 /// Delays requests without entries, and drops them if a later request contains the same
 /// information. The first request checks the follower's log and is never delayed.
-pub(super) fn with_entries<S, F>(input: S, is_crowded: F) -> impl Stream<Item = Request> + Send
+pub(super) fn with_entries<S, F>(input: S, records_hold: F) -> impl Stream<Item = Request> + Send
 where
-    F: Fn() -> bool + Send,
+    F: Fn() -> Duration + Send,
     S: Stream<Item = Request> + Send + Unpin,
 {
-    let state = State { input: input.fuse(), is_crowded, is_first: true, held: None, urgent: None };
+    let state =
+        State { input: input.fuse(), records_hold, is_first: true, held: None, urgent: None };
     futures::stream::unfold(state, |mut state| async move {
         let request = state.next().await?;
         Some((request, state))
@@ -80,7 +91,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use futures::FutureExt as _;
     use tokio::sync::mpsc;
@@ -120,7 +130,10 @@ mod tests {
     fn lane(is_crowded: bool) -> Lane {
         let (input, mut receiver) = mpsc::channel(8);
         let requests = futures::stream::poll_fn(move |context| receiver.poll_recv(context));
-        let mut lane = Lane { input, output: with_entries(requests, move || is_crowded).boxed() };
+        let mut lane = Lane {
+            input,
+            output: with_entries(requests, move || records_hold(false, is_crowded)).boxed(),
+        };
         lane.input.try_send(request(&[], 0)).unwrap();
         assert_eq!(says(lane.now()), Some((0, 0)), "the first request is not delayed");
         lane
