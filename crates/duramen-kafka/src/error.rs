@@ -109,6 +109,8 @@ pub(crate) mod code {
     pub(crate) const FENCED_MEMBER_EPOCH: i16 = 110;
     pub(crate) const UNRELEASED_INSTANCE_ID: i16 = 111;
     pub(crate) const UNSUPPORTED_ASSIGNOR: i16 = 112;
+    pub(crate) const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
+    pub(crate) const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
     pub(crate) const INVALID_RECORD_STATE: i16 = 121;
     pub(crate) const SHARE_SESSION_NOT_FOUND: i16 = 122;
     pub(crate) const INVALID_SHARE_SESSION_EPOCH: i16 = 123;
@@ -244,7 +246,10 @@ pub(crate) const fn refusal_code(refusal: GroupRefusal) -> i16 {
         }
         GroupRefusal::WrongEpoch { .. } | GroupRefusal::NotHeld => code::ILLEGAL_GENERATION,
         GroupRefusal::PartitionInUse => code::GROUP_SUBSCRIBED_TO_TOPIC,
-        GroupRefusal::TooLong { .. } => code::OFFSET_METADATA_TOO_LARGE,
+        GroupRefusal::TooLong { field: duramen_group::Text::OffsetMetadata } => {
+            code::OFFSET_METADATA_TOO_LARGE
+        }
+        GroupRefusal::TooLong { .. } => code::INVALID_REQUEST,
         GroupRefusal::TooMany { .. } => code::GROUP_MAX_SIZE_REACHED,
         GroupRefusal::BadTime => code::INVALID_SESSION_TIMEOUT,
         _ => code::COORDINATOR_NOT_AVAILABLE,

@@ -12,7 +12,7 @@ use duramen_metadata::TimestampConfig;
 use duramen_raft::{BatchSummary, RaftGroup};
 use duramen_record::{BatchBuilder, Compression, HeaderRef, PlainRecord, ProducerStamp, RecordRef};
 use duramen_transaction::{Transaction, TransactionError, TransactionalId};
-use duramen_types::{MetadataIndex, PartitionId, Timestamp, TopicId, TopicPartition};
+use duramen_types::{MetadataIndex, Offset, PartitionId, Timestamp, TopicId, TopicPartition};
 use tokio::sync::oneshot;
 
 use self::checks::Checked;
@@ -74,6 +74,8 @@ pub struct Queued {
     records: u32,
     latencies: Arc<Latencies>,
     gets_append_time: bool,
+    /// A client has deleted the records before it, but the log may still have them.
+    first_offset: Offset,
 }
 
 impl Queued {
@@ -100,7 +102,10 @@ impl Queued {
                     metrics::produced(self.bytes, self.records, took);
                     self.latencies.record(took);
                 }
-                answer
+                answer.map(|it| Produced {
+                    log_start_offset: it.log_start_offset.max(self.first_offset),
+                    ..it
+                })
             }
             Ok(Err(_)) | Err(_) => Err(BrokerError::UnknownOutcome),
         }
@@ -171,7 +176,18 @@ impl Log {
         WriteQueue::of(&handle).traffic.add_produced(records, bytes);
         let (timeout, started) = (limits::LEADER_CALL_TIMEOUT, tokio::time::Instant::now());
         let latencies = Arc::clone(&self.latencies);
-        Ok(Queued { answer, timeout, started, bytes, records, latencies, gets_append_time })
+        let first_offset =
+            found.topic.partition(found.id.partition).map_or(Offset::ZERO, |it| it.first_offset);
+        Ok(Queued {
+            answer,
+            first_offset,
+            timeout,
+            started,
+            bytes,
+            records,
+            latencies,
+            gets_append_time,
+        })
     }
 }
 

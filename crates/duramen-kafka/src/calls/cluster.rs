@@ -19,7 +19,18 @@ pub(super) async fn describe_cluster(
     _: &RequestHeader,
     request: DescribeClusterRequest,
 ) -> DescribeClusterResponse {
+    const BROKERS: i8 = 1;
+    const CONTROLLERS: i8 = 2;
     let endpoint_type = request.endpoint_type;
+    if endpoint_type != BROKERS {
+        let error_code = if endpoint_type == CONTROLLERS {
+            code::MISMATCHED_ENDPOINT_TYPE
+        } else {
+            code::UNSUPPORTED_ENDPOINT_TYPE
+        };
+        let error_message = Some("every node is a broker: use bootstrap.servers".to_owned());
+        return DescribeClusterResponse { error_code, error_message, ..Default::default() };
+    }
     let includes_operations = request.include_cluster_authorized_operations;
     let cluster = match context.broker.topics().cluster_routes(&context.session()) {
         Ok(cluster) => cluster,

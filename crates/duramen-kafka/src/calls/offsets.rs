@@ -129,9 +129,9 @@ async fn epoch_end(
 ) -> LeaderEpochEnd {
     let partition = asked.partition;
     let answer = LeaderEpochEnd { partition, ..Default::default() };
-    let Some(wanted) = term(asked.leader_epoch) else { return answer };
     let found = async {
         let reader = open(context, topic, partition, asked.current_leader_epoch).await?;
+        let Some(wanted) = term(asked.leader_epoch) else { return Ok(None) };
         reader.epoch_end(wanted).await
     };
     match found.await {

@@ -119,7 +119,8 @@ async fn delete(context: &Context, name: Option<String>, id: TopicId) -> Deletab
         None => context.broker.topics().topic_names([id]).remove(&id),
     };
     let Some(name) = known else {
-        let error_code = code::UNKNOWN_TOPIC_ID;
+        let error_code =
+            if id == TopicId::NIL { code::INVALID_REQUEST } else { code::UNKNOWN_TOPIC_ID };
         return DeletableTopicResult { topic_id: id, error_code, ..Default::default() };
     };
     // Neither the result nor its message may reveal the name.
