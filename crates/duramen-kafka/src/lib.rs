@@ -32,6 +32,7 @@ pub mod fuzz;
 mod limits;
 mod login;
 mod messages;
+mod pattern;
 mod serve;
 mod settings;
 mod share;

@@ -22,6 +22,7 @@ use crate::error::{Failure, code, group_code};
 use crate::format::RequestHeader;
 use crate::limits;
 use crate::messages::*;
+use crate::pattern::without_quotations;
 
 /// Special values of the epoch in a request.
 const JOINS: i32 = 0;
@@ -94,7 +95,8 @@ fn read(
     let names = request
         .subscribed_topic_names
         .map(|names| names.into_iter().map(Arc::from).collect::<BTreeSet<Arc<str>>>());
-    let pattern: Option<Arc<str>> = request.subscribed_topic_regex.map(Arc::from);
+    let pattern: Option<Arc<str>> =
+        request.subscribed_topic_regex.map(|it| without_quotations(&it).into());
     let state = match request.member_epoch {
         JOINS => {
             let rebalance = u32::try_from(request.rebalance_timeout_ms).unwrap_or(0);
