@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use duramen_broker::Broker;
 use duramen_env::{Boxed, Connection, Env, Listener};
-use duramen_net::{Account, Admitted, Incoming, Remote};
+use duramen_net::{Account, Admitted, Incoming, LogLimit, Remote};
 use tokio::sync::{Semaphore, watch};
 
 use crate::calls::close_share_sessions;
 use crate::connection::{Ended, Server};
 use crate::context::{Context, KafkaOptions};
+use crate::error::Rejected;
 use crate::fetch_session::SessionSlot;
+use crate::frames::FrameError;
 use crate::limits;
 
 /// Serves Kafka clients on a listener. Returns when `shutdown` has completed and all connections
@@ -26,6 +28,7 @@ pub fn serve<'a>(
     Box::pin(async move {
         let mut incoming = Incoming::new(listener, options.external.take(), broker.admission());
         let share = Arc::default();
+        let warnings = Arc::<LogLimit>::default();
         let session_room = Arc::new(Semaphore::new(limits::FETCH_SESSIONS_PARTITIONS_MAX));
         for number in 0..u64::MAX {
             let Some(admitted) = incoming.next(&mut shutdown).await else { break };
@@ -44,11 +47,12 @@ pub fn serve<'a>(
                 session: broker.gate().anonymous(peer.ip()).self_metered(),
             };
 
+            let warnings = Arc::clone(&warnings);
             env.tasks.connection("kafka-connection", async move {
                 if let Err(error) =
                     Box::pin(serve_connection(context, connection, peer, stopping)).await
                 {
-                    tracing::debug!(%peer, %error, "closing the connection of a Kafka client");
+                    log_end(peer, &error, &warnings);
                 }
             });
         }
@@ -75,4 +79,18 @@ async fn serve_connection(
     let (context, is_stopping) = (server.close(), *stopping.borrow());
     Box::pin(close_share_sessions(&context, is_stopping)).await;
     served
+}
+
+/// The protocol has no answer for a request that cannot be read, so only the log has the cause.
+fn log_end(peer: SocketAddr, error: &Ended, warnings: &LogLimit) {
+    let cause: &dyn std::error::Error = match error {
+        Ended::Rejected(Rejected::Decode(cause)) => cause,
+        Ended::Frame(FrameError::Length { .. } | FrameError::Decode(_) | FrameError::Timeout) => {
+            error
+        }
+        _ => return tracing::debug!(%peer, %error, "closing the connection of a Kafka client"),
+    };
+    if let Some(omitted) = warnings.admit() {
+        tracing::warn!(%peer, %cause, omitted, "could not read the request of a Kafka client");
+    }
 }

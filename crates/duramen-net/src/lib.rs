@@ -37,6 +37,8 @@ pub use acceptor::{Acceptor, counted_address};
 pub use channel::{Channel, ChannelError};
 #[cfg(feature = "server")]
 pub use incoming::{Admission, Admitted, Incoming};
+#[cfg(feature = "server")]
+pub use log_limit::LogLimit;
 pub use memory::{Account, Charge, ClientMemory, MemoryLimits, charged};
 #[cfg(feature = "server")]
 pub use places::{Place, Places, Share};

@@ -9,11 +9,11 @@ use crate::limits;
 
 /// The time of the last entry, and the number of events that were not logged since.
 #[derive(Debug, Default)]
-pub(crate) struct LogLimit(Mutex<(Option<Instant>, u64)>);
+pub struct LogLimit(Mutex<(Option<Instant>, u64)>);
 
 impl LogLimit {
     /// Counts an event. If it should be logged, returns the number of events omitted before it.
-    pub(crate) fn admit(&self) -> Option<u64> {
+    pub fn admit(&self) -> Option<u64> {
         let (logged_at, omitted) = &mut *self.0.lock().unwrap_or_else(poisoned);
         if logged_at.is_some_and(|last| last.elapsed() < limits::REFUSED_LOG_INTERVAL) {
             *omitted += 1;
