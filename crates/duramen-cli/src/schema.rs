@@ -32,7 +32,7 @@ pub enum SchemaCommand {
     /// Add a schema to a subject, and print its id
     #[command(after_help = REGISTER)]
     Register(FileArgs),
-    /// Check whether a subject would accept a schema; exits with 1 if not
+    /// Check whether a schema is compatible with a subject; exits with 1 if not
     #[command(after_help = "Example:\n  duramen schema check orders-value order.avsc")]
     Check(FileArgs),
     /// Hide or remove a subject or one of its versions
@@ -43,7 +43,7 @@ pub enum SchemaCommand {
     Compatibility(SettingArgs),
     /// Show or set the mode: READWRITE, READONLY or IMPORT
     #[command(after_help = "Example:\n  duramen schema mode --set READONLY")]
-    Mode(SettingArgs),
+    Mode(ModeArgs),
 }
 
 #[derive(Debug, Args)]
@@ -104,6 +104,15 @@ pub struct SettingArgs {
     node: HttpArgs,
 }
 
+#[derive(Debug, Args)]
+pub struct ModeArgs {
+    #[command(flatten)]
+    setting: SettingArgs,
+    /// Enter the mode IMPORT although there are schemas
+    #[arg(long)]
+    force: bool,
+}
+
 /// Runs the command.
 pub(crate) async fn run(command: SchemaCommand, context: Context) -> Result<(), CliError> {
     match command {
@@ -113,9 +122,9 @@ pub(crate) async fn run(command: SchemaCommand, context: Context) -> Result<(), 
         SchemaCommand::Check(args) => check(args, &context).await,
         SchemaCommand::Delete(args) => delete(args, &context).await,
         SchemaCommand::Compatibility(args) => {
-            setting(args, ["config", "compatibility", "compatibilityLevel"], &context).await
+            setting(args, false, ["config", "compatibility", "compatibilityLevel"], &context).await
         }
-        SchemaCommand::Mode(args) => setting(args, ["mode"; 3], &context).await,
+        SchemaCommand::Mode(args) => setting(args.setting, args.force, ["mode"; 3], &context).await,
     }
 }
 
@@ -180,6 +189,7 @@ async fn delete(args: DeleteArgs, context: &Context) -> Result<(), CliError> {
 /// The API names a setting differently in the path, in a request and in an answer.
 async fn setting(
     args: SettingArgs,
+    force: bool,
     [root, sent, shown]: [&str; 3],
     context: &Context,
 ) -> Result<(), CliError> {
@@ -187,7 +197,7 @@ async fn setting(
     let path = format!("/{root}/{}", segment(&args.subject.unwrap_or_default()));
     if let Some(value) = args.set {
         registry
-            .call(Method::PUT, &format!("{path}?force=true"), Some(&json!({sent: value})))
+            .call(Method::PUT, &format!("{path}?force={force}"), Some(&json!({sent: value})))
             .await?;
     } else if args.reset {
         registry.call(Method::DELETE, &path, None).await?;

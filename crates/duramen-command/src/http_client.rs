@@ -33,6 +33,11 @@ impl HttpArgs {
     /// Finds the first node that accepts, beginning with the one that describes the cluster.
     pub async fn connect(&self, context: &Context) -> Result<HttpClient, CliError> {
         let addresses = match &self.http {
+            Some(url) if url.starts_with("https://") && context.login.tls.is_none() => {
+                return Err(CliError::Usage(
+                    "an address with https:// needs --tls or --tls-ca".into(),
+                ));
+            }
             Some(url) => {
                 let address = url.split_once("://").map_or(url.as_str(), |(_, address)| address);
                 vec![address.trim_end_matches('/').to_owned()]

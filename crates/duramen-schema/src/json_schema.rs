@@ -14,16 +14,23 @@ use crate::budget::Budget;
 use crate::error::RegistryError;
 use crate::schema::Source;
 
-/// A schema after those that it refers to, each with its name.
+/// A schema after those that it refers to, each with its name and its `$id`.
 #[derive(Debug)]
-pub(crate) struct Documents(Vec<(String, Value)>);
+pub(crate) struct Documents(Vec<(Vec<String>, Value)>);
 
 impl Documents {
     pub(crate) fn parse(
         sources: &[Source<'_>],
         budget: &mut Budget,
     ) -> Result<Self, RegistryError> {
-        let parsed = sources.iter().map(|it| Ok((it.name.to_owned(), budget.parse(it.text)?)));
+        let parsed = sources.iter().map(|it| {
+            let document = budget.parse(it.text)?;
+            let names = [it.name].into_iter().chain(document["$id"].as_str());
+            Ok((
+                names.map(|name| name.trim_start_matches(['.', '/']).to_owned()).collect(),
+                document,
+            ))
+        });
         let documents = Self(parsed.collect::<Result<_, RegistryError>>()?);
         validate::check(documents.root().value, budget)?;
         Ok(documents)
@@ -41,9 +48,8 @@ impl Documents {
             long.strip_suffix(short).is_some_and(|base| base.ends_with('/'))
         };
         let named = || {
-            self.0.iter().flat_map(|(name, document)| {
-                let names = [name.as_str()].into_iter().chain(document["$id"].as_str());
-                names.map(move |name| (name.trim_start_matches(['.', '/']), document))
+            self.0.iter().flat_map(|(names, document)| {
+                names.iter().map(move |name| (name.as_str(), document))
             })
         };
         let relative =

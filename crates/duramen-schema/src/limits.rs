@@ -48,6 +48,9 @@ pub const PROTOBUF_NAME_BYTES_MAX: usize = 512;
 /// Reserved ranges of a Protobuf type. Each field is compared with all of them.
 pub const PROTOBUF_RANGES_MAX: usize = 1_000;
 
+/// Ranges of Protobuf extensions that share options. Each gets a copy of them.
+pub const PROTOBUF_SHARED_OPTIONS_MAX: usize = 8;
+
 /// Nesting of two JSON schemas that are compared, across references. The comparison is recursive.
 pub const COMPARISON_DEPTH_MAX: usize = 200;
 

@@ -12,7 +12,7 @@ pub(crate) enum Parsed {
     Avro(avro::Types),
     Json(json_schema::Documents),
     Protobuf(FileDescriptor),
-    /// A schema that the parsers cannot read. It fits every other one.
+    /// A schema that the parsers cannot read.
     Unchecked,
 }
 

@@ -4,6 +4,7 @@ mod check;
 mod modes;
 mod plan;
 mod query;
+mod sources;
 #[cfg(test)]
 mod tests;
 

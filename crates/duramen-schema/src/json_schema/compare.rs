@@ -134,7 +134,11 @@ impl<'a> Comparison<'a> {
         let each_type =
             (0..Types::BITS).map(|bit| written.types & (1 << bit)).filter(|it| *it != 0);
         first(each_type, |types| {
-            let narrowed = Conditions { types, plain: written.plain.clone(), choices: Vec::new() };
+            let narrowed = Conditions {
+                types,
+                plain: written.plain.clone(),
+                choices: written.choices.clone(),
+            };
             let mut problem = Some(": no alternative has a written type".to_owned());
             for alternative in choice.elements() {
                 let read = self.conditions(&[alternative])?;
@@ -156,6 +160,9 @@ impl<'a> Comparison<'a> {
         if let Some(problem) = keywords::problem(reader, &written.plain, written.types) {
             return Ok(Some(format!(": {problem}")));
         }
+        if let Some(problem) = self.branches_follow(reader, &written.plain)? {
+            return Ok(Some(problem));
+        }
         let all = written.plain.iter().chain([&reader]);
         let all: Vec<_> = all.flat_map(|it| children(*it, written.types)).collect();
         self.budget.spend(all.len())?;
@@ -170,6 +177,16 @@ impl<'a> Comparison<'a> {
                 Child::Additional => format!("/*{problem}"),
                 Child::Item(index) => format!("/{index}{problem}"),
             }))
+        })
+    }
+
+    /// Compares `then` and `else` with those of the writers that have the same `if`.
+    fn branches_follow(&mut self, reader: Node<'a>, writers: &[Node<'a>]) -> Found {
+        let Some(condition) = reader.value.get("if") else { return Ok(None) };
+        first(["then", "else"], |keyword| {
+            let same = writers.iter().filter(|it| it.value["if"] == *condition);
+            let branches: Vec<_> = same.filter_map(|it| it.get(keyword)).collect();
+            first(reader.get(keyword), |branch| self.compare(branch, &branches))
         })
     }
 
@@ -203,7 +220,7 @@ impl<'a> Comparison<'a> {
                 }
             }
             if found.len() == before {
-                found.extend(parent.get(rest));
+                found.extend(parent.get(rest).or_else(|| unevaluated(*parent, child)));
             }
         }
         Ok(found)
@@ -242,6 +259,14 @@ fn children(schema: Node<'_>, types: Types) -> Vec<Child<'_>> {
         found.extend((0..=leading).map(Child::Item));
     }
     found
+}
+
+/// Returns the schema for unevaluated children, if no other schema can evaluate any.
+fn unevaluated<'a>(parent: Node<'a>, child: Child<'_>) -> Option<Node<'a>> {
+    let keyword =
+        if matches!(child, Child::Item(_)) { "unevaluatedItems" } else { "unevaluatedProperties" };
+    let others = ["$ref", "allOf", "anyOf", "oneOf", "if", "contains", "dependentSchemas"];
+    parent.get(keyword).filter(|_| others.iter().all(|it| parent.get(it).is_none()))
 }
 
 /// Returns the keywords for the leading items of an array, and for the others.

@@ -57,7 +57,7 @@ fn listed(schema: &Value) -> Option<&[Value]> {
 /// Returns the types of the values that a keyword restricts; none if it is not compared here.
 fn restricted(keyword: &str) -> Types {
     match keyword {
-        "const" | "enum" | "not" | "if" | "then" | "else" | "$ref" | "$dynamicRef" => ANY,
+        "const" | "enum" | "not" | "if" | "$ref" | "$dynamicRef" => ANY,
         "minimum" | "maximum" | "exclusiveMinimum" | "exclusiveMaximum" | "multipleOf" => NUMBER,
         "minLength" | "maxLength" | "pattern" => STRING,
         "minItems" | "maxItems" | "uniqueItems" | "contains" | "minContains" | "maxContains"

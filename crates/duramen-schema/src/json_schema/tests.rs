@@ -39,6 +39,9 @@ const PAIRS: &str = "\
 'items':[{}],'additionalItems':false = 'prefixItems':[{}],'items':false
 'allOf':[{'required':['a']},{'required':['b']}] = 'required':['a','b']
 'dependencies':{'a':['b'],'c':['d']} < 'dependencies':{'a':['b']}
+'unevaluatedProperties':false < 'unevaluatedProperties':false,'properties':{'a':{'const':1}}
+'if':{},'then':{'$ref':'#/a'},'a':{'required':['b']} < 'if':{},'then':{'$ref':'#/a'},'a':{}
+'anyOf':[{'oneOf':[{'required':['a']}],'anyOf':[{'required':['b']}]}] = 'required':['a','b']
 'not':{'const':1} ! 'not':{'const':2}
 '$ref':'unregistered.json' < 'title':'a'
 '$ref':'#/$defs/a%20b','$defs':{'a b':{'type':'null'}} = 'type':'null'

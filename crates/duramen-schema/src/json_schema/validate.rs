@@ -27,7 +27,7 @@ const VALUE_STEPS: usize = 8;
 pub(super) fn check(document: &Value, budget: &mut Budget) -> Result<(), RegistryError> {
     check_pointers(document, document, document)?;
     let mut relaxed = document.clone();
-    budget.spend(VALUE_STEPS * relax(&mut relaxed))?;
+    budget.spend(relax(&mut relaxed, 0))?;
     let (schemas, [draft_4, draft_7, draft_2019, draft_2020]) = &*DRAFTS;
     let validate = |draft: &SchemaIndex| schemas.validate(&relaxed, *draft);
     let validated = match document["$schema"].as_str().unwrap_or_default() {
@@ -44,8 +44,8 @@ pub(super) fn check(document: &Value, budget: &mut Budget) -> Result<(), Registr
 }
 
 /// Empties patterns and addresses, because clients accept more of their syntax than the validator,
-/// such as lookaheads. Returns the number of values.
-fn relax(value: &mut Value) -> usize {
+/// such as lookaheads. Returns the steps of the validation, whose errors have their paths.
+fn relax(value: &mut Value, depth: usize) -> usize {
     let member = |(key, value): (&String, &mut Value)| {
         match (key.as_str(), &mut *value) {
             ("pattern" | "$ref" | "$id", Value::String(text)) => text.clear(),
@@ -55,13 +55,15 @@ fn relax(value: &mut Value) -> usize {
             }
             _ => {}
         }
-        relax(value)
+        relax(value, depth + 1)
     };
-    1 + match value {
-        Value::Array(all) => all.iter_mut().map(relax).sum(),
-        Value::Object(all) => all.iter_mut().map(member).sum(),
-        _ => 0,
-    }
+    VALUE_STEPS
+        + depth
+        + match value {
+            Value::Array(all) => all.iter_mut().map(|it| relax(it, depth + 1)).sum(),
+            Value::Object(all) => all.iter_mut().map(member).sum(),
+            _ => 0,
+        }
 }
 
 /// Checks that pointers lead to a value of the document, or of the nearest part with an `$id`.

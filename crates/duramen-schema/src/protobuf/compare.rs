@@ -49,7 +49,8 @@ fn message_problems(
             report(&field, "has another type");
             continue;
         }
-        if other.is_packed() && !field.is_list() {
+        let packed = other.field_descriptor_proto().options.as_ref().and_then(|it| it.packed);
+        if packed.unwrap_or(other.is_packed()) && !field.is_list() {
             report(&field, "is a single number, but is written as a list");
         }
         waiting.extend(others.iter().filter_map(Kind::as_message).cloned());

@@ -3,6 +3,12 @@
 
 use prost_types::FileDescriptorProto;
 
+const PERIODS: &str = "CALENDAR_PERIOD_UNSPECIFIED DAY WEEK FORTNIGHT MONTH QUARTER HALF YEAR";
+const DAYS: &str =
+    "DAY_OF_WEEK_UNSPECIFIED MONDAY TUESDAY WEDNESDAY THURSDAY FRIDAY SATURDAY SUNDAY";
+const MONTHS: &str = "MONTH_UNSPECIFIED JANUARY FEBRUARY MARCH APRIL MAY JUNE JULY AUGUST SEPTEMBER \
+                      OCTOBER NOVEMBER DECEMBER";
+
 pub(super) fn file(name: &str) -> Option<FileDescriptorProto> {
     let (folder, stem) = name.strip_suffix(".proto")?.rsplit_once('/')?;
     let (package, types) = match (folder, stem) {
@@ -11,17 +17,25 @@ pub(super) fn file(name: &str) -> Option<FileDescriptorProto> {
             ("confluent.type", "message Decimal {}")
         }
         ("confluent/type", "variant") => ("confluent.type", "message Variant {}"),
+        ("google/type", "calendar_period") => {
+            ("google.type", &*enumeration("CalendarPeriod", PERIODS))
+        }
+        ("google/type", "dayofweek") => ("google.type", &*enumeration("DayOfWeek", DAYS)),
+        ("google/type", "month") => ("google.type", &*enumeration("Month", MONTHS)),
         ("google/type", _) => ("google.type", google_types(stem)?),
         _ => return None,
     };
     protox_parse::parse(name, &format!("syntax = 'proto3'; package {package}; {types}")).ok()
 }
 
+fn enumeration(name: &str, values: &str) -> String {
+    let values: String =
+        values.split(' ').enumerate().map(|(number, it)| format!("{it} = {number};")).collect();
+    format!("enum {name} {{ {values} }}")
+}
+
 fn google_types(stem: &str) -> Option<&'static str> {
     Some(match stem {
-        "calendar_period" => "enum CalendarPeriod { CALENDAR_PERIOD_UNSPECIFIED = 0; }",
-        "dayofweek" => "enum DayOfWeek { DAY_OF_WEEK_UNSPECIFIED = 0; }",
-        "month" => "enum Month { MONTH_UNSPECIFIED = 0; }",
         "datetime" => "message DateTime {} message TimeZone {}",
         "phone_number" => "message PhoneNumber { message ShortCode {} }",
         "color" => "message Color {}",

@@ -8,23 +8,11 @@ use crate::avro::Types;
 use crate::budget::Budget;
 use crate::error::RegistryError;
 use crate::level::Level;
-use crate::limits::{PROBLEMS_MAX, REFERENCED_BYTES_MAX, REFERENCES_MAX};
+use crate::limits::PROBLEMS_MAX;
 use crate::parsed::Parsed;
 use crate::protobuf;
-use crate::schema::{
-    Reference, Schema, SchemaId, SchemaType, Source, Version, too_many_references,
-};
+use crate::schema::{Reference, Schema, SchemaType, Version};
 use crate::value::ValueDecoder;
-
-/// The name of the schema itself, in errors and in its descriptor.
-const OWN_NAME: &str = "default";
-
-/// The schemas that a schema needs, with their names. Each follows those that it needs itself.
-#[derive(Default)]
-struct Needed {
-    seen: BTreeSet<SchemaId>,
-    ordered: Vec<(String, Arc<Schema>)>,
-}
 
 impl Registry {
     /// Returns how a schema violates the subject's level. Compares it with one version, or else
@@ -91,7 +79,11 @@ impl Registry {
         Ok(())
     }
 
-    fn follow(&self, reference: &Reference, shown: Shown) -> Result<Registered, RegistryError> {
+    pub(super) fn follow(
+        &self,
+        reference: &Reference,
+        shown: Shown,
+    ) -> Result<Registered, RegistryError> {
         let Reference { subject, version, .. } = reference;
         self.version(subject, *version, shown).map_err(|_| {
             RegistryError::invalid(format_args!("subject {subject:?} has no version {version}"))
@@ -114,6 +106,11 @@ impl Registry {
                 return Ok(vec![format!("version {version} has another schema type")]);
             }
             let old = self.parse_stored(old, budget)?;
+            if matches!((&new, &old), (Parsed::Unchecked, Parsed::Protobuf(_))) {
+                return Ok(vec![format!(
+                    "it cannot be compared with version {version}, which needs the level NONE"
+                )]);
+            }
             let mut problems = Vec::new();
             if level.is_backward() {
                 let found = new.read_problems(&old, budget)?.into_iter();
@@ -156,7 +153,7 @@ impl Registry {
         if protobuf::descriptor_bytes(&schema.text).is_none()
             && let Parsed::Protobuf(file) = self.parse_stored(&schema, &mut Budget::new())?
         {
-            Arc::make_mut(&mut schema).text = protobuf::serialize(&file);
+            Arc::make_mut(&mut schema).text = protobuf::serialize(&file, &schema.text)?;
         }
         Ok(schema)
     }
@@ -194,45 +191,5 @@ impl Registry {
         // This fails if the cause was the budget.
         budget.spend(1)?;
         Ok(parsed.unwrap_or(Parsed::Unchecked))
-    }
-
-    /// Parses a schema with its references.
-    fn parse(&self, schema: &Schema, budget: &mut Budget) -> Result<Parsed, RegistryError> {
-        let mut needed = Needed::default();
-        self.collect(schema, &mut needed, budget)?;
-        if needed.ordered.iter().map(|(_, it)| it.bytes()).sum::<usize>() > REFERENCED_BYTES_MAX {
-            return Err(RegistryError::invalid(format_args!(
-                "the schemas that it refers to have more than {REFERENCED_BYTES_MAX} bytes"
-            )));
-        }
-        if needed.ordered.iter().any(|(_, it)| it.kind != schema.kind) {
-            return Err(RegistryError::invalid("it refers to a schema of another type"));
-        }
-        let others = needed.ordered.iter().map(|(name, it)| Source { name, text: &it.text });
-        let sources: Vec<_> =
-            others.chain([Source { name: OWN_NAME, text: &schema.text }]).collect();
-        Parsed::new(schema.kind, &sources, budget)
-    }
-
-    /// Adds the schemas that a schema needs. The limit of their number bounds the recursion.
-    fn collect(
-        &self,
-        schema: &Schema,
-        needed: &mut Needed,
-        budget: &mut Budget,
-    ) -> Result<(), RegistryError> {
-        budget.spend(schema.references.len())?;
-        for reference in &schema.references {
-            let found = self.follow(reference, Shown::All)?;
-            if !needed.seen.insert(found.id) {
-                continue;
-            }
-            if needed.seen.len() > REFERENCES_MAX {
-                return Err(too_many_references());
-            }
-            self.collect(&found.schema, needed, budget)?;
-            needed.ordered.push((reference.name.clone(), found.schema));
-        }
-        Ok(())
     }
 }

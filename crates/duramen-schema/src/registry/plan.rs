@@ -245,6 +245,9 @@ impl Registry {
             let unused = ids.into_iter().filter(|id| !self.uses(*id).any(|it| remains(&it)));
             entries.extend(unused.map(|id| Entry::Schema(id, None)));
             let is_last = !self.versions(subject, Shown::All).any(|it| remains(&it));
+            if is_last && self.own_mode(subject).is_some() {
+                entries.push(Entry::Mode(subject.to_owned(), None));
+            }
             if is_last && self.own_level(subject).is_some() {
                 entries.push(Entry::Level(subject.to_owned(), None));
             }

@@ -107,7 +107,7 @@ fn largest(number: usize) -> Schema {
 
 fn referring(schema: Schema, subjects: impl IntoIterator<Item = impl ToString>) -> Schema {
     let reference =
-        |subject: String| Reference { name: "R".into(), subject, version: Version::LATEST };
+        |subject: String| Reference { name: subject.clone(), subject, version: Version::LATEST };
     Schema {
         references: subjects.into_iter().map(|it| reference(it.to_string())).collect(),
         ..schema
@@ -387,4 +387,22 @@ fn recovered_part_of_a_compacted_log_is_served_and_its_ids_are_not_reused() {
     recovered.registry.accept_recovered("one");
     assert!(recovered.registry.is_complete());
     assert_eq!(recovered.register("s", protobuf(3)), Ok(SKIPPED_IDS + 4));
+}
+
+#[test]
+fn nearest_reference_counts_and_none_stands_in_for_the_schema() {
+    let mut topic = Topic::default();
+    topic.register("default", proto_file("message A {}")).unwrap();
+    topic.register("a", referring(protobuf("a"), ["default"])).unwrap();
+    topic.register("default", proto_file("message A {} message B {}")).unwrap();
+    let own = |kind| {
+        referring(
+            proto_file(format!("import 'default'; message M {{ optional {kind} a = 1; }}")),
+            ["a", "default"],
+        )
+    };
+    topic.register("s", own("B")).unwrap();
+    for schema in [own("A"), proto_file("edition = '2023';")] {
+        assert!(matches!(topic.register("s", schema), Err(RegistryError::Incompatible(_))));
+    }
 }

@@ -37,6 +37,8 @@ fn import_keeps_numbers_and_never_replaces_a_schema() {
     }
     assert_eq!(["a", "aB"].map(|it| topic.register("t", avro(it))), [Ok(70), Ok(71)]);
     assert_eq!(topic.read_compacted(Registry::default(), 0), topic.registry);
+    topic.remove("s");
+    assert_eq!(topic.registry.mode(Some("s")), Mode::ReadWrite);
 }
 
 #[test]
