@@ -53,6 +53,13 @@ def committed(cluster, topic, group):
     return [partition.offset for partition in found]
 
 
+def save_progress(source, target, topic, text, offset=0):
+    admin = ck_admin.AdminClient({"bootstrap.servers": source.kafka})
+    consumer = ck.Consumer({"bootstrap.servers": target.kafka, "group.id": f"import.{admin.list_topics(timeout=20).cluster_id}"})
+    consumer.commit(offsets=[ck.TopicPartition(topic, 0, offset, text)], asynchronous=False)
+    consumer.close()
+
+
 def test_topic_and_its_groups_are_imported(cluster, name):
     admin = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka})
     new = ck_admin.NewTopic(name, num_partitions=2, config={"retention.ms": "86400000"})
@@ -73,10 +80,24 @@ def test_topic_and_its_groups_are_imported(cluster, name):
         produce(cluster, name, range(400, 420))
         done = import_topic(cluster, other, name)
         assert (done["written"], done["total"]) == (20, 370)
-        assert records(other, name, {0: 0, 1: 0}) == records(cluster, name, {0: 50, 1: 0})
-        assert committed(other, name, name) == [30, 90]
+        assert records(other, name, {0: 50, 1: 0}) == records(cluster, name, {0: 50, 1: 0})
+        assert committed(other, name, name) == [80, 90]
     finally:
         other.stop()
+
+
+def test_import_resumes_if_its_last_progress_was_not_saved(cluster, name, request):
+    other = Cluster(1)
+    request.addfinalizer(other.stop)
+    admin = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka})
+    admin.create_topics([ck_admin.NewTopic(name, 1)])[name].result(timeout=20)
+    produce(cluster, name, [2, 4])
+    import_topic(cluster, other, name)
+    save_progress(cluster, other, name, "records=0 topic=")
+    produce(cluster, name, [6])
+    done = import_topic(cluster, other, name)
+    assert (done["written"], done["total"]) == (1, 3)
+    assert records(other, name, {0: 0}) == records(cluster, name, {0: 0})
 
 
 def test_import_resumes_if_it_is_killed_before_the_first_acknowledgement(cluster, name, tmp_path):
@@ -87,16 +108,22 @@ def test_import_resumes_if_it_is_killed_before_the_first_acknowledgement(cluster
         for servers in (cluster.kafka, other.kafka):
             admin = ck_admin.AdminClient({"bootstrap.servers": servers})
             admin.create_topics([ck_admin.NewTopic(name, 1)])[name].result(timeout=20)
-        produce(cluster, name, [2])
+        produce(cluster, name, [0, 2])
+        # An import that has begun to renumber records continues with a producer.
+        producer = ck.Producer({"bootstrap.servers": other.kafka, "acks": 0})
+        producer.produce(name, None)
+        assert producer.flush(30) == 0
+        save_progress(cluster, other, name, "first=0 source=1", offset=1)
         consumer = ck.Consumer({"bootstrap.servers": other.kafka, "group.id": "reader"})
         consumer.assign([ck.TopicPartition(name, 0, 0)])
+        assert consumer.poll(30).offset() == 0
         with subprocess.Popen(import_command(cluster, other, name)) as first:
             copied = consumer.poll(30)
             first.kill()
         consumer.close()
         assert (copied.value(), first.returncode) == (b"value 2", -9)
         done = import_topic(cluster, other, name)
-        assert (done["written"], done["total"]) == (0, 1)
+        assert (done["written"], done["total"]) == (0, 2)
     finally:
         other.stop()
 
@@ -146,3 +173,24 @@ def test_settings_for_timestamps_do_not_apply_to_imported_records(cluster, name,
     assert import_topic(cluster, other, name)["written"] == 10
     before, after = ([timestamp[1] for *_, timestamp in records(it, name, {0: 0})[0]] for it in (cluster, other))
     assert before == after
+
+
+def test_import_names_an_open_transaction_and_refuses_a_topic_that_was_created_again(cluster, name, request):
+    other = Cluster(1)
+    request.addfinalizer(other.stop)
+    admin = ck_admin.AdminClient({"bootstrap.servers": cluster.kafka})
+    admin.create_topics([ck_admin.NewTopic(name, 1)])[name].result(timeout=20)
+    produce(cluster, name, [2])
+    producer = ck.Producer({"bootstrap.servers": cluster.kafka, "transactional.id": name})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce(name, "open")
+    assert producer.flush(30) == 0
+    produce(cluster, name, [4])
+    assert b"holds back 2 offsets" in subprocess.run(import_command(cluster, other, name), capture_output=True, timeout=60).stderr
+    producer.abort_transaction(30)
+    admin.delete_topics([name])[name].result(timeout=20)
+    admin.create_topics([ck_admin.NewTopic(name, 1)])[name].result(timeout=20)
+    produce(cluster, name, [6, 8])
+    done = subprocess.run(import_command(cluster, other, name), capture_output=True, timeout=60)
+    assert done.returncode == 1 and b"other records" in done.stderr

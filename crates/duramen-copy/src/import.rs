@@ -136,6 +136,7 @@ struct Import<'a> {
     /// The topics that exist on both sides, with their numbers of partitions.
     topics: BTreeMap<String, usize>,
     offsets: offsets::Written,
+    is_first_round: bool,
 }
 
 impl<'a> Import<'a> {
@@ -168,6 +169,7 @@ impl<'a> Import<'a> {
             schemas,
             topics: BTreeMap::new(),
             offsets: BTreeMap::new(),
+            is_first_round: true,
         })
     }
 
@@ -187,6 +189,27 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
+    /// Says where a copy differs from its source.
+    async fn warn(&mut self, copied: &[TopicCopy]) -> Result<(), CliError> {
+        for TopicCopy { name, partitions, obstacle, .. } in copied {
+            if let Some(obstacle) = obstacle {
+                output::note(&format!(
+                    "{name}: records after a gap get new offsets until you delete the topic: {obstacle}"
+                ));
+            }
+            for (partition, _) in (0..).zip(partitions) {
+                if let count @ 1.. =
+                    self.source.held_back(name, partition).await.map_err(CliError::failed)?
+                {
+                    output::note(&format!(
+                        "{name}-{partition}: an open transaction holds back {count} offsets, which a later round or import must copy"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Copies all that the source has now.
     async fn round(&mut self) -> Result<Vec<Summary>, CliError> {
         self.create_topics().await?;
@@ -202,6 +225,10 @@ impl<'a> Import<'a> {
             );
         }
         bar.finish_and_clear();
+        if self.is_first_round {
+            self.warn(&copied).await?;
+            self.is_first_round = false;
+        }
         if let Some(schemas) = &mut self.schemas {
             schemas.run().await?;
         }

@@ -10,7 +10,7 @@ use std::io;
 use bytes::Bytes;
 use duramen_env::Env;
 use duramen_record::{Batch, BatchError, split_batches};
-use duramen_types::{Offset, ProducerId};
+use duramen_types::{Offset, ProducerId, TopicId};
 
 use crate::api::Api;
 use crate::error::code;
@@ -33,6 +33,11 @@ const ALWAYS_IMPORTED: [&str; 4] =
 
 /// The isolation level that excludes open and aborted transactions.
 const READ_COMMITTED: i8 = 1;
+const READ_UNCOMMITTED: i8 = 0;
+
+/// The timestamps that stand for the ends of a partition.
+const EARLIEST: i64 = -2;
+const LATEST: i64 = -1;
 
 /// Why a Kafka cluster cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -127,8 +132,8 @@ pub struct KafkaSource {
     /// The cluster's id, or the first address if it has none.
     cluster: String,
     nodes: BTreeMap<i32, String>,
-    /// The leaders of each topic's partitions; -1 for none.
-    topics: BTreeMap<String, Vec<i32>>,
+    /// The id of each topic, and the leaders of its partitions; -1 for none.
+    topics: BTreeMap<String, (TopicId, Vec<i32>)>,
     links: BTreeMap<String, Link>,
 }
 
@@ -176,7 +181,13 @@ impl KafkaSource {
 
     /// Returns the topics and their numbers of partitions, without internal topics.
     pub fn topics(&self) -> impl Iterator<Item = (&str, usize)> {
-        self.topics.iter().map(|(name, leaders)| (name.as_str(), leaders.len()))
+        self.topics.iter().map(|(name, (_, leaders))| (name.as_str(), leaders.len()))
+    }
+
+    /// Returns a topic's id. Old clusters have none.
+    #[must_use]
+    pub fn topic_id(&self, name: &str) -> Option<TopicId> {
+        self.topics.get(name).map(|(id, _)| *id).filter(|id| *id != TopicId::NIL)
     }
 
     /// Updates the nodes, topics and leaders.
@@ -212,7 +223,7 @@ impl KafkaSource {
         let topic = |mut topic: MetadataResponseTopic| {
             topic.partitions.sort_by_key(|partition| partition.partition_index);
             let leaders = topic.partitions.iter().map(|partition| partition.leader_id).collect();
-            Some((topic.name?, leaders))
+            Some((topic.name?, (topic.topic_id, leaders)))
         };
         self.topics = own.filter_map(topic).collect();
     }
@@ -226,16 +237,17 @@ impl KafkaSource {
         request: &impl Wire,
     ) -> Result<A, SourceError> {
         let calling = async {
-            let mut link = match self.links.remove(address) {
-                Some(link) => link,
-                None => {
-                    let mut link = Link::open(&self.env, address).await?;
-                    if let Some(login) = &self.login {
-                        login.run(&self.env, &mut link).await?;
-                    }
-                    link
-                }
-            };
+            // Kafka closes idle connections, and all calls only read.
+            if let Some(mut link) = self.links.remove(address)
+                && let Ok(answer) = link.call(api, version_max, request).await
+            {
+                self.links.insert(address.to_owned(), link);
+                return Ok(answer);
+            }
+            let mut link = Link::open(&self.env, address).await?;
+            if let Some(login) = &self.login {
+                login.run(&self.env, &mut link).await?;
+            }
             let answer = link.call(api, version_max, request).await?;
             // A connection on which a call has failed is not used again.
             self.links.insert(address.to_owned(), link);
@@ -247,7 +259,7 @@ impl KafkaSource {
     }
 
     fn leader(&self, topic: &str, partition: u32) -> Result<String, SourceError> {
-        let leaders = self.topics.get(topic).map(Vec::as_slice).unwrap_or_default();
+        let leaders = self.topics.get(topic).map(|(_, it)| it.as_slice()).unwrap_or_default();
         let place = usize::try_from(partition).unwrap_or(usize::MAX);
         let topic = topic.to_owned();
         match leaders.get(place) {
@@ -300,31 +312,43 @@ impl KafkaSource {
         topic: &str,
         partition: u32,
     ) -> Result<(Offset, Offset), SourceError> {
-        const LATEST: i64 = -1;
-        const EARLIEST: i64 = -2;
-        let mut bounds = [Offset::ZERO; 2];
-        for (bound, timestamp) in bounds.iter_mut().zip([EARLIEST, LATEST]) {
-            let partition_index = index(partition);
-            let asked = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
-            let asked = ListOffsetsTopic { name: topic.to_owned(), partitions: vec![asked] };
-            let request = ListOffsetsRequest {
-                replica_id: -1,
-                isolation_level: READ_COMMITTED,
-                topics: vec![asked],
-                ..Default::default()
-            };
-            let one = |answer: &ListOffsetsResponse| {
-                answer.topics.first().and_then(|topic| topic.partitions.first()).cloned()
-            };
-            let found = self
-                .call_leader((topic, partition), (Api::ListOffsets, 7), &request, |answer| {
-                    one(answer).map_or(code::NONE, |found| found.error_code)
-                })
-                .await?;
-            *bound = offset(one(&found).map_or(0, |found| found.offset));
-        }
-        let [first, end] = bounds;
-        Ok((first, end.max(first)))
+        let first = self.list_offset((topic, partition), EARLIEST, READ_COMMITTED).await?;
+        Ok((first, self.list_offset((topic, partition), LATEST, READ_COMMITTED).await?.max(first)))
+    }
+
+    /// Returns the number of offsets that open transactions hold back.
+    ///
+    /// # Errors
+    /// [`SourceError`].
+    pub async fn held_back(&mut self, topic: &str, partition: u32) -> Result<u64, SourceError> {
+        let end = self.list_offset((topic, partition), LATEST, READ_UNCOMMITTED).await?;
+        Ok(end.distance_from(self.list_offset((topic, partition), LATEST, READ_COMMITTED).await?))
+    }
+
+    async fn list_offset(
+        &mut self,
+        (topic, partition): (&str, u32),
+        timestamp: i64,
+        isolation_level: i8,
+    ) -> Result<Offset, SourceError> {
+        let partition_index = index(partition);
+        let asked = ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
+        let asked = ListOffsetsTopic { name: topic.to_owned(), partitions: vec![asked] };
+        let request = ListOffsetsRequest {
+            replica_id: -1,
+            isolation_level,
+            topics: vec![asked],
+            ..Default::default()
+        };
+        let one = |answer: &ListOffsetsResponse| {
+            answer.topics.first().and_then(|topic| topic.partitions.first()).cloned()
+        };
+        let found = self
+            .call_leader((topic, partition), (Api::ListOffsets, 7), &request, |answer| {
+                one(answer).map_or(code::NONE, |found| found.error_code)
+            })
+            .await?;
+        Ok(offset(one(&found).map_or(0, |found| found.offset)))
     }
 
     /// Reads records, starting at an offset. Waits for a short time if there are none.

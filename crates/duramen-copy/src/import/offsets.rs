@@ -13,8 +13,8 @@ use super::progress::Progress;
 use super::topic::TopicCopy;
 use crate::limits;
 
-/// The last offset that this run has written for each group and partition.
-pub(super) type Written = BTreeMap<(String, NamedPartition), Offset>;
+/// The offset of the source that this run has last copied, for each group and partition.
+pub(super) type Written = BTreeMap<(String, String, u32), Offset>;
 
 /// Copies the offsets for some topics. Returns their number for each topic. An offset is written
 /// only if it has changed, so that a group which has moved already is not set back.
@@ -31,21 +31,24 @@ pub(super) async fn copy(
         by_partition.entry((offset.topic.clone(), offset.partition)).or_default().push(offset);
     }
     let mut by_group: BTreeMap<String, Vec<GroupOffset>> = BTreeMap::new();
-    for ((topic, partition), offsets) in by_partition {
+    let mut changed = Written::new();
+    for ((topic, partition), mut offsets) in by_partition {
         let copied = copied.iter().find(|copied| copied.name == topic);
         let place = usize::try_from(partition).unwrap_or(usize::MAX);
         let Some(progress) = copied.and_then(|copied| copied.partitions.get(place)) else {
             continue;
         };
+        offsets.retain(|it| {
+            let (key, offset) =
+                ((it.group.clone(), topic.clone(), partition), it.offset.min(progress.source));
+            written.get(&key) != Some(&offset) && changed.insert(key, offset).is_none()
+        });
         let wanted: BTreeSet<Offset> = offsets.iter().map(|it| it.offset).collect();
         let after = count_after(source, (&topic, partition), *progress, &wanted).await?;
         for SourceOffset { group, offset, metadata, .. } in offsets {
             let partition = NamedPartition::new(topic.as_str(), PartitionId::new(partition));
             let behind = after.get(&offset).copied().unwrap_or(0);
             let offset = progress.target.saturating_sub(behind);
-            if written.get(&(group.clone(), partition.clone())) == Some(&offset) {
-                continue;
-            }
             let offset = GroupOffset { metadata, ..GroupOffset::new(partition, offset) };
             by_group.entry(group).or_default().push(offset);
         }
@@ -68,8 +71,8 @@ pub(super) async fn copy(
             }
             Err(error) => return Err(error.into()),
         }
-        written.extend(offsets.into_iter().map(|it| ((group.clone(), it.partition), it.offset)));
     }
+    written.extend(changed);
     Ok(counts)
 }
 

@@ -23,13 +23,14 @@ pub(super) async fn copy(
     source: &mut KafkaSource,
 ) -> Result<(Progress, u64), CliError> {
     let (first, end) = target.source_bounds(source).await?;
-    if target.end > end {
-        return Err(target.foreign());
-    }
     let mut progress = target.saved.unwrap_or_default();
-    if progress.target > target.end {
+    let topic = source.topic_id(&target.partition.topic);
+    let is_recreated = progress.topic.zip(topic).is_some_and(|(old, new)| old != new);
+    if !(progress.target..=end).contains(&target.end) || (is_recreated && target.end > Offset::ZERO)
+    {
         return Err(target.foreign());
     }
+    progress.topic = topic;
     match target.saved {
         // The next run must continue in the same way.
         None if target.end == Offset::ZERO => target.save(progress).await?,
@@ -54,7 +55,7 @@ pub(super) async fn copy(
             batches.split_at(batches.partition_point(|it| it.header().next_offset() <= target.end));
         compare(target, stored).await?;
         writer.append(new, read.next_offset).await?;
-        if progress.target == Offset::ZERO && target.end == Offset::ZERO && first > Offset::ZERO {
+        if progress.target == Offset::ZERO && target.start < first {
             target.start_at(first).await?;
         }
         target.bar.inc(read.next_offset.distance_from(next));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use duramen_client::{Client, ErrorCode, Offset, PartitionId};
 use duramen_command::error::CliError;
+use duramen_types::TopicId;
 
 /// The progress of a partition. Every record of the source before the offset `source` is stored
 /// before the offset `target`.
@@ -17,6 +18,8 @@ pub(super) struct Progress {
     pub(super) target: Offset,
     /// The number of copied records.
     pub(super) records: u64,
+    /// The id of the source's topic, if it is known and the records keep their offsets.
+    pub(super) topic: Option<TopicId>,
 }
 
 impl Progress {
@@ -24,18 +27,35 @@ impl Progress {
     pub(super) fn text(self) -> String {
         match self.renumbered_from {
             Some(first) => format!("first={first} source={}", self.source),
-            None => format!("records={}", self.records),
+            None => format!(
+                "records={} topic={}",
+                self.records,
+                self.topic.map(|it| it.to_string()).unwrap_or_default()
+            ),
         }
     }
 
     fn parse(text: &str, target: Offset) -> Option<Self> {
-        if let Some(records) = text.strip_prefix("records=") {
+        if let Some(rest) = text.strip_prefix("records=") {
+            let (records, topic) = rest.split_once(" topic=")?;
             let records = target.get().min(records.parse().ok()?);
-            return Some(Self { renumbered_from: None, source: target, target, records });
+            return Some(Self {
+                renumbered_from: None,
+                source: target,
+                target,
+                records,
+                topic: TopicId::parse(topic),
+            });
         }
         let (first, source) = text.strip_prefix("first=")?.split_once(" source=")?;
         let (first, source) = (Offset::new(first.parse().ok()?), Offset::new(source.parse().ok()?));
-        Some(Self { renumbered_from: Some(first), source, target, records: target.get() })
+        Some(Self {
+            renumbered_from: Some(first),
+            source,
+            target,
+            records: target.get(),
+            topic: None,
+        })
     }
 }
 

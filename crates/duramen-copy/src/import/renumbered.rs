@@ -93,7 +93,9 @@ impl PartitionCopy<'_> {
         while !waiting.is_empty() {
             self.settle(waiting.pop_front(), &mut progress).await?;
         }
-        self.target.save(progress).await?;
+        if self.target.saved != Some(progress) {
+            self.target.save(progress).await?;
+        }
         Ok((progress, self.written))
     }
 

@@ -66,7 +66,7 @@ impl SchemaCopy {
         }
         if !new.is_empty() {
             self.copied.extend(new);
-            output::note(&format!("{} versions of schemas have their ids here", self.copied.len()));
+            output::note(&format!("copied {} versions of schemas", self.copied.len()));
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ pub(super) struct Target<'a> {
     pub(super) partition: NamedPartition,
     /// The progress and the offsets of the partition before this round.
     pub(super) saved: Option<Progress>,
+    /// Earlier records may be deleted or compacted.
     pub(super) start: Offset,
     pub(super) end: Offset,
 }

@@ -6,7 +6,6 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use duramen_client::{Client, ClientError, NamedPartition, PartitionId, ProducerOptions};
 use duramen_command::error::CliError;
-use duramen_command::output;
 use duramen_env::panics::lock;
 use duramen_kafka::KafkaSource;
 use duramen_proto::v1::restore_partition_request::Step;
@@ -26,6 +25,8 @@ pub(super) struct TopicCopy {
     pub(super) partitions: Vec<Progress>,
     /// Records written by this round.
     pub(super) written: u64,
+    /// Why the records do not keep their offsets.
+    pub(super) obstacle: Option<String>,
 }
 
 impl TopicCopy {
@@ -37,22 +38,35 @@ impl TopicCopy {
         (group, saved): (&str, &Saved),
         bar: &ProgressBar,
     ) -> Result<Self, CliError> {
-        let is_renumbered = match saved.values().next() {
-            Some(progress) => progress.renumbered_from.is_some(),
-            None => !can_keep_offsets(client, name).await?,
+        let bounds = client.admin().list_offsets(name, &BTreeMap::new()).await?;
+        let is_empty = bounds.values().all(|it| it.high_watermark.get() == 0);
+        let obstacle = match saved.values().map(|it| it.renumbered_from.is_some()).min() {
+            Some(false) => None,
+            Some(true) if !is_empty => Some("its import has begun that way".to_owned()),
+            _ => obstacle_to_offsets(client, name).await?,
         };
+        let is_renumbered = obstacle.is_some();
         let mut producer = None;
         if is_renumbered {
             let options = ProducerOptions::for_copy(&client.admin().describe_topic(name).await?);
             producer = Some(client.producer(name, options).await?);
         }
-        let waiting = Mutex::new(client.admin().list_offsets(name, &BTreeMap::new()).await?);
+        let waiting = Mutex::new(bounds);
         let take = || lock(&waiting).pop_first();
         let copying = readers.iter_mut().map(|source| async {
             let mut copied = Vec::new();
             while let Some((id, offsets)) = take() {
-                let (partition, saved) = (NamedPartition::new(name, id), saved.get(&id).copied());
-                let (start, end) = (offsets.log_start_offset, offsets.high_watermark);
+                let (partition, saved) = (
+                    NamedPartition::new(name, id),
+                    saved
+                        .get(&id)
+                        .copied()
+                        .filter(|it| it.renumbered_from.is_some() == is_renumbered),
+                );
+                let (start, end) = (
+                    offsets.log_start_offset.max(offsets.compacted_offset),
+                    offsets.high_watermark,
+                );
                 let target = Target { client, group, bar, partition, saved, start, end };
                 copied.push((
                     id,
@@ -70,13 +84,14 @@ impl TopicCopy {
         }
         Ok(Self {
             name: name.to_owned(),
+            obstacle,
             written: copied.values().map(|(_, written)| written).sum(),
             partitions: copied.into_values().map(|(progress, _)| progress).collect(),
         })
     }
 }
 
-async fn can_keep_offsets(client: &Client, name: &str) -> Result<bool, CliError> {
+async fn obstacle_to_offsets(client: &Client, name: &str) -> Result<Option<String>, CliError> {
     let asking = async {
         if client.admin().describe_cluster().await?.level < FeatureLevel::EIGHT.get() {
             return Ok(false);
@@ -88,14 +103,12 @@ async fn can_keep_offsets(client: &Client, name: &str) -> Result<bool, CliError>
             .await
             .map(|_| true)
     };
-    let missing = match asking.await {
-        Ok(true) => return Ok(true),
-        Ok(false) => "`duramen cluster finalize`",
-        Err(ClientError::Denied { .. }) => "Alter on the cluster",
-        Err(error) => return Err(error.into()),
-    };
-    output::note(&format!(
-        "{name}: records after a gap get new offsets; keeping them needs {missing}"
-    ));
-    Ok(false)
+    match asking.await {
+        Ok(true) => Ok(None),
+        Ok(false) => Ok(Some("the cluster needs `duramen cluster finalize`".to_owned())),
+        Err(ClientError::Denied { message }) => {
+            Ok(Some(format!("keeping them needs Alter on the cluster, and {message}")))
+        }
+        Err(error) => Err(error.into()),
+    }
 }
