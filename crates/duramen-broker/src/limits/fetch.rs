@@ -41,3 +41,7 @@ pub const PLAIN_RECORD_BYTES_MAX: usize = 30 << 20;
 
 /// How long a fetch may wait for records.
 pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// A follower stops serving reads if it lacks more committed entries than this. The leader has then
+/// stopped sending clients to it.
+pub const FOLLOWER_READ_LAG: u64 = 4 * duramen_node::limits::PROMOTE_LAG_MAX;

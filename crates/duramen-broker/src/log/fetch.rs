@@ -239,7 +239,7 @@ impl Reader {
         }
     }
 
-    /// Returns the term in which this node leads the partition.
+    /// Returns the term of the partition's leader.
     #[must_use]
     pub const fn leader_epoch(&self) -> Term {
         self.term

@@ -99,6 +99,8 @@ fn follower_in(
 pub(super) fn follower_lease(group: &RaftGroup) -> Option<(Term, Duration)> {
     let (status, left) =
         (group.status(), limits::LEADER_SILENCE.saturating_sub(group.leader_silent_for()));
-    (!status.is_leader && !left.is_zero() && group.has_serving_leader())
+    let lag = group.leader_commit_end().distance_from(group.progress().borrow().applied_end);
+    let keeps_up = lag <= limits::FOLLOWER_READ_LAG && !group.is_disk_behind();
+    (keeps_up && !status.is_leader && !left.is_zero() && group.has_serving_leader())
         .then_some((status.term, left))
 }
