@@ -28,6 +28,8 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               and Maven
   rdkafka     the tests of the crate rdkafka; needs a C++ compiler
   librdkafka  the tests of librdkafka; needs a C++ compiler
+  record      records the answers of a real Kafka, with which the suite python compares Duramen's;
+              runs only if named; needs Maven
   screenshots takes the pictures in docs/console; runs only if named; needs Chromium
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
@@ -99,6 +101,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
+        "record" => python("-m differential.record"),
         "screenshots" => python("-m console.screenshots"),
         "deploy" => (Vec::new(), tool("bash", "run")),
         "java" | "spring" => (Vec::new(), tool("mvn", "--quiet --batch-mode test")),

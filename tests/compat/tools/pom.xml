@@ -20,6 +20,11 @@
           <artifactId>kafka_2.13</artifactId>
           <version>${kafka.version}</version>
         </dependency>
+        <dependency>
+          <groupId>org.apache.kafka</groupId>
+          <artifactId>connect-mirror</artifactId>
+          <version>${kafka.version}</version>
+        </dependency>
       </dependencies>
     </profile>
   </profiles>

@@ -49,7 +49,15 @@ pub(super) async fn metadata(
         brokers: cluster.nodes.iter().filter_map(|node| broker(node, context.side)).collect(),
         cluster_id: Some(cluster.cluster.to_string()),
         controller_id: cluster.controller.map_or(-1, node_id),
-        topics: found.collect(),
+        // From version 12 on, a topic that is known only by its id has no name.
+        topics: found
+            .map(|it| MetadataResponseTopic {
+                name: it.name.filter(|name| {
+                    !name.is_empty() || header.version < 12 || it.topic_id == TopicId::NIL
+                }),
+                ..it
+            })
+            .collect(),
         cluster_authorized_operations: operations(context, includes_cluster, Resource::Cluster),
         ..Default::default()
     }
