@@ -38,17 +38,19 @@ impl TopicCopy {
         (group, saved): (&str, &Saved),
         bar: &ProgressBar,
     ) -> Result<Self, CliError> {
+        let topic = client.admin().describe_topic(name).await?;
+        let named = |id| NamedPartition { topic_id: topic.id, ..NamedPartition::new(name, id) };
         let bounds = client.admin().list_offsets(name, &BTreeMap::new()).await?;
         let is_empty = bounds.values().all(|it| it.high_watermark.get() == 0);
         let obstacle = match saved.values().map(|it| it.renumbered_from.is_some()).min() {
             Some(false) => None,
             Some(true) if !is_empty => Some("its import has begun that way".to_owned()),
-            _ => obstacle_to_offsets(client, name).await?,
+            _ => obstacle_to_offsets(client, named(PartitionId::new(0))).await?,
         };
         let is_renumbered = obstacle.is_some();
         let mut producer = None;
         if is_renumbered {
-            let options = ProducerOptions::for_copy(&client.admin().describe_topic(name).await?);
+            let options = ProducerOptions::for_copy(&topic);
             producer = Some(client.producer(name, options).await?);
         }
         let waiting = Mutex::new(bounds);
@@ -57,7 +59,7 @@ impl TopicCopy {
             let mut copied = Vec::new();
             while let Some((id, offsets)) = take() {
                 let (partition, saved) = (
-                    NamedPartition::new(name, id),
+                    named(id),
                     saved
                         .get(&id)
                         .copied()
@@ -91,12 +93,14 @@ impl TopicCopy {
     }
 }
 
-async fn obstacle_to_offsets(client: &Client, name: &str) -> Result<Option<String>, CliError> {
+async fn obstacle_to_offsets(
+    client: &Client,
+    first: NamedPartition,
+) -> Result<Option<String>, CliError> {
     let asking = async {
         if client.admin().describe_cluster().await?.level < FeatureLevel::EIGHT.get() {
             return Ok(false);
         }
-        let first = NamedPartition::new(name, PartitionId::new(0));
         client
             .backup()
             .restore_partition(&first, Step::ImportedBatches(Bytes::new()))
