@@ -116,6 +116,18 @@ def test_settings_for_timestamps_apply_from_finalize(tmp_path):
         wait_for(lambda: "further from the node's time" in nodes.attempt(copy).stderr)
 
 
+def test_large_batches_are_accepted_from_finalize(tmp_path):
+    unpack("2d001e1", tmp_path)
+    with Nodes(PROGRAM, tmp_path, full=False) as nodes:
+        nodes.start(options="--group-retention-days 0")
+        nodes.run("topic create scans --partitions 1 --config max.message.bytes=64MiB")
+        produce, line = "produce scans --compression none", "x" * 17_000_000 + "\n"
+        assert "need feature level 8" in nodes.attempt(produce, stdin=line).stderr
+        nodes.run("cluster finalize")
+        wait_for(lambda: nodes.attempt(produce, stdin=line).returncode == 0)
+        assert len(nodes.run("consume scans")) == len(line)
+
+
 def test_directories_of_c73e512_open_whole(tmp_path):
     old = unpack("c73e512", tmp_path)
     with Nodes(PROGRAM, tmp_path) as nodes:

@@ -154,16 +154,14 @@ pub enum BrokerError {
         /// The number of records in its header.
         records: u32,
     },
-    /// A record is too large for a response with plain records.
+    /// Batches are too large for nodes of an earlier version.
     #[error(
-        "the record at offset {offset} has {bytes} bytes, but a plain record may have at \
-         most {}: fetch it as a batch",
-        limits::PLAIN_RECORD_BYTES_MAX
+        "batches of {bytes} bytes need feature level 8, and the limit is {} until then: upgrade \
+         all nodes and run `duramen cluster finalize`",
+        limits::PRODUCE_BYTES_BEFORE_EIGHT
     )]
-    RecordNotPlain {
-        /// The offset of the record.
-        offset: Offset,
-        /// Its size.
+    TooLargeForLevel {
+        /// The size of the batches.
         bytes: usize,
     },
     /// A record has too many headers for a response with plain records.
@@ -345,7 +343,7 @@ impl BrokerError {
             | Self::EntryTooLarge { .. }
             | Self::TooManyRecords { .. }
             | Self::TooManyHeaders { .. }
-            | Self::RecordNotPlain { .. }
+            | Self::TooLargeForLevel { .. }
             | Self::Plan(_)
             | Self::Replace(_)
             | Self::Finalize(_)

@@ -100,9 +100,7 @@ fn produced(bytes: &[u8]) -> Verdict {
             Verdict::Broken("the number of records in a validated batch differs from its header")
         }
         // A record that exceeds the limits of a plain response can still be fetched as a batch.
-        Ok(_) | Err(BrokerError::TooManyHeaders { .. } | BrokerError::RecordNotPlain { .. }) => {
-            Verdict::Accepted
-        }
+        Ok(_) | Err(BrokerError::TooManyHeaders { .. }) => Verdict::Accepted,
         Err(_) => Verdict::Broken("a validated batch cannot be read"),
     }
 }

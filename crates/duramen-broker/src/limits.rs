@@ -17,7 +17,10 @@ pub use self::queues::*;
 pub use self::schemas::*;
 
 /// Bytes of batches in one produce request.
-pub const PRODUCE_BYTES_MAX: usize = 16 << 20;
+pub const PRODUCE_BYTES_MAX: usize = 64 << 20;
+
+/// The same below feature level 8, where nodes accept only smaller messages from each other.
+pub const PRODUCE_BYTES_BEFORE_EIGHT: usize = 16 << 20;
 
 /// How long a produce request may take if it does not specify a timeout.
 pub const PRODUCE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -105,8 +108,7 @@ pub const PRODUCER_BLOCK: u64 = 1_000;
 /// stored batch is readable.
 pub const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
-/// Records in one batch. The largest uncompressed request with the smallest possible records has
-/// fewer.
+/// Records in one batch. 16 MiB of the smallest possible records are fewer.
 pub const BATCH_RECORDS_MAX: u32 = 4 << 20;
 
 /// Decompressed bytes of all batches in one request: 32 times the default of a producer's bytes in

@@ -59,8 +59,11 @@ pub(crate) const LINGER: Duration = Duration::from_millis(5);
 /// Default size of a batch: slightly less than the server's default `max.message.bytes`.
 pub(crate) const BATCH_BYTES: usize = 1 << 20;
 
-/// Maximum size of a batch or record for all options: half of the maximum message size.
+/// Maximum size of a batch of several records for all options. Nodes of every version accept it.
 pub(crate) const BATCH_BYTES_LIMIT: usize = 16 << 20;
+
+/// Maximum size of a record for all options.
+pub(crate) const RECORD_BYTES_LIMIT: usize = 64 << 20;
 
 /// Default limit for the size of a producer's records in flight.
 pub(crate) const IN_FLIGHT_BYTES: usize = 32 << 20;

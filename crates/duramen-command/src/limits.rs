@@ -30,7 +30,7 @@ pub const SPINNER_TICK: Duration = Duration::from_millis(250);
 pub const DELIVERIES: usize = 64 << 10;
 
 /// Maximum size of a record's value from an input.
-pub const RECORD_BYTES_MAX: usize = 16 << 20;
+pub const RECORD_BYTES_MAX: usize = 64 << 20;
 
 /// Size of the output buffer.
 pub const OUTPUT_BYTES: usize = 64 << 10;

@@ -52,7 +52,7 @@ pub(crate) const S3_RETRY_TIME: Duration = Duration::from_secs(30 * 60);
 pub(crate) const CHUNK_BYTES: usize = 8 << 20;
 
 /// Size of a file of a backup: more than a full chunk and the largest batch.
-pub(crate) const BACKUP_FILE_BYTES_MAX: u64 = 32 << 20;
+pub(crate) const BACKUP_FILE_BYTES_MAX: u64 = 80 << 20;
 
 /// Size of a backup's manifest. It has room for the names of six million files, or 48 TB.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 512 << 20;

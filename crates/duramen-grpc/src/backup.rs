@@ -50,7 +50,7 @@ impl BackupApi {
             })),
             "/duramen.v1.BackupService/RestorePartition" => Ok(Box::pin(async move {
                 let answer = async {
-                    let mut requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
+                    let mut requests = messages(request, &account, limits::BATCH_REQUEST_BYTES_MAX);
                     let request = only(requests.message().await?)?;
                     restore(&broker, &session, request).await.map_err(|it| status(&it))
                 };

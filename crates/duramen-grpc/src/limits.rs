@@ -19,8 +19,12 @@ pub(crate) const FETCH_STREAM_BYTES: u64 = 1 << 20;
 /// Maximum wait for new records before a fetch stream checks its state again.
 pub(crate) const FETCH_STREAM_WAIT_MS: u64 = 1_000;
 
-/// Largest request in bytes: a full produce request with some overhead. Longer messages are
-/// rejected after their length prefix, before memory is allocated.
+/// Largest request with batches for one partition, with some overhead. Longer messages are rejected
+/// after their length prefix, before memory is allocated.
+pub(crate) const BATCH_REQUEST_BYTES_MAX: usize =
+    duramen_broker::limits::PRODUCE_BYTES_MAX + (64 << 10);
+
+/// Largest other request with records.
 pub(crate) const REQUEST_BYTES_MAX: usize = (16 << 20) + (64 << 10);
 
 /// Largest fetch or receive request in bytes: some names and numbers. A waiting call keeps it.

@@ -85,7 +85,7 @@ impl LogApi {
         let account = Account::of(&request);
         match request.uri().path() {
             "/duramen.v1.LogService/ProduceStream" => Ok(Box::pin(async move {
-                let requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
+                let requests = messages(request, &account, limits::BATCH_REQUEST_BYTES_MAX);
                 respond(Ok(api.handler.produce_stream(&session, Box::pin(requests))))
             })),
             "/duramen.v1.LogService/FetchStream" => Ok(Box::pin(async move {
@@ -94,7 +94,7 @@ impl LogApi {
             })),
             "/duramen.v1.LogService/Produce" => Ok(Box::pin(async move {
                 let answer = async {
-                    let mut requests = messages(request, &account, limits::REQUEST_BYTES_MAX);
+                    let mut requests = messages(request, &account, limits::BATCH_REQUEST_BYTES_MAX);
                     let request = only(requests.message().await?)?;
                     api.handler.produce(&session, request).await
                 };

@@ -171,7 +171,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         let missing = large.length - large.bytes.len();
         if large.bytes.capacity() == large.bytes.len() {
             // The buffer grows in a few steps, so that a false length allocates little memory.
-            let more = missing.min(large.bytes.len().max(limits::READ_AHEAD_BYTES) * 3);
+            let step = large.bytes.len().max(limits::READ_AHEAD_BYTES) * 3;
+            let more = if step > limits::GROWTH_BYTES_MAX { missing } else { missing.min(step) };
             let needed = large.charge.bytes().max(large.bytes.len() + more);
             while !large.charge.resize(needed) {
                 tokio::time::sleep(limits::MEMORY_RETRY).await;

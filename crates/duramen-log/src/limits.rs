@@ -27,8 +27,8 @@ pub(crate) const SEGMENT_MS: u64 = 7 * 24 * 3600 * 1000;
 pub(crate) const TAIL_CACHE_BYTES: u64 = 8 << 20;
 
 /// Maximum number of appended but unsynced bytes. Recovery treats a longer invalid tail as
-/// corruption.
-pub(crate) const INFLIGHT_BYTES_MAX: u64 = 64 << 20;
+/// corruption. It holds the largest message between nodes.
+pub(crate) const INFLIGHT_BYTES_MAX: u64 = 72 << 20;
 
 /// The first extent of a segment: small, because most partitions are idle.
 pub(crate) const EXTENT_BYTES_MIN: u64 = 16 << 10;

@@ -17,7 +17,7 @@ pub const SEND_BUFFER_BYTES: usize = 4 << 20;
 
 /// Maximum size of a received message: the largest fetch response or append request, with some
 /// margin. A message with a larger length prefix is rejected before any memory is allocated.
-pub const MESSAGE_BYTES_MAX: usize = 32 << 20;
+pub const MESSAGE_BYTES_MAX: usize = 72 << 20;
 
 /// Maximum number of open streams per connection.
 pub const CONCURRENT_STREAMS_MAX: u32 = 1_024;
@@ -46,8 +46,11 @@ pub const ACCEPT_RETRY_WAIT: Duration = Duration::from_millis(50);
 pub const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// Memory for responses that clients have not read yet and for requests that are incomplete or
-/// being handled. Enough for several of the largest messages and for hundreds of fast consumers.
+/// being handled. Enough for hundreds of fast consumers.
 pub const CLIENT_BYTES_MAX: usize = 128 << 20;
+
+/// The least such memory that holds the largest message. Requests or responses get three quarters.
+pub const CLIENT_BYTES_MIN: usize = MESSAGE_BYTES_MAX / 3 * 4;
 
 /// Maximum share of one connection, unless a single message is larger. A consumer does not get
 /// faster with more.

@@ -13,6 +13,7 @@ use duramen_transaction::Step;
 use duramen_types::{LogIndex, Offset, Term, Timestamp};
 
 use crate::compaction::CompactionPlan;
+use crate::limits;
 use crate::producers::BatchId;
 
 /// An entry that a leader proposes to its group.
@@ -50,6 +51,18 @@ pub enum Restored {
 }
 
 impl Proposal {
+    /// The largest payload of this kind of entry. Proposers of batches check the feature level.
+    #[must_use]
+    pub const fn payload_bytes_max(&self) -> usize {
+        match self {
+            Self::Batches(_) => limits::BATCHES_BYTES_MAX,
+            Self::Restore(_, restored) if matches!(**restored, Restored::Batches(_)) => {
+                limits::BATCHES_BYTES_MAX
+            }
+            _ => limits::ENTRY_BYTES_MAX,
+        }
+    }
+
     /// Bytes of the payload, or an estimate if it is not encoded yet.
     #[inline]
     #[must_use]

@@ -89,7 +89,10 @@ pub enum ProposeError {
 /// # Errors
 /// [`ProposeError::TooLarge`].
 pub const fn check_entry_bytes(bytes: usize) -> Result<(), ProposeError> {
-    let bytes_max = limits::ENTRY_BYTES_MAX;
+    check_bytes(bytes, limits::ENTRY_BYTES_MAX)
+}
+
+const fn check_bytes(bytes: usize, bytes_max: usize) -> Result<(), ProposeError> {
     if bytes > bytes_max { Err(ProposeError::TooLarge { bytes, bytes_max }) } else { Ok(()) }
 }
 
@@ -341,7 +344,7 @@ impl RaftGroup {
     /// [`ProposeError::Stopped`] or [`ProposeError::TooLarge`]. [`Proposed::outcome`] returns the
     /// others.
     pub async fn propose(&self, proposal: Proposal, term: Term) -> Result<Proposed, ProposeError> {
-        check_entry_bytes(proposal.payload_bytes())?;
+        check_bytes(proposal.payload_bytes(), proposal.payload_bytes_max())?;
         let started = Instant::now();
         let _demand = self.prepare_write().await;
         let (responder, answer) = OneshotResponder::new_pair();

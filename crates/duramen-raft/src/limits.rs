@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 pub use duramen_partition::limits::{
-    APPEND_TIME_AHEAD_MAX, CLOCK_TOLERANCE, COMPACTION_BATCH_BYTES_MAX, COMPACTION_IDLE_BYTES,
-    COMPACTION_KEYS_MAX, COMPACTION_STEP_BYTES, ENTRY_BYTES_MAX, PRODUCER_KEPT, PRODUCER_RUNS,
-    PRODUCERS_MAX,
+    APPEND_TIME_AHEAD_MAX, BATCHES_BYTES_MAX, CLOCK_TOLERANCE, COMPACTION_BATCH_BYTES_MAX,
+    COMPACTION_IDLE_BYTES, COMPACTION_KEYS_MAX, COMPACTION_STEP_BYTES, ENTRY_BYTES_MAX,
+    PRODUCER_KEPT, PRODUCER_RUNS, PRODUCERS_MAX,
 };
 
 /// Interval of beats between nodes, and of heartbeats to followers that beats do not cover.
@@ -231,9 +231,16 @@ pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 /// consumer groups keep a state below half of it.
 pub const SNAPSHOT_STATE_BYTES_MAX: u64 = (4 << 30) - (1 << 20);
 
-/// The slowest rate at which a replica installs a state, in bytes per second. The leader's timeout
-/// depends on it.
-pub const SNAPSHOT_INSTALL_RATE: u64 = 4 << 20;
+/// The slowest rate at which a replica receives and stores entries or a state, in bytes per second.
+const TRANSFER_RATE_MIN: u64 = 4 << 20;
+
+/// Returns the time by which a timeout grows for a message of this size.
+pub(crate) const fn transfer_time(bytes: u64) -> Duration {
+    Duration::from_secs(bytes / TRANSFER_RATE_MIN)
+}
 
 // A follower must accept the largest entry, with room for the rest of its message.
-const _: () = assert!(ENTRY_BYTES_MAX + (64 << 10) <= duramen_net::limits::MESSAGE_BYTES_MAX);
+const _: () = assert!(
+    BATCHES_BYTES_MAX as u64 + 2 * APPEND_BYTES_MAX
+        <= duramen_net::limits::MESSAGE_BYTES_MAX as u64
+);

@@ -24,7 +24,7 @@ const NAME: &str = "state-received";
 
 /// Returns how long a leader waits until a replica has installed a state of this size.
 pub(crate) fn install_timeout(bytes: u64) -> Duration {
-    limits::CALL_TIMEOUT + Duration::from_secs(bytes / limits::SNAPSHOT_INSTALL_RATE)
+    limits::CALL_TIMEOUT + limits::transfer_time(bytes)
 }
 
 /// Identifies a state during its transfer.

@@ -32,3 +32,6 @@ pub(crate) const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Bytes that `health` reads of a response, which is one line after its headers.
 pub(crate) const HEALTH_RESPONSE_BYTES: u64 = 8 << 10;
+
+/// The smallest `client_memory_bytes` that is accepted. A node raises it until the largest batch fits.
+pub(crate) const CLIENT_MEMORY_SETTING_MIN: usize = 64 << 20;

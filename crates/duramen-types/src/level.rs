@@ -43,7 +43,8 @@ impl FeatureLevel {
     /// The level at which compaction removes whole entries. Nodes that support it also let beats
     /// replace the heartbeats of busy groups.
     pub const SEVEN: Self = Self(7);
-    /// The level that adds Kafka's remaining topic settings.
+    /// The level that adds Kafka's remaining topic settings, reads from followers, modes of the
+    /// schema registry, and batches above 16 MiB.
     pub const EIGHT: Self = Self(8);
     /// The newest level that this version supports.
     pub const NEWEST: Self = Self::EIGHT;

@@ -30,6 +30,7 @@ use crate::error::{BrokerError, refused};
 use crate::limits;
 use crate::log::Log;
 use crate::log::fetch::PartitionName;
+use crate::log::produce::checks::check_replicable;
 
 /// The steps that restore a partition, in their order.
 #[derive(Debug)]
@@ -240,6 +241,7 @@ impl<'a> Target<'a> {
     }
 
     async fn append(&mut self, payload: Bytes) -> Result<(), BrokerError> {
+        check_replicable(self.local, payload.len())?;
         let (mut next, mut summaries, mut max_timestamp) =
             (self.end_offset, Vec::new(), Timestamp::MIN);
         for batch in split_batches(payload.clone()) {

@@ -55,7 +55,7 @@ impl BrokerError {
             | Self::TooLarge { .. }
             | Self::TooManyRecords { .. }
             | Self::TooManyHeaders { .. }
-            | Self::RecordNotPlain { .. } => ErrorCode::RecordTooLarge,
+            | Self::TooLargeForLevel { .. } => ErrorCode::RecordTooLarge,
             Self::Batch(_) => ErrorCode::CorruptBatch,
             Self::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequence,
             Self::ProducerFenced { .. } => ErrorCode::ProducerFenced,

@@ -34,11 +34,6 @@ pub const PLAIN_BYTES_MAX: usize = (4 << 20) - 1_024;
 /// The most that encoding adds to a plain record or a header: tags, lengths, a time and an offset.
 pub const PLAIN_OVERHEAD_BYTES: usize = 40;
 
-/// Largest record in a response with plain records. The rest of the 32 MiB message is reserved for
-/// the length fields of the record's headers. Compressed batches can contain larger records, which
-/// only clients that fetch batches can read.
-pub const PLAIN_RECORD_BYTES_MAX: usize = 30 << 20;
-
 /// How long a fetch may wait for records.
 pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(60);
 

@@ -19,6 +19,7 @@ use crate::error::BrokerError;
 use crate::forward::format::Answer;
 use crate::forward::values::{Fetched, Position, Produced};
 use crate::limits;
+use crate::log::produce::checks::check_replicable;
 
 impl Log {
     /// Appends records to a partition, and forwards them if another node leads it.
@@ -43,6 +44,7 @@ impl Log {
             return self.produce(&session.self_metered(), request).await;
         }
         let checked = self.checks.check(&batches, found.batch_bytes_max()).await?;
+        check_replicable(local, batches.len())?;
         checked.check_for(local, &found.topic)?;
         if let Some(run) = checked.producer {
             local.metadata().check_issued(run.producer).await?;

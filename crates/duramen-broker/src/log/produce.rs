@@ -155,6 +155,7 @@ impl Log {
         }
         let bytes_max = if source == Source::Client { found.batch_bytes_max() } else { usize::MAX };
         let checked = self.checks.check(&batches, bytes_max).await?;
+        checks::check_replicable(local, batches.len())?;
         if source == Source::Client {
             checked.check_for(local, &found.topic)?;
         }

@@ -25,8 +25,8 @@ pub struct PlainRecords {
 /// the limits of one response ([`limits::PLAIN_ITEMS_MAX`], [`limits::PLAIN_BYTES_MAX`]).
 ///
 /// # Errors
-/// [`BrokerError::Batch`] if a batch is malformed, [`BrokerError::TooManyHeaders`] or
-/// [`BrokerError::RecordNotPlain`] if the first record alone exceeds the limits of a response.
+/// [`BrokerError::Batch`] if a batch is malformed, [`BrokerError::TooManyHeaders`] if the first
+/// record alone exceeds the limits of a response.
 pub(crate) fn plain_records(
     batches: &[Bytes],
     from: Offset,
@@ -46,9 +46,6 @@ pub(crate) fn plain_records(
             }
             let items = plain.items + 1 + record.headers.len();
             let bytes = record.content_bytes();
-            if bytes > limits::PLAIN_RECORD_BYTES_MAX && plain.records.is_empty() {
-                return Err(BrokerError::RecordNotPlain { offset: record.offset, bytes });
-            }
             encoded += encoded_bytes(&record);
             let is_large = encoded > limits::PLAIN_BYTES_MAX;
             if items > limits::PLAIN_ITEMS_MAX || (is_large && !plain.records.is_empty()) {
@@ -141,14 +138,10 @@ mod tests {
     }
 
     #[test]
-    fn record_larger_than_a_message_must_be_fetched_as_a_batch() {
-        let fetch = |bytes| {
-            let batch = batch(1, &vec![b'x'; bytes], 0);
-            plain_records(&[batch], Offset::ZERO, Offset::new(1))
-        };
-        let max = limits::PLAIN_RECORD_BYTES_MAX;
-        assert_eq!(fetch(max).unwrap().records.len(), 1);
-        let refused = fetch(max + 1);
-        assert!(matches!(refused, Err(BrokerError::RecordNotPlain { bytes, .. }) if bytes > max));
+    fn largest_record_is_returned_as_a_plain_record() {
+        let bytes = limits::PRODUCE_BYTES_MAX - 100;
+        let plain = plain_records(&[batch(1, &vec![b'x'; bytes], 0)], Offset::ZERO, Offset::new(1))
+            .unwrap();
+        assert_eq!((plain.records.len(), plain.bytes), (1, bytes));
     }
 }

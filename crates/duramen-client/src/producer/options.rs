@@ -20,7 +20,7 @@ pub struct ProducerOptions {
     /// batches are waiting, they are combined into requests of up to 2 MiB.
     pub batch_bytes: usize,
     /// Maximum size of a record. A record that is larger than `batch_bytes` is sent alone. The
-    /// topic's `max.message.bytes` must allow it, too. Default 1 MiB, at most 16 MiB.
+    /// topic's `max.message.bytes` must allow it, too. Default 1 MiB, at most 64 MiB.
     pub record_bytes_max: usize,
     /// Compression of batches. Default: none. Zstd needs the feature `zstd`.
     pub compression: Compression,
@@ -78,7 +78,7 @@ impl ProducerOptions {
         let limit = limit.and_then(|entry| entry.value.parse().ok()).unwrap_or(usize::MAX);
         Self {
             batch_bytes: limits::BATCH_BYTES.min(limit).max(1),
-            record_bytes_max: limits::BATCH_BYTES_LIMIT,
+            record_bytes_max: limits::RECORD_BYTES_LIMIT,
             ..Self::default()
         }
     }
@@ -91,7 +91,8 @@ impl ProducerOptions {
         check(self.compression.is_writable(), "compression", rule)?;
         let sizes = 1..=limits::BATCH_BYTES_LIMIT;
         check(sizes.contains(&self.batch_bytes), "batch_bytes", "from 1 to 16 MiB")?;
-        check(sizes.contains(&self.record_bytes_max), "record_bytes_max", "from 1 to 16 MiB")?;
+        let sizes = 1..=limits::RECORD_BYTES_LIMIT;
+        check(sizes.contains(&self.record_bytes_max), "record_bytes_max", "from 1 to 64 MiB")?;
         let rule = "from 1 to 4 GiB";
         let permits = u32::try_from(self.in_flight_bytes).is_ok_and(|bytes| bytes > 0);
         check(permits, "in_flight_bytes", rule)?;

@@ -149,6 +149,8 @@ impl Filter {
         if !frame.header.is_data() {
             return Ok(None);
         }
+        let is_large = frame.payload.len() > limits::LARGE_ENTRY_BYTES;
+        let bytes_max = if is_large { limits::BATCHES_BYTES_MAX } else { limits::ENTRY_BYTES_MAX };
         let (mut batches, mut is_changed) = (Vec::new(), false);
         for batch in split_batches(frame.payload.clone()) {
             let batch = batch?;
@@ -163,7 +165,7 @@ impl Filter {
             };
             is_changed |= replaced.is_some();
             batches.extend_from_slice(replaced.as_ref().unwrap_or(batch.bytes()));
-            if batches.len() > limits::ENTRY_BYTES_MAX {
+            if batches.len() > bytes_max {
                 let (index, bytes) = (frame.header.index, batches.len());
                 return Err(CompactionError::TooLarge { index, bytes });
             }

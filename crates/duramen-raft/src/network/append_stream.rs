@@ -26,7 +26,7 @@ struct Pending {
     seq: u64,
     asked: Asked,
     bytes: usize,
-    sent: Instant,
+    due: Instant,
 }
 
 struct State<S> {
@@ -118,8 +118,8 @@ where
         let open = !self.input_ended
             && self.pending.len() < limits::APPENDS_IN_FLIGHT_MAX
             && self.bytes < limits::APPEND_BYTES_IN_FLIGHT_MAX;
-        let oldest = self.pending.front().map(|pending| pending.sent);
-        let deadline = oldest.unwrap_or_else(Instant::now) + limits::APPEND_ANSWER_TIMEOUT;
+        let oldest = self.pending.front().map(|pending| pending.due);
+        let deadline = oldest.unwrap_or_else(Instant::now);
         tokio::select! {
             biased;
             answer = self.answers.recv() => Step::Answer(answer),
@@ -147,7 +147,9 @@ where
             self.early.insert(seq, Some(wire::AppendAnswer::Success.into_wire()));
         }
         self.bytes += bytes;
-        self.pending.push_back(Pending { seq, asked, bytes, sent: Instant::now() });
+        let due =
+            Instant::now() + limits::APPEND_ANSWER_TIMEOUT + limits::transfer_time(bytes as u64);
+        self.pending.push_back(Pending { seq, asked, bytes, due });
         Ok(())
     }
 

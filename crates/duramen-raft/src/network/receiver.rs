@@ -148,8 +148,9 @@ async fn append(groups: Arc<RaftGroups>, request: pb::AppendRequest) -> Frame {
     let result = match groups.find(request.group.as_ref()) {
         Ok(group) => match append_request(request) {
             Ok(request) => {
-                let appending = append_to(&group, request);
-                let appended = timeout(limits::APPEND_ANSWER_TIMEOUT, appending).await;
+                let bytes = request.entries.iter().map(|entry| entry.record_bytes() as u64).sum();
+                let time = limits::APPEND_ANSWER_TIMEOUT + limits::transfer_time(bytes);
+                let appended = timeout(time, append_to(&group, request)).await;
                 appended.unwrap_or_else(|elapsed| refused(late(elapsed)))
             }
             Err(error) => refused(error.to_string()),
@@ -266,6 +267,9 @@ async fn call_group(groups: Arc<RaftGroups>, call: pb::RaftCall) -> Frame {
             let time = match &call.call {
                 Some(pb::raft_call::Call::Snapshot(call)) => {
                     install_timeout(call.sent.map_or(0, |sent| sent.bytes))
+                }
+                Some(call @ pb::raft_call::Call::LogPart(_)) => {
+                    install_timeout(call.encoded_len() as u64)
                 }
                 _ => limits::CALL_TIMEOUT,
             };

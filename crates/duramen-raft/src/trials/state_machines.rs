@@ -226,7 +226,7 @@ fn check_large(cluster: &mut Cluster, nodes: &[u64], fills: &[u8], bytes: usize)
 
 #[test]
 fn state_larger_than_a_message_survives_restarts_and_reaches_a_new_replica() {
-    const BYTES: usize = 5 << 20;
+    const BYTES: usize = 11 << 20;
     let fills = *b"abcdefg";
     assert!(fills.len() * BYTES > duramen_net::limits::MESSAGE_BYTES_MAX);
     let mut cluster = Cluster::new(84, 4);

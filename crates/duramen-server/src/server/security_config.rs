@@ -6,7 +6,7 @@ use duramen_auth::jwt::Expected;
 use duramen_auth::{Mode, NameRules};
 use duramen_command::error::CliError;
 use duramen_net::MemoryLimits;
-use duramen_net::limits::{MESSAGE_BYTES_MAX, SHORT_RESPONSE_BYTES};
+use duramen_net::limits::{CLIENT_BYTES_MIN, SHORT_RESPONSE_BYTES};
 
 use super::jwks::{Jwks, Source};
 use super::options::{ModeName, Options};
@@ -30,8 +30,8 @@ impl Options {
         let default = MemoryLimits::default();
         let node_bytes = self.client_memory_bytes.unwrap_or(default.node_bytes);
         let connection_bytes = self.connection_memory_bytes.unwrap_or(default.connection_bytes);
-        // The largest message, or one connection, must leave room for other clients.
-        let (node_min, connection_max) = (2 * MESSAGE_BYTES_MAX, node_bytes / 2);
+        // One connection must leave room for other clients.
+        let (node_min, connection_max) = (crate::limits::CLIENT_MEMORY_SETTING_MIN, node_bytes / 2);
         if node_bytes < node_min {
             return Err(usage(format!("--client-memory-bytes must be at least {node_min}")));
         }
@@ -40,7 +40,7 @@ impl Options {
                 "--connection-memory-bytes must be from {SHORT_RESPONSE_BYTES} to {connection_max}"
             )));
         }
-        Ok(MemoryLimits { node_bytes, connection_bytes })
+        Ok(MemoryLimits { node_bytes: node_bytes.max(CLIENT_BYTES_MIN), connection_bytes })
     }
 
     fn jwks(&self) -> Result<Option<Jwks>, CliError> {

@@ -127,6 +127,6 @@ def large_requests(s):
 
 
 def large_records(s):
-    s.create({"max.message.bytes": "50000000"})
-    for size in (16_000_000, 17_000_000):
+    s.create({"max.message.bytes": "70000000"})
+    for size in (17_000_000, 67_000_000, 68_000_000):
         yield f"{size} bytes", s.produce(batch(value=bytes(size)))

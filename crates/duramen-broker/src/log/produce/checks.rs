@@ -153,6 +153,15 @@ fn check_batch(
     }
 }
 
+/// Rejects batches that a node of the cluster could not receive.
+pub(crate) fn check_replicable(local: &ServingNode, bytes: usize) -> Result<(), BrokerError> {
+    if bytes > limits::PRODUCE_BYTES_BEFORE_EIGHT && local.metadata().level() < FeatureLevel::EIGHT
+    {
+        return Err(BrokerError::TooLargeForLevel { bytes });
+    }
+    Ok(())
+}
+
 /// Rejects timestamps that are further from the node's time than a topic allows.
 pub(crate) fn check_timestamps(
     local: &ServingNode,

@@ -90,7 +90,8 @@ impl GroupNetwork {
                 RPCError::Unreachable(Unreachable::new(&error))
             })?;
             let call = pb::raft_call::Call::LogPart(part.to_wire());
-            let reply = self.call_on(pb::LinkClass::Bulk, call, limits::CALL_TIMEOUT).await?;
+            let timeout = install_timeout(call.encoded_len() as u64);
+            let reply = self.call_on(pb::LinkClass::Bulk, call, timeout).await?;
             let pb::raft_reply::Reply::LogPart(reply) = reply else {
                 return Err(unreachable("the replica sent an unexpected response"));
             };

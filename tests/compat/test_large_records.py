@@ -1,0 +1,49 @@
+"""Records of almost 64 MiB pass through clients and backups."""
+
+import hashlib
+import random
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import confluent_kafka as ck
+import pytest
+from secured import PATIENCE, Servers
+
+SIZE = (64 << 20) - 100
+LARGE = {"message.max.bytes": 70_000_000}
+
+
+@pytest.fixture
+def servers(tmp_path):
+    with Servers(tmp_path, 1, "--client-memory-bytes 67108864") as servers:
+        servers.start(servers.ids, "off")
+        servers.run("topic create scans --partitions 1 --config max.message.bytes=2147483647", login="")
+        yield servers
+
+
+def send(servers, seed):
+    value, errors = random.Random(seed).randbytes(SIZE), []
+    producer = ck.Producer({**servers.kafka(), **LARGE, "retries": 0})
+    producer.produce("scans", value, on_delivery=lambda error, _: errors.append(error))
+    producer.flush(PATIENCE)
+    assert errors == [None]
+    return hashlib.sha1(value).hexdigest()
+
+
+def read(servers, count):
+    with closing(ck.Consumer({**servers.kafka(), **LARGE, "group.id": "readers", "check.crcs": True})) as consumer:
+        consumer.assign([ck.TopicPartition("scans", 0, 0)])
+        return {hashlib.sha1(consumer.poll(PATIENCE).value()).hexdigest() for _ in range(count)}
+
+
+def test_producers_take_turns_in_the_smallest_memory(servers):
+    with ThreadPoolExecutor(5) as pool:
+        sent = set(pool.map(lambda seed: send(servers, seed), range(5)))
+    assert read(servers, 5) == sent
+
+
+def test_backup_restores_them(servers):
+    sent = {send(servers, 0)}
+    for line in ("backup saved", "topic delete scans --yes", "restore saved"):
+        servers.run(line, login="")
+    assert read(servers, 1) == sent
