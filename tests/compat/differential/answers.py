@@ -9,7 +9,9 @@ from differential.wire import batches
 
 IGNORED = {"throttle_time_ms", "error_message", "host", "port", "partition_size", "total_bytes", "usable_bytes"}
 # Of these, it only counts whether they are set.
-CHOSEN = {"cluster_id", "controller_id", "producer_id", "member_id", "leader", "session_id", "log_dir", "client_host"}
+CHOSEN = {"cluster_id", "controller_id", "producer_id", "member_id", "leader", "session_id", "log_dir", "client_host", "heartbeat_interval_ms"}
+# Of these, it only counts whether they have begun.
+COUNTERS = {"member_epoch", "group_epoch", "assignment_epoch"}
 UNORDERED = {"brokers", "topics", "partitions", "responses", "partition_responses", "results", "results_by_partition", "isr_nodes", "groups"}
 IDENTITIES = ("name", "topic", "index", "partition", "partition_index", "group_id")
 
@@ -29,6 +31,8 @@ def plain(value, epochs, name=""):
     if isinstance(value, set):
         return sorted(value)
     if isinstance(value, uuid.UUID) or (name in CHOSEN and value not in (None, "", 0 if name == "session_id" else -1)):
+        return "set"
+    if name in COUNTERS and value > 0:
         return "set"
     if name == "leader_epoch" and value >= 0:
         return f"epoch {epochs.index(value)}" if value in epochs else "set"

@@ -13,6 +13,7 @@ from differential.wire import Node
 SETTINGS = """
 offsets.topic.num.partitions=3
 transaction.state.log.num.partitions=3
+share.coordinator.state.topic.num.partitions=3
 group.initial.rebalance.delay.ms=0
 log.cleaner.backoff.ms=200
 log.cleaner.dedupe.buffer.size=4000000

@@ -9,6 +9,8 @@ from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka.record.default_records import DefaultRecordBatch
 from kafka.record.util import encode_varint
 
+from differential import newer_messages
+
 MESSAGES = {name: it for module in (admin, consumer, metadata, producer, sasl) for name, it in vars(module).items()}
 CLOSED = {"error_code": "connection closed"}
 
@@ -28,6 +30,17 @@ def build(kind, fields):
     return kind(**{name: convert(kind.fields[name], value) for name, value in fields.items()})
 
 
+def encode(api, version, fields):
+    request = build(MESSAGES[f"{api}Request"], fields)
+    request.API_VERSION = version
+    request.with_header(client_id="differential")
+    return request.encode(version=version, header=True, framed=True)
+
+
+def decode(api, version, response):
+    return MESSAGES[f"{api}Response"].decode(response, version=version, header=True).to_dict(json=False)
+
+
 class Node:
     """A connection that is opened again after the node has closed it."""
 
@@ -41,12 +54,10 @@ class Node:
         self.socket = None
 
     def call(self, api, version, **fields):
-        request = build(MESSAGES[f"{api}Request"], fields)
-        request.API_VERSION = version
-        request.with_header(client_id="differential")
+        write, read = (encode, decode) if f"{api}Request" in MESSAGES else (newer_messages.encode, newer_messages.decode)
         try:
             self.socket = self.socket or socket.create_connection(self.address, timeout=90)
-            self.socket.sendall(request.encode(version=version, header=True, framed=True))
+            self.socket.sendall(write(api, version, fields))
             with self.socket.makefile("rb") as stream:
                 response = stream.read(int.from_bytes(stream.read(4)))
         except ConnectionError:
@@ -54,7 +65,7 @@ class Node:
         if not response:
             self.close()
             return CLOSED
-        return MESSAGES[f"{api}Response"].decode(response, version=version, header=True).to_dict(json=False)
+        return read(api, version, response)
 
 
 def varint(number):

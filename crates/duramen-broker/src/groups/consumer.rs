@@ -31,6 +31,8 @@ pub struct ConsumerHeartbeat {
     pub group: GroupName,
     /// The member.
     pub member: MemberId,
+    /// The address of its client.
+    pub host: Arc<str>,
     /// The member's state.
     pub state: ConsumerState,
     /// The partitions that the member owns; `None` if they have not changed.
@@ -83,6 +85,8 @@ pub struct ConsumerDescription {
     pub assignor: String,
     /// The members, each with its current partitions and its target assignment.
     pub members: Vec<(MemberId, GroupMember, [BTreeSet<TopicPartition>; 2])>,
+    /// The addresses of the members that have sent this coordinator a heartbeat.
+    pub hosts: BTreeMap<MemberId, Arc<str>>,
 }
 
 impl Groups {
@@ -97,7 +101,7 @@ impl Groups {
         session: &Session,
         beat: ConsumerHeartbeat,
     ) -> Result<ConsumerAnswer, BrokerError> {
-        let ConsumerHeartbeat { group, member, state, owned } = beat;
+        let ConsumerHeartbeat { group, member, host, state, owned } = beat;
         let Led { shard, term, local } = self.group_led(session, Operation::Read, &group).await?;
         match state {
             ConsumerState::Joining { join, assignor } => {
@@ -116,7 +120,7 @@ impl Groups {
                 shard.subscribe(term, (&group, &member), epoch, (names, pattern)).await?;
             }
         }
-        shard.reconcile(term, (group, member), owned).await
+        shard.reconcile(term, (group, member), host, owned).await
     }
 
     /// Describes a group whose members do not use the classic protocol.
@@ -129,14 +133,18 @@ impl Groups {
         session: &Session,
         group: &GroupName,
     ) -> Result<ConsumerDescription, BrokerError> {
-        let Led { shard, local, .. } = self.group_led(session, Operation::Describe, group).await?;
+        let Led { shard, term, local } =
+            self.group_led(session, Operation::Describe, group).await?;
         let assignor = self.options.assignor.name();
         let mut described = shard
             .inspect(group, move |found, _, _| ConsumerDescription::of(found, assignor))
             .await??;
         let partitions = described.members.iter().flat_map(|(_, _, sets)| sets.iter().flatten());
         local.authorize_topics(session, Operation::Describe, partitions.map(|it| it.topic))?;
-        for (_, member, _) in &mut described.members {
+        for (id, member, _) in &mut described.members {
+            let key = (group.clone(), id.clone());
+            let host = shard.with_lead(term, |_, lead| lead.hosts.get(&key).cloned());
+            described.hosts.extend(host.flatten().map(|host| (key.1, host)));
             member.subscription.names.retain(|name| local.is_topic_visible(session, name));
         }
         Ok(described)
@@ -160,7 +168,13 @@ impl ConsumerDescription {
         });
         let members = members.collect();
         let assignor = found.assignor().unwrap_or(default_assignor).to_owned();
-        Ok(Self { phase: found.phase(), epoch: found.epoch(), assignor, members })
+        Ok(Self {
+            phase: found.phase(),
+            epoch: found.epoch(),
+            assignor,
+            members,
+            hosts: BTreeMap::new(),
+        })
     }
 }
 
@@ -237,6 +251,7 @@ impl Shard {
         &self,
         term: Term,
         key: (GroupName, MemberId),
+        host: Arc<str>,
         reported: Option<BTreeSet<TopicPartition>>,
     ) -> Result<ConsumerAnswer, BrokerError> {
         let (group, member) = &key;
@@ -251,6 +266,7 @@ impl Shard {
             revoked.retain(|partition| owned.as_ref().is_none_or(|it| it.contains(partition)));
             let assigned: BTreeSet<_> = granted.into_keys().collect();
             lead.may_own.insert(key.clone(), &assigned | &revoked);
+            lead.hosts.insert(key.clone(), host);
             Some(ConsumerAnswer { epoch, assigned })
         });
         answer.ok_or(BrokerError::NoLeader)?.ok_or(UNKNOWN)

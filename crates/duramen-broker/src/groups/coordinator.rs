@@ -223,7 +223,9 @@ impl<'a> Coordinator<'a> {
                     Effect::AssignmentChanged { group, member }
                     | Effect::MemberJoined { group, member } => lead.tell(group, member),
                     Effect::MemberRemoved { group, member, .. } => {
-                        lead.may_own.remove(&(group.clone(), member.clone()));
+                        let key = (group.clone(), member.clone());
+                        lead.may_own.remove(&key);
+                        lead.hosts.remove(&key);
                         lead.tell(group, member);
                     }
                     // A change of the group may have made room for the remaining subscriptions.

@@ -169,6 +169,8 @@ pub(super) struct Lead {
     streams: BTreeMap<(GroupName, MemberId), (u64, watch::Sender<u64>)>,
     /// The partitions that each member of Kafka's consumer protocol has received and not released.
     pub(super) may_own: BTreeMap<(GroupName, MemberId), BTreeSet<TopicPartition>>,
+    /// Where the last heartbeat of each such member came from.
+    pub(super) hosts: BTreeMap<(GroupName, MemberId), Arc<str>>,
     /// The groups of the classic protocol.
     pub(super) classic: ClassicGroups,
 }
@@ -274,8 +276,8 @@ impl Shard {
             Some(before) if before.term == term => before.classic,
             _ => ClassicGroups::adopt(&state, self.timing, self.now()),
         };
-        let (streams, may_own) = (BTreeMap::new(), BTreeMap::new());
-        *lead = Some(Lead { term, since, sessions, streams, may_own, classic });
+        let (streams, may_own, hosts) = Default::default();
+        *lead = Some(Lead { term, since, sessions, streams, may_own, hosts, classic });
     }
 
     /// Stops coordinating the shard. All member streams end.

@@ -100,10 +100,10 @@ fn read(
     let state = match request.member_epoch {
         JOINS => {
             let rebalance = u32::try_from(request.rebalance_timeout_ms).unwrap_or(0);
-            let pattern = pattern.filter(|pattern| !pattern.is_empty());
             if names.is_none() && pattern.is_none() {
                 return Err(invalid("a member that joins must subscribe to topics"));
             }
+            let pattern = pattern.filter(|pattern| !pattern.is_empty());
             let join = Join {
                 member: member.clone(),
                 instance: instance_id(request.instance_id.as_deref()),
@@ -128,7 +128,7 @@ fn read(
         });
         partitions.collect()
     });
-    Ok(ConsumerHeartbeat { group, member, state, owned })
+    Ok(ConsumerHeartbeat { group, member, host: Arc::clone(&context.host), state, owned })
 }
 
 fn known_assignor(name: &str) -> Result<&'static str, Failure> {
@@ -218,12 +218,14 @@ fn described(
             rack_id: (!member.rack.is_empty()).then(|| member.rack.to_string()),
             member_epoch: number(member.epoch.get()),
             client_id: member.client.to_string(),
+            client_host: found.hosts.get(id).map(|host| format!("/{host}")).unwrap_or_default(),
             subscribed_topic_names: subscription.names.iter().map(ToString::to_string).collect(),
-            subscribed_topic_regex: subscription.pattern.as_ref().map(ToString::to_string),
+            subscribed_topic_regex: Some(
+                subscription.pattern.as_deref().unwrap_or_default().to_owned(),
+            ),
             assignment: named(assigned),
             target_assignment: named(target),
             member_type: 1,
-            ..Default::default()
         }
     });
     DescribedConsumerGroup {

@@ -3,9 +3,9 @@
 import inspect
 from pathlib import Path
 
-from differential.scenes import cluster, groups, reads, settings, topics, transactions, writes
+from differential.scenes import cluster, consumers, groups, reads, settings, shares, topics, transactions, writes
 
-MODULES = (cluster, groups, reads, settings, topics, transactions, writes)
+MODULES = (cluster, consumers, groups, reads, settings, shares, topics, transactions, writes)
 SCENES = {name: it for module in MODULES for name, it in inspect.getmembers(module, inspect.isgeneratorfunction)}
 
 
