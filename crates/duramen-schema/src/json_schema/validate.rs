@@ -24,12 +24,27 @@ static DRAFTS: LazyLock<(Schemas, [SchemaIndex; 4])> = LazyLock::new(|| {
 /// The steps that the validation of one value costs.
 const VALUE_STEPS: usize = 8;
 
+/// The validator is recursive. Unoptimized, it needs up to 16 MiB for the deepest document.
+const STACK_BYTES: usize = 64 << 20;
+
 pub(super) fn check(document: &Value, budget: &mut Budget) -> Result<(), RegistryError> {
     check_pointers(document, document, document)?;
     let mut relaxed = document.clone();
     budget.spend(relax(&mut relaxed, 0))?;
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new()
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(scope, || check_draft(&relaxed));
+        let thread = thread.map_err(|error| {
+            RegistryError::invalid(format_args!("the node cannot check it now: {error}"))
+        })?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+fn check_draft(document: &Value) -> Result<(), RegistryError> {
     let (schemas, [draft_4, draft_7, draft_2019, draft_2020]) = &*DRAFTS;
-    let validate = |draft: &SchemaIndex| schemas.validate(&relaxed, *draft);
+    let validate = |draft: &SchemaIndex| schemas.validate(document, *draft);
     let validated = match document["$schema"].as_str().unwrap_or_default() {
         draft if draft.contains("2020-12") => validate(draft_2020),
         draft if draft.contains("2019-09") => validate(draft_2019),
