@@ -102,7 +102,7 @@ impl<'a> Comparison<'a> {
         first(read.plain.iter().chain(&read.choices), |condition| self.follows(*condition, written))
     }
 
-    /// A condition follows from the writer's keywords, or from each alternative of one choice.
+    /// A condition follows from the writer's keywords, or from each alternative of its choices.
     fn follows(&mut self, condition: Node<'a>, written: &Conditions<'a>) -> Found {
         if self.depth == COMPARISON_DEPTH_MAX {
             return Err(RegistryError::invalid("its references are nested too deeply"));
@@ -113,7 +113,9 @@ impl<'a> Comparison<'a> {
             Value::Array(_) => self.choice_follows(condition, written)?,
             _ => self.keywords_follow(condition, written)?,
         };
-        for choice in &written.choices {
+        // One choice is usually enough. Combinations come last, because there are many.
+        let combined = written.choices.split_first().filter(|(_, others)| !others.is_empty());
+        for (choice, others) in written.choices.iter().map(|it| (it, &[][..])).chain(combined) {
             if problem.is_none() {
                 break;
             }
@@ -122,6 +124,7 @@ impl<'a> Comparison<'a> {
                 self.budget.spend(written.plain.len())?;
                 narrowed.types &= written.types;
                 narrowed.plain.extend(&written.plain);
+                narrowed.choices.extend(others);
                 self.follows(condition, &narrowed)
             })?;
         }

@@ -33,6 +33,9 @@ pub(super) fn checked_code(text: &str) -> Result<String, RegistryError> {
             code.extend(token.matches('\n').chain([" "]));
             continue;
         }
+        if matches!((&within, token), (Within::Ranges(_), "[")) {
+            complete_range(&mut code);
+        }
         code += token;
         within = match (within, token) {
             (Within::Extendee(bytes), "{") if bytes > PROTOBUF_NAME_BYTES_MAX => {
@@ -50,4 +53,14 @@ pub(super) fn checked_code(text: &str) -> Result<String, RegistryError> {
         };
     }
     Ok(code)
+}
+
+/// Turns a single number at the end into a range, because the parser accepts options only after one.
+fn complete_range(code: &mut String) {
+    let mut words = code.rsplit(|it: char| !it.is_alphanumeric()).filter(|it| !it.is_empty());
+    if let Some(last) = words.next().filter(|it| it.starts_with(|it: char| it.is_ascii_digit()))
+        && words.next() != Some("to")
+    {
+        *code += &format!(" to {last} ");
+    }
 }
