@@ -7,7 +7,7 @@ from contextlib import closing
 
 import confluent_kafka as ck
 import pytest
-from secured import PATIENCE, Servers
+from secured import PATIENCE, Servers, wait_for
 
 SIZE = (64 << 20) - 100
 LARGE = {"message.max.bytes": 70_000_000}
@@ -47,3 +47,12 @@ def test_backup_restores_them(servers):
     for line in ("backup saved", "topic delete scans --yes", "restore saved"):
         servers.run(line, login="")
     assert read(servers, 1) == sent
+
+
+def test_rejection_is_logged(servers):
+    servers.run("topic create notes --config max.message.bytes=2000", login="")
+    producer, errors = ck.Producer(servers.kafka()), []
+    producer.produce("notes", bytes(3000), on_delivery=lambda error, _: errors.append(error.code()))
+    producer.flush(PATIENCE)
+    assert errors == [ck.KafkaError.MSG_SIZE_TOO_LARGE]
+    wait_for(lambda: "exceeds max.message.bytes = 2000" in servers.read("1.log"))

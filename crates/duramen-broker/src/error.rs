@@ -154,6 +154,15 @@ pub enum BrokerError {
         /// The number of records in its header.
         records: u32,
     },
+    /// Batches exceed what any topic can allow.
+    #[error(
+        "batches of {bytes} bytes exceed the fixed limit of {} for one partition",
+        limits::PRODUCE_BYTES_MAX
+    )]
+    TooLargeForAnyTopic {
+        /// The size of the batches.
+        bytes: usize,
+    },
     /// Batches are too large for nodes of an earlier version.
     #[error(
         "batches of {bytes} bytes need feature level 8, and the limit is {} until then: upgrade \
@@ -343,6 +352,7 @@ impl BrokerError {
             | Self::EntryTooLarge { .. }
             | Self::TooManyRecords { .. }
             | Self::TooManyHeaders { .. }
+            | Self::TooLargeForAnyTopic { .. }
             | Self::TooLargeForLevel { .. }
             | Self::Plan(_)
             | Self::Replace(_)

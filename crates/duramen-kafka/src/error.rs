@@ -135,6 +135,7 @@ pub(crate) const fn partition_code(error: &BrokerError) -> i16 {
         BrokerError::KeyMissing => code::INVALID_RECORD,
         BrokerError::TimestampOutOfRange { .. } => code::INVALID_TIMESTAMP,
         BrokerError::TooLarge { .. }
+        | BrokerError::TooLargeForAnyTopic { .. }
         | BrokerError::TooLargeForLevel { .. }
         | BrokerError::EntryTooLarge { .. }
         | BrokerError::TooManyRecords { .. } => code::MESSAGE_TOO_LARGE,

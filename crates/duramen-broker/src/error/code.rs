@@ -55,6 +55,7 @@ impl BrokerError {
             | Self::TooLarge { .. }
             | Self::TooManyRecords { .. }
             | Self::TooManyHeaders { .. }
+            | Self::TooLargeForAnyTopic { .. }
             | Self::TooLargeForLevel { .. } => ErrorCode::RecordTooLarge,
             Self::Batch(_) => ErrorCode::CorruptBatch,
             Self::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequence,

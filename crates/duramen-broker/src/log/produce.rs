@@ -154,7 +154,8 @@ impl Log {
             return Err(BrokerError::Overloaded);
         }
         let bytes_max = if source == Source::Client { found.batch_bytes_max() } else { usize::MAX };
-        let checked = self.checks.check(&batches, bytes_max).await?;
+        let checked = self.checks.check(&batches, bytes_max).await;
+        let checked = checked.inspect_err(|error| self.checks.warn(&found.topic, error))?;
         checks::check_replicable(local, batches.len())?;
         if source == Source::Client {
             checked.check_for(local, &found.topic)?;

@@ -6,9 +6,11 @@
 //! that they do not delay other requests.
 
 use std::cell::RefCell;
+use std::sync::Mutex;
 
 use bytes::{Bytes, BytesMut};
 use duramen_env::Tasks;
+use duramen_env::panics::lock;
 use duramen_metadata::{TimestampConfig, Topic};
 use duramen_raft::{BatchId, BatchSummary};
 use duramen_record::{
@@ -16,6 +18,7 @@ use duramen_record::{
     restamp_time, split_batches,
 };
 use duramen_types::{FeatureLevel, Timestamp};
+use tokio::time::Instant;
 
 use crate::access::serving_node::ServingNode;
 use crate::compute::ComputeSlots;
@@ -48,11 +51,24 @@ pub(crate) struct Checked {
 #[derive(Debug)]
 pub(crate) struct Checks {
     large: ComputeSlots,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Checks {
     pub(crate) fn new(tasks: Tasks) -> Self {
-        Self { large: ComputeSlots::new(tasks, limits::LARGE_CHECKS_MAX) }
+        Self {
+            large: ComputeSlots::new(tasks, limits::LARGE_CHECKS_MAX),
+            warned_at: Mutex::default(),
+        }
+    }
+
+    /// Logs that a check has failed, at most once a second, because clients may repeat a request.
+    pub(crate) fn warn(&self, topic: &Topic, error: &BrokerError) {
+        let mut warned_at = lock(&self.warned_at);
+        if warned_at.is_none_or(|at| at.elapsed().as_secs() > 0) {
+            *warned_at = Some(Instant::now());
+            tracing::warn!(topic = topic.name, error = error.describe(), "rejected a batch");
+        }
     }
 
     /// Checks the batches of one request. No batch may have more than `bytes_max` bytes.
@@ -99,9 +115,8 @@ fn check(
     if batches.is_empty() {
         return Err(BrokerError::invalid("batches", "must contain at least one batch"));
     }
-    let (bytes, bytes_max) = (batches.len(), limits::PRODUCE_BYTES_MAX);
-    if bytes > bytes_max {
-        return Err(BrokerError::TooLarge { bytes, bytes_max });
+    if batches.len() > limits::PRODUCE_BYTES_MAX {
+        return Err(BrokerError::TooLargeForAnyTopic { bytes: batches.len() });
     }
     let (mut checked, mut corrected, mut position) = (None, None, 0);
     let mut opened_left = allowed.opened_max;

@@ -58,7 +58,7 @@ async fn queue_partition<R: AsyncRead + Unpin>(
     if bytes > PRODUCE_BYTES_MAX {
         parts.skip(bytes).await?;
         tracing::warn!(client = %storing.context.host, bytes, "rejected a batch that is too large");
-        let error = BrokerError::TooLarge { bytes, bytes_max: PRODUCE_BYTES_MAX };
+        let error = BrokerError::TooLargeForAnyTopic { bytes };
         storing.add_outcomes(
             topic.name,
             topic.topic_id,

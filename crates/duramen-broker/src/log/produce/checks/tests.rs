@@ -47,7 +47,7 @@ async fn damaged_and_oversized_batches_are_rejected() {
     let at_most = check(vec![0; max].into(), usize::MAX).await;
     assert!(matches!(at_most, Err(BrokerError::Batch(_))));
     let more = check(vec![0; max + 1].into(), usize::MAX).await;
-    assert!(matches!(more, Err(BrokerError::TooLarge { .. })));
+    assert!(matches!(more, Err(BrokerError::TooLargeForAnyTopic { .. })));
     let mut damaged = batches.to_vec();
     let last = damaged.len() - 1;
     damaged[last] ^= 1;
