@@ -10,7 +10,7 @@ mod source;
 mod target;
 mod topic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal as _;
 
 use clap::{Args, Subcommand};
@@ -136,7 +136,8 @@ struct Import<'a> {
     /// The topics that exist on both sides, with their numbers of partitions.
     topics: BTreeMap<String, usize>,
     offsets: offsets::Written,
-    is_first_round: bool,
+    /// The topics that have had their first round.
+    begun: BTreeSet<String>,
 }
 
 impl<'a> Import<'a> {
@@ -169,7 +170,7 @@ impl<'a> Import<'a> {
             schemas,
             topics: BTreeMap::new(),
             offsets: BTreeMap::new(),
-            is_first_round: true,
+            begun: BTreeSet::new(),
         })
     }
 
@@ -189,12 +190,15 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
-    /// Says where a copy differs from its source.
+    /// Says once for each topic where its copy differs from the source.
     async fn warn(&mut self, copied: &[TopicCopy]) -> Result<(), CliError> {
         for TopicCopy { name, partitions, obstacle, .. } in copied {
+            if !self.begun.insert(name.clone()) {
+                continue;
+            }
             if let Some(obstacle) = obstacle {
                 output::note(&format!(
-                    "{name}: records after a gap get new offsets until you delete the topic: {obstacle}"
+                    "{name}: records after a gap get new offsets: {obstacle}. To keep the offsets, delete the topic here and import again"
                 ));
             }
             for (partition, _) in (0..).zip(partitions) {
@@ -225,10 +229,7 @@ impl<'a> Import<'a> {
             );
         }
         bar.finish_and_clear();
-        if self.is_first_round {
-            self.warn(&copied).await?;
-            self.is_first_round = false;
-        }
+        self.warn(&copied).await?;
         if let Some(schemas) = &mut self.schemas {
             schemas.run().await?;
         }

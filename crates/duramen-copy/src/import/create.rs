@@ -15,7 +15,11 @@ pub(super) async fn create(
     let admin = client.admin();
     let existing = admin.list_topics().await?.into_iter().find(|topic| topic.name == name);
     if let Some(topic) = existing {
-        if topic.config.iter().any(|it| it.value == "LogAppendTime") {
+        if topic
+            .config
+            .iter()
+            .any(|it| it.name == "message.timestamp.type" && it.value == "LogAppendTime")
+        {
             return Err(CliError::Failed(format!(
                 "topic {name:?} would replace the timestamps: reset message.timestamp.type"
             )));

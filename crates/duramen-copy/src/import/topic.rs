@@ -44,7 +44,7 @@ impl TopicCopy {
         let is_empty = bounds.values().all(|it| it.high_watermark.get() == 0);
         let obstacle = match saved.values().map(|it| it.renumbered_from.is_some()).min() {
             Some(false) => None,
-            Some(true) if !is_empty => Some("its import has begun that way".to_owned()),
+            Some(true) if !is_empty => Some("an earlier import renumbered this topic".to_owned()),
             _ => obstacle_to_offsets(client, named(PartitionId::new(0))).await?,
         };
         let is_renumbered = obstacle.is_some();
