@@ -108,7 +108,7 @@ pub const PRODUCER_BLOCK: u64 = 1_000;
 /// stored batch is readable.
 pub const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
-/// Records in one batch. 16 MiB of the smallest possible records are fewer.
+/// Records in one batch. This bounds the work of checking it.
 pub const BATCH_RECORDS_MAX: u32 = 4 << 20;
 
 /// Decompressed bytes of all batches in one request: 32 times the default of a producer's bytes in

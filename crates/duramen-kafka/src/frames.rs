@@ -170,7 +170,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         let Some(large) = &mut self.large else { return self.read_ahead().await };
         let missing = large.length - large.bytes.len();
         if large.bytes.capacity() == large.bytes.len() {
-            // The buffer grows in a few steps, so that a false length allocates little memory.
+            // The buffer grows in steps at first, so that a length alone allocates little memory.
             let step = large.bytes.len().max(limits::READ_AHEAD_BYTES) * 3;
             let more = if step > limits::GROWTH_BYTES_MAX { missing } else { missing.min(step) };
             let needed = large.charge.bytes().max(large.bytes.len() + more);

@@ -56,6 +56,12 @@ pub(crate) struct Counters {
 }
 
 impl Record {
+    /// Whether a record with this key sets or removes a mode.
+    #[must_use]
+    pub fn is_mode_key(key: &[u8]) -> bool {
+        key.starts_with(b"mode/")
+    }
+
     /// Returns the key and the value.
     #[must_use]
     pub fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {

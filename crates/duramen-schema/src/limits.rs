@@ -72,3 +72,6 @@ pub const VALUE_DEPTH_MAX: usize = 100;
 
 /// Size of a decoded value. An empty record or a null needs no input, so the input is no bound.
 pub const DECODED_BYTES_MAX: usize = 8 << 20;
+
+/// Stack of the recursive validator of JSON Schema. Unoptimized, it needs up to 16 MiB.
+pub(crate) const VALIDATOR_STACK_BYTES: usize = 64 << 20;

@@ -12,7 +12,7 @@ use crate::error::RegistryError;
 use crate::json::JsonSize;
 use crate::limits::{REFERENCES_MAX, SCHEMA_BYTES_MAX, TREE_BYTES_MAX};
 
-/// The id of a schema, which records carry. It starts at 1 and is never reused.
+/// The id of a schema, which records carry. It starts at 1 and is reused only in mode `IMPORT`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SchemaId(pub u32);
 

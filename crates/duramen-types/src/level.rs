@@ -18,7 +18,7 @@ use std::fmt;
 /// | 5 | Compacted topics and transactions. |
 /// | 6 | Labels, the history of nodes, and commits with outputs. |
 /// | 7 | Removed entries, the journal, owners of dead letters, names with colons, any Avro default. |
-/// | 8 | `LogAppendTime`, limits of timestamps, and further values of topic settings. |
+/// | 8 | Kafka's other topic settings, large batches, follower reads, registry modes, kept offsets. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.

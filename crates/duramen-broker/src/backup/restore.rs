@@ -318,14 +318,14 @@ impl<'a> Target<'a> {
         }
         // The backup also has an empty batch for each marker and each aborted batch.
         if header.record_count == 0 && header.attributes.compression()? == Compression::None {
-            return check_changed(batch);
+            return check_rewritten(batch);
         }
         let batch = batch.clone();
         self.log
             .opening_reads
             .reserve()
             .await
-            .run("batch-check", move || check_changed(&batch))
+            .run("batch-check", move || check_rewritten(&batch))
             .await
     }
 
@@ -370,7 +370,7 @@ impl<'a> Target<'a> {
 }
 
 /// Checks a batch that a node has compacted or given its time. Returns its largest timestamp.
-fn check_changed(batch: &Batch) -> Result<Timestamp, BrokerError> {
+fn check_rewritten(batch: &Batch) -> Result<Timestamp, BrokerError> {
     let (records, attributes) = (batch.header().offset_count(), batch.header().attributes);
     if records > limits::BATCH_RECORDS_MAX {
         return Err(BrokerError::TooManyRecords { records });
@@ -389,7 +389,7 @@ fn has_modes(batch: &Batch) -> bool {
     batch
         .records(&payload)
         .map_while(Result::ok)
-        .any(|it| it.key.is_some_and(|key| key.starts_with(b"mode/")))
+        .any(|it| it.key.is_some_and(duramen_schema::Record::is_mode_key))
 }
 
 fn check_count(field: &'static str, count: u64) -> Result<(), BrokerError> {

@@ -61,7 +61,8 @@ pub struct GroupOptions {
     /// Makes the consumer a static member: after a restart, it gets its previous partitions back.
     /// Two running processes must not use the same id, or they take the partitions from each other.
     pub instance_id: Option<String>,
-    /// The consumer's rack, for assignors that consider racks.
+    /// The consumer's rack, for assignors that consider racks. To read from that rack, use
+    /// [`Client::set_rack`](crate::Client::set_rack).
     pub rack: String,
     /// Buffer size for fetched bytes of all partitions. Every partition may buffer at least 64 KiB
     /// and its current batch. Default 32 MiB.

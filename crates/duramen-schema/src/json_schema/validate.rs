@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::point;
 use crate::budget::Budget;
 use crate::error::RegistryError;
+use crate::limits::VALIDATOR_STACK_BYTES;
 
 static DRAFTS: LazyLock<(Schemas, [SchemaIndex; 4])> = LazyLock::new(|| {
     let (mut compiler, mut schemas) = (Compiler::new(), Schemas::new());
@@ -24,16 +25,14 @@ static DRAFTS: LazyLock<(Schemas, [SchemaIndex; 4])> = LazyLock::new(|| {
 /// The steps that the validation of one value costs.
 const VALUE_STEPS: usize = 8;
 
-/// The validator is recursive. Unoptimized, it needs up to 16 MiB for the deepest document.
-const STACK_BYTES: usize = 64 << 20;
-
 pub(super) fn check(document: &Value, budget: &mut Budget) -> Result<(), RegistryError> {
     check_pointers(document, document, document)?;
     let mut relaxed = document.clone();
     budget.spend(relax(&mut relaxed, 0))?;
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new()
-            .stack_size(STACK_BYTES)
+            .name("json-schema".into())
+            .stack_size(VALIDATOR_STACK_BYTES)
             .spawn_scoped(scope, || check_draft(&relaxed));
         let thread = thread.map_err(|error| {
             RegistryError::invalid(format_args!("the node cannot check it now: {error}"))

@@ -1,6 +1,6 @@
 //! Reads from a follower in the client's rack (KIP-392).
 //!
-//! The leader names the follower. That serves only what it has applied, which is committed, and
+//! The leader names the follower. The follower serves only what it has applied, which is committed, and
 //! only while it hears the same leader. In any doubt, it sends the client back to the leader.
 
 use std::sync::Arc;
