@@ -92,6 +92,8 @@ pub(crate) struct Cluster {
     pub(crate) monitor: Arc<Monitor>,
     /// The rack that consumers prefer; empty for none.
     pub(crate) rack: Mutex<String>,
+    /// Held while a large batch is restored. A node accepts one at a time on a connection.
+    pub(crate) large_restore: tokio::sync::Mutex<()>,
     metadata: Mutex<Metadata>,
     /// The newest metadata index in any response. Later calls request at least this state.
     metadata_index: AtomicU64,
@@ -119,6 +121,7 @@ impl Cluster {
             options,
             monitor: Arc::default(),
             rack: Mutex::default(),
+            large_restore: tokio::sync::Mutex::default(),
             metadata: Mutex::default(),
             metadata_index: AtomicU64::new(0),
             nodes: Mutex::default(),

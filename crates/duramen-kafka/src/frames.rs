@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::task::{Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use duramen_net::limits::RESERVED_AFTER_BYTES;
 use duramen_net::{Account, Charge};
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::time::Instant;
@@ -172,9 +173,11 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         if large.bytes.capacity() == large.bytes.len() {
             // The buffer grows in steps at first, so that a length alone allocates little memory.
             let step = large.bytes.len().max(limits::READ_AHEAD_BYTES) * 3;
-            let more = if step > limits::GROWTH_BYTES_MAX { missing } else { missing.min(step) };
+            let more =
+                if large.bytes.len() >= RESERVED_AFTER_BYTES { missing } else { missing.min(step) };
             let needed = large.charge.bytes().max(large.bytes.len() + more);
             while !large.charge.resize(needed) {
+                self.account.note_waiting();
                 tokio::time::sleep(limits::MEMORY_RETRY).await;
             }
             large.bytes.reserve(more);

@@ -104,10 +104,6 @@ pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Bytes that are read from a connection before the length of the request is known.
 pub(crate) const READ_AHEAD_BYTES: usize = 16 << 10;
 
-/// A request's buffer that would grow by more than this gets its full size. Otherwise, half-read
-/// requests could fill the memory and wait for each other.
-pub(crate) const GROWTH_BYTES_MAX: usize = 1 << 20;
-
 /// Interval at which a large request checks for free memory.
 pub(crate) const MEMORY_RETRY: Duration = Duration::from_millis(10);
 

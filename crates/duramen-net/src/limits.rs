@@ -63,6 +63,16 @@ pub const SHORT_RESPONSE_BYTES: usize = 64 << 10;
 /// client reads a response within milliseconds.
 pub const STALLED_AFTER: Duration = Duration::from_secs(5);
 
+/// A connection that holds more than this gets more time, at [`TRANSFER_RATE_MIN`].
+pub const STALLED_BYTES: usize = 16 << 20;
+
+/// The slowest rate at which a large message is expected to travel, in bytes per second.
+pub const TRANSFER_RATE_MIN: u64 = 4 << 20;
+
+/// A large request reserves all its memory once this much of it has arrived. Otherwise, half-read
+/// requests could fill the memory, and none would complete.
+pub const RESERVED_AFTER_BYTES: usize = 128 << 10;
+
 /// Messages up to this size are not counted. Their number is limited by that of the open calls.
 pub const UNCOUNTED_BYTES: usize = 16 << 10;
 

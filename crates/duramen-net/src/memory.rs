@@ -17,7 +17,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use duramen_env::panics::poisoned;
@@ -26,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::limits::{
     CALLS_MAX, CLIENT_BYTES_MAX, CONNECTION_BYTES_MAX, SHORT_RESPONSE_BYTES, STALLED_AFTER,
-    UNCOUNTED_BYTES,
+    STALLED_BYTES, TRANSFER_RATE_MIN, UNCOUNTED_BYTES,
 };
 
 /// The sizes of a [`ClientMemory`].
@@ -83,6 +84,14 @@ struct Holder {
     released_at: Instant,
     /// Closes the connection. `None` if that was already requested.
     close: Option<Arc<Notify>>,
+}
+
+impl Holder {
+    /// When the connection counts as stalled, unless it releases memory before.
+    fn stalled_at(&self) -> Instant {
+        let seconds = self.held.saturating_sub(STALLED_BYTES) as u64 / TRANSFER_RATE_MIN;
+        self.released_at + STALLED_AFTER + Duration::from_secs(seconds)
+    }
 }
 
 impl fmt::Debug for ClientMemory {
@@ -155,8 +164,8 @@ impl ClientMemory {
         state.looked_at = Instant::now();
         let holding = state.connections.values_mut().filter(|one| one.held > 0);
         let open = holding.filter(|one| one.close.is_some());
-        let Some(slowest) = open.min_by_key(|one| one.released_at) else { return };
-        if slowest.released_at.elapsed() >= STALLED_AFTER
+        let Some(slowest) = open.min_by_key(|one| one.stalled_at()) else { return };
+        if slowest.stalled_at() <= Instant::now()
             && let Some(close) = slowest.close.take()
         {
             tracing::warn!(
@@ -179,6 +188,7 @@ struct Shared {
     /// Notifies the connection's calls that some of its own memory was released.
     freed: Notify,
     close: Arc<Notify>,
+    large: OnceLock<Account>,
 }
 
 impl Drop for Shared {
@@ -191,7 +201,10 @@ impl Account {
     /// Opens the account of a connection.
     #[must_use]
     pub fn open(memory: &Arc<ClientMemory>) -> Self {
-        let close = Arc::new(Notify::new());
+        Self::closed_by(memory, Arc::default())
+    }
+
+    fn closed_by(memory: &Arc<ClientMemory>, close: Arc<Notify>) -> Self {
         let mut state = memory.state();
         let id = state.next_id;
         state.next_id += 1;
@@ -199,7 +212,14 @@ impl Account {
         state.connections.insert(id, Holder { held: 0, calls: 0, released_at, close: closing });
         drop(state);
         let memory = Arc::clone(memory);
-        Self(Arc::new(Shared { memory, id, freed: Notify::new(), close }))
+        Self(Arc::new(Shared { memory, id, freed: Notify::new(), close, large: OnceLock::new() }))
+    }
+
+    /// Notes that the connection waits for the node's memory, so that it does not count as stalled.
+    pub fn note_waiting(&self) {
+        if let Some(holder) = self.0.memory.state().connections.get_mut(&self.0.id) {
+            holder.released_at = Instant::now();
+        }
     }
 
     /// Returns the account of a request's connection. A request from a connection without an
@@ -387,6 +407,13 @@ impl Charge {
         true
     }
 
+    /// Returns an empty charge for a large request of the same connection. One such request may
+    /// arrive beside the connection's share, because a busy connection always holds some memory.
+    pub(crate) fn for_large_request(&self) -> Self {
+        let Shared { memory, close, large, .. } = &*self.account.0;
+        large.get_or_init(|| Account::closed_by(memory, Arc::clone(close))).empty()
+    }
+
     /// Like [`Self::resize`], but small messages are not counted.
     #[must_use]
     pub fn cover(&mut self, bytes: usize) -> bool {
@@ -421,7 +448,6 @@ pub fn charged<C: Send + 'static>(bytes: Bytes, charge: C) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use futures::FutureExt as _;
 
@@ -557,5 +583,29 @@ mod tests {
         }
         assert!(calls.len() <= CALLS_MAX / 2 + strangers.len());
         assert!(strangers[99].may_call(false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_transfers_and_waiting_requests_do_not_count_as_stalled() {
+        let memory = ClientMemory::new(128 * MIB);
+        let (sending, waiting) = (Account::open(&memory), Account::open(&memory));
+        let (mut large, mut begun) =
+            (sending.empty().for_large_request(), waiting.charge(MIB).unwrap());
+        assert!(large.resize(64 * MIB));
+        for (seconds, is_stalled) in [(16, false), (1, true)] {
+            tokio::time::advance(Duration::from_secs(seconds)).await;
+            waiting.note_waiting();
+            assert!(!begun.resize(64 * MIB));
+            assert_eq!((must_close(&sending), must_close(&waiting)), (is_stalled, false));
+        }
+    }
+
+    #[tokio::test]
+    async fn one_large_request_arrives_beside_small_ones() {
+        let account = Account::open(&ClientMemory::new(128 * MIB));
+        let small = account.charge(MIB).unwrap();
+        let mut large = small.for_large_request();
+        assert!(large.resize(40 * MIB) && account.charge(MIB).is_some());
+        assert!(!small.for_large_request().resize(9 * MIB));
     }
 }

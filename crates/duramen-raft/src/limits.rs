@@ -231,12 +231,9 @@ pub const SNAPSHOT_PART_BYTES: usize = 1 << 20;
 /// consumer groups keep a state below half of it.
 pub const SNAPSHOT_STATE_BYTES_MAX: u64 = (4 << 30) - (1 << 20);
 
-/// The slowest rate at which a replica receives and stores entries or a state, in bytes per second.
-const TRANSFER_RATE_MIN: u64 = 4 << 20;
-
 /// Returns the time by which a timeout grows for a message of this size.
 pub(crate) const fn transfer_time(bytes: u64) -> Duration {
-    Duration::from_secs(bytes / TRANSFER_RATE_MIN)
+    Duration::from_secs(bytes / duramen_net::limits::TRANSFER_RATE_MIN)
 }
 
 // A follower must accept the largest entry, with room for the rest of its message.

@@ -180,6 +180,15 @@ async fn read_parts(
                 )));
                 continue;
             }
+            if total > 0
+                && bytes == 0
+                && left > 0
+                && part.nearer_node.is_none()
+                && part.next_offset < part.high_watermark
+            {
+                // There was no memory for its entry. The next ones may be as large.
+                bytes_max = total;
+            }
             cursor.offset = part.next_offset;
             cursor.bytes_left = cursor.bytes_left.saturating_sub(bytes);
             total += bytes;

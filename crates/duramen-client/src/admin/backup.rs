@@ -175,6 +175,8 @@ impl BackupAdmin {
         partition: &NamedPartition,
         step: Step,
     ) -> Result<Offset, ClientError> {
+        let is_large = step.encoded_len() > duramen_net::limits::CONNECTION_BYTES_MAX;
+        let _turn = if is_large { Some(self.cluster.large_restore.lock().await) } else { None };
         let call = self.call_leader("restore a partition", partition, |node, place| {
             let request =
                 v1::RestorePartitionRequest { partition: Some(place), step: Some(step.clone()) };

@@ -16,6 +16,7 @@ use tonic::{Code, Status};
 
 use super::PREFIX_BYTES;
 use super::chunks::Chunks;
+use crate::limits::{CONNECTION_BYTES_MAX, RESERVED_AFTER_BYTES};
 use crate::memory::{Account, Charge};
 
 /// The messages in a body. Payloads of type [`Bytes`](bytes::Bytes) share the memory of the
@@ -30,6 +31,8 @@ pub struct Messages<T> {
     ended: bool,
     /// The memory of the received data, if it is counted.
     charge: Option<Charge>,
+    /// The memory of a whole large message.
+    large: Option<Charge>,
     /// Memory per received byte.
     weight: usize,
     _messages: PhantomData<fn() -> T>,
@@ -65,7 +68,7 @@ impl<T: Message + Default> Messages<T> {
     fn new(body: Body, side: Side, bytes_max: usize) -> Self {
         let chunks = Chunks::default();
         let (due, ended, charge, weight, _messages) = (None, false, None, 1, PhantomData);
-        Self { body, side, bytes_max, chunks, due, ended, charge, weight, _messages }
+        Self { body, side, bytes_max, chunks, due, ended, charge, large: None, weight, _messages }
     }
 
     /// Charges the received data to an account: `weight` bytes of memory for each byte. The charge
@@ -124,14 +127,25 @@ impl<T: Message + Default> Messages<T> {
     /// Adjusts the charge to the data that was received but not returned. Returns `false` if there
     /// is no room.
     fn cover_received(&mut self) -> bool {
-        let bytes = self.chunks.remaining().saturating_mul(self.weight);
-        self.charge.as_mut().is_none_or(|charge| charge.cover(bytes))
+        let Some(charge) = &mut self.charge else { return true };
+        let mut bytes = self.chunks.remaining();
+        match self.due.filter(|due| *due > CONNECTION_BYTES_MAX && bytes >= RESERVED_AFTER_BYTES) {
+            Some(due) => {
+                let large = self.large.get_or_insert_with(|| charge.for_large_request());
+                if !large.resize(due.saturating_mul(self.weight)) {
+                    return false;
+                }
+                bytes = bytes.saturating_sub(due);
+            }
+            None => self.large = None,
+        }
+        charge.cover(bytes.saturating_mul(self.weight))
     }
 
     fn end(&mut self, ended: Result<(), Status>) -> Result<Option<T>, Status> {
         self.ended = true;
         self.chunks = Chunks::default();
-        self.charge = None;
+        (self.charge, self.large) = (None, None);
         ended.map(|()| None)
     }
 
