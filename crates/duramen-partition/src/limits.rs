@@ -29,9 +29,9 @@ pub const ENTRY_BYTES_MAX: usize = (32 << 20) - (64 << 10);
 /// The same for record batches from feature level 8: 64 MiB, and room to compress them again.
 pub const BATCHES_BYTES_MAX: usize = 66 << 20;
 
-/// Compaction lets only larger entries grow beyond [`ENTRY_BYTES_MAX`]. They were either produced at
-/// feature level 8, or compaction has already compressed them, so that they only shrink.
-pub(crate) const LARGE_ENTRY_BYTES: usize = 17 << 20;
+/// Compaction lets a larger batch grow beyond [`ENTRY_BYTES_MAX`]. It was either produced at feature
+/// level 8, or compaction has already compressed it, so that it only shrinks.
+pub(crate) const LARGE_BATCH_BYTES: usize = 17 << 20;
 
 /// Keys that one round of compaction remembers, in 120 MiB. More keys take more rounds.
 pub const COMPACTION_KEYS_MAX: usize = 4 << 20;

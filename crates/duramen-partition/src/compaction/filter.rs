@@ -149,7 +149,10 @@ impl Filter {
         if !frame.header.is_data() {
             return Ok(None);
         }
-        let is_large = frame.payload.len() > limits::LARGE_ENTRY_BYTES;
+        let is_single = || split_batches(frame.payload.clone()).count() == 1;
+        let bytes = frame.payload.len();
+        let is_large =
+            bytes > limits::ENTRY_BYTES_MAX || (bytes > limits::LARGE_BATCH_BYTES && is_single());
         let bytes_max = if is_large { limits::BATCHES_BYTES_MAX } else { limits::ENTRY_BYTES_MAX };
         let (mut batches, mut is_changed) = (Vec::new(), false);
         for batch in split_batches(frame.payload.clone()) {

@@ -12,7 +12,7 @@ use duramen_proto::internal as pb;
 use futures::{Stream, StreamExt as _};
 use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::AppendEntriesRequest;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 
 use super::acknowledged::{Acknowledged, Asked};
@@ -27,6 +27,7 @@ struct Pending {
     asked: Asked,
     bytes: usize,
     due: Instant,
+    _turn: Option<OwnedSemaphorePermit>,
 }
 
 struct State<S> {
@@ -136,20 +137,17 @@ where
         let seq = self.next_seq;
         self.next_seq += 1;
         let (message, bytes) = self.target.append_message(seq, &request);
-        let sent =
-            tokio::time::timeout(limits::APPEND_ANSWER_TIMEOUT, self.lane.send(message)).await;
-        match sent {
-            Ok(Ok(())) => {}
+        let time = limits::APPEND_ANSWER_TIMEOUT + limits::transfer_time(bytes as u64);
+        let _turn = match tokio::time::timeout(time, self.lane.send(message, bytes)).await {
+            Ok(Ok(turn)) => turn,
             Ok(Err(error)) => return Err(RPCError::Unreachable(Unreachable::new(&error))),
             Err(_) => return Err(unreachable("the peer link is full")),
-        }
+        };
         if is_planted(Planted::AcknowledgeWithoutMajority) {
             self.early.insert(seq, Some(wire::AppendAnswer::Success.into_wire()));
         }
         self.bytes += bytes;
-        let due =
-            Instant::now() + limits::APPEND_ANSWER_TIMEOUT + limits::transfer_time(bytes as u64);
-        self.pending.push_back(Pending { seq, asked, bytes, due });
+        self.pending.push_back(Pending { seq, asked, bytes, due: Instant::now() + time, _turn });
         Ok(())
     }
 

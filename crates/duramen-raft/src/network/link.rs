@@ -16,7 +16,7 @@ use duramen_proto::internal as pb;
 use duramen_proto::internal::peer_frame::Frame;
 use duramen_types::{FeatureLevel, NodeId, Timestamp};
 use futures::Stream;
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::handshake::{LINK_PATH, NodeIdentity};
@@ -80,6 +80,7 @@ pub(super) struct Link {
     shared: Arc<Shared>,
     out: mpsc::Sender<Outgoing>,
     heartbeats: Semaphore,
+    large_appends: Arc<Semaphore>,
     _task: TaskHandle<()>,
 }
 
@@ -119,6 +120,7 @@ impl Link {
             shared,
             out,
             heartbeats: Semaphore::new(limits::HEARTBEATS_IN_FLIGHT_MAX),
+            large_appends: Arc::new(Semaphore::new(1)),
             _task: task,
         }
     }
@@ -252,14 +254,25 @@ pub(super) struct AppendLane {
 }
 
 impl AppendLane {
-    /// Sends an append request. Waits while the link's queue is full.
-    pub(super) async fn send(&self, mut request: pb::AppendRequest) -> Result<(), LinkError> {
+    /// Sends an append request of this size. Waits while the link's queue is full.
+    ///
+    /// Large requests go one at a time, so that those behind them meet their deadlines. The caller
+    /// keeps the permit until it has the response.
+    pub(super) async fn send(
+        &self,
+        mut request: pb::AppendRequest,
+        bytes: usize,
+    ) -> Result<Option<OwnedSemaphorePermit>, LinkError> {
+        let mut turn = None;
+        if bytes >= limits::APPEND_BYTES_IN_FLIGHT_MAX {
+            turn = Arc::clone(&self.link.large_appends).acquire_owned().await.ok();
+        }
         if !self.link.is_up() {
             return Err(LinkError::Down);
         }
         request.stream = self.stream;
         let sent = self.link.out.send(Outgoing::Append(request)).await;
-        sent.map_err(|_| LinkError::Down)
+        sent.map(|()| turn).map_err(|_| LinkError::Down)
     }
 }
 
