@@ -190,18 +190,10 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
-    /// Says once for each topic where its copy differs from the source.
-    async fn warn(&mut self, copied: &[TopicCopy]) -> Result<(), CliError> {
-        for TopicCopy { name, partitions, obstacle, .. } in copied {
-            if !self.begun.insert(name.clone()) {
-                continue;
-            }
-            if let Some(obstacle) = obstacle {
-                output::note(&format!(
-                    "{name}: records after a gap get new offsets: {obstacle}. To keep the offsets, delete the topic here and import again"
-                ));
-            }
-            for (partition, _) in (0..).zip(partitions) {
+    /// Warns of open transactions in new topics. After the copy, they may have ended.
+    async fn warn_of_transactions(&mut self) -> Result<(), CliError> {
+        for (name, partitions) in self.topics.iter().filter(|it| !self.begun.contains(it.0)) {
+            for partition in (0..).take(*partitions) {
                 if let count @ 1.. =
                     self.source.held_back(name, partition).await.map_err(CliError::failed)?
                 {
@@ -217,6 +209,7 @@ impl<'a> Import<'a> {
     /// Copies all that the source has now.
     async fn round(&mut self) -> Result<Vec<Summary>, CliError> {
         self.create_topics().await?;
+        self.warn_of_transactions().await?;
         let group = format!("import.{}", self.source.cluster());
         let mut saved = progress::load(&self.client, &group).await?;
         let (bar, mut copied) = (progress_bar(), Vec::new());
@@ -229,7 +222,16 @@ impl<'a> Import<'a> {
             );
         }
         bar.finish_and_clear();
-        self.warn(&copied).await?;
+        for TopicCopy { name, obstacle, .. } in &copied {
+            if self.begun.insert(name.clone())
+                && let Some(obstacle) = obstacle
+            {
+                output::note(&format!(
+                    "{name}: records after a gap get new offsets: {obstacle}. To keep the offsets, \
+                     delete the topic here and import again"
+                ));
+            }
+        }
         if let Some(schemas) = &mut self.schemas {
             schemas.run().await?;
         }

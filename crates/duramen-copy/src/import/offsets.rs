@@ -31,7 +31,7 @@ pub(super) async fn copy(
         by_partition.entry((offset.topic.clone(), offset.partition)).or_default().push(offset);
     }
     let mut by_group: BTreeMap<String, Vec<GroupOffset>> = BTreeMap::new();
-    let mut changed = Written::new();
+    let mut changed = BTreeMap::<String, Written>::new();
     for ((topic, partition), mut offsets) in by_partition {
         let copied = copied.iter().find(|copied| copied.name == topic);
         let place = usize::try_from(partition).unwrap_or(usize::MAX);
@@ -41,7 +41,8 @@ pub(super) async fn copy(
         offsets.retain(|it| {
             let (key, offset) =
                 ((it.group.clone(), topic.clone(), partition), it.offset.min(progress.source));
-            written.get(&key) != Some(&offset) && changed.insert(key, offset).is_none()
+            written.get(&key) != Some(&offset)
+                && changed.entry(it.group.clone()).or_default().insert(key, offset).is_none()
         });
         let wanted: BTreeSet<Offset> = offsets.iter().map(|it| it.offset).collect();
         let after = count_after(source, (&topic, partition), *progress, &wanted).await?;
@@ -71,8 +72,8 @@ pub(super) async fn copy(
             }
             Err(error) => return Err(error.into()),
         }
+        written.extend(changed.remove(&group).unwrap_or_default());
     }
-    written.extend(changed);
     Ok(counts)
 }
 

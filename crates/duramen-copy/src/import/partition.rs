@@ -24,13 +24,11 @@ pub(super) async fn copy(
 ) -> Result<(Progress, u64), CliError> {
     let (first, end) = target.source_bounds(source).await?;
     let mut progress = target.saved.unwrap_or_default();
-    let topic = source.topic_id(&target.partition.topic);
-    let is_recreated = progress.topic.zip(topic).is_some_and(|(old, new)| old != new);
+    let is_recreated = progress.replace_topic(source.topic_id(&target.partition.topic));
     if !(progress.target..=end).contains(&target.end) || (is_recreated && target.end > Offset::ZERO)
     {
         return Err(target.foreign());
     }
-    progress.topic = topic;
     match target.saved {
         // The next run must continue in the same way.
         None if target.end == Offset::ZERO => target.save(progress).await?,

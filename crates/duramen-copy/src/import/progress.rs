@@ -18,44 +18,35 @@ pub(super) struct Progress {
     pub(super) target: Offset,
     /// The number of copied records.
     pub(super) records: u64,
-    /// The id of the source's topic, if it is known and the records keep their offsets.
+    /// The id of the source's topic, if it is known.
     pub(super) topic: Option<TopicId>,
 }
 
 impl Progress {
     /// Returns the metadata for the committed offset.
     pub(super) fn text(self) -> String {
+        let topic = self.topic.map(|it| it.to_string()).unwrap_or_default();
         match self.renumbered_from {
-            Some(first) => format!("first={first} source={}", self.source),
-            None => format!(
-                "records={} topic={}",
-                self.records,
-                self.topic.map(|it| it.to_string()).unwrap_or_default()
-            ),
+            Some(first) => format!("first={first} source={} topic={topic}", self.source),
+            None => format!("records={} topic={topic}", self.records),
         }
     }
 
+    /// Notes the id of the source's topic. Returns whether it has replaced an earlier topic.
+    pub(super) fn replace_topic(&mut self, topic: Option<TopicId>) -> bool {
+        std::mem::replace(&mut self.topic, topic).zip(topic).is_some_and(|(old, new)| old != new)
+    }
+
     fn parse(text: &str, target: Offset) -> Option<Self> {
-        if let Some(rest) = text.strip_prefix("records=") {
-            let (records, topic) = rest.split_once(" topic=")?;
+        let (text, topic) = text.split_once(" topic=").unwrap_or((text, ""));
+        let topic = TopicId::parse(topic);
+        if let Some(records) = text.strip_prefix("records=") {
             let records = target.get().min(records.parse().ok()?);
-            return Some(Self {
-                renumbered_from: None,
-                source: target,
-                target,
-                records,
-                topic: TopicId::parse(topic),
-            });
+            return Some(Self { renumbered_from: None, source: target, target, records, topic });
         }
         let (first, source) = text.strip_prefix("first=")?.split_once(" source=")?;
         let (first, source) = (Offset::new(first.parse().ok()?), Offset::new(source.parse().ok()?));
-        Some(Self {
-            renumbered_from: Some(first),
-            source,
-            target,
-            records: target.get(),
-            topic: None,
-        })
+        Some(Self { renumbered_from: Some(first), source, target, records: target.get(), topic })
     }
 }
 

@@ -55,6 +55,10 @@ impl PartitionCopy<'_> {
         let (first, end) = self.target.source_bounds(source).await?;
         let begin = Progress { renumbered_from: Some(first), source: first, ..Progress::default() };
         let mut progress = self.target.saved.unwrap_or(begin);
+        let is_recreated = progress.replace_topic(source.topic_id(&self.target.partition.topic));
+        if progress.source > end || (is_recreated && progress.source > Offset::ZERO) {
+            return Err(self.target.foreign());
+        }
         let found = self.target.end.get().checked_sub(progress.target.get());
         let mut found = match found {
             Some(0) => 0,
