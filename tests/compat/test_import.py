@@ -54,6 +54,7 @@ def committed(cluster, topic, group):
 
 
 def save_progress(source, target, topic, text, offset=0):
+    """The client appends a zero byte, so the text must end with the optional id of the topic."""
     admin = ck_admin.AdminClient({"bootstrap.servers": source.kafka})
     consumer = ck.Consumer({"bootstrap.servers": target.kafka, "group.id": f"import.{admin.list_topics(timeout=20).cluster_id}"})
     consumer.commit(offsets=[ck.TopicPartition(topic, 0, offset, text)], asynchronous=False)
@@ -113,7 +114,7 @@ def test_import_resumes_if_it_is_killed_before_the_first_acknowledgement(cluster
         producer = ck.Producer({"bootstrap.servers": other.kafka, "acks": 0})
         producer.produce(name, None)
         assert producer.flush(30) == 0
-        save_progress(cluster, other, name, "first=0 source=1", offset=1)
+        save_progress(cluster, other, name, "first=0 source=1 topic=", offset=1)
         consumer = ck.Consumer({"bootstrap.servers": other.kafka, "group.id": "reader"})
         consumer.assign([ck.TopicPartition(name, 0, 0)])
         assert consumer.poll(30).offset() == 0
@@ -194,3 +195,14 @@ def test_import_names_an_open_transaction_and_refuses_a_topic_that_was_created_a
     produce(cluster, name, [6, 8])
     done = subprocess.run(import_command(cluster, other, name), capture_output=True, timeout=60)
     assert done.returncode == 1 and b"other records" in done.stderr
+
+
+def test_later_import_names_settings_that_have_changed(cluster, name, request):
+    other = Cluster(1)
+    request.addfinalizer(other.stop)
+    for side, days in [(cluster, 90), (other, 7)]:
+        admin = ck_admin.AdminClient({"bootstrap.servers": side.kafka})
+        admin.create_topics([ck_admin.NewTopic(name, 1, config={"retention.ms": f"{days}d"})])[name].result(timeout=20)
+    done = subprocess.run(import_command(cluster, other, name), capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0 and done.stderr.count("in Kafka, but") == 1
+    assert "retention.ms is 7776000000 in Kafka, but 604800000 here" in done.stderr

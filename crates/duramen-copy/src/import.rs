@@ -233,7 +233,8 @@ impl<'a> Import<'a> {
             }
         }
         if let Some(schemas) = &mut self.schemas {
-            schemas.run().await?;
+            let failed = |error| CliError::Failed(format!("schemas: {}", full_text(&error)));
+            schemas.run().await.map_err(failed)?;
         }
         let mut offsets = BTreeMap::new();
         if !self.args.without_groups {

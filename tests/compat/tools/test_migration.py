@@ -82,6 +82,8 @@ def test_mirror_maker_copies_records_offsets_and_settings_in_both_directions(ori
     internal = ("checkpoints.topic", "heartbeats.topic", "offset-syncs.topic", "offset.storage", "status.storage", "config.storage")
     lines += [f"{it}.replication.factor=1" for it in internal]
     lines += [f"{it}.interval.seconds=2" for it in ("sync.group.offsets", "emit.checkpoints", "sync.topic.configs", "refresh.groups")]
+    # MirrorMaker lists the topics without waiting for those that it creates, and syncs only the listed ones.
+    lines.append("refresh.topics.interval.seconds=2")
     for alias, side in sides.items():
         lines.append(f"{alias}.bootstrap.servers={side.kafka}")
         administer(side, "create_topics", ck_admin.NewTopic(name, 2, config={"segment.bytes": "1048576"}))

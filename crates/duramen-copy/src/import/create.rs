@@ -5,7 +5,7 @@ use duramen_command::error::CliError;
 use duramen_command::output;
 use duramen_kafka::KafkaSource;
 
-/// Creates a topic with the settings that it has in Kafka, unless it exists.
+/// Creates a topic with the settings that it has in Kafka, or names those in which it differs.
 pub(super) async fn create(
     client: &Client,
     source: &mut KafkaSource,
@@ -13,6 +13,7 @@ pub(super) async fn create(
     partitions: usize,
 ) -> Result<(), CliError> {
     let admin = client.admin();
+    let mut settings = source.settings(name).await.map_err(CliError::failed)?;
     let existing = admin.list_topics().await?.into_iter().find(|topic| topic.name == name);
     if let Some(topic) = existing {
         if topic
@@ -26,13 +27,20 @@ pub(super) async fn create(
         }
         let present = topic.partitions.len();
         if present == partitions {
+            for ours in &topic.config {
+                if let Some(theirs) = settings.get(&ours.name).filter(|it| **it != ours.value) {
+                    output::note(&format!(
+                        "{name}: {} is {theirs} in Kafka, but {} here",
+                        ours.name, ours.value
+                    ));
+                }
+            }
             return Ok(());
         }
         return Err(CliError::Failed(format!(
             "topic {name:?} has {partitions} partitions in Kafka, but {present} in this cluster"
         )));
     }
-    let mut settings = source.settings(name).await.map_err(CliError::failed)?;
     let is_compacted = settings.get("cleanup.policy").is_some_and(|it| it.contains("compact"));
     if is_compacted {
         // An import needs the stored records to resume, and Kafka may have some without keys.

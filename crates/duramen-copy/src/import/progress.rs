@@ -75,3 +75,17 @@ pub(super) async fn load(
     }
     Ok(all)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renumbered_progress_of_an_earlier_version_learns_its_topic() {
+        let mut progress = Progress::parse("first=2 source=9", Offset::new(5)).unwrap();
+        assert_eq!((progress.source.get(), progress.records), (9, 5));
+        assert!(!progress.replace_topic(Some(TopicId::from_bytes([1; 16]))));
+        assert_eq!(Progress::parse(&progress.text(), progress.target), Some(progress));
+        assert!(progress.replace_topic(Some(TopicId::from_bytes([2; 16]))));
+    }
+}

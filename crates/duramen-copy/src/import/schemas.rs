@@ -66,7 +66,10 @@ impl SchemaCopy {
         }
         if !new.is_empty() {
             self.copied.extend(new);
-            output::note(&format!("copied {} versions of schemas", self.copied.len()));
+            output::note(&format!(
+                "{} versions of schemas are in both registries",
+                self.copied.len()
+            ));
         }
         Ok(())
     }
