@@ -49,6 +49,16 @@ def test_backup_restores_them(servers):
     assert read(servers, 1) == sent
 
 
+def test_command_writes_and_restores_several_partitions_at_once(servers):
+    (servers.home / "lines").write_text(("x" * 20_000_000 + "\n" + ("y" * 100_000 + "\n") * 10) * 4)
+    servers.run("topic create mixed --partitions 4 --config max.message.bytes=64MiB", login="")
+    with open(servers.home / "lines") as lines:
+        assert servers.spawn("produce mixed --compression none", stdin=lines).wait(PATIENCE) == 0
+    for line in ("backup saved --topic mixed", "topic delete mixed --yes", "restore saved"):
+        servers.run(line, login="")
+    assert sorted(map(len, servers.run("consume mixed", login="").split())) == [100_000] * 40 + [20_000_000] * 4
+
+
 def test_rejection_is_logged(servers):
     servers.run("topic create notes --config max.message.bytes=2000", login="")
     producer, errors = ck.Producer(servers.kafka()), []

@@ -177,7 +177,7 @@ fn code_hint(code: ErrorCode) -> Option<&'static str> {
         ErrorCode::NotEnoughNodes => Some("use fewer --replicas, or start more nodes"),
         ErrorCode::TopicExists => Some("use another name, or add --if-not-exists"),
         ErrorCode::RecordTooLarge => {
-            Some("duramen topic alter TOPIC --config max.message.bytes=16MiB")
+            Some("duramen topic alter TOPIC --config max.message.bytes=SIZE (at most 64MiB)")
         }
         ErrorCode::UnknownGroup => {
             Some("duramen group list; a group is created by its first member or offset")

@@ -89,8 +89,11 @@ impl Queue {
                 (Reason::Retrying, format!("{attempt} is due at {when}{error}"))
             }
             (Status::Dead, _) => {
+                let advice = match cause {
+                    Some(DeadCause::TooLarge) => "only `duramen consume` and `replay` can read it",
+                    _ => "`duramen dlq redrive` delivers it again",
+                };
                 let cause = cause.map_or("", DeadCause::name);
-                let advice = "`duramen dlq redrive` delivers it again";
                 (Reason::Dead, format!("dead letter since {when} ({cause}); {advice}{error}"))
             }
             (Status::Parked, Some(dead)) => (

@@ -94,7 +94,7 @@ pub(super) fn problem(reader: Node<'_>, writers: &[Node<'_>], written: Types) ->
     if written & !types(reader.value) != 0 {
         let problem = match writers {
             _ if *reader.value == false => "it is not allowed",
-            [] => "any value may have been written here",
+            [] => "any value may have been written here; see additionalProperties",
             _ => "it allows fewer types",
         };
         return Some(problem.to_owned());

@@ -42,7 +42,9 @@ impl Registry {
             None => self.subjects("", Shown::Live).next().is_some(),
         };
         if mode == Some(Mode::Import) && before != Mode::Import && has_schemas && !is_forced {
-            return refuse("there are schemas already: use force=true to import beside them");
+            return refuse(
+                "there are schemas already: use force=true or --force to import beside them",
+            );
         }
         let subject = subject.unwrap_or_default();
         let entry = (self.own_mode(&subject) != mode).then_some(Entry::Mode(subject, mode));
