@@ -79,7 +79,7 @@ pub(crate) async fn read_body(
     http1::read_body(body, bytes_max, account).await.map_err(|error| match error {
         RequestError::NoMemory => no_memory(),
         RequestError::Incomplete => StatusCode::BAD_REQUEST.into(),
-        error => error.status().into(),
+        error => Failure::new(error.status().as_u16(), error.to_string()),
     })
 }
 
