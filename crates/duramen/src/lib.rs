@@ -28,8 +28,7 @@ fn run() -> Result<(), CliError> {
     // This also applies to the nodes that `dev` and `bench` start.
     duramen_env::raise_open_files();
     duramen_env::use_built_in_resolver();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads::asynchronous()?)
+    let runtime = threads::scheduler(threads::asynchronous()?)
         .enable_all()
         .thread_name("duramen")
         .build()

@@ -6,3 +6,6 @@ pub(crate) const THREADS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// Maximum number of these threads. It is far above the number of cores of any machine, so a higher
 /// value is a mistake.
 pub(crate) const THREADS_MAX: usize = 1_024;
+
+/// Tasks that a busy single thread runs before it looks at sockets and timers: some milliseconds.
+pub(crate) const TASKS_BETWEEN_EVENTS: u32 = 255;

@@ -1,8 +1,9 @@
-//! The number of threads for asynchronous tasks.
+//! The threads for asynchronous tasks.
 
 use std::ffi::OsStr;
 
 use duramen_command::error::CliError;
+use tokio::runtime::Builder;
 
 use crate::limits;
 
@@ -16,6 +17,19 @@ pub(crate) fn asynchronous() -> Result<usize, CliError> {
     let chosen = std::env::var_os(limits::THREADS_VARIABLE);
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     Ok(choice(chosen.as_deref())?.unwrap_or(cores.div_ceil(2)))
+}
+
+/// Configures the runtime. A single thread runs tasks in the order in which they were woken. It then
+/// does one step for many partitions in a row, which keeps the code cached and fills messages.
+pub(crate) fn scheduler(threads: usize) -> Builder {
+    let mut builder = Builder::new_multi_thread();
+    builder.worker_threads(threads);
+    if threads == 1 {
+        builder.event_interval(limits::TASKS_BETWEEN_EVENTS);
+        #[cfg(tokio_unstable)]
+        builder.disable_lifo_slot();
+    }
+    builder
 }
 
 /// Parses the variable. Returns `None` if it is empty.
