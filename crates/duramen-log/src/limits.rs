@@ -26,6 +26,9 @@ pub(crate) const SEGMENT_MS: u64 = 7 * 24 * 3600 * 1000;
 /// Enough for the frames that replication has in flight. Followers further behind read from disk.
 pub(crate) const TAIL_CACHE_BYTES: u64 = 8 << 20;
 
+/// Written frames in the tail cache. A reader that is further behind gets many with one `pread`.
+pub(crate) const TAIL_CACHE_FRAMES: usize = 256;
+
 /// Maximum number of appended but unsynced bytes. Recovery treats a longer invalid tail as
 /// corruption. It holds the largest message between nodes.
 pub(crate) const INFLIGHT_BYTES_MAX: u64 = 72 << 20;

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use duramen_types::{LogIndex, Offset};
 
 use crate::frame::{Frame, FrameHeader};
+use crate::limits::TAIL_CACHE_FRAMES;
 
 /// The latest frames.
 ///
@@ -58,7 +59,8 @@ impl TailCache {
     /// their file yet. Also keeps the newest frame for a while, because followers and readers at
     /// the end of the log will soon request it, and it is not in the page cache.
     pub(crate) fn evict(&mut self, written_end: LogIndex) {
-        while self.bytes > self.bytes_max.min(self.bytes_share)
+        while (self.bytes > self.bytes_max.min(self.bytes_share)
+            || self.frames.len() > TAIL_CACHE_FRAMES)
             && self.frames.len() > usize::from(self.fresh > 0 && self.bytes_max > 0)
             && let Some(frame) = self.frames.pop_front_if(|frame| frame.header.index < written_end)
         {
