@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use duramen_raft::RaftGroup;
 
+use self::fetch::ReadsAhead;
 use self::latencies::Latencies;
 use self::partition::{NodeWrites, WriteQueue};
 use self::produce::checks::Checks;
@@ -40,6 +41,7 @@ pub struct Log {
     pub(crate) producer_ids: ProducerIds,
     /// How long acknowledged requests have taken.
     pub(crate) latencies: Arc<Latencies>,
+    reads_ahead: Arc<ReadsAhead>,
     idle_producers: IdleProducers,
     writes: NodeWrites,
 }
@@ -53,6 +55,7 @@ impl Log {
             timestamp_searches: Arc::new(slots()),
             producer_ids: ProducerIds::default(),
             latencies: Arc::default(),
+            reads_ahead: Arc::default(),
             idle_producers: IdleProducers::default(),
             writes: NodeWrites::default(),
             gate,

@@ -40,3 +40,12 @@ pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(60);
 /// A follower stops serving reads if it lacks more committed entries than this. The leader has then
 /// stopped sending clients to it.
 pub const FOLLOWER_READ_LAG: u64 = 4 * duramen_node::limits::PROMOTE_LAG_MAX;
+
+/// Reads of a node that wait for their fetch. They are not charged to a client.
+pub const READS_AHEAD_MAX: usize = 4;
+
+/// How long such a read waits. A slower client would hardly gain from it.
+pub const READ_AHEAD_KEPT: Duration = Duration::from_millis(100);
+
+/// Only a fetch of this size is followed by such a read.
+pub const READ_AHEAD_AFTER_BYTES: usize = 512 << 10;

@@ -1,5 +1,6 @@
 //! Fetching: returns committed batches of a partition, from a position up to the high watermark.
 
+mod ahead;
 mod rack;
 mod timestamp;
 
@@ -16,8 +17,12 @@ use duramen_record::split_batches;
 use duramen_types::{
     ErrorKind, MetadataIndex, Offset, PartitionId, Term, Timestamp, TopicId, TopicPartition,
 };
+use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use tokio::time::Instant;
 
+pub(super) use self::ahead::ReadsAhead;
+use self::ahead::Wanted;
 use self::rack::Role;
 use super::Log;
 use super::partition::WriteQueue;
@@ -143,6 +148,7 @@ pub struct Reader {
     isolation: Isolation,
     checksums: Checksums,
     role: Role,
+    ahead: Option<Arc<ReadsAhead>>,
 }
 
 impl Reader {
@@ -174,11 +180,17 @@ impl Reader {
             isolation: Isolation::default(),
             checksums: Checksums::default(),
             role: Role::Leader,
+            ahead: None,
         }
     }
 
     pub(crate) fn with_isolation(self, isolation: Isolation) -> Self {
         Self { isolation, ..self }
+    }
+
+    /// Lets each large read of old records start the next one.
+    pub(super) fn reading_ahead(self, log: &Log) -> Self {
+        Self { ahead: Some(Arc::clone(&log.reads_ahead)), ..self }
     }
 
     /// Declares whether the client verifies the checksum of every batch.
@@ -205,13 +217,37 @@ impl Reader {
         offset: Offset,
         bytes_max: u64,
     ) -> Result<FetchedBatches, BrokerError> {
-        let group = self.group();
-        let read = match self.isolation {
-            Isolation::Filtered => group.read_filtered(offset, bytes_max, self.checksums).await,
-            Isolation::Committed => group.read_stable(offset, bytes_max).await,
-            Isolation::Uncommitted => group.read(offset, bytes_max).await,
+        let wanted = Wanted { partition: self.id, isolation: self.isolation, offset, bytes_max };
+        let early = OptionFuture::from(self.ahead.as_ref().map(|ahead| ahead.take(wanted))).await;
+        let read = match early.flatten() {
+            Some(read) => read,
+            None => self.read_log(wanted).await.map_err(|error| self.storage(&error))?,
         };
-        read.map_err(|error| self.storage(&error))
+        let bytes = read.batches.iter().map(Bytes::len).sum::<usize>();
+        // An entry above the limit is cut, so the next fetch would start within it.
+        if let Some(ahead) = &self.ahead
+            && bytes >= limits::READ_AHEAD_AFTER_BYTES
+            && bytes as u64 <= bytes_max
+            && read.next_offset < self.end(&self.progress())
+        {
+            let next = Wanted { offset: read.next_offset, ..wanted };
+            ahead.start(&self.local.env.tasks, next, self.read_log(next).map(Result::ok));
+        }
+        Ok(read)
+    }
+
+    fn read_log(
+        &self,
+        Wanted { isolation, offset, bytes_max, .. }: Wanted,
+    ) -> impl Future<Output = Result<FetchedBatches, LogError>> + use<> {
+        let (group, checksums) = (Arc::clone(self.group()), self.checksums);
+        async move {
+            match isolation {
+                Isolation::Filtered => group.read_filtered(offset, bytes_max, checksums).await,
+                Isolation::Committed => group.read_stable(offset, bytes_max).await,
+                Isolation::Uncommitted => group.read(offset, bytes_max).await,
+            }
+        }
     }
 
     /// Returns the result of a fetch. `now` must not be older than the batches.

@@ -133,7 +133,7 @@ impl Log {
     ) -> Result<Reader, BrokerError> {
         let reader = self.reader_in_rack(session, &target.partition, &target.rack).await?;
         reader.check_epoch(target.leader_epoch)?;
-        Ok(reader.with_isolation(target.isolation))
+        Ok(reader.with_isolation(target.isolation).reading_ahead(self))
     }
 }
 

@@ -1,0 +1,87 @@
+//! Reads the next records of a replay while its client is busy with the previous ones.
+//!
+//! Kafka's clients send one fetch at a time, so they would wait for every read and its checksums.
+//! Committed records do not change, and the fetch that takes them does all other checks itself.
+
+use std::sync::{Arc, Mutex};
+
+use duramen_env::Tasks;
+use duramen_env::panics::lock;
+use duramen_raft::FetchedBatches;
+use duramen_types::{Offset, TopicPartition};
+use tokio::sync::oneshot;
+
+use super::Isolation;
+use crate::limits;
+
+/// What a fetch reads of a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Wanted {
+    pub(super) partition: TopicPartition,
+    pub(super) isolation: Isolation,
+    pub(super) offset: Offset,
+    pub(super) bytes_max: u64,
+}
+
+/// The reads of a node that no fetch has taken yet.
+#[derive(Debug, Default)]
+pub(crate) struct ReadsAhead(Mutex<Vec<(Wanted, oneshot::Receiver<Option<FetchedBatches>>)>>);
+
+impl ReadsAhead {
+    /// Starts a read unless there are too many. Its result is kept for a short time.
+    pub(super) fn start(
+        self: &Arc<Self>,
+        tasks: &Tasks,
+        wanted: Wanted,
+        read: impl Future<Output = Option<FetchedBatches>> + Send + 'static,
+    ) {
+        let mut reads = lock(&self.0);
+        if reads.len() >= limits::READS_AHEAD_MAX {
+            return;
+        }
+        let ((done, result), this) = (oneshot::channel(), Arc::clone(self));
+        reads.push((wanted, result));
+        let reading = async move {
+            drop(done.send(read.await));
+            tokio::time::sleep(limits::READ_AHEAD_KEPT).await;
+            lock(&this.0).retain(|(other, _)| *other != wanted);
+        };
+        tasks.critical("read-ahead", reading).detach();
+    }
+
+    /// Returns the result of this read, if it was started and has succeeded.
+    pub(super) async fn take(&self, wanted: Wanted) -> Option<FetchedBatches> {
+        let (_, result) = lock(&self.0).extract_if(.., |(other, _)| *other == wanted).next()?;
+        result.await.ok()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use duramen_types::{PartitionId, TopicId};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn reads_ahead_are_limited_in_number_and_age() {
+        let (reads, most) = (Arc::<ReadsAhead>::default(), limits::READS_AHEAD_MAX as u64);
+        let partition = TopicPartition { topic: TopicId::NIL, partition: PartitionId::new(0) };
+        let at = |offset| Wanted {
+            partition,
+            isolation: Isolation::Uncommitted,
+            offset: Offset::new(offset),
+            bytes_max: 9,
+        };
+        for offset in 0..=most {
+            let read =
+                FetchedBatches { next_offset: Offset::new(offset + 1), ..Default::default() };
+            reads.start(&Tasks::real(), at(offset), async { Some(read) });
+        }
+        assert!(reads.take(at(most)).await.is_none());
+        assert!(reads.take(Wanted { isolation: Isolation::Committed, ..at(1) }).await.is_none());
+        assert_eq!(reads.take(at(1)).await.unwrap().next_offset.get(), 2);
+        assert!(reads.take(at(1)).await.is_none());
+        tokio::time::sleep(2 * limits::READ_AHEAD_KEPT).await;
+        assert!(reads.take(at(0)).await.is_none());
+    }
+}
