@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use duramen_raft::GroupId;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::watch;
 
 use crate::cluster::{balance, clock, join, locate, ready, replication, voters};
@@ -22,22 +24,26 @@ pub(crate) async fn run(
     identity: &SharedIdentity,
     status: &watch::Sender<String>,
 ) -> Result<(), NodeError> {
+    // Unlike `select!`, this polls only the loop that was woken.
+    let mut loops = FuturesUnordered::from_iter([
+        reconcile::run(local, services).boxed(),
+        replace::run(local).boxed(),
+        replication::run(local).boxed(),
+        balance::run(local).boxed(),
+        ready::run(local).boxed(),
+        preferred::run(local).boxed(),
+        scrub::run(local).boxed(),
+        disk::run(local).boxed(),
+        clock::run(local).boxed(),
+        voters::run(local).boxed(),
+        services.run(),
+    ]);
     tokio::select! {
         biased;
         failed = join::run(local, identity, status) => failed,
         failed = metadata_stopped(local) => failed,
         failed = locate::run(local) => Err(failed),
-        () = reconcile::run(local, services) => Ok(()),
-        () = replace::run(local) => Ok(()),
-        () = replication::run(local) => Ok(()),
-        () = Box::pin(balance::run(local)) => Ok(()),
-        () = Box::pin(ready::run(local)) => Ok(()),
-        () = Box::pin(preferred::run(local)) => Ok(()),
-        () = scrub::run(local) => Ok(()),
-        () = disk::run(local) => Ok(()),
-        () = clock::run(local) => Ok(()),
-        () = voters::run(local) => Ok(()),
-        () = services.run() => Ok(()),
+        _ = loops.next() => Ok(()),
     }
 }
 
