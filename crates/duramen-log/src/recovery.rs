@@ -141,9 +141,9 @@ impl Recover<'_> {
 
     /// Removes files left over from a crash. Returns the first indexes of the segments.
     fn tidy(&self) -> Result<Vec<LogIndex>, OpenError> {
-        let entries = self.disk.list(self.dir).map_err(OpenError::io("list the log"))?;
+        let names = self.disk.names(self.dir).map_err(OpenError::io("list the log"))?;
         let mut firsts: Vec<LogIndex> =
-            entries.iter().filter_map(|entry| parse_name(&entry.name, ".log")).collect();
+            names.iter().filter_map(|name| parse_name(name, ".log")).collect();
         firsts.sort_unstable();
         // If the next segment starts at or below the log start, the segment was trimmed.
         let trimmed = firsts
@@ -151,11 +151,11 @@ impl Recover<'_> {
             .take_while(|pair| pair.get(1).is_some_and(|next| *next <= self.start.first_index))
             .count();
         let obsolete: Vec<LogIndex> = firsts.drain(..trimmed).collect();
-        for entry in &entries {
-            let orphan = parse_name(&entry.name, ".index")
+        for name in &names {
+            let orphan = parse_name(name, ".index")
                 .is_some_and(|first| firsts.binary_search(&first).is_err());
-            if orphan || entry.name.ends_with(".tmp") || entry.name.ends_with(IMPORT_EXTENSION) {
-                self.remove(&entry.name)?;
+            if orphan || name.ends_with(".tmp") || name.ends_with(IMPORT_EXTENSION) {
+                self.remove(name)?;
             }
         }
         for first in obsolete {

@@ -37,6 +37,9 @@ pub const FORM_WAIT: Duration = Duration::from_secs(5);
 /// Replicas opened at the same time.
 pub const OPENED_IN_PARALLEL: usize = 16;
 
+/// New logs that share a thread and the sync of their parent directory.
+pub const LOGS_CREATED_TOGETHER: usize = 32;
+
 /// A single node is not ready for this long after a node of another cluster considered it a member
 /// of its cluster. Lost links are reopened every second.
 pub const CLAIM_TIME: Duration = Duration::from_secs(10);

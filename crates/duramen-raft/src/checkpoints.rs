@@ -104,10 +104,9 @@ fn name(index: LogIndex) -> String {
 
 /// Lists the indexes of all checkpoint files, in ascending order.
 fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<LogIndex>> {
-    let entries = disk.list(dir)?;
-    let indexes = entries
-        .iter()
-        .filter_map(|entry| entry.name.strip_prefix(PREFIX)?.parse().ok().map(LogIndex::new));
+    let names = disk.names(dir)?;
+    let indexes =
+        names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok().map(LogIndex::new));
     Ok(indexes.collect())
 }
 

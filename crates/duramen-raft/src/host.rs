@@ -1,6 +1,7 @@
 //! All Raft groups of a node. Opens, closes and removes replicas, and connects them to other nodes.
 
 mod changes;
+mod creating;
 mod error;
 mod files;
 mod journal;

@@ -215,10 +215,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let replica = Arc::clone(&self.replica);
-        let reading = move || replica.snapshot();
-        let snapshot = self.replica.env.tasks.blocking("snapshot-read", reading).await?;
-        Ok(snapshot.map(SnapshotFile::into_raft))
+        Ok(self.replica.current_snapshot().await?.map(SnapshotFile::into_raft))
     }
 }
 

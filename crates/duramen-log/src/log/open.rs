@@ -39,6 +39,23 @@ impl Log {
         options: LogOptions,
     ) -> Result<Arc<Self>, OpenError> {
         disk.create_dir_all(dir).map_err(OpenError::io("create the log's directory"))?;
+        if let Some(parent) = dir.parent() {
+            disk.sync_dir(parent).map_err(OpenError::io("sync the directory above the log"))?;
+        }
+        Self::create_in(disk, random, dir, identity, options)
+    }
+
+    /// Like [`Log::create`], in a directory whose name is durable already.
+    ///
+    /// # Errors
+    /// The same as [`Log::create`].
+    pub fn create_in(
+        disk: &Arc<dyn Disk>,
+        random: &Arc<dyn Random>,
+        dir: &Path,
+        identity: LogIdentity,
+        options: LogOptions,
+    ) -> Result<Arc<Self>, OpenError> {
         let meta_there = disk.exists(&meta::path(dir)).map_err(OpenError::io("look for a log"))?;
         if meta_there || !segment_firsts(disk.as_ref(), dir)?.is_empty() {
             return Err(OpenError::Exists);
@@ -47,9 +64,6 @@ impl Log {
         start::prepare(disk.as_ref(), dir, &file)
             .and_then(|()| start::publish(disk.as_ref(), dir))
             .map_err(OpenError::io("write the log start"))?;
-        if let Some(parent) = dir.parent() {
-            disk.sync_dir(parent).map_err(OpenError::io("sync the directory above the log"))?;
-        }
         let meta =
             MetaFile::create(disk, dir, identity).map_err(OpenError::io("write the metadata"))?;
         let recovered = Recovered {

@@ -198,19 +198,32 @@ async fn form(local: &LocalNode, placed: &[Placed]) -> bool {
     };
     let new: Vec<_> = placed.iter().filter(is_unformed).cloned().collect();
     let count = new.len();
-    let creating = new.into_iter().map(|new| create(local, new));
+    let batch = count.div_ceil(limits::OPENED_IN_PARALLEL).clamp(1, limits::LOGS_CREATED_TOGETHER);
+    let creating: Vec<_> = new.chunks(batch).map(|batch| create(local, batch)).collect();
     // Syncs that run at the same time share a commit of the file system's journal.
     let created = futures::stream::iter(creating).buffered(limits::OPENED_IN_PARALLEL);
-    let marks: Vec<_> = created.filter_map(std::future::ready).collect().await;
+    let marks = created.concat().await;
     let settled = marks.len() == count;
     mark(local, marks).await && settled
 }
 
-/// Creates the log of a replica, and returns its mark. A directory without a mark comes from an
+/// Creates the logs of replicas, and returns their marks. A directory without a mark comes from an
 /// interrupted attempt. It has never been used, and may be incomplete.
-async fn create(local: &LocalNode, new: Placed) -> Option<FormedMark> {
-    let (group, options) = (GroupId::Partition(new.id), partition_log(&new.topic));
-    if let Err(error) = local.host.create_replica(group, new.replica, options).await {
+async fn create(local: &LocalNode, batch: &[Placed]) -> Vec<FormedMark> {
+    let replicas: Vec<_> = batch
+        .iter()
+        .map(|new| (GroupId::Partition(new.id), new.replica, partition_log(&new.topic)))
+        .collect();
+    let created = local.host.create_replicas(replicas).await;
+    batch.iter().zip(created).filter_map(|(new, created)| mark_for(local, new, created)).collect()
+}
+
+fn mark_for(
+    local: &LocalNode,
+    new: &Placed,
+    created: Result<(), GroupOpenError>,
+) -> Option<FormedMark> {
+    if let Err(error) = created {
         stop_if_newer(local, &error);
         let error = with_causes(&error);
         tracing::warn!(partition = %new.id, error, "could not create a replica yet");

@@ -6,12 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use duramen_env::Env;
-use duramen_log::{Log, LogOptions, OpenError};
+use duramen_log::LogOptions;
 use duramen_types::{PartitionId, ReplicaId, TopicId, TopicPartition};
 
 use super::{GroupOpenError, RaftHost};
 use crate::types::GroupId;
-use crate::version::is_newer;
 
 pub(super) const PARTITIONS: &str = "partitions";
 const METADATA: &str = "metadata";
@@ -27,51 +26,6 @@ impl RaftHost {
                 self.dir.join(PARTITIONS).join(format!("{partition}-{:016x}", replica.get()))
             }
         }
-    }
-
-    /// Creates the empty log of a new replica. The log is durable when this returns. An existing
-    /// log is kept, but leftovers of an interrupted attempt are removed.
-    ///
-    /// # Errors
-    /// [`GroupOpenError::Newer`] or [`GroupOpenError::Io`], the latter also if the replica has
-    /// voted before but its log cannot be opened: such a replica must not be re-created.
-    pub async fn create_replica(
-        &self,
-        id: GroupId,
-        replica: ReplicaId,
-        options: LogOptions,
-    ) -> Result<(), GroupOpenError> {
-        let (env, path) = (self.env.clone(), self.replica_dir(id, replica));
-        let dir = path.clone();
-        let identity = self.log_identity(replica);
-        let took_part = self.hard_state.get(id, replica).is_some();
-        let creating = move || {
-            if env.disk.exists(&path)? {
-                let there = Log::open(&env.disk, &env.random, &path, identity, options);
-                match there {
-                    Ok((log, _)) => {
-                        log.close().map_err(io::Error::other)?;
-                        // The attempt may have ended before this sync.
-                        return env.disk.sync_dir(&path);
-                    }
-                    Err(error @ OpenError::Io { .. }) => return Err(io::Error::other(error)),
-                    Err(newer) if newer.is_newer() => return Err(io::Error::other(newer)),
-                    Err(lost) if took_part => return Err(io::Error::other(lost)),
-                    Err(_) => env.disk.remove_dir_all(&path)?,
-                }
-            }
-            // A new log is durable and marked as closed.
-            let created = Log::create(&env.disk, &env.random, &path, identity, options);
-            created.map(drop).map_err(io::Error::other)
-        };
-        let created = self.env.tasks.blocking("replica-create", creating).await;
-        created.map_err(|source| {
-            let (group, is_newer, source) = (id, is_newer(&source), Box::new(source));
-            if is_newer {
-                return GroupOpenError::Newer { group, path: dir, source };
-            }
-            GroupOpenError::Io { group, action: "create", source }
-        })
     }
 
     /// Checks a replica's log without opening the replica. Accesses the disk.

@@ -139,9 +139,7 @@ impl RaftHost {
 
     /// Finishes a partition's purge, if a crash interrupted it after its snapshot was written.
     async fn finish_purge(&self, group: &RaftGroup) {
-        let replica = Arc::clone(&group.replica);
-        let reading = move || replica.snapshot();
-        let Ok(Some(snapshot)) = self.env.tasks.blocking("snapshot-read", reading).await else {
+        let Ok(Some(snapshot)) = group.replica.current_snapshot().await else {
             return;
         };
         if snapshot.end_index() > group.replica.log.start().first_index
@@ -158,43 +156,51 @@ impl RaftHost {
         replica: ReplicaId,
         options: LogOptions,
     ) -> Result<Arc<Log>, GroupOpenError> {
+        self.env.tasks.blocking("log-open", self.log_opener(group, replica, options)).await
+    }
+
+    /// Returns the blocking work that opens a log and adds its frames from the journal.
+    fn log_opener(
+        &self,
+        group: GroupId,
+        replica: ReplicaId,
+        options: LogOptions,
+    ) -> impl FnOnce() -> Result<Arc<Log>, GroupOpenError> + use<> {
         let (env, path) = (self.env.clone(), self.replica_dir(group, replica));
         let identity = self.log_identity(replica);
-        let dir = path.clone();
-        let journal = Arc::clone(&self.journal);
-        let opening = move || {
+        let (journal, fail_stop) = (Arc::clone(&self.journal), self.fail_stop.clone());
+        move || {
             journal.close_log(replica);
-            Log::open(&env.disk, &env.random, &dir, identity, options)
-        };
-        let opened = self.env.tasks.blocking("log-open", opening).await;
-        let (log, recovery) = opened.map_err(|source| match source {
-            newer if newer.is_newer() => {
-                GroupOpenError::Newer { group, path: path.clone(), source: Box::new(newer) }
+            let opened = Log::open(&env.disk, &env.random, &path, identity, options);
+            let (log, recovery) = opened.map_err(|source| match source {
+                newer if newer.is_newer() => {
+                    GroupOpenError::Newer { group, path: path.clone(), source: Box::new(newer) }
+                }
+                // An I/O error does not prove that the log is damaged.
+                OpenError::Io { .. } => GroupOpenError::Io {
+                    group,
+                    action: "read the log of",
+                    source: Box::new(source),
+                },
+                _ => GroupOpenError::Lost { group, path: path.clone(), source: Box::new(source) },
+            })?;
+            if log.is_damaged() && !is_planted(Planted::VoteWhenDamaged) {
+                return Err(GroupOpenError::Damaged { group, path, ranges: recovery.damaged });
             }
-            // An I/O error does not prove that the log is damaged.
-            OpenError::Io { .. } => {
-                GroupOpenError::Io { group, action: "read the log of", source: Box::new(source) }
+            if let Some(torn) = &recovery.torn {
+                tracing::info!(%group, ?torn, "truncated a torn write at the end of the log");
             }
-            _ => GroupOpenError::Lost { group, path: path.clone(), source: Box::new(source) },
-        })?;
-        if log.is_damaged() && !is_planted(Planted::VoteWhenDamaged) {
-            return Err(GroupOpenError::Damaged { group, path, ranges: recovery.damaged });
-        }
-        if let Some(torn) = &recovery.torn {
-            tracing::info!(%group, ?torn, "truncated a torn write at the end of the log");
-        }
-        let fail_stop = self.fail_stop.clone();
-        log.on_failure(move |error| {
-            fail_stop.fail(format!("the log of {group} cannot be written: {error}"));
-        });
-        let (journal, replaying) = (Arc::clone(&self.journal), Arc::clone(&log));
-        match self.env.tasks.blocking("log-replay", move || journal.replay(&replaying)).await {
-            Ok(()) => Ok(log),
-            Err(error) if error.kind() == ErrorKind::Corrupt => {
-                Err(GroupOpenError::Unreadable { group, path, source: Box::new(error) })
-            }
-            Err(error) => {
-                Err(GroupOpenError::Io { group, action: "open", source: Box::new(error) })
+            log.on_failure(move |error| {
+                fail_stop.fail(format!("the log of {group} cannot be written: {error}"));
+            });
+            match journal.replay(&log) {
+                Ok(()) => Ok(log),
+                Err(error) if error.kind() == ErrorKind::Corrupt => {
+                    Err(GroupOpenError::Unreadable { group, path, source: Box::new(error) })
+                }
+                Err(error) => {
+                    Err(GroupOpenError::Io { group, action: "open", source: Box::new(error) })
+                }
             }
         }
     }

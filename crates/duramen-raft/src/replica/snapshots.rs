@@ -1,6 +1,7 @@
 //! The stored snapshot of a replica: reads, checks and replaces it.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -27,9 +28,21 @@ pub(super) struct MappedSnapshot {
     verified_at: Duration,
     /// How often the file may have been replaced.
     replaced: u64,
+    /// Whether a read has found no file.
+    was_missing: bool,
 }
 
 impl Replica {
+    /// Like [`Self::snapshot`], on another thread. Most replicas never had one, and need no thread.
+    pub(crate) async fn current_snapshot(self: &Arc<Self>) -> io::Result<Option<SnapshotFile>> {
+        let never_stored = |mapped: &MappedSnapshot| mapped.was_missing && mapped.replaced == 0;
+        if self.purged_end() == LogIndex::ZERO && never_stored(&lock(&self.mapped)) {
+            return Ok(None);
+        }
+        let replica = Arc::clone(self);
+        self.env.tasks.blocking("snapshot-read", move || replica.snapshot()).await
+    }
+
     /// Returns the current snapshot. For a partition, this can be the state at the replay start
     /// instead of the stored snapshot. Reads from disk.
     pub(crate) fn snapshot(&self) -> io::Result<Option<SnapshotFile>> {
@@ -77,6 +90,7 @@ impl Replica {
         let is_large =
             |snapshot: &SnapshotFile| snapshot.state.len() as u64 > limits::SNAPSHOT_SMALL_BYTES;
         let mut mapped = lock(&self.mapped);
+        mapped.was_missing |= stored.is_none();
         if mapped.replaced == replaced && stored.as_ref().is_some_and(is_large) {
             mapped.snapshot.clone_from(&stored);
             mapped.verified_at = now;
