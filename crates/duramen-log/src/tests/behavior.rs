@@ -228,6 +228,18 @@ fn timestamp_finds_the_first_matching_frame() {
 }
 
 #[test]
+fn cache_keeps_a_limited_number_of_small_frames() {
+    let mut world = World::new(1);
+    (world.options.tail_cache_bytes, world.options.segment_bytes) = (1 << 20, 1 << 20);
+    let log = world.create();
+    for index in 0..=crate::limits::TAIL_CACHE_FRAMES as u64 {
+        append(&log, index..index + 1, 1).unwrap();
+    }
+    log.sync().unwrap();
+    assert!(log.is_cached(at(1)) && !log.is_cached(at(0)));
+}
+
+#[test]
 fn cache_keeps_its_share_and_all_unwritten_frames() {
     let mut world = World::new(1);
     world.options.tail_cache_bytes = 1 << 20;
