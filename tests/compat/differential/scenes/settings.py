@@ -80,7 +80,9 @@ def changed_settings(s):
 
     def explicit(mark):
         """Returns the settings when a node has applied the change that set the mark."""
-        return until(lambda: {it["name"]: it["value"] for it in describe(s, None)["configs"] if it["config_source"] == 1}, lambda it: it.get("flush.ms") == mark)
+        return until(
+            lambda: {it["name"]: it["value"] for it in describe(s, None)["configs"] if it["config_source"] == 1}, lambda it: it.get("flush.ms") == mark
+        )
 
     steps = {
         "as MirrorMaker": [(SET, "segment.ms", "5000"), (DELETE, "remote.log.copy.disable", None), (DELETE, "remote.log.delete.on.disable", None)],
@@ -104,5 +106,8 @@ def changed_settings(s):
         yield f"set {key}", alter((SET, key, "1000000000"), kind=NODE, name="1")
         yield f"delete {key}", alter((DELETE, key, None), kind=NODE, name="1")
     yield "another setting of a node", alter((SET, "log.retention.ms", "1000"), kind=NODE, name="1", validate_only=True)
-    yield "replace all", s.call("AlterConfigs", 2, resources=[{"resource_type": TOPIC, "resource_name": s.name, "configs": [{"name": "flush.ms", "value": "7"}]}])
+    yield (
+        "replace all",
+        s.call("AlterConfigs", 2, resources=[{"resource_type": TOPIC, "resource_name": s.name, "configs": [{"name": "flush.ms", "value": "7"}]}]),
+    )
     yield "replaced", explicit("7")

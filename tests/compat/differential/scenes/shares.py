@@ -46,7 +46,9 @@ def call(s, api, epoch, acks=(), at=LEADER, version=2, topic=None, index=0, **fi
     answer = s.call(api, version, at, **usual | sizes | fields)
     # Batches and ranges may be divided differently, and a partition without news may be left out.
     parts = [it for topic in answer["responses"] for it in topic["partitions"]]
-    acquired = [[at, it["delivery_count"]] for part in parts for it in part.get("acquired_records", ()) for at in range(it["first_offset"], it["last_offset"] + 1)]
+    acquired = [
+        [at, it["delivery_count"]] for part in parts for it in part.get("acquired_records", ()) for at in range(it["first_offset"], it["last_offset"] + 1)
+    ]
     errors = {name: sum(it.get(field, 0) for it in parts) for name, field in [("partition", "error_code"), ("acknowledgement", "acknowledge_error_code")]}
     return {"error_code": answer["error_code"], **errors, "acquired": acquired}
 
