@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::task::{Poll, ready};
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use duramen_net::limits::RESERVED_AFTER_BYTES;
+use duramen_net::limits::{RESERVED_AFTER_BYTES, STALLED_BYTES};
 use duramen_net::{Account, Charge};
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::time::Instant;
@@ -177,7 +177,10 @@ impl<R: AsyncRead + Unpin> Frames<R> {
                 if large.bytes.len() >= RESERVED_AFTER_BYTES { missing } else { missing.min(step) };
             let needed = large.charge.bytes().max(large.bytes.len() + more);
             while !large.charge.resize(needed) {
-                self.account.note_waiting();
+                // Smaller requests can be so many that they wait for each other.
+                if needed > STALLED_BYTES {
+                    self.account.note_waiting();
+                }
                 tokio::time::sleep(limits::MEMORY_RETRY).await;
             }
             large.bytes.reserve(more);

@@ -157,8 +157,9 @@ impl ClientMemory {
     }
 
     /// Closes the connection that has released nothing for the longest time, if memory is scarce.
-    fn close_stalled(&self, state: &mut State) {
-        if !self.is_scarce(state) || state.looked_at.elapsed() < STALLED_AFTER / 50 {
+    fn close_stalled(&self, state: &mut State, is_lacking: bool) {
+        if !(is_lacking || self.is_scarce(state)) || state.looked_at.elapsed() < STALLED_AFTER / 50
+        {
             return;
         }
         state.looked_at = Instant::now();
@@ -304,7 +305,7 @@ impl Account {
     fn try_take(&self, needed: usize, wanted: usize) -> Result<Charge, usize> {
         let memory = &self.0.memory;
         let mut state = memory.state();
-        memory.close_stalled(&mut state);
+        memory.close_stalled(&mut state, false);
         let purpose = Purpose::Response;
         let free = memory.free(&state, purpose);
         let held = state.connections.get(&self.0.id).map_or(0, |holder| holder.held);
@@ -399,7 +400,7 @@ impl Charge {
         let free = memory.free(&state, self.purpose);
         let is_only = held == self.bytes;
         if more > free || (!is_only && more > memory.room(&state, held)) {
-            memory.close_stalled(&mut state);
+            memory.close_stalled(&mut state, more > free);
             return false;
         }
         state.add(shared.id, self.purpose, more);
@@ -591,8 +592,8 @@ mod tests {
         let (sending, waiting) = (Account::open(&memory), Account::open(&memory));
         let (mut large, mut begun) =
             (sending.empty().for_large_request(), waiting.charge(MIB).unwrap());
-        assert!(large.resize(64 * MIB));
-        for (seconds, is_stalled) in [(16, false), (1, true)] {
+        assert!(large.resize(60 * MIB));
+        for (seconds, is_stalled) in [(15, false), (1, true)] {
             tokio::time::advance(Duration::from_secs(seconds)).await;
             waiting.note_waiting();
             assert!(!begun.resize(64 * MIB));
