@@ -189,7 +189,14 @@ impl LogStore {
             return self.read(start, end, limits::APPEND_BYTES_MAX).await;
         }
         let (first, last) = (LogIndex::new(start), LogIndex::new(end));
-        let headers = self.replica.log.read_headers(first, last, HEADERS_AT_A_TIME);
+        let log = Arc::clone(&self.replica.log);
+        let is_quick = first.next() == last || log.is_cached(first);
+        let reading = move || log.read_headers(first, last, HEADERS_AT_A_TIME);
+        let headers = if is_quick {
+            reading()
+        } else {
+            self.replica.env.tasks.blocking("log-read", reading).await
+        };
         let headers = headers.map_err(|error| self.replica.io_error(error))?;
         let mut entries = Vec::with_capacity(headers.len());
         for header in headers {

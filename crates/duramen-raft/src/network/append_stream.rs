@@ -138,7 +138,11 @@ where
         self.next_seq += 1;
         let (message, bytes) = self.target.append_message(seq, &request);
         let time = limits::APPEND_ANSWER_TIMEOUT + limits::transfer_time(bytes as u64);
-        let _turn = match tokio::time::timeout(time, self.lane.send(message, bytes)).await {
+        // A large request may wait for the largest one.
+        let ahead =
+            if bytes >= limits::APPEND_BYTES_IN_FLIGHT_MAX { limits::BATCHES_BYTES_MAX } else { 0 };
+        let patience = time + limits::transfer_time(ahead as u64);
+        let _turn = match tokio::time::timeout(patience, self.lane.send(message, bytes)).await {
             Ok(Ok(turn)) => turn,
             Ok(Err(error)) => return Err(RPCError::Unreachable(Unreachable::new(&error))),
             Err(_) => return Err(unreachable("the peer link is full")),
