@@ -42,7 +42,10 @@ impl ReadsAhead {
         let ((done, result), this) = (oneshot::channel(), Arc::clone(self));
         reads.push((wanted, result));
         let reading = async move {
-            drop(done.send(read.await));
+            let fits = |it: &FetchedBatches| {
+                it.batches.iter().all(|it| it.len() as u64 <= wanted.bytes_max)
+            };
+            drop(done.send(read.await.filter(fits)));
             tokio::time::sleep(limits::READ_AHEAD_KEPT).await;
             lock(&this.0).retain(|(other, _)| *other != wanted);
         };
