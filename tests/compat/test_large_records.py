@@ -54,7 +54,7 @@ def test_command_writes_and_restores_several_partitions_at_once(servers):
     servers.run("topic create mixed --partitions 4 --config max.message.bytes=64MiB", login="")
     with open(servers.home / "lines") as lines:
         assert servers.spawn("produce mixed --compression none", stdin=lines).wait(PATIENCE) == 0
-    for line in ("backup saved --topic mixed", "topic delete mixed --yes", "restore saved"):
+    for line in ("backup saved", "topic delete mixed --yes", "restore saved --topic mixed"):
         servers.run(line, login="")
     assert sorted(map(len, servers.run("consume mixed", login="").split())) == [100_000] * 40 + [20_000_000] * 4
 
