@@ -1,0 +1,19 @@
+//! The virtual hosts, exchanges and bindings of AMQP, as a pure state machine.
+//!
+//! The [`Topology`] is part of the metadata. All names in it are [full names](names), so routing
+//! knows nothing of virtual hosts. Below feature level 9, it is stored in [`labels`].
+
+mod change;
+mod exchange;
+mod format;
+pub mod labels;
+pub mod limits;
+pub mod names;
+mod patterns;
+#[cfg(test)]
+mod tests;
+mod topology;
+
+pub use change::{Binding, Change, Declaration, Destination, ExchangeType, TopologyError};
+pub use exchange::{Bindings, Exchange};
+pub use topology::Topology;
