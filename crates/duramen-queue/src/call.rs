@@ -11,7 +11,7 @@ use crate::error::QueueError;
 use crate::format::{Job, JobAction, Selection};
 use crate::limits;
 use crate::policy::{LEASES, Start};
-use crate::report::{Counted, Explanation, Page, Status, Summary};
+use crate::report::{Counted, Explanation, Length, Page, Status, Summary};
 
 /// Connects a reply with its call. The caller of the dispatcher chooses it.
 pub type Ticket = u64;
@@ -48,6 +48,28 @@ pub enum Call {
     StopJob,
     /// Prepares a trim of the log. Returns [`Reply::Carried`].
     Carry(Carry),
+    /// Like [`Call::Take`] or [`Call::Watch`]. This and all later calls need feature level 9.
+    Demand(Demand),
+    /// Ends the calls and the turn of a worker. Returns [`Reply::Done`].
+    Leave(String),
+    /// Removes some of the ready messages before an offset; none without one. Returns [`Reply::Purged`].
+    Purge(Option<Offset>),
+    /// Returns [`Reply::Room`].
+    Room,
+    /// Returns the oldest dead letters as a [`Reply::Page`], to one caller at a time.
+    Claim {
+        /// Identifies the caller.
+        claimant: u64,
+        /// How long to wait for a dead letter.
+        wait: Duration,
+    },
+    /// Removes dead letters, and ends a claim. Returns [`Reply::Done`].
+    Discard {
+        /// Identifies the caller.
+        claimant: u64,
+        /// The dead letters.
+        offsets: Vec<Offset>,
+    },
 }
 
 /// The result of a call.
@@ -78,6 +100,17 @@ pub enum Reply {
     Counted(Counted),
     /// Where to continue; `None` if the queue needs nothing before the new log start.
     Carried(Option<Offset>),
+    /// The call was executed.
+    Done,
+    /// The result of one step of a purge.
+    Purged {
+        /// The number of messages.
+        removed: u64,
+        /// The offset for the next step; `None` after the last one.
+        next: Option<Offset>,
+    },
+    /// What the queue accepts before it rejects producers.
+    Room(Length),
 }
 
 /// A worker's request for messages.
@@ -95,10 +128,30 @@ pub struct Take {
     pub lease: Option<Duration>,
 }
 
+/// A worker's request for its share of the messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Demand {
+    /// What the worker can take.
+    pub take: Take,
+    /// How it competes with other workers.
+    pub standing: Standing,
+    /// Whether to only report that it has a share, which a later call takes.
+    pub is_watch: bool,
+}
+
+/// How a worker competes with others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    /// Workers with a lower priority get only what this one cannot take.
+    pub priority: i32,
+    /// The worker keeps its turn and its share for this long after a reply.
+    pub returns_within: Duration,
+}
+
 /// Leased messages of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Taken {
-    /// The messages, in the order of their offsets.
+    /// The messages, in the order of their priorities and offsets.
     pub deliveries: Vec<Delivery>,
     /// The length of their lease.
     pub lease: Duration,
@@ -250,7 +303,10 @@ impl Call {
     /// [`QueueError::Invalid`].
     pub fn check(&self) -> Result<(), QueueError> {
         match self {
-            Self::Take(take) => {
+            Self::Discard { offsets, .. } => {
+                at_most("offsets", offsets.len(), limits::CALL_MESSAGES_MAX, "items")
+            }
+            Self::Take(take) | Self::Demand(Demand { take, .. }) => {
                 at_most("worker", take.worker.len(), limits::WORKER_NAME_BYTES_MAX, "bytes")?;
                 check_lease(take.lease)
             }
@@ -277,7 +333,8 @@ impl Call {
     #[must_use]
     pub const fn wait(&self) -> Duration {
         match self {
-            Self::Take(Take { wait, .. }) | Self::Watch(wait) => *wait,
+            Self::Take(Take { wait, .. }) | Self::Watch(wait) | Self::Claim { wait, .. } => *wait,
+            Self::Demand(demand) => demand.take.wait,
             _ => Duration::ZERO,
         }
     }

@@ -77,8 +77,10 @@ struct Queues {
     newest: LedgerId,
     /// When each queue has work to do. Idle queues cost nothing in a round.
     timers: BTreeSet<(Duration, LedgerId)>,
-    /// The queues with waiting calls.
+    /// The queues that wait for new records.
     waiting: BTreeSet<LedgerId>,
+    /// The queues that reject producers.
+    full: BTreeSet<LedgerId>,
 }
 
 impl Dispatcher {
@@ -137,6 +139,12 @@ impl Dispatcher {
         (!self.queues.waiting.is_empty()).then_some(self.end_offset)
     }
 
+    /// Whether a queue has its maximum length, and rejects producers.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        !self.queues.full.is_empty()
+    }
+
     /// Does a limited amount of the work that is due. If the result has an entry,
     /// [`Self::committed`] must be called before the next round.
     ///
@@ -146,6 +154,7 @@ impl Dispatcher {
         let offsets = partition.offsets();
         self.records.expire(now.monotonic);
         self.records.loaded_bytes = 0;
+        self.records.message_bytes_max = partition.message_bytes_max();
         let mut round = Round {
             now,
             partition,
@@ -213,6 +222,7 @@ impl Queues {
         round.offsets.start = round.offsets.start.max(first_offset);
         for (id, queue) in self.running.extract_if(.., |id, _| !new.policies.contains_key(id)) {
             self.timers.remove(&(queue.timer.unwrap_or_default(), id));
+            self.full.remove(&id);
             self.waiting.remove(&id);
             self.inherited.insert(id, Arc::new(queue.close(round)));
         }
@@ -227,6 +237,9 @@ impl Queues {
             } else if id > self.newest || (is_current && !self.running.contains_key(&id)) {
                 self.newest = self.newest.max(id);
                 self.running.insert(id, Box::new(Queue::begin(round, id, &policy)?));
+                if policy.is_eager() {
+                    self.wake(id, round.now.monotonic);
+                }
             }
             let Some(queue) = self.running.get_mut(&id) else { continue };
             if queue.define(policy, first_offset, round.now) {
@@ -274,11 +287,8 @@ impl Queues {
             let Some(queue) = self.running.get_mut(&id) else { continue };
             queue.timer = queue.step(round)?.map(|time| time.max(now));
             self.timers.extend(queue.timer.map(|time| (time, id)));
-            if queue.has_waiters() {
-                self.waiting.insert(id);
-            } else {
-                self.waiting.remove(&id);
-            }
+            include(&mut self.waiting, id, queue.awaits_records());
+            include(&mut self.full, id, queue.is_full(round));
         }
         Ok(())
     }
@@ -290,5 +300,13 @@ impl Queues {
             self.timers.remove(&(old, id));
         }
         self.timers.insert((time, id));
+    }
+}
+
+fn include(set: &mut BTreeSet<LedgerId>, id: LedgerId, is_member: bool) {
+    if is_member {
+        set.insert(id);
+    } else {
+        set.remove(&id);
     }
 }

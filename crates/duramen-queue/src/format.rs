@@ -41,6 +41,8 @@ pub(crate) enum LedgerChange {
     Attach(Offset, Box<Attachment>),
     /// Refers to data in an earlier entry. Only used in snapshots.
     Attached(Offset, AttachmentKind, Place),
+    /// Names the only worker that receives messages. Needs feature level 9.
+    Active(WorkerId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +58,16 @@ pub(crate) enum RouteChange {
     /// The destination has stored the request, which had this many records.
     Sent(u32),
     Delete,
+}
+
+/// The hash of a worker's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct WorkerId(u64);
+
+impl WorkerId {
+    pub(crate) fn of(name: &str) -> Self {
+        Self(xxhash_rust::xxh3::xxh3_64(name.as_bytes()))
+    }
 }
 
 /// Where a ledger began.
@@ -143,6 +155,8 @@ pub enum DeadCause {
     Expired,
     /// It is too large to be delivered.
     TooLarge,
+    /// The queue was longer than its maximum. Needs feature level 9.
+    Overflow,
 }
 
 impl DeadCause {
@@ -155,6 +169,7 @@ impl DeadCause {
             Self::LeaseExpired => "lease-expired",
             Self::Expired => "expired",
             Self::TooLarge => "too-large",
+            Self::Overflow => "overflow",
         }
     }
 }

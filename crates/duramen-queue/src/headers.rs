@@ -9,6 +9,12 @@ pub const DELIVER_AT: &str = "deliver-at";
 pub const DELAY: &str = "delay";
 /// The latest delivery, in milliseconds after the append time.
 pub const TTL: &str = "ttl";
+/// From 0 to the queue's `max.priority`. Messages with a higher one are delivered first.
+pub const PRIORITY: &str = "duramen-priority";
+/// Like [`DELAY`], but the time to live begins afterwards.
+pub const POSTPONE: &str = "duramen-postpone";
+/// With any value: the message expires unless a worker waits for it when it is stored.
+pub const IMMEDIATE: &str = "duramen-immediate";
 /// Identifies a message for the duplicate window.
 pub const MESSAGE_ID: &str = "message-id";
 /// Is copied from a request to its reply.
@@ -39,4 +45,9 @@ pub(crate) fn text<'a>(record: &'a PlainRecord, name: &str) -> Option<&'a str> {
 
 pub(crate) fn millis(record: &PlainRecord, name: &str) -> Option<i64> {
     text(record, name)?.trim().parse().ok()
+}
+
+/// Returns the value of [`POSTPONE`], if it delays the record.
+pub(crate) fn postponement(record: &PlainRecord) -> Option<i64> {
+    millis(record, POSTPONE).filter(|millis| *millis > 0)
 }

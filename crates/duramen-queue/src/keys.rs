@@ -50,11 +50,35 @@ pub const FILTER: Key<String> =
     key("filter", "none", "none or an expression such as header.type == 'order'");
 /// The time to live of messages.
 pub const TTL: Key<Span> = key("ttl", "none", "none or a duration from 1s");
-pub(crate) const EXPIRED: Key<()> = key("expired", "drop", "drop or bury");
+/// What happens to expired messages.
+pub const EXPIRED: Key<Bury> = key("expired", "drop", "drop or bury");
 /// For how long a repeated message id is a duplicate.
 pub const DEDUP_WINDOW: Key<Span> = key("dedup.window", "off", "off or a duration from 1s to 1h");
 /// The most leases in a partition.
 pub const MAX_IN_FLIGHT: Key<u64> = key("max.in.flight", "10000", "a number from 1 to 100000");
+/// The highest priority of a message.
+pub const MAX_PRIORITY: Key<u64> = key("max.priority", "0", "a number from 0 to 255");
+/// The most ready messages in a partition.
+pub const MAX_LENGTH: Key<u64> = key("max.length", "unlimited", "a number, or unlimited");
+/// The largest size of their values.
+pub const MAX_LENGTH_BYTES: Key<u64> =
+    key("max.length.bytes", "unlimited", "a number of bytes, or unlimited");
+/// What happens beyond these limits.
+pub const OVERFLOW: Key<Overflow> = key("overflow", "reject", "reject, drop or bury");
+/// How many workers receive from a partition at a time.
+pub const ACTIVE_WORKERS: Key<One> = key("active.workers", "all", "all or one");
+/// How long a worker may keep a message by extending its lease.
+pub const WORKER_TIMEOUT: Key<Span> = key("worker.timeout", "none", "none or a duration from 1s");
+
+/// The settings that need feature level 9.
+pub const OF_LEVEL_NINE: [&str; 6] = [
+    MAX_PRIORITY.name(),
+    MAX_LENGTH.name(),
+    MAX_LENGTH_BYTES.name(),
+    OVERFLOW.name(),
+    ACTIVE_WORKERS.name(),
+    WORKER_TIMEOUT.name(),
+];
 
 impl<T: fmt::Display> Key<T> {
     /// Returns the key as users write it.
@@ -96,6 +120,8 @@ pub enum Span {
     Minutes(u32),
     /// Whole days.
     Days(u32),
+    /// No limit.
+    Unlimited,
 }
 
 impl fmt::Display for Span {
@@ -106,6 +132,7 @@ impl fmt::Display for Span {
             Self::Number(millis) => write!(f, "{millis}"),
             Self::Minutes(minutes) => write!(f, "{minutes}min"),
             Self::Days(days) => write!(f, "{days}d"),
+            Self::Unlimited => f.write_str("unlimited"),
         }
     }
 }
@@ -210,6 +237,54 @@ impl fmt::Display for Skip {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("skip")
     }
+}
+
+/// The value of [`EXPIRED`] that makes dead letters.
+#[derive(Clone, Copy, Debug)]
+pub struct Bury;
+
+impl fmt::Display for Bury {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("bury")
+    }
+}
+
+/// The value of [`ACTIVE_WORKERS`] with which the other workers stand by.
+#[derive(Clone, Copy, Debug)]
+pub struct One;
+
+impl fmt::Display for One {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("one")
+    }
+}
+
+/// A value of [`OVERFLOW`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overflow {
+    /// Producers get an error.
+    Reject,
+    /// The messages that would be delivered next are dropped.
+    Drop,
+    /// Those messages become dead letters.
+    Bury,
+}
+
+impl fmt::Display for Overflow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Reject => "reject",
+            Self::Drop => "drop",
+            Self::Bury => "bury",
+        })
+    }
+}
+
+/// Whether a queue with these settings rejects producers while it is full.
+#[must_use]
+pub fn rejects_overflow(settings: &BTreeMap<String, String>) -> bool {
+    [MAX_LENGTH, MAX_LENGTH_BYTES].iter().any(|key| key.text(settings) != key.setting.default)
+        && OVERFLOW.is(settings, &Overflow::Reject)
 }
 
 #[cfg(test)]

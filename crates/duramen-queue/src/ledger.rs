@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use duramen_types::{LedgerEntry, Offset};
 use serde::{Deserialize, Serialize};
 
-use crate::format::{AttachmentKind, End, Job, LedgerChange, Message, Origin, Place, Run};
+use crate::format::{
+    AttachmentKind, End, Job, LedgerChange, Message, Origin, Place, Run, WorkerId,
+};
 use crate::offset_map::OffsetMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub(crate) struct Ledger {
     pub(crate) totals: Totals,
     /// The latest job, even if it has ended.
     pub(crate) job: Option<Box<Job>>,
+    /// The last active worker, if the queue has only one at a time.
+    pub(crate) active: Option<WorkerId>,
 }
 
 impl Ledger {
@@ -29,7 +33,13 @@ impl Ledger {
         match change {
             LedgerChange::Begin(origin) => {
                 let (origin, totals) = (*origin, self.totals);
-                *self = Self { origin, frontier: origin.offset, totals, ..Self::default() };
+                *self = Self {
+                    origin,
+                    frontier: origin.offset,
+                    totals,
+                    active: self.active,
+                    ..Self::default()
+                };
             }
             LedgerChange::Frontier(frontier) => self.frontier = *frontier,
             LedgerChange::Set(run, message) => {
@@ -44,6 +54,7 @@ impl Ledger {
                 }
             }
             LedgerChange::Count(end, count) => self.totals.add(*end, *count),
+            LedgerChange::Active(worker) => self.active = Some(*worker),
             LedgerChange::Job(job) => self.job = Some(job.clone()),
             LedgerChange::Attached(offset, kind, place) => {
                 if self.messages.get(*offset).is_some() {
@@ -62,6 +73,7 @@ impl Ledger {
             .into_iter()
             .chain(totals.map(|(end, count)| LedgerChange::Count(end, count)))
             .chain(self.job.clone().map(LedgerChange::Job))
+            .chain(self.active.map(LedgerChange::Active))
             .chain(messages.map(|(at, message)| LedgerChange::Set(Run::one(at), *message)))
             .chain(places.map(|((at, kind), place)| LedgerChange::Attached(*at, *kind, *place)))
     }

@@ -31,6 +31,7 @@ pub mod keys;
 mod ledger;
 mod ledgers;
 pub mod limits;
+mod memory;
 mod offset_map;
 mod outbox;
 mod partition;
@@ -45,8 +46,8 @@ mod tests;
 
 pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError, PageOutline};
 pub use call::{
-    Call, Carry, Delivery, DeliveryId, Outcome, Output, Peek, Reply, Settled, Settlement, Take,
-    Taken, Ticket, WorkerReply,
+    Call, Carry, Delivery, DeliveryId, Demand, Outcome, Output, Peek, Reply, Settled, Settlement,
+    Standing, Take, Taken, Ticket, WorkerReply,
 };
 pub use dispatcher::{Decisions, Definitions, Dispatcher};
 pub use error::{DecodeError, QueueError, ReadError};
@@ -55,7 +56,8 @@ pub use format::{DeadCause, End, Job, JobAction, JobState, Selection};
 pub use history::{Event, History};
 pub use ledger::Totals;
 pub use ledgers::{Ledgers, Needed};
+pub use memory::MemoryQueue;
 pub use partition::{Destination, Now, Partition, Sponsor, StoredBatches};
 pub use policy::{Policy, SETTINGS, Setting, Start};
-pub use report::{Counted, Explanation, Page, Peeked, Reason, Status, Summary};
+pub use report::{Counted, Explanation, Length, Page, Peeked, Reason, Status, Summary};
 pub use sender::{SendOutcome, Sending};

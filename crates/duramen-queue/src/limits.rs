@@ -29,8 +29,11 @@ pub const REPLY_BYTES_MAX: usize = 3 << 20;
 /// Bytes of outputs, replies and error texts in one call that settles messages.
 pub const SETTLE_BYTES_MAX: usize = 4 << 20;
 
-/// Size of a deliverable message. With the rest of a ledger entry, its copy fits a produce request.
-pub const MESSAGE_BYTES_MAX: usize = 12 << 20;
+/// Size of a deliverable message: a value of 16 MiB, and its headers.
+pub const MESSAGE_BYTES_MAX: usize = 17 << 20;
+
+/// The same below feature level 9. With the rest of a ledger entry, its copy has less than 16 MiB.
+pub const EARLIER_MESSAGE_BYTES: usize = 12 << 20;
 
 /// Bytes that are kept of a worker's error text.
 pub const ERROR_TEXT_BYTES_MAX: usize = 1_024;
@@ -100,7 +103,7 @@ pub(crate) const PAGE_BYTES: usize = 512 << 10;
 pub(crate) const PAGE_READ_BYTES: usize = 32 << 20;
 
 /// Memory of the records in a page. Its outputs must fit one produce request.
-pub(crate) const PAGE_RECORD_BYTES_MAX: usize = 16 << 20;
+pub(crate) const PAGE_RECORD_BYTES_MAX: usize = MESSAGE_BYTES_MAX + (4 << 20);
 
 /// Open messages of a restored partition: its limit, and the reserve of 10,000 queues. As many
 /// further queues can use their reserve before a replica would reject the state.
@@ -110,3 +113,12 @@ pub(crate) const RESTORED_MESSAGES_MAX: usize =
 /// Offsets, totals and producer ids in a backup: nine years of a million records per second. Sums
 /// of such numbers do not overflow.
 pub const RESTORED_COUNT_MAX: u64 = 1 << 48;
+
+/// How long the only active worker may have neither a call nor a lease before another one takes over.
+pub(crate) const ACTIVE_WORKER_GRACE: Duration = Duration::from_secs(5);
+
+/// How long a claim on dead letters keeps other callers from them. It ends if its node dies.
+pub(crate) const CLAIM_TIME: Duration = Duration::from_secs(20);
+
+/// Dead letters of one claim. After a failure, that many can be passed on twice.
+pub(crate) const CLAIM_MESSAGES: usize = 1_000;

@@ -20,6 +20,11 @@ pub trait Partition {
     /// The offsets from the log start to the last stable offset.
     fn offsets(&self) -> Range<Offset>;
 
+    /// The size of the largest deliverable message.
+    fn message_bytes_max(&self) -> usize {
+        crate::limits::MESSAGE_BYTES_MAX
+    }
+
     /// Reads the entry that contains an offset, and perhaps some later ones.
     ///
     /// # Errors

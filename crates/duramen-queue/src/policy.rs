@@ -14,7 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::QueueError;
 use crate::filter::{Field, Filter};
 use crate::format::{DeadCause, Message, State, StoredRecord};
-use crate::keys::{self, Key};
+use crate::keys::{self, Key, Overflow};
+use crate::report::Length;
 use crate::{headers, limits};
 
 /// A setting of a queue.
@@ -29,7 +30,7 @@ pub struct Setting {
 }
 
 /// All settings. `docs/use/queues.md` explains them.
-pub const SETTINGS: [Setting; 13] = [
+pub const SETTINGS: [Setting; 19] = [
     keys::START.setting,
     keys::LEASE.setting,
     keys::MAX_DELIVERIES.setting,
@@ -43,6 +44,12 @@ pub const SETTINGS: [Setting; 13] = [
     keys::EXPIRED.setting,
     keys::DEDUP_WINDOW.setting,
     keys::MAX_IN_FLIGHT.setting,
+    keys::MAX_PRIORITY.setting,
+    keys::MAX_LENGTH.setting,
+    keys::MAX_LENGTH_BYTES.setting,
+    keys::OVERFLOW.setting,
+    keys::ACTIVE_WORKERS.setting,
+    keys::WORKER_TIMEOUT.setting,
 ];
 
 const SECOND_MS: i64 = 1_000;
@@ -90,6 +97,11 @@ pub struct Policy {
     /// Records up to this append time may come from a backup, which lacks their original one.
     pub restored_until: Option<Timestamp>,
     pub(crate) in_flight_max: usize,
+    pub(crate) priority_max: u8,
+    pub(crate) length_max: Length,
+    pub(crate) overflow: Overflow,
+    pub(crate) has_one_worker: bool,
+    pub(crate) worker_timeout: Option<Duration>,
 }
 
 impl Policy {
@@ -104,7 +116,7 @@ impl Policy {
             get.value(keys::DEAD_LETTERS, |text| (!text.is_empty()).then_some(text))?;
         let lease = |text| duration(text).filter(|it| LEASES.contains(it));
         let window = |text| limit(text, "off", HOUR_MS);
-        Ok(Self {
+        let policy = Self {
             queue: queue.to_owned(),
             start: get.value(keys::START, start)?,
             lease: get.value(keys::LEASE, lease)?,
@@ -125,7 +137,24 @@ impl Policy {
             duplicate_window_ms: get.value(keys::DEDUP_WINDOW, window)?,
             restored_until: None,
             in_flight_max: get.value(keys::MAX_IN_FLIGHT, |text| number(text, 1..=100_000))?,
-        })
+            priority_max: get.value(keys::MAX_PRIORITY, |text| text.parse().ok())?,
+            length_max: Length {
+                messages: get.value(keys::MAX_LENGTH, length)?,
+                bytes: get.value(keys::MAX_LENGTH_BYTES, length)?,
+            },
+            overflow: get.value(keys::OVERFLOW, overflow)?,
+            has_one_worker: get.value(keys::ACTIVE_WORKERS, |text| either(text, "one", "all"))?,
+            worker_timeout: get
+                .value(keys::WORKER_TIMEOUT, |text| limit(text, "none", CENTURY_MS))?
+                .map(|millis| Duration::from_millis(millis.unsigned_abs())),
+        };
+        if policy.order.is_some() && policy.length_max != Length::UNLIMITED {
+            return Err(QueueError::invalid(
+                "max.length",
+                "a queue with an order has no maximum length",
+            ));
+        }
+        Ok(policy)
     }
 
     /// Checks that an existing queue can change to another policy.
@@ -152,11 +181,22 @@ impl Policy {
         NonZeroU64::new(xxh3_64(self.order.as_ref()?.of(record)?).max(1))
     }
 
-    /// Whether the shorter of the record's and the queue's time to live ended before a time.
-    pub(crate) fn is_expired(&self, stored: &StoredRecord, reached: Timestamp) -> bool {
+    /// Returns when the shorter of the record's and the queue's time to live ends.
+    pub(crate) fn expiry(&self, stored: &StoredRecord) -> Option<Timestamp> {
         let own = headers::millis(&stored.record, headers::TTL).filter(|ttl| *ttl > 0);
-        let ttl = own.into_iter().chain(self.ttl_ms).min();
-        ttl.is_some_and(|ttl| stored.append_time.saturating_add_millis(ttl) < reached)
+        let ttl = own.into_iter().chain(self.ttl_ms).min()?;
+        let postponed = headers::postponement(&stored.record).unwrap_or(0);
+        Some(stored.append_time.saturating_add_millis(ttl.saturating_add(postponed)))
+    }
+
+    /// Whether the queue must know all its messages before it delivers one.
+    pub(crate) fn looks_ahead(&self) -> bool {
+        self.priority_max > 0 || self.length_max != Length::UNLIMITED
+    }
+
+    /// Whether the queue examines new records even if no worker waits.
+    pub(crate) fn is_eager(&self) -> bool {
+        self.looks_ahead() || self.keeps_expired
     }
 
     /// Whether a message may be the reason why its workers stop answering.
@@ -280,4 +320,12 @@ fn retry(text: &str) -> Option<Vec<i64>> {
         }
         _ => None,
     }
+}
+
+fn length(text: &str) -> Option<u64> {
+    if text == "unlimited" { Some(u64::MAX) } else { text.parse().ok() }
+}
+
+fn overflow(text: &str) -> Option<Overflow> {
+    [Overflow::Reject, Overflow::Drop, Overflow::Bury].into_iter().find(|it| it.to_string() == text)
 }

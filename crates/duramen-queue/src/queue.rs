@@ -1,15 +1,21 @@
 //! The leader's state of one queue in one partition: its ledger, indexes and waiting calls.
 
 mod carry;
+mod claim;
 mod dead;
 mod deliver;
 mod duplicates;
 mod examine;
+mod expiry;
 mod explain;
 mod index;
 mod inspect;
 mod keys;
+mod length;
+mod ready;
+mod roster;
 mod settle;
+mod waiters;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,10 +24,13 @@ use std::time::Duration;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_types::{LedgerId, Offset};
 
-use self::deliver::Waiter;
+use self::claim::Claims;
 use self::duplicates::Duplicates;
+use self::expiry::Lifetime;
 use self::index::Index;
-use crate::call::{Call, Reply, Ticket};
+use self::roster::Roster;
+use self::waiters::Waiter;
+use crate::call::{Call, Demand, Reply, Standing, Ticket};
 use crate::error::{QueueError, ReadError};
 use crate::format::{
     Attachment, AttachmentKind, Change, End, LedgerChange, Message, Origin, Run, State,
@@ -42,6 +51,10 @@ pub(crate) struct Queue {
     index: Index,
     /// The calls that wait for messages, oldest first.
     waiters: VecDeque<Waiter>,
+    roster: Roster,
+    claims: Claims,
+    /// The message that expires next, as far as the queue has read it.
+    front: Option<(Offset, Lifetime)>,
     /// The recent message ids, once the queue has examined a record.
     duplicates: Option<Duplicates>,
     /// When the job may process its next message.
@@ -71,6 +84,9 @@ impl Queue {
             timer: None,
             policy: Arc::clone(policy),
             waiters: VecDeque::new(),
+            roster: Roster::default(),
+            claims: Claims::default(),
+            front: None,
             duplicates: None,
             job_due: now.monotonic,
             copy_due: now.monotonic,
@@ -96,6 +112,7 @@ impl Queue {
         if is_new_policy {
             self.index = Index::of(&self.ledger, &policy, now.monotonic);
             self.duplicates = None;
+            self.front = None;
         }
         self.policy = policy;
         std::mem::replace(&mut self.first_offset, first_offset) != first_offset || is_new_policy
@@ -103,7 +120,8 @@ impl Queue {
 
     /// Rejects the waiting calls of a deleted queue.
     pub(crate) fn close(self, round: &mut Round<'_>) -> Ledger {
-        let rejected = self.waiters.iter().map(|it| (it.ticket, Err(QueueError::UnknownLedger)));
+        let tickets = self.waiters.iter().map(|it| it.ticket).chain(self.claims.tickets());
+        let rejected = tickets.map(|ticket| (ticket, Err(QueueError::UnknownLedger)));
         round.draft.replies.extend(rejected);
         self.ledger
     }
@@ -132,15 +150,37 @@ impl Queue {
         call: Call,
     ) -> Result<Option<Reply>, CallError> {
         Ok(Some(match call {
-            Call::Take(_) | Call::Watch(_) => {
-                self.waiters.push_back(Waiter::new(ticket, call, round.now.monotonic));
+            Call::Take(take) => {
+                let demand = Demand { take, standing: Standing::default(), is_watch: false };
+                return self.answer(round, ticket, Call::Demand(demand));
+            }
+            Call::Demand(demand) => {
+                self.add_waiter(round, ticket, demand.take.wait, Some(demand));
                 return Ok(None);
+            }
+            Call::Watch(wait) => {
+                self.add_waiter(round, ticket, wait, None);
+                return Ok(None);
+            }
+            Call::Claim { claimant, wait } => {
+                self.claims.add(ticket, claimant, round.now.monotonic.saturating_add(wait));
+                return Ok(None);
+            }
+            Call::Discard { claimant, offsets } => self.discard(round, claimant, &offsets),
+            Call::Leave(worker) => self.leave(round, &worker),
+            Call::Purge(before) => self.purge(round, before)?,
+            Call::Room => {
+                self.tend(round)?;
+                Reply::Room(self.room(round))
             }
             Call::Settle(settlements) => {
                 let results = settlements.into_iter().map(|it| self.settle(round, ticket, it));
                 Reply::Settled(results.collect::<Result<_, _>>()?)
             }
-            Call::Describe => Reply::Summary(self.summary(round)?),
+            Call::Describe => {
+                self.tend(round)?;
+                Reply::Summary(self.summary(round)?)
+            }
             Call::Peek(peek) => Reply::Page(self.peek(round, &peek)?),
             Call::Explain(offset) => Reply::Explanation(Box::new(self.explain(round, offset)?)),
             Call::Cancel(offset) => Reply::Removed(self.cancel(round, offset)?),
@@ -166,12 +206,46 @@ impl Queue {
         self.copy_dead_letters(round)?;
         self.expire_dead_letters(round);
         self.run_job(round)?;
-        self.serve_waiters(round)?;
+        self.tend(round)?;
+        if self.serve_waiters(round)? {
+            // The workers have taken messages, or no longer wait for them.
+            self.tend(round)?;
+        }
+        self.serve_claims(round)?;
         if !round.has_budget(Phase::Prepare) {
             return Ok(Some(round.now.monotonic));
         }
-        let times = [self.index.lease_check, self.dead_letters_due(round), self.waiters_due(round)];
+        let times = [
+            self.index.lease_check,
+            self.dead_letters_due(round),
+            self.waiters_due(round),
+            self.expiry_due(round),
+            self.claims.due(),
+        ];
         Ok(times.into_iter().flatten().min())
+    }
+
+    /// Removes the messages that have expired or that exceed the maximum length.
+    fn tend(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
+        self.end_deleted(round);
+        self.update_roster(round);
+        if self.policy.is_eager() || !self.waiters.is_empty() {
+            self.promote_due(round);
+        }
+        self.read_facts(round)?;
+        self.expire_front(round)?;
+        if self.policy.looks_ahead() {
+            self.examine(round, |_, _| true)?;
+            self.shorten(round);
+        }
+        Ok(())
+    }
+
+    /// Whether a new record needs a round.
+    pub(crate) fn awaits_records(&self) -> bool {
+        !self.waiters.is_empty()
+            || self.policy.looks_ahead()
+            || (self.policy.keeps_expired && self.index.ready.is_empty())
     }
 
     fn reset(
@@ -192,6 +266,7 @@ impl Queue {
             let resets = last.resets.wrapping_add(1);
             self.write(round, LedgerChange::Begin(Origin { offset, resets, request, removed }));
             (self.index, self.duplicates) = (Index::default(), None);
+            self.front = None;
             round.draft.contents.attachments.retain(|(id, ..), _| *id != self.id);
         }
         Ok(Reply::Reset { offset, removed })
@@ -222,6 +297,7 @@ impl Queue {
         if let Some(old) = self.message(offset) {
             self.index.remove(offset, &old, &self.policy);
         }
+        self.index.ready.forget(offset);
         self.write(round, LedgerChange::End(Run::one(offset), end));
     }
 

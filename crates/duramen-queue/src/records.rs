@@ -71,6 +71,8 @@ pub(crate) struct Records {
     swept_at: Duration,
     /// Bytes that were read or decompressed in this round.
     pub(crate) loaded_bytes: usize,
+    /// The size of the largest deliverable message.
+    pub(crate) message_bytes_max: usize,
 }
 
 #[derive(Debug)]
@@ -98,7 +100,15 @@ struct OpenBatch {
 impl Records {
     pub(crate) fn new(node_bytes: Arc<AtomicUsize>) -> Self {
         let (batches, entries) = (BTreeMap::new(), BTreeMap::new());
-        Self { batches, entries, bytes: 0, node_bytes, swept_at: Duration::ZERO, loaded_bytes: 0 }
+        Self {
+            batches,
+            entries,
+            bytes: 0,
+            node_bytes,
+            swept_at: Duration::ZERO,
+            loaded_bytes: 0,
+            message_bytes_max: limits::MESSAGE_BYTES_MAX,
+        }
     }
 
     pub(crate) fn record(
@@ -155,7 +165,7 @@ impl Records {
             return Ok(Some(Found::Skipped));
         }
         let was_open = cached.value.payload.is_some();
-        let found = cached.value.read(offset)?;
+        let found = cached.value.read(offset, self.message_bytes_max)?;
         cached.is_used = true;
         let opened_bytes = cached.value.payload.as_ref().map_or(0, Bytes::len);
         if !was_open && opened_bytes > cached.bytes {
@@ -257,7 +267,7 @@ fn decode_entry(payload: &[u8]) -> Result<Cached<EntryContents>, ReadError> {
 
 impl OpenBatch {
     /// Reads the record at an offset that the batch covers.
-    fn read(&mut self, offset: Offset) -> Result<Found, ReadError> {
+    fn read(&mut self, offset: Offset, bytes_max: usize) -> Result<Found, ReadError> {
         let payload = match &self.payload {
             Some(payload) => payload,
             None => {
@@ -294,7 +304,7 @@ impl OpenBatch {
             }
         };
         self.next = Some((next, records.cursor()));
-        if view.memory_bytes() > limits::MESSAGE_BYTES_MAX {
+        if view.memory_bytes() > bytes_max {
             return Ok(Found::TooLarge);
         }
         let record = PlainRecord::from_view(view, payload);

@@ -196,3 +196,27 @@ pub(crate) fn time_text(time: Timestamp) -> String {
     let since = std::time::Duration::from_millis(time.millis_since(Timestamp::EPOCH).min(LAST_MS));
     humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + since).to_string()
 }
+
+/// A number of messages, and the size of their values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Length {
+    /// The number.
+    pub messages: u64,
+    /// The size.
+    pub bytes: u64,
+}
+
+impl Length {
+    /// More than any queue has.
+    pub const UNLIMITED: Self = Self { messages: u64::MAX, bytes: u64::MAX };
+
+    /// Subtracts a message. Returns `false`, and changes nothing, if the message is more.
+    pub const fn subtract(&mut self, bytes: u64) -> bool {
+        let fits = self.messages > 0 && self.bytes >= bytes;
+        if fits {
+            self.messages -= 1;
+            self.bytes -= bytes;
+        }
+        fits
+    }
+}

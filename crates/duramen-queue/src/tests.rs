@@ -4,17 +4,21 @@ mod backup;
 mod bytes;
 mod dead;
 mod delivery;
+mod expiry;
 mod harness;
 mod inspect;
+mod length;
 mod limits;
 mod log;
 mod model;
 mod order;
 mod outputs;
 mod parsers;
+mod priorities;
 mod retention;
 mod scheduled;
 mod selection;
+mod workers;
 
 use std::time::Duration;
 
@@ -86,4 +90,11 @@ fn all_dead() -> Selection {
 fn job(id: u64, action: JobAction) -> Job {
     let (selection, started_at, state) = (all_dead(), Timestamp::EPOCH, JobState::Running);
     Job { id, action, selection, interval_us: 0, total: u64::MAX, processed: 0, started_at, state }
+}
+
+/// The call of a worker that returns within a second.
+fn demand(worker: &str, priority: i32, credit: usize, is_watch: bool) -> Call {
+    let standing = Standing { priority, returns_within: ms(1_000) };
+    let take = request(worker, credit, if is_watch { 60_000 } else { 0 });
+    Call::Demand(Demand { take, standing, is_watch })
 }

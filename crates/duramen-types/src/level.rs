@@ -19,6 +19,7 @@ use std::fmt;
 /// | 6 | Labels, the history of nodes, and commits with outputs. |
 /// | 7 | Removed entries, the journal, owners of dead letters, names with colons, any Avro default. |
 /// | 8 | Kafka's other topic settings, large batches, follower reads, registry modes, kept offsets. |
+/// | 9 | The topology of AMQP, queues in memory, and priorities, lengths and consumers of queues. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.
@@ -46,8 +47,12 @@ impl FeatureLevel {
     /// The level that adds Kafka's remaining topic settings, reads from followers, modes of the
     /// schema registry, and batches above 16 MiB.
     pub const EIGHT: Self = Self(8);
+
+    /// The level that adds the topology of AMQP, queues in memory, and further settings and calls of
+    /// queues.
+    pub const NINE: Self = Self(9);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::EIGHT;
+    pub const NEWEST: Self = Self::NINE;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]

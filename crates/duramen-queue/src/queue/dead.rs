@@ -41,7 +41,10 @@ impl Queue {
             return self.end(round, offset, End::Dropped);
         }
         let needs_copy = self.policy.dead_letter_topic.is_some();
-        let state = State::Dead { cause, at: round.now.time, needs_copy };
+        // Expired messages keep their order if the time is corrected.
+        let last = self.index.dead.last().filter(|_| cause == DeadCause::Expired);
+        let at = last.map_or(round.now.time, |(at, _)| round.now.time.max(*at));
+        let state = State::Dead { cause, at, needs_copy };
         self.set(round, offset, Message { state, ..message });
     }
 
@@ -68,7 +71,13 @@ impl Queue {
             {
                 let (source, partition) = round.partition.name();
                 let source = format!("{} {source}/{partition}/{offset}", self.policy.queue);
-                let timing = [headers::DELAY, headers::DELIVER_AT, headers::TTL];
+                let timing = [
+                    headers::DELAY,
+                    headers::DELIVER_AT,
+                    headers::TTL,
+                    headers::POSTPONE,
+                    headers::IMMEDIATE,
+                ];
                 copy.record.headers.retain(|(name, _)| !timing.contains(&name.as_str()));
                 copy.record.set_header(headers::DEAD_SOURCE, source);
                 copy.record.set_header(headers::DEAD_CAUSE, cause.name());

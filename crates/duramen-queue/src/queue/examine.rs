@@ -3,6 +3,7 @@
 use duramen_types::{Offset, Timestamp};
 
 use super::duplicates::Duplicates;
+use super::ready::Facts;
 use super::{CallError, Queue};
 use crate::error::{QueueError, ReadError};
 use crate::format::{DeadCause, End, LedgerChange, Message, State, StoredRecord};
@@ -74,10 +75,13 @@ impl Queue {
             }
             Found::Record(stored) => {
                 let message = self.new_message(&stored, round.now);
+                if self.policy.looks_ahead() {
+                    self.index.ready.learn(offset, Facts::of(&stored.record, &self.policy));
+                }
                 if self.duplicates.as_mut().is_some_and(|ids| ids.insert(&stored)) {
                     self.end(round, offset, End::Duplicate);
                 } else if message.state == State::Ready
-                    && self.policy.is_expired(&stored, round.now.reached)
+                    && self.is_expired(&stored, &message, round.now)
                 {
                     self.expire(round, offset, message);
                 } else {
@@ -92,19 +96,38 @@ impl Queue {
     pub(super) fn new_message(&self, stored: &StoredRecord, now: Now) -> Message {
         let millis = |name| headers::millis(&stored.record, name).filter(|millis| *millis > 0);
         let scheduled = millis(headers::DELIVER_AT).map(Timestamp::from_millis);
-        let delayed = millis(headers::DELAY).map(|ms| stored.append_time.saturating_add_millis(ms));
+        let delay = millis(headers::DELAY).max(headers::postponement(&stored.record));
+        let delayed = delay.map(|ms| stored.append_time.saturating_add_millis(ms));
         let due = scheduled.max(delayed).filter(|due| *due >= now.reached);
         let state = due.map_or(State::Ready, |due| State::Waiting { due });
         Message { state, key: self.policy.key(&stored.record), ..Message::default() }
     }
 
-    /// Handles a message whose time to live has ended.
-    pub(super) fn expire(&mut self, round: &mut Round<'_>, offset: Offset, message: Message) {
-        if self.policy.keeps_expired {
-            self.dead_letter(round, offset, message, DeadCause::Expired);
-        } else {
-            self.end(round, offset, End::Expired);
+    /// Reads the priorities and sizes of the open messages, which an earlier leader had in memory.
+    pub(super) fn read_facts(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
+        while round.has_budget(Phase::Prepare)
+            && let Some(from) = self.index.unread
+        {
+            let next = self.ledger.messages.starting_at(from).next().map(|(offset, _)| offset);
+            if let Some(offset) = next
+                && let Found::Record(stored) = self.record(round, offset)?
+            {
+                self.index.ready.learn(offset, Facts::of(&stored.record, &self.policy));
+            }
+            self.index.unread = next.map(Offset::next);
+            round.spend(1);
         }
+        Ok(())
+    }
+
+    /// Whether the queue can examine another record.
+    pub(super) fn has_backlog(&self, round: &Round<'_>) -> bool {
+        self.ledger.frontier < round.offsets.end && self.has_room(round)
+    }
+
+    /// Whether deliveries must wait, because an unread record may come first.
+    pub(super) fn is_reading_ahead(&self, round: &Round<'_>) -> bool {
+        self.policy.priority_max > 0 && (self.index.unread.is_some() || self.has_backlog(round))
     }
 
     /// Reads the message ids before the frontier that an earlier leader had in memory.

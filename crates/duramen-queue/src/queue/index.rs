@@ -7,6 +7,7 @@ use std::time::Duration;
 use duramen_types::{Offset, Timestamp};
 
 use super::keys::{Head, Keys, Rank, Role};
+use super::ready::Ready;
 use crate::format::{Message, State};
 use crate::ledger::Ledger;
 use crate::offset_map::OffsetMap;
@@ -15,7 +16,9 @@ use crate::policy::Policy;
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// The deliverable messages, except suspects.
-    pub(super) ready: OffsetMap<()>,
+    pub(super) ready: Ready,
+    /// The first open message whose priority and size are still unknown.
+    pub(super) unread: Option<Offset>,
     /// The deliverable messages that may crash their worker.
     pub(super) suspects: OffsetMap<()>,
     pub(super) leases: OffsetMap<Lease>,
@@ -34,6 +37,8 @@ pub(super) struct Index {
 
 #[derive(Clone, Debug)]
 pub(super) struct Lease {
+    /// The start of the delivery on the monotonic clock.
+    pub(super) since: Duration,
     /// The end on the monotonic clock.
     pub(super) end: Duration,
     /// `None` if the worker has no name, or an earlier leader granted the lease.
@@ -42,7 +47,8 @@ pub(super) struct Lease {
 
 impl Index {
     pub(super) fn of(ledger: &Ledger, policy: &Policy, now: Duration) -> Self {
-        let mut index = Self::default();
+        let unread = ledger.messages.first().filter(|_| policy.looks_ahead());
+        let mut index = Self { unread, ..Self::default() };
         for (offset, message) in ledger.messages.iter() {
             index.insert(offset, message, policy, now);
         }
@@ -61,7 +67,7 @@ impl Index {
             State::Ready => Role::Ready,
             State::Leased { lease_ms } => {
                 let end = now + Duration::from_millis(lease_ms.into());
-                self.leases.insert(offset, Lease { end, worker: None });
+                self.leases.insert(offset, Lease { since: now, end, worker: None });
                 self.lease_check = Some(self.lease_check.map_or(end, |check| check.min(end)));
                 Role::Busy
             }
@@ -117,23 +123,15 @@ impl Index {
         if old == new {
             return;
         }
-        if let Some(old) = old
-            && let Some(deliverable) = self.deliverable(old.role)
-        {
-            deliverable.remove(old.offset);
+        match old {
+            Some(Head { offset, role: Role::Ready }) => drop(self.ready.remove(offset)),
+            Some(Head { offset, role: Role::Suspect }) => drop(self.suspects.remove(offset)),
+            _ => {}
         }
-        if let Some(new) = new
-            && let Some(deliverable) = self.deliverable(new.role)
-        {
-            deliverable.insert(new.offset, ());
-        }
-    }
-
-    const fn deliverable(&mut self, role: Role) -> Option<&mut OffsetMap<()>> {
-        match role {
-            Role::Ready => Some(&mut self.ready),
-            Role::Suspect => Some(&mut self.suspects),
-            Role::Busy | Role::Dead => None,
+        match new {
+            Some(Head { offset, role: Role::Ready }) => self.ready.insert(offset),
+            Some(Head { offset, role: Role::Suspect }) => self.suspects.insert(offset, ()),
+            _ => {}
         }
     }
 }

@@ -27,7 +27,8 @@ impl Queue {
         let waiting = index.waiting.len() - due;
         let not_ready = waiting + index.leases.len() + index.dead.len() + index.keys.parked;
         let holders = index.leases.values().filter_map(|lease| lease.worker.as_deref());
-        let takers = self.waiters.iter().filter_map(|it| Some(it.take.as_ref()?.worker.as_str()));
+        let takers =
+            self.waiters.iter().filter_map(|it| Some(it.demand.as_ref()?.1.take.worker.as_str()));
         let workers: BTreeSet<_> = holders.chain(takers).filter(|name| !name.is_empty()).collect();
         let oldest = match self.next_to_deliver(round) {
             Some(offset) => self.append_time(round, offset)?,
@@ -54,7 +55,7 @@ impl Queue {
     pub(super) fn next_to_deliver(&self, round: &Round<'_>) -> Option<Offset> {
         let due = self.index.waiting.first().filter(|(due, _)| *due < round.now.reached);
         let backlog = Some(self.ledger.frontier).filter(|next| *next < round.offsets.end);
-        let (ready, suspect) = (self.index.ready.first(), self.index.suspects.first());
+        let (ready, suspect) = (self.index.ready.oldest(), self.index.suspects.first());
         [ready, suspect, due.map(|(_, offset)| *offset), backlog].into_iter().flatten().min()
     }
 
@@ -127,7 +128,7 @@ impl Queue {
             Found::Record(it) if !round.matches(&self.policy.filter, &it.record) => {
                 Err(End::Filtered)
             }
-            Found::Record(it) if self.policy.is_expired(&it, round.now.reached) => {
+            Found::Record(it) if self.is_expired(&it, &Message::default(), round.now) => {
                 Err(End::Expired)
             }
             Found::Record(it) => Ok(self.new_message(&it, round.now)),

@@ -9,7 +9,7 @@ use duramen_types::{Offset, TopicPartition};
 use super::Queue;
 use crate::call::{Outcome, Output, Settled, Settlement, Ticket, WorkerReply};
 use crate::error::ReadError;
-use crate::format::{Attachment, DeadCause, End, Message, State};
+use crate::format::{Attachment, DeadCause, End, Message, State, WorkerId};
 use crate::records::Found;
 use crate::round::{Phase, Round};
 use crate::{headers, limits};
@@ -32,6 +32,12 @@ impl Queue {
         let is_old = id.number != message.deliveries && !is_planted(Planted::AcceptOldReceipt);
         if is_old || id.number == 0 {
             return Ok(Settled::LeaseLost);
+        }
+        if let Some(worker) =
+            self.index.leases.get(offset).and_then(|lease| lease.worker.as_deref())
+            && !matches!(outcome, Outcome::Extend(_))
+        {
+            self.roster.settled(WorkerId::of(worker));
         }
         let answered = Message { is_unanswered: false, ..message };
         match (outcome, message.state) {

@@ -115,7 +115,11 @@ impl Harness {
     pub(super) fn round(&mut self) {
         let Decisions { entry, replies, responses, sendings } = self.decide();
         if let Some(payload) = entry {
-            assert!(payload.len() < 16 << 20, "an entry has {} bytes", payload.len());
+            assert!(
+                payload.len() < crate::limits::MESSAGE_BYTES_MAX + (4 << 20),
+                "an entry has {} bytes",
+                payload.len()
+            );
             let entry = self.log.append_entry(payload.clone(), self.time());
             self.follower.apply(entry, &payload).unwrap();
             self.leader.committed(entry);
@@ -206,7 +210,18 @@ impl Harness {
 
     /// Returns the offsets of the deliveries.
     pub(super) fn take_with(&mut self, take: Take) -> Vec<u64> {
-        let deliveries = reply!(Taken, self.call(Call::Take(take))).deliveries;
+        self.take_by(Call::Take(take))
+    }
+
+    /// Lets a worker wait for its share.
+    pub(super) fn watch(&mut self, worker: &str, priority: i32, credit: usize) -> Ticket {
+        let ticket = self.submit(demand(worker, priority, credit, true));
+        self.run();
+        ticket
+    }
+
+    pub(super) fn take_by(&mut self, call: Call) -> Vec<u64> {
+        let deliveries = reply!(Taken, self.call(call)).deliveries;
         assert!(deliveries.iter().all(|it| it.id.offset == it.record.offset));
         let offsets: Vec<_> = deliveries.iter().map(|it| it.id.offset.get()).collect();
         self.held.extend(offsets.iter().copied().zip(deliveries));

@@ -93,7 +93,8 @@ fn largest_ledgers_fit_into_a_log_start() {
     let queue = size(LedgerChange::Begin(origin))
         + size(LedgerChange::Frontier(at(large)))
         + size(LedgerChange::Count(End::Done, large)) * End::ALL.len()
-        + size(LedgerChange::Job(job.into()));
+        + size(LedgerChange::Job(job.into()))
+        + size(LedgerChange::Active(format::WorkerId::of("ann")));
 
     // Each of the smallest outputs has its own destination.
     let smallest = PlainRecord::default().memory_bytes();

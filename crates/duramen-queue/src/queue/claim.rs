@@ -1,0 +1,107 @@
+//! Hands dead letters to a listener that passes them on. One caller has them at a time, so they keep
+//! their order. They stay in the ledger until that caller discards them.
+
+use std::time::Duration;
+
+use duramen_types::Offset;
+
+use super::Queue;
+use crate::call::{Reply, Ticket};
+use crate::error::ReadError;
+use crate::format::{End, State};
+use crate::limits;
+use crate::report::Page;
+use crate::round::{Phase, Round};
+
+#[derive(Debug)]
+struct Claim {
+    ticket: Ticket,
+    claimant: u64,
+    deadline: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    waiting: Vec<Claim>,
+    /// The caller that has the oldest dead letters, and until when.
+    granted: Option<(u64, Duration)>,
+}
+
+impl Claims {
+    pub(super) fn add(&mut self, ticket: Ticket, claimant: u64, deadline: Duration) {
+        self.release(claimant);
+        self.waiting.push(Claim { ticket, claimant, deadline });
+    }
+
+    fn release(&mut self, claimant: u64) {
+        self.granted.take_if(|(holder, _)| *holder == claimant);
+    }
+
+    pub(super) fn withdraw(&mut self, ticket: Ticket) -> bool {
+        self.waiting.extract_if(.., |claim| claim.ticket == ticket).count() > 0
+    }
+
+    pub(super) fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        self.waiting.iter().map(|claim| claim.ticket)
+    }
+
+    pub(super) fn due(&self) -> Option<Duration> {
+        self.waiting
+            .iter()
+            .map(|claim| claim.deadline)
+            .chain(self.granted.map(|(_, end)| end))
+            .min()
+    }
+}
+
+impl Queue {
+    pub(super) fn serve_claims(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
+        let now = round.now.monotonic;
+        self.claims.granted.take_if(|(_, end)| *end <= now);
+        if self.claims.granted.is_none() && !self.claims.waiting.is_empty() {
+            let page = self.oldest_dead_letters(round)?;
+            if !page.messages.is_empty() {
+                let claim = self.claims.waiting.remove(0);
+                self.claims.granted = Some((claim.claimant, now + limits::CLAIM_TIME));
+                round.reply(claim.ticket, Reply::Page(page));
+            }
+        }
+        for claim in self.claims.waiting.extract_if(.., |claim| claim.deadline <= now) {
+            round.reply(claim.ticket, Reply::Page(Page::default()));
+        }
+        Ok(())
+    }
+
+    fn oldest_dead_letters(&self, round: &mut Round<'_>) -> Result<Page, ReadError> {
+        let (mut page, mut bytes) = (Page::default(), 0);
+        for &(_, offset) in self.index.dead.iter().take(limits::CLAIM_MESSAGES) {
+            let Some(message) = self.message(offset) else { continue };
+            if self.index.uncopied.contains(&offset) {
+                break;
+            }
+            let peeked = self.peeked(round, offset, message)?;
+            bytes += peeked.record.memory_bytes();
+            let is_full = bytes > limits::REPLY_BYTES_MAX || !round.has_budget(Phase::Deliver);
+            if is_full && !page.messages.is_empty() {
+                break;
+            }
+            page.messages.push(peeked);
+        }
+        Ok(page)
+    }
+
+    pub(super) fn discard(
+        &mut self,
+        round: &mut Round<'_>,
+        claimant: u64,
+        offsets: &[Offset],
+    ) -> Reply {
+        for &offset in offsets {
+            if self.message(offset).is_some_and(|it| matches!(it.state, State::Dead { .. })) {
+                self.end(round, offset, End::Moved);
+            }
+        }
+        self.claims.release(claimant);
+        Reply::Done
+    }
+}

@@ -1,0 +1,93 @@
+//! Ends messages whose time to live is over, from the oldest one on.
+//!
+//! A message behind one that lives longer expires when it is the oldest, or when a worker reaches it.
+
+use std::time::Duration;
+
+use duramen_types::{Offset, Timestamp};
+
+use super::Queue;
+use crate::error::ReadError;
+use crate::format::{DeadCause, End, Message, StoredRecord};
+use crate::headers;
+use crate::partition::Now;
+use crate::records::Found;
+use crate::round::{Phase, Round};
+
+/// How long the message of a record may wait.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Lifetime {
+    end: Option<Timestamp>,
+    is_immediate: bool,
+    is_postponed: bool,
+}
+
+impl Queue {
+    fn lifetime(&self, stored: &StoredRecord) -> Lifetime {
+        Lifetime {
+            end: self.policy.expiry(stored),
+            is_immediate: stored.record.header(headers::IMMEDIATE).is_some(),
+            is_postponed: headers::postponement(&stored.record).is_some(),
+        }
+    }
+
+    fn is_over(&self, offset: Offset, lifetime: Lifetime, now: Now) -> bool {
+        lifetime.end.is_some_and(|end| end < now.reached)
+            || (lifetime.is_immediate && self.roster.credit_for(offset) == 0)
+    }
+
+    /// Whether a message must not be delivered. A redrive overrides the time to live.
+    pub(super) fn is_expired(&self, stored: &StoredRecord, message: &Message, now: Now) -> bool {
+        message.redrives == 0 && self.is_over(stored.record.offset, self.lifetime(stored), now)
+    }
+
+    /// Handles a message whose time to live has ended.
+    pub(super) fn expire(&mut self, round: &mut Round<'_>, offset: Offset, message: Message) {
+        if self.policy.keeps_expired {
+            self.dead_letter(round, offset, message, DeadCause::Expired);
+        } else {
+            self.end(round, offset, End::Expired);
+        }
+    }
+
+    pub(super) fn expire_front(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
+        while round.has_budget(Phase::Prepare) {
+            let unexamined = self.has_backlog(round).then_some(self.ledger.frontier);
+            let Some(offset) = self.index.ready.oldest().or(unexamined) else { break };
+            let lifetime = self.read_front(round, offset)?;
+            let is_over = self.is_over(offset, lifetime, round.now);
+            match self.message(offset) {
+                Some(message) if is_over && message.redrives == 0 => {
+                    self.expire(round, offset, message)
+                }
+                None if is_over || lifetime.is_postponed || self.policy.is_eager() => {
+                    self.examine(round, |queue, _| queue.index.ready.is_empty())?;
+                }
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a record only once, however long it is the oldest.
+    fn read_front(&mut self, round: &mut Round<'_>, offset: Offset) -> Result<Lifetime, ReadError> {
+        if let Some((_, known)) = self.front.filter(|(front, _)| *front == offset) {
+            return Ok(known);
+        }
+        let lifetime = match self.record(round, offset)? {
+            Found::Record(stored) => self.lifetime(&stored),
+            Found::TooLarge | Found::Trimmed | Found::Skipped => Lifetime::default(),
+        };
+        self.front = Some((offset, lifetime));
+        Ok(lifetime)
+    }
+
+    /// Returns when the queue must look at its oldest message again. Others do so at their next call.
+    pub(super) fn expiry_due(&self, round: &Round<'_>) -> Option<Duration> {
+        if !self.policy.is_eager() {
+            return None;
+        }
+        let end = self.front.and_then(|(_, it)| it.end).filter(|end| *end >= round.now.reached);
+        end.map(|end| round.now.check_at(end)).into_iter().chain(self.promotion_due(round)).min()
+    }
+}

@@ -1,0 +1,89 @@
+//! Keeps a queue within its maximum length, and purges it.
+//!
+//! The length counts the ready messages, except those that idle workers are about to take.
+
+use duramen_types::Offset;
+
+use super::Queue;
+use crate::call::Reply;
+use crate::error::ReadError;
+use crate::format::{DeadCause, End, LedgerChange};
+use crate::keys::Overflow;
+use crate::limits;
+use crate::report::Length;
+use crate::round::{Phase, Round};
+
+impl Queue {
+    /// Removes the messages that would be delivered next, until the others fit.
+    pub(super) fn shorten(&mut self, round: &mut Round<'_>) {
+        if self.policy.overflow == Overflow::Reject || self.index.unread.is_some() {
+            return;
+        }
+        let (mut length, most) = (self.index.ready.length(), self.policy.length_max);
+        if !self.has_room(round) {
+            length.messages += round.offsets.end.distance_from(self.ledger.frontier);
+        }
+        let excess = self.index.ready.iter().take_while(|(_, bytes)| {
+            (length.messages > most.messages || length.bytes > most.bytes)
+                && length.subtract(*bytes)
+        });
+        let spared = self.roster.credit_for(round.offsets.end.saturating_sub(1));
+        // If more remain, this uses up the round's budget, so that another round follows.
+        let excess: Vec<_> = excess.skip(spared).take(2 * limits::PHASE_WORK).collect();
+        for (offset, _) in excess {
+            match self.message(offset).filter(|_| self.policy.overflow == Overflow::Bury) {
+                Some(message) => self.dead_letter(round, offset, message, DeadCause::Overflow),
+                None => self.end(round, offset, End::Dropped),
+            }
+        }
+    }
+
+    /// Returns what producers may add.
+    pub(super) fn room(&self, round: &Round<'_>) -> Length {
+        let (length, most) = (self.index.ready.length(), self.policy.length_max);
+        if self.policy.overflow != Overflow::Reject || most == Length::UNLIMITED {
+            return Length::UNLIMITED;
+        }
+        let messages = length.messages + round.offsets.end.distance_from(self.ledger.frontier);
+        Length {
+            messages: most
+                .messages
+                .saturating_add(self.roster.credit() as u64)
+                .saturating_sub(messages),
+            bytes: most.bytes.saturating_sub(length.bytes),
+        }
+    }
+
+    pub(crate) fn is_full(&self, round: &Round<'_>) -> bool {
+        !self.room(round).subtract(1)
+    }
+
+    /// Removes ready messages. The caller first learns the offset, so that a retry spares later ones.
+    pub(super) fn purge(
+        &mut self,
+        round: &mut Round<'_>,
+        before: Option<Offset>,
+    ) -> Result<Reply, ReadError> {
+        self.promote_due(round);
+        self.tend(round)?;
+        let Some(before) = before.map(|before| before.min(round.offsets.end)) else {
+            return Ok(Reply::Purged { removed: 0, next: Some(round.offsets.end) });
+        };
+        let mut removed = before.distance_from(self.ledger.frontier);
+        if removed > 0 {
+            self.write(round, LedgerChange::Count(End::Canceled, removed));
+            self.write(round, LedgerChange::Frontier(before));
+        }
+        loop {
+            let first = [self.index.ready.oldest(), self.index.suspects.first()];
+            let Some(offset) = first.into_iter().flatten().find(|offset| *offset < before) else {
+                return Ok(Reply::Purged { removed, next: None });
+            };
+            if !round.has_budget(Phase::Deliver) {
+                return Ok(Reply::Purged { removed, next: Some(before) });
+            }
+            self.end(round, offset, End::Canceled);
+            removed += 1;
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Expiry without a worker, and claims on dead letters.
+
+use super::*;
+
+#[test]
+fn expired_messages_are_not_counted() {
+    let mut queue = Harness::new("", &["ttl=5", "ttl=5", "ttl=99"]);
+    queue.advance(6);
+    let summary = queue.summary();
+    assert_eq!((summary.backlog + summary.ready, summary.ended.get(End::Expired)), (1, 2));
+}
+
+#[test]
+fn one_claimant_at_a_time_gets_the_expired_messages_on_time() {
+    let mut queue = Harness::new("expired=bury", &["ttl=5", "ttl=5", "ttl=9"]);
+    let claim = |queue: &mut Harness, claimant| {
+        let page = reply!(Page, queue.call(Call::Claim { claimant, wait: ms(60_000) }));
+        (queue.now_ms, page.messages.iter().map(|it| it.record.offset.get()).collect::<Vec<_>>())
+    };
+    assert_eq!(claim(&mut queue, 1), (6, vec![0, 1]));
+    assert_eq!(claim(&mut queue, 2), (20_006, vec![0, 1, 2]));
+    queue.call(Call::Discard { claimant: 2, offsets: vec![at(0), at(1)] }).unwrap();
+    assert_eq!(claim(&mut queue, 1), (20_006, vec![2]));
+}
+
+#[test]
+fn immediate_message_needs_a_worker_that_was_idle_before() {
+    let mut queue = Harness::new("", &["duramen-immediate="]);
+    queue.watch("a", 0, 1);
+    queue.produce(&["duramen-immediate="; 2]);
+    queue.advance(900);
+    assert_eq!(queue.take_by(demand("a", 0, 1, false)), [1]);
+    assert_eq!((queue.take(9), queue.ended(End::Expired)), (vec![], 2));
+}
+
+#[test]
+fn time_to_live_begins_after_a_postponement() {
+    let mut queue = Harness::new("ttl=1s", &["duramen-postpone=5000"]);
+    assert_eq!(queue.summary().waiting, 1);
+    assert_eq!(queue.wait_for(0), 5_001);
+}
