@@ -83,14 +83,34 @@ pub enum Command {
     /// [`PREFERRED_LEADERS_MAX`](crate::PREFERRED_LEADERS_MAX), for unknown replicas and for
     /// unformed partitions are skipped; [`Outcome::MarksSet`](crate::Outcome::MarksSet) counts them.
     PreferLeaders(Vec<(TopicPartition, NodeId)>),
+    /// Changes the virtual hosts, exchanges or bindings of AMQP.
+    ChangeTopology(duramen_topology::Change),
 }
 
 impl Command {
+    /// Whether the command may change nodes, topics or replicas.
+    #[must_use]
+    pub const fn changes_layout(&self) -> bool {
+        match self {
+            Self::MarkFormed(marks) => !marks.is_empty(),
+            Self::AllocateProducers { .. }
+            | Self::CreateQueue(_)
+            | Self::AlterQueue(_)
+            | Self::DeleteQueue { .. }
+            | Self::ChangeAccess(_)
+            | Self::ChangeTopology(_) => false,
+            _ => true,
+        }
+    }
+
     /// Returns the feature level that the cluster must have before the command may be proposed. New
     /// commands return the level of their version here.
     #[must_use]
     pub fn needs(&self) -> FeatureLevel {
         match self {
+            Self::ChangeTopology(_) | Self::CreateQueue(QueueChange { holder: Some(_), .. }) => {
+                FeatureLevel::NINE
+            }
             Self::KeepNode(_)
             | Self::ReplaceAutomatically(_)
             | Self::PauseBalance(_)

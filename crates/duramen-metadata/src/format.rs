@@ -25,6 +25,7 @@ const VERSION: u32 = 1;
 
 /// The error for bytes that `duramen-auth` cannot decode.
 const BAD_ACCESS: DecodeError = DecodeError::Field { field: "access" };
+const BAD_TOPOLOGY: DecodeError = DecodeError::Field { field: "topology" };
 
 /// Returns the version of a message that requires a feature level.
 const fn version_for(level: FeatureLevel) -> u32 {

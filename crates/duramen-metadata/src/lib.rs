@@ -60,7 +60,7 @@ pub use plan::{
     plan_alter_topic, plan_create_groups_topic, plan_create_topic, plan_delete_topic,
     plan_register_node,
 };
-pub use queue::{Queue, QueueChange, Queues, Subscription};
+pub use queue::{Holder, Queue, QueueChange, Queues, Subscription};
 pub use remove::{RemoveError, check_room, plan_remove_node};
 pub use replace::{
     ReplaceError, plan_cancel_change, plan_cancel_move, plan_move_replica, plan_reassign,

@@ -1,6 +1,7 @@
 //! The outcomes of commands, which are the same on every node.
 
 use duramen_auth::AccessError;
+use duramen_topology::TopologyError;
 use duramen_types::{
     ClusterId, FeatureLevel, NodeId, PartitionId, ProducerId, QueueId, ReplicaId, TopicId,
 };
@@ -71,6 +72,8 @@ pub enum Outcome {
     AccessChanged,
     /// The balancer is paused or resumed.
     BalanceSet,
+    /// The topology is changed, now or by an earlier attempt.
+    TopologyChanged,
     /// Nothing was changed.
     Refused(Refusal),
 }
@@ -181,4 +184,7 @@ pub enum Refusal {
     /// A change of users, API keys, ACLs or quotas is invalid.
     #[error(transparent)]
     Access(AccessError),
+    /// A change of the topology is invalid.
+    #[error(transparent)]
+    Topology(#[from] TopologyError),
 }

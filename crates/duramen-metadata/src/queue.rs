@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use duramen_auth::Owner;
-use duramen_types::{LedgerId, QueueId, TopicId, TopicPartition};
+use duramen_types::{LedgerId, NodeId, QueueId, TopicId, TopicPartition, label};
 
 use crate::config::Settings;
 use crate::owners::Owners;
@@ -22,6 +22,17 @@ pub struct Queue {
     pub settings: Settings,
     /// The owners of its dead-letter settings.
     pub owners: Owners,
+    /// Where its messages are, if they are only in memory. Such a queue has no topics.
+    pub holder: Option<Holder>,
+}
+
+/// The connection with which a queue ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Holder {
+    /// The node that serves the connection.
+    pub node: NodeId,
+    /// A random number.
+    pub connection: u64,
 }
 
 /// How a queue reads one topic.
@@ -51,6 +62,8 @@ pub struct QueueChange {
     pub unset: Vec<String>,
     /// Becomes the owner of the dead-letter settings that are set or reset. Needs feature level 7.
     pub author: Option<Owner>,
+    /// See [`Queue::holder`]. Only for a new queue, and from feature level 9.
+    pub holder: Option<Holder>,
 }
 
 /// All queues of a cluster.
@@ -58,6 +71,7 @@ pub struct QueueChange {
 pub struct Queues {
     by_name: BTreeMap<String, Arc<Queue>>,
     by_topic: BTreeMap<TopicId, BTreeMap<LedgerId, Arc<Queue>>>,
+    pub(crate) label_bytes: usize,
 }
 
 impl Queues {
@@ -79,6 +93,7 @@ impl Queues {
 
     pub(crate) fn insert(&mut self, queue: Queue) {
         self.remove(&queue.name);
+        self.label_bytes += label::bytes(&queue.settings);
         let queue = Arc::new(queue);
         for (topic, subscription) in &queue.topics {
             self.by_topic
@@ -91,6 +106,7 @@ impl Queues {
 
     pub(crate) fn remove(&mut self, name: &str) {
         let Some(queue) = self.by_name.remove(name) else { return };
+        self.label_bytes -= label::bytes(&queue.settings);
         for (topic, subscription) in &queue.topics {
             let readers = self.by_topic.entry(*topic).or_default();
             readers.remove(&subscription.ledger);

@@ -6,14 +6,16 @@ mod query;
 mod queues;
 mod recover;
 mod replace;
+mod topology;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use duramen_auth::{Access, Change};
+use duramen_topology::Topology;
 use duramen_types::{
     ClusterId, FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, ProducerId, ReplicaId,
-    TopicId,
+    TopicId, label,
 };
 
 use crate::command::{Command, FormedMark, NewTopic, TopicChange};
@@ -47,6 +49,10 @@ pub struct State {
     pub(crate) balance_paused: bool,
     pub(crate) queues: Arc<Queues>,
     pub(crate) access: Arc<Access>,
+    /// Empty below feature level 9.
+    pub(crate) topology: Arc<Topology>,
+    /// The size of the labels of all topics.
+    pub(crate) topic_label_bytes: usize,
 }
 
 impl State {
@@ -106,6 +112,7 @@ impl State {
             Command::AlterQueue(change) => Ok(self.store_queue(self.altered_queue(change)?)),
             Command::DeleteQueue { name, id } => Ok(self.delete_queue(name, *id)),
             Command::ChangeAccess(change) => self.change_access(change),
+            Command::ChangeTopology(change) => self.change_topology(change),
         }
     }
 
@@ -124,6 +131,9 @@ impl State {
     /// Raises the feature level. Before the command was proposed, it was checked that all nodes
     /// support the level.
     fn finalize(&mut self, level: FeatureLevel) -> Outcome {
+        if self.level < FeatureLevel::NINE && level >= FeatureLevel::NINE {
+            self.migrate_amqp_labels();
+        }
         self.level = self.level.max(level);
         Outcome::LevelFinalized { level: self.level }
     }
@@ -172,6 +182,7 @@ impl State {
             partition.first_offset = Offset::ZERO;
             partition.replicas.iter_mut().for_each(|replica| replica.formed = false);
         }
+        self.topic_label_bytes += label::bytes(&topic.settings);
         self.names.insert(topic.name.clone(), topic.id);
         self.topics.insert(topic.id, Arc::new(topic));
         Ok(Outcome::TopicCreated { topic: new.id })
@@ -203,6 +214,8 @@ impl State {
     fn alter(&mut self, change: &TopicChange) -> Result<Outcome, Refusal> {
         let before = self.named(&change.name, change.topic)?.settings.clone();
         let settings = self.changed_settings(&before, &change.set, &change.unset)?;
+        self.topic_label_bytes += label::bytes(&settings);
+        self.topic_label_bytes -= label::bytes(&before);
         let topic = self.named(&change.name, change.topic)?;
         topic.settings = settings;
         topic.replication_factor = change.replication_factor.unwrap_or(topic.replication_factor);
@@ -213,7 +226,7 @@ impl State {
         if self.deleted.contains(&id) {
             return Ok(Outcome::TopicDeleted { topic: id });
         }
-        self.named(name, id)?;
+        self.topic_label_bytes -= label::bytes(&self.named(name, id)?.settings);
         self.names.remove(name);
         self.topics.remove(&id);
         Arc::make_mut(&mut self.queues).remove_topic(id);

@@ -252,3 +252,7 @@ pub const REPLACE_STEP: Duration = Duration::from_secs(10);
 
 /// Replacements that a node works on at the same time.
 pub const REPLACED_IN_PARALLEL: usize = 16;
+
+/// The pause after a pass over all replicas, for each of them. While clients create one topic after
+/// another, each pass then handles several, and the passes take a fixed share of a core.
+pub const PASS_PAUSE_PER_REPLICA: Duration = Duration::from_micros(10);

@@ -3,6 +3,7 @@
 
 pub(crate) mod error;
 mod leader_channel;
+mod watchers;
 
 pub use self::error::MetadataError;
 
@@ -20,11 +21,14 @@ use duramen_raft::{
     ClusterLevel, FailStop, GroupId, Proposal, ProposeError, RaftGroup, RaftHost, RestoreError,
     StateImage, StateMachine, check_entry_bytes,
 };
-use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId, ProducerId, ReplicaId};
+use duramen_types::{
+    ClusterId, FeatureLevel, MetadataIndex, NodeId, ProducerId, ReplicaId, TopicId,
+};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::leader_channel::LeaderChannel;
+use self::watchers::Watchers;
 use crate::identity::Founder;
 use crate::limits;
 
@@ -33,6 +37,7 @@ use crate::limits;
 pub struct MetadataCopy {
     state: RwLock<State>,
     applied: watch::Sender<MetadataIndex>,
+    watchers: Watchers,
     /// Set to the feature level of the state.
     level: ClusterLevel,
     /// The newest feature level that this node supports.
@@ -62,7 +67,14 @@ impl MetadataCopy {
         access: watch::Sender<Arc<Access>>,
     ) -> Arc<Self> {
         let applied = watch::Sender::new(MetadataIndex::ZERO);
-        Arc::new(Self { state: RwLock::new(State::default()), applied, level, supported, access })
+        Arc::new(Self {
+            state: RwLock::new(State::default()),
+            applied,
+            watchers: Watchers::default(),
+            level,
+            supported,
+            access,
+        })
     }
 
     /// The cluster's feature level. Callers check it before they propose or write something new,
@@ -98,6 +110,17 @@ impl MetadataCopy {
     /// Returns a receiver of [`Self::applied`].
     pub fn changes(&self) -> watch::Receiver<MetadataIndex> {
         self.applied.subscribe()
+    }
+
+    /// Returns a receiver that learns when nodes, topics or replicas may have changed.
+    pub(crate) fn layout_changes(&self) -> watch::Receiver<()> {
+        self.watchers.layout.subscribe()
+    }
+
+    /// Returns a receiver that learns when the queues or first offsets of a topic may have changed.
+    /// It does so before [`Self::applied`] includes the change.
+    pub fn queue_changes(&self, topic: TopicId) -> watch::Receiver<()> {
+        self.watchers.of_queues(topic)
     }
 
     /// Waits until this node has applied everything up to an index.
@@ -163,6 +186,11 @@ impl StateMachine for Machine {
             Ok(command) => {
                 let (outcome, level) = {
                     let mut state = self.copy.state.write().unwrap_or_else(poisoned);
+                    // The lock keeps the watchers from reading the old state.
+                    match state.queue_topics_of(&command) {
+                        Some(topics) => self.copy.watchers.notify(&command, &topics),
+                        None => self.copy.watchers.notify_all(),
+                    }
                     (state.apply(index, &command), state.level())
                 };
                 if let Err(error) = self.copy.note_level(level) {
@@ -193,6 +221,7 @@ impl StateMachine for Machine {
         noted.map_err(|source| RestoreError { source: source.into() })?;
         let applied = state.applied();
         *self.copy.state.write().unwrap_or_else(poisoned) = state;
+        self.copy.watchers.notify_all();
         // After a restart, no entry may follow the snapshot for a long time.
         self.advanced(applied);
         Ok(())

@@ -11,9 +11,9 @@ use proto::metadata_command::Command as Wire;
 
 use super::queue::{decode_change, encode_change};
 use super::{
-    BAD_ACCESS, check_version, decode_cluster_id, decode_new, decode_node, decode_old,
-    decode_partitions, decode_settings, decode_topic_id, encode_id, encode_new, encode_node,
-    encode_old, encode_partition, encode_settings, version_for,
+    BAD_ACCESS, BAD_TOPOLOGY, check_version, decode_cluster_id, decode_new, decode_node,
+    decode_old, decode_partitions, decode_settings, decode_topic_id, encode_id, encode_new,
+    encode_node, encode_old, encode_partition, encode_settings, version_for,
 };
 use crate::command::{
     AdvanceReplacement, Command, FormedMark, NewPartitions, NewTopic, RemoveNode, ReplaceReplicas,
@@ -77,6 +77,7 @@ impl Command {
                 Wire::DeleteQueue(proto::DeleteQueue { name: name.clone(), id: id.get() })
             }
             Self::ChangeAccess(change) => Wire::ChangeAccess(change.encode().into()),
+            Self::ChangeTopology(change) => Wire::ChangeTopology(change.encode().into()),
             Self::RemoveNode(remove) => Wire::RemoveNode(proto::RemoveNode {
                 node_id: remove.node.get(),
                 incarnation: remove.incarnation.get(),
@@ -171,6 +172,7 @@ impl Command {
             Wire::ChangeAccess(change) => {
                 Change::decode(&change).map(Self::ChangeAccess).map_err(|_| BAD_ACCESS)
             }
+            Wire::ChangeTopology(change) => decode_topology_change(&change),
             Wire::RemoveNode(remove) => Ok(Self::RemoveNode(RemoveNode {
                 node: NodeId::new(remove.node_id),
                 incarnation: ReplicaId::new(remove.incarnation),
@@ -292,4 +294,8 @@ fn decode_advance(advance: &proto::AdvanceReplacement) -> Result<AdvanceReplacem
         new: ReplicaId::new(advance.new_replica_id),
         step,
     })
+}
+
+fn decode_topology_change(bytes: &[u8]) -> Result<Command, DecodeError> {
+    duramen_topology::Change::decode(bytes).map(Command::ChangeTopology).ok_or(BAD_TOPOLOGY)
 }

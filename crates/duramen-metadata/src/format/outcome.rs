@@ -3,12 +3,15 @@
 use bytes::Bytes;
 use duramen_auth::AccessError;
 use duramen_proto::internal as proto;
+use duramen_topology::TopologyError;
 use duramen_types::{FeatureLevel, NodeId, PartitionId, ProducerId, QueueId, ReplicaId};
 use prost::Message;
 use proto::MetadataRefusalCode as Code;
 use proto::metadata_outcome::Outcome as Wire;
 
-use super::{BAD_ACCESS, VERSION, check_version, decode_cluster_id, decode_topic_id, encode_id};
+use super::{
+    BAD_ACCESS, BAD_TOPOLOGY, VERSION, check_version, decode_cluster_id, decode_topic_id, encode_id,
+};
 use crate::error::DecodeError;
 use crate::outcome::{Outcome, Refusal};
 
@@ -34,6 +37,7 @@ impl Outcome {
             Self::NodeRemoved { node } => Wire::NodeRemoved(node.get()),
             Self::QueueChanged { queue } => Wire::QueueChanged(queue.get()),
             Self::BalanceSet => Wire::BalanceSet(true),
+            Self::TopologyChanged => Wire::TopologyChanged(true),
             Self::AccessChanged => Wire::AccessChanged(true),
             Self::Refused(refusal) => Wire::Refused(encode_refusal(*refusal)),
         };
@@ -69,6 +73,7 @@ impl Outcome {
             Wire::NodeRemoved(node) => Ok(Self::NodeRemoved { node: NodeId::new(node) }),
             Wire::QueueChanged(queue) => Ok(Self::QueueChanged { queue: QueueId::new(queue) }),
             Wire::BalanceSet(_) => Ok(Self::BalanceSet),
+            Wire::TopologyChanged(_) => Ok(Self::TopologyChanged),
             Wire::AccessChanged(_) => Ok(Self::AccessChanged),
             Wire::Refused(refusal) => decode_refusal(&refusal).map(Self::Refused),
         }
@@ -103,12 +108,20 @@ fn encode_refusal(refusal: Refusal) -> proto::MetadataRefusal {
         Refusal::QueueLimit => (Code::QueueLimit, None, 0),
         Refusal::LabelLimit => (Code::LabelLimit, None, 0),
         Refusal::Access(_) => (Code::Access, None, 0),
+        Refusal::Topology(_) => (Code::Topology, None, 0),
         Refusal::LastNode => (Code::LastNode, None, 0),
         Refusal::NodeInUse { node } => (Code::NodeInUse, None, node.get()),
     };
     let id = id.as_ref().map(encode_id).unwrap_or_default();
     let access = if let Refusal::Access(error) = refusal { error.encode() } else { Vec::new() };
-    proto::MetadataRefusal { code: code.into(), id, number, access: access.into() }
+    let topology = if let Refusal::Topology(error) = refusal { error.encode() } else { Vec::new() };
+    proto::MetadataRefusal {
+        code: code.into(),
+        id,
+        number,
+        access: access.into(),
+        topology: topology.into(),
+    }
 }
 
 fn decode_refusal(refusal: &proto::MetadataRefusal) -> Result<Refusal, DecodeError> {
@@ -148,6 +161,9 @@ fn decode_refusal(refusal: &proto::MetadataRefusal) -> Result<Refusal, DecodeErr
         Code::LabelLimit => Ok(Refusal::LabelLimit),
         Code::Access => {
             AccessError::decode(&refusal.access).map(Refusal::Access).map_err(|_| BAD_ACCESS)
+        }
+        Code::Topology => {
+            TopologyError::decode(&refusal.topology).map(Refusal::Topology).ok_or(BAD_TOPOLOGY)
         }
         Code::LastNode => Ok(Refusal::LastNode),
         Code::NodeInUse => Ok(Refusal::NodeInUse { node }),

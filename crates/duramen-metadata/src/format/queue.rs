@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use duramen_auth::Owner;
 use duramen_proto::internal as proto;
-use duramen_types::{LedgerId, QueueId};
+use duramen_types::{LedgerId, NodeId, QueueId};
 
 use super::{decode_settings, decode_topic_id, encode_id, encode_settings};
 use crate::error::DecodeError;
 use crate::owners::Owners;
-use crate::queue::{Queue, QueueChange, Subscription};
+use crate::queue::{Holder, Queue, QueueChange, Subscription};
 
 pub(super) fn encode_change(change: &QueueChange) -> proto::MetadataQueue {
     let topics = change.topics.iter().map(|(topic, weight)| proto::QueueTopic {
@@ -23,7 +23,7 @@ pub(super) fn encode_change(change: &QueueChange) -> proto::MetadataQueue {
         set: encode_settings(&change.set),
         unset: change.unset.clone(),
         author: encode_owner(change.author.as_ref()),
-        ..proto::MetadataQueue::default()
+        ..with_holder(change.holder)
     }
 }
 
@@ -36,6 +36,7 @@ pub(super) fn decode_change(change: proto::MetadataQueue) -> Result<QueueChange,
         set: decode_settings(change.set),
         unset: change.unset,
         author: decode_owner(&change.author)?,
+        holder: decode_holder(change.holder_node, change.holder_connection),
     })
 }
 
@@ -53,7 +54,7 @@ pub(super) fn encode_queue(queue: &Queue) -> proto::MetadataQueue {
         set: encode_settings(&queue.settings),
         dead_topic_owner: encode_owner(queue.owners.dead_topic.as_ref()),
         dead_exchange_owner: encode_owner(queue.owners.dead_exchange.as_ref()),
-        ..proto::MetadataQueue::default()
+        ..with_holder(queue.holder)
     }
 }
 
@@ -68,6 +69,7 @@ pub(super) fn decode_queue(queue: proto::MetadataQueue) -> Result<Queue, DecodeE
         id: QueueId::new(queue.id),
         topics: topics.collect::<Result<_, DecodeError>>()?,
         settings: decode_settings(queue.set),
+        holder: decode_holder(queue.holder_node, queue.holder_connection),
         owners: Owners {
             dead_topic: decode_owner(&queue.dead_topic_owner)?,
             dead_exchange: decode_owner(&queue.dead_exchange_owner)?,
@@ -82,4 +84,14 @@ fn encode_owner(owner: Option<&Owner>) -> Bytes {
 fn decode_owner(bytes: &[u8]) -> Result<Option<Owner>, DecodeError> {
     let decoded = (!bytes.is_empty()).then(|| Owner::decode(bytes));
     decoded.transpose().map_err(|_| DecodeError::Field { field: "owner" })
+}
+
+fn with_holder(holder: Option<Holder>) -> proto::MetadataQueue {
+    let (holder_node, holder_connection) =
+        holder.map_or((0, 0), |it| (it.node.get(), it.connection));
+    proto::MetadataQueue { holder_node, holder_connection, ..proto::MetadataQueue::default() }
+}
+
+fn decode_holder(node: u64, connection: u64) -> Option<Holder> {
+    (node != 0).then(|| Holder { node: NodeId::new(node), connection })
 }

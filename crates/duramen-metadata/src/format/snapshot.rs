@@ -5,14 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use duramen_auth::Access;
 use duramen_proto::internal as proto;
-use duramen_types::{FeatureLevel, MetadataIndex, NodeId, ReplicaId};
+use duramen_topology::Topology;
+use duramen_types::{FeatureLevel, MetadataIndex, NodeId, ReplicaId, label};
 use prost::Message;
 
 use super::command::decode_new_topic;
 use super::queue::{decode_queue, encode_queue};
 use super::{
-    BAD_ACCESS, check_version, decode_cluster_id, decode_node, decode_topic_id, encode_id,
-    encode_node, encode_partition, encode_settings, version_for,
+    BAD_ACCESS, BAD_TOPOLOGY, check_version, decode_cluster_id, decode_node, decode_topic_id,
+    encode_id, encode_node, encode_partition, encode_settings, version_for,
 };
 use crate::error::DecodeError;
 use crate::limits::{
@@ -40,6 +41,7 @@ impl State {
             level: self.level.get(),
             queues: self.queues.iter().map(|queue| encode_queue(queue)).collect(),
             access: access.unwrap_or_default().into(),
+            topology: self.topology.encode().into(),
             leaving_nodes: self.leaving.iter().map(|node| node.get()).collect(),
         };
         snapshot.encode_to_vec().into()
@@ -93,6 +95,7 @@ impl State {
             }
             Arc::make_mut(&mut state.queues).insert(queue);
         }
+        state.topology = Arc::new(Topology::decode(&message.topology).ok_or(BAD_TOPOLOGY)?);
         if !message.access.is_empty() {
             state.access = Arc::new(Access::decode(&message.access).map_err(|_| BAD_ACCESS)?);
         }
@@ -116,6 +119,7 @@ impl State {
 
     fn decode_topic(&mut self, topic: proto::CreateTopic) -> Result<(), DecodeError> {
         let topic = Topic::from(decode_new_topic(topic)?);
+        self.topic_label_bytes += label::bytes(&topic.settings);
         if self.deleted.contains(&topic.id)
             || self.names.insert(topic.name.clone(), topic.id).is_some()
             || self.topics.insert(topic.id, Arc::new(topic)).is_some()

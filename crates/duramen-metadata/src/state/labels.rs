@@ -32,7 +32,6 @@ impl State {
     }
 
     fn label_bytes(&self) -> usize {
-        let topics = self.topics.values().map(|topic| &topic.settings);
-        topics.chain(self.queues.iter().map(|queue| &queue.settings)).map(label::bytes).sum()
+        self.topic_label_bytes + self.queues.label_bytes
     }
 }

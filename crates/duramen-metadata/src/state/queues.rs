@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use duramen_types::{LedgerId, QueueId};
+use duramen_types::{LedgerId, QueueId, TopicId};
 
 use super::State;
+use crate::command::Command;
 use crate::limits::{QUEUE_TOPICS_MAX, QUEUES_MAX};
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::{Queue, QueueChange, Queues, Subscription};
@@ -14,6 +15,23 @@ impl State {
     #[must_use]
     pub fn queues(&self) -> &Queues {
         &self.queues
+    }
+
+    /// Returns the topics whose queues a command may affect, or `None` for all topics.
+    #[must_use]
+    pub fn queue_topics_of(&self, command: &Command) -> Option<Vec<TopicId>> {
+        let read =
+            |name| self.queues.get(name).into_iter().flat_map(|it| it.topics.keys().copied());
+        Some(match command {
+            Command::CreateQueue(change) | Command::AlterQueue(change) => {
+                read(&change.name).chain(change.topics.iter().map(|it| it.0)).collect()
+            }
+            Command::DeleteQueue { name, .. } => read(name).collect(),
+            Command::DeleteRecords { partition, .. } => vec![partition.topic],
+            Command::DeleteTopic { topic, .. } => vec![*topic],
+            Command::FinalizeLevel { .. } => return None,
+            _ => Vec::new(),
+        })
     }
 
     /// Returns the queue that a command would create.
@@ -27,7 +45,9 @@ impl State {
             Some(_) => Err(Refusal::QueueExists),
             None if self.queues.iter().len() >= QUEUES_MAX => Err(Refusal::QueueLimit),
             None => {
-                self.changed(Queue { name: new.name.clone(), id: new.id, ..Queue::default() }, new)
+                self.check_not_exchange(new)?;
+                let (name, holder) = (new.name.clone(), new.holder);
+                self.changed(Queue { name, id: new.id, holder, ..Queue::default() }, new)
             }
         }
     }
@@ -70,6 +90,7 @@ impl State {
     pub(super) fn delete_queue(&mut self, name: &str, id: QueueId) -> Outcome {
         if self.queues.get(name).is_some_and(|queue| queue.id == id) {
             Arc::make_mut(&mut self.queues).remove(name);
+            self.unbind_queue(name);
         }
         Outcome::QueueChanged { queue: id }
     }

@@ -34,11 +34,12 @@ struct NewGroup {
 impl Initializer {
     /// Processes this node's replicas once. Returns whether all of their groups are formed.
     pub(super) async fn run(&mut self, local: &LocalNode, placed: &[Placed]) -> bool {
-        let state = local.metadata().state().clone();
+        let find_unformed =
+            |id| local.metadata().state().partition(id).filter(|it| !it.formed).cloned();
         let (mut new, mut unformed) = (Vec::new(), 0);
-        self.possible_since.retain(|id, _| state.partition(*id).is_some_and(|p| !p.formed));
+        self.possible_since.retain(|id, _| find_unformed(*id).is_some());
         for placed in placed {
-            let Some(partition) = state.partition(placed.id).filter(|p| !p.formed) else {
+            let Some(partition) = &find_unformed(placed.id) else {
                 continue;
             };
             unformed += 1;
@@ -49,9 +50,8 @@ impl Initializer {
                 }
                 // Two nodes can do this at the same time, if one of them has a full disk or a slow
                 // link.
-                let created_at = state.topic_by_id(placed.id.topic).map(|topic| topic.created_at);
-                if let (Some(first), Some(created_at)) = (partition.replicas.first(), created_at) {
-                    handle.group.set_first_entry(first.node, created_at);
+                if let Some(first) = partition.replicas.first() {
+                    handle.group.set_first_entry(first.node, placed.topic.created_at);
                 }
             }
             new.push(NewGroup { id: placed.id, handle, voters: partition.replica_ids() });

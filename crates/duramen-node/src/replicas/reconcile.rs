@@ -42,13 +42,14 @@ type Applied = BTreeMap<TopicId, Arc<Topic>>;
 
 /// Never returns.
 pub(crate) async fn run(local: &LocalNode, services: &dyn Services) {
-    let mut changes = local.metadata().changes();
+    let mut changes = local.metadata().layout_changes();
     let (mut initializer, mut scan) = (initialize::Initializer::default(), Scan::default());
     let mut applied = Applied::new();
     loop {
         changes.borrow_and_update();
         local.follow_nodes();
         let settled = reconcile(local, services, &mut initializer, &mut applied).await;
+        local.pause_after_pass().await;
         loop {
             tokio::select! {
                 biased;
@@ -94,6 +95,16 @@ async fn reconcile(
 }
 
 impl LocalNode {
+    /// Limits the rate of work that visits all replicas.
+    pub(super) async fn pause_after_pass(&self) {
+        let replicas = u32::try_from(self.replicas.count()).unwrap_or(u32::MAX);
+        let pause = limits::PASS_PAUSE_PER_REPLICA * replicas;
+        // A timer cannot measure less.
+        if pause >= Duration::from_millis(1) {
+            tokio::time::sleep(pause).await;
+        }
+    }
+
     /// Returns all replicas that the metadata places on this node.
     fn placed(&self) -> Vec<Placed> {
         let node = self.host.identity().node;
@@ -191,12 +202,8 @@ async fn form(local: &LocalNode, placed: &[Placed]) -> bool {
     if !local.await_current_metadata().await {
         return false;
     }
-    let state = local.metadata().state().clone();
-    let is_unformed = |placed: &&Placed| {
-        let partition = state.partition(placed.id);
-        partition.and_then(|p| p.member(placed.replica)).is_some_and(|found| !found.formed)
-    };
-    let new: Vec<_> = placed.iter().filter(is_unformed).cloned().collect();
+    let is_unformed = |it: &&Placed| is_formed(local, it) == Some(false);
+    let new: Vec<_> = placed.iter().filter(|it| !it.formed).filter(is_unformed).cloned().collect();
     let count = new.len();
     let batch = count.div_ceil(limits::OPENED_IN_PARALLEL).clamp(1, limits::LOGS_CREATED_TOGETHER);
     let creating: Vec<_> = new.chunks(batch).map(|batch| create(local, batch)).collect();
@@ -246,13 +253,8 @@ pub(super) async fn mark(local: &LocalNode, marks: Vec<FormedMark>) -> bool {
 
 /// Opens replicas that are formed but not open, and reopens those that have stopped by themselves.
 async fn open_all(local: &LocalNode, services: &dyn Services, placed: &[Placed]) -> bool {
-    let state = local.metadata().state().clone();
-    let due = placed.iter().filter(|placed| {
-        let partition = state.partition(placed.id);
-        let formed = partition.and_then(|partition| partition.member(placed.replica));
-        formed.is_some_and(|replica| replica.formed)
-    });
-    let mut due: Vec<_> = due.filter(|placed| is_due(local, placed)).cloned().collect();
+    let due = placed.iter().filter(|it| is_due(local, it) && is_formed(local, it) == Some(true));
+    let mut due: Vec<_> = due.cloned().collect();
     let has_files = leave_without_files(local, &mut due);
     let replicas = local.replicas.count() + due.len();
     local.places.set_limit(files::connections_max(local.options.files_max, replicas)).await;
@@ -279,6 +281,11 @@ fn leave_without_files(local: &LocalNode, due: &mut Vec<Placed>) -> bool {
     }
     due.truncate(room);
     without == 0
+}
+
+/// Asks the current metadata. Returns `None` if it no longer has the replica.
+fn is_formed(local: &LocalNode, placed: &Placed) -> Option<bool> {
+    Some(local.metadata().state().partition(placed.id)?.member(placed.replica)?.formed)
 }
 
 fn is_due(local: &LocalNode, placed: &Placed) -> bool {

@@ -82,7 +82,7 @@ impl View {
 
 /// Never returns.
 pub(crate) async fn run(local: &LocalNode) {
-    let mut changes = local.metadata().changes();
+    let mut changes = local.metadata().layout_changes();
     // When each promoted replica started to lag.
     let mut waiting: BTreeMap<(TopicPartition, ReplicaId), Instant> = BTreeMap::new();
     let mut scan = Scan::default();
@@ -98,7 +98,10 @@ pub(crate) async fn run(local: &LocalNode) {
         let pause = if is_under_way { limits::REPLACE_INTERVAL } else { limits::REPLACE_POLL };
         tokio::select! {
             biased;
-            changed = changes.changed(), if is_idle => if changed.is_err() { return },
+            changed = changes.changed(), if is_idle => match changed {
+                Ok(()) => local.pause_after_pass().await,
+                Err(_) => return,
+            },
             () = tokio::time::sleep(pause) => {}
         }
     }
@@ -119,16 +122,17 @@ fn due(
     scan: &mut Scan,
     waiting: &mut BTreeMap<(TopicPartition, ReplicaId), Instant>,
 ) -> (Vec<Due>, bool) {
-    let state = local.metadata().state().clone();
+    let state = || local.metadata().state();
     let mut due = Vec::new();
     let mut is_under_way = false;
     let mut awaited = BTreeSet::new();
     let mut replicas = scan.next(local);
-    let changing = state.partitions().filter(|(_, partition)| partition.replacement.is_some());
-    replicas.extend(changing.filter_map(|(id, _)| Some((id, local.replicas.get(id)?))));
+    let changing: Vec<_> =
+        state().partitions().filter(|it| it.1.replacement.is_some()).map(|it| it.0).collect();
+    replicas.extend(changing.into_iter().filter_map(|id| Some((id, local.replicas.get(id)?))));
     for (id, handle) in replicas {
         let group = &handle.group;
-        let Some(partition) = state.partition(id) else { continue };
+        let Some(partition) = state().partition(id).cloned() else { continue };
         if (partition.replacement.is_none() && !group.has_learners())
             || group.serving_term().is_none()
         {
@@ -157,10 +161,10 @@ fn due(
             awaited.insert(key);
             view.has_waited = since.elapsed() >= limits::PROMOTE_WAIT;
         }
-        let step = next(partition, &view, &|replica| state.is_removed(replica));
+        let step = next(&partition, &view, &|replica| state().is_removed(replica));
         if step != Step::Nothing {
             let group = std::sync::Arc::clone(group);
-            due.push(Due { id, group, partition: partition.clone(), step });
+            due.push(Due { id, group, partition, step });
         }
     }
     waiting.retain(|key, _| awaited.contains(key));

@@ -9,7 +9,7 @@ pub struct MetadataCommand {
     pub version: u32,
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -63,6 +63,9 @@ pub mod metadata_command {
         /// The id of a node whose removal is cancelled.
         #[prost(uint64, tag = "22")]
         KeepNode(u64),
+        /// A `Change` of `duramen-topology`.
+        #[prost(bytes, tag = "23")]
+        ChangeTopology(::prost::bytes::Bytes),
     }
 }
 /// A queue, or a change of one.
@@ -86,6 +89,11 @@ pub struct MetadataQueue {
     pub dead_topic_owner: ::prost::bytes::Bytes,
     #[prost(bytes = "bytes", tag = "8")]
     pub dead_exchange_owner: ::prost::bytes::Bytes,
+    /// From level 9: the node that keeps the messages in its memory, or 0, and the connection there.
+    #[prost(uint64, tag = "9")]
+    pub holder_node: u64,
+    #[prost(fixed64, tag = "10")]
+    pub holder_connection: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueTopic {
@@ -363,7 +371,7 @@ pub struct MetadataOutcome {
     pub version: u32,
     #[prost(
         oneof = "metadata_outcome::Outcome",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub outcome: ::core::option::Option<metadata_outcome::Outcome>,
 }
@@ -407,6 +415,9 @@ pub mod metadata_outcome {
         /// Always true.
         #[prost(bool, tag = "15")]
         BalanceSet(bool),
+        /// Always true.
+        #[prost(bool, tag = "16")]
+        TopologyChanged(bool),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -441,6 +452,9 @@ pub struct MetadataRefusal {
     /// The reason for the code ACCESS: docs/internals/format/access.md.
     #[prost(bytes = "bytes", tag = "4")]
     pub access: ::prost::bytes::Bytes,
+    /// The reason for the code TOPOLOGY: a `TopologyError` of `duramen-topology`.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub topology: ::prost::bytes::Bytes,
 }
 /// The complete metadata at one log index.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -484,6 +498,9 @@ pub struct MetadataSnapshot {
     pub access: ::prost::bytes::Bytes,
     #[prost(bool, tag = "14")]
     pub balance_paused: bool,
+    /// A `Topology` of `duramen-topology`.
+    #[prost(bytes = "bytes", tag = "15")]
+    pub topology: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -545,6 +562,7 @@ pub enum MetadataRefusalCode {
     QueueLimit = 22,
     Access = 23,
     LabelLimit = 24,
+    Topology = 25,
 }
 impl MetadataRefusalCode {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -578,6 +596,7 @@ impl MetadataRefusalCode {
             Self::QueueLimit => "METADATA_REFUSAL_CODE_QUEUE_LIMIT",
             Self::Access => "METADATA_REFUSAL_CODE_ACCESS",
             Self::LabelLimit => "METADATA_REFUSAL_CODE_LABEL_LIMIT",
+            Self::Topology => "METADATA_REFUSAL_CODE_TOPOLOGY",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -612,6 +631,7 @@ impl MetadataRefusalCode {
             "METADATA_REFUSAL_CODE_QUEUE_LIMIT" => Some(Self::QueueLimit),
             "METADATA_REFUSAL_CODE_ACCESS" => Some(Self::Access),
             "METADATA_REFUSAL_CODE_LABEL_LIMIT" => Some(Self::LabelLimit),
+            "METADATA_REFUSAL_CODE_TOPOLOGY" => Some(Self::Topology),
             _ => None,
         }
     }

@@ -1545,6 +1545,20 @@ pub struct RestoreSecurityResponse {
     #[prost(bool, tag = "1")]
     pub conflict: bool,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExportTopologyRequest {
+    /// The last item of the previous page, or empty.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub after: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopologyItems {
+    /// Opaque. Empty after the last page.
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RestoreTopologyResponse {}
 /// Generated client implementations.
 pub mod backup_service_client {
     #![allow(
@@ -1805,6 +1819,55 @@ pub mod backup_service_client {
                 .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreSecurity"));
             crate::unary::call(&mut self.inner, req, path, codec).await
         }
+        /// Returns a page of the virtual hosts, exchanges and bindings of AMQP. It is empty below feature
+        /// level 9, where queues store them.
+        pub async fn export_topology(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExportTopologyRequest>,
+        ) -> std::result::Result<tonic::Response<super::TopologyItems>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/ExportTopology",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "ExportTopology"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
+        /// Adds items of ExportTopology. It replaces nothing, and skips a binding that lacks one of its ends.
+        /// A repeated call has no effect.
+        pub async fn restore_topology(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TopologyItems>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreTopologyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::unary::AnyCodec;
+            let path = http::uri::PathAndQuery::from_static(
+                "/duramen.v1.BackupService/RestoreTopology",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("duramen.v1.BackupService", "RestoreTopology"));
+            crate::unary::call(&mut self.inner, req, path, codec).await
+        }
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1964,6 +2027,10 @@ pub struct ReceiveRequest {
     pub preferred_topic: ::prost::alloc::string::String,
     #[prost(uint32, tag = "8")]
     pub preferred_partition: u32,
+    /// Workers with a lower priority get only the messages that this one cannot take. Any value but 0
+    /// needs feature level 9.
+    #[prost(sint32, tag = "9")]
+    pub worker_priority: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReceiveResponse {

@@ -1144,6 +1144,24 @@ pub mod backup_service_server {
             tonic::Response<crate::v1::RestoreSecurityResponse>,
             tonic::Status,
         >;
+        /// Returns a page of the virtual hosts, exchanges and bindings of AMQP. It is empty below feature
+        /// level 9, where queues store them.
+        async fn export_topology(
+            &self,
+            request: tonic::Request<crate::v1::ExportTopologyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::TopologyItems>,
+            tonic::Status,
+        >;
+        /// Adds items of ExportTopology. It replaces nothing, and skips a binding that lacks one of its ends.
+        /// A repeated call has no effect.
+        async fn restore_topology(
+            &self,
+            request: tonic::Request<crate::v1::TopologyItems>,
+        ) -> std::result::Result<
+            tonic::Response<crate::v1::RestoreTopologyResponse>,
+            tonic::Status,
+        >;
     }
     #[derive(Debug)]
     pub struct BackupServiceServer<T> {
@@ -1524,6 +1542,97 @@ pub mod backup_service_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RestoreSecuritySvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.BackupService/ExportTopology" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExportTopologySvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::UnaryService<crate::v1::ExportTopologyRequest>
+                    for ExportTopologySvc<T> {
+                        type Response = crate::v1::TopologyItems;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::ExportTopologyRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::export_topology(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExportTopologySvc(inner);
+                        let codec = crate::unary::AnyCodec;
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(crate::unary::handler(method), req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/duramen.v1.BackupService/RestoreTopology" => {
+                    #[allow(non_camel_case_types)]
+                    struct RestoreTopologySvc<T: BackupService>(pub Arc<T>);
+                    impl<
+                        T: BackupService,
+                    > tonic::server::UnaryService<crate::v1::TopologyItems>
+                    for RestoreTopologySvc<T> {
+                        type Response = crate::v1::RestoreTopologyResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<crate::v1::TopologyItems>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as BackupService>::restore_topology(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RestoreTopologySvc(inner);
                         let codec = crate::unary::AnyCodec;
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
