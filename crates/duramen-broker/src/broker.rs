@@ -18,6 +18,7 @@ use crate::admin::Admin;
 use crate::backup::Backup;
 use crate::dispatch::Dispatch;
 use crate::error::BrokerError;
+use crate::exchanges::Exchanges;
 use crate::features::Features;
 use crate::groups::Groups;
 use crate::housekeeping::Housekeeping;
@@ -111,6 +112,12 @@ impl Broker {
     #[must_use]
     pub fn admin(&self) -> &Admin {
         &self.features.admin
+    }
+
+    /// The virtual hosts, exchanges and bindings of AMQP.
+    #[must_use]
+    pub fn exchanges(&self) -> &Exchanges {
+        &self.features.exchanges
     }
 
     /// What listeners need to keep their own state.

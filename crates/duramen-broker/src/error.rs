@@ -224,6 +224,9 @@ pub enum BrokerError {
         "the disk is nearly full: free space, lower retention.ms or retention.bytes, or add disks"
     )]
     DiskFull,
+    /// A queue of the topic accepts no more messages.
+    #[error("a queue is full: let its workers catch up, or raise its limit")]
+    QueueFull,
     /// The local replica is damaged or lost.
     #[error("the local replica is not available: {reason}")]
     CorruptReplica {
@@ -331,6 +334,7 @@ impl BrokerError {
             | Self::Overloaded
             | Self::TooManyConnections { .. }
             | Self::Throttled(_)
+            | Self::QueueFull
             | Self::DiskFull => ErrorKind::Retry,
             Self::TopicReplaced { .. }
             | Self::LeaderEpoch { .. }
@@ -376,6 +380,7 @@ impl BrokerError {
             Self::Starting { .. }
             | Self::NoLeader
             | Self::Restoring
+            | Self::QueueFull
             | Self::StreamReplaced
             | Self::MetadataUnavailable { .. } => limits::NO_LEADER_RETRY,
             Self::Throttled(delay) => *delay,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::access::gate::Gate;
 use crate::admin::Admin;
 use crate::backup::Backup;
+use crate::exchanges::Exchanges;
 use crate::groups::Groups;
 use crate::housekeeping::Housekeeping;
 use crate::log::Log;
@@ -24,6 +25,7 @@ pub(crate) struct Features {
     pub(crate) users: Arc<Users>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) queues: Queues,
+    pub(crate) exchanges: Exchanges,
     pub(crate) transactions: Transactions,
     pub(crate) schemas: Schemas,
     pub(crate) backup: Backup,
@@ -47,6 +49,7 @@ impl Features {
             retention: Retention::new(queues.clone(), options.compaction_bytes_per_second),
             admin: Admin::new(gate(), Arc::clone(&log)),
             housekeeping: Housekeeping::new(gate()),
+            exchanges: Exchanges::new(gate()),
             log,
             topics,
             users,

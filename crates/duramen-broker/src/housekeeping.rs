@@ -1,14 +1,16 @@
 //! Calls for listeners that keep their own state in the metadata and clean it up themselves.
 
+pub(crate) mod amqp;
 pub(crate) mod relay;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use duramen_auth::Owner;
 use duramen_boxed::boxed;
 use duramen_node::find_fresh;
-use duramen_types::NodeId;
+use duramen_types::{FeatureLevel, NodeId};
 
+use self::amqp::AmqpListener;
 use self::relay::Relay;
 use crate::access::authorize::Caller;
 use crate::access::gate::Gate;
@@ -22,11 +24,12 @@ use crate::forward::send::await_applied;
 pub struct Housekeeping {
     gate: Arc<Gate>,
     relay: OnceLock<Arc<dyn Relay>>,
+    amqp: OnceLock<Weak<dyn AmqpListener>>,
 }
 
 impl Housekeeping {
     pub(crate) const fn new(gate: Arc<Gate>) -> Self {
-        Self { gate, relay: OnceLock::new() }
+        Self { gate, relay: OnceLock::new(), amqp: OnceLock::new() }
     }
 
     /// Returns the id of this node.
@@ -46,6 +49,12 @@ impl Housekeeping {
     #[must_use]
     pub fn owner_session(&self, owner: &Owner) -> Session {
         self.gate.session(Caller::of_owner(owner))
+    }
+
+    /// Returns the cluster's feature level as this node knows it.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        self.gate.local().map_or(FeatureLevel::BASE, |local| local.metadata().level())
     }
 
     /// Whether a node is this one, or has a working connection to it.

@@ -3,19 +3,15 @@
 //! Every listener can write labels. A label that routes messages or lets a node delete a topic
 //! therefore needs the same permission as the AMQP method that has this effect.
 
-use duramen_metadata::{Queue, Settings, Topic};
+use duramen_metadata::{Queue, Settings, Topic, is_topic_name};
+use duramen_topology::labels::{ALTERNATE, BINDING};
+use duramen_topology::names::{self, EXCHANGE_PREFIX};
 use percent_encoding::percent_decode_str;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::access::authorize::{Caller, Operation, Resource, ResourceKind};
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
-
-/// Of an exchange: the exchange for the messages that no binding matches.
-pub const ALTERNATE: &str = "label.amqp.alternate-exchange";
-
-/// Of an exchange, followed by a hash: one binding. The second word of the value is the
-/// percent-encoded name of the destination.
-pub const BINDING: &str = "label.amqp.to.";
 
 /// Of a topic: its queue is temporary or being deleted, so a node may delete it in its own name.
 pub const TEMPORARY: &str = "label.amqp.temporary";
@@ -60,7 +56,8 @@ pub(crate) fn authorize_routes(
     Ok(())
 }
 
-fn authorize_destination(
+/// Authorizes a route to the queue with a name, or to the exchange that has its permissions.
+pub(crate) fn authorize_destination(
     local: &ServingNode,
     caller: &Caller,
     name: &str,
@@ -69,7 +66,9 @@ fn authorize_destination(
     match name.strip_prefix(EXCHANGE_PREFIX) {
         None => guard.authorize_quietly(caller, Operation::Read, queue),
         // The default exchange leads to every queue.
-        Some("") => guard.authorize_prefix(caller, Operation::Write, ResourceKind::Topic, ""),
+        Some(host) if names::local(host).is_empty() => {
+            guard.authorize_prefix(caller, Operation::Write, ResourceKind::Topic, host)
+        }
         Some(_) => guard.authorize_quietly(caller, Operation::Describe, queue),
     }
 }
@@ -114,9 +113,17 @@ pub(crate) fn authorize_topic_labels(
     local.guard.authorize_quietly(caller, Operation::Delete, Resource::Topic(name))
 }
 
-/// The start of the name of a queue that only stores an AMQP exchange. The listeners for other queue
-/// systems neither list nor delete such a queue.
-pub const EXCHANGE_PREFIX: &str = "amqp.exchange.";
+/// Returns the topic with the messages of an AMQP queue. Its name starts like that of the queue, so
+/// that a permission for a prefix covers both. Below feature level 9, priorities need several levels.
+#[must_use]
+pub fn topic_name(queue: &str, level: usize) -> String {
+    if level == 0 && is_topic_name(queue) {
+        return queue.to_owned();
+    }
+    let allowed = |it: char| if it.is_ascii_alphanumeric() || ".-".contains(it) { it } else { '_' };
+    let start: String = queue.chars().take(200).map(allowed).collect();
+    format!("{start}.{level}.{:016x}", xxh3_64(queue.as_bytes()))
+}
 
 /// Returns whether a topic was created for a queue of this name.
 pub(crate) fn is_topic_of(topic: &Topic, queue: &str) -> bool {

@@ -9,6 +9,7 @@ mod compute;
 mod deletion;
 mod dispatch;
 mod error;
+mod exchanges;
 mod faults;
 mod features;
 mod forward;
@@ -55,23 +56,27 @@ pub use duramen_node::{
 pub use duramen_proto::v1::ErrorCode;
 pub use duramen_raft::{ProducerState, read_journal};
 pub use duramen_record::PlainRecord;
+pub use duramen_topology::names::EXCHANGE_PREFIX;
 pub use error::BrokerError;
+pub use exchanges::Exchanges;
 pub use faults::{Call, CallFaults, Cut, FetchFault, ProduceFault};
-pub use forward::values::{Fetched, ListedTransaction, Membership, Position, Produced, Stability};
+pub use forward::values::{
+    Consumers, Fetched, ListedTransaction, Membership, Position, Produced, Stability,
+};
 pub use groups::{
     Assignment, Beat, ClassicDescription, ConsumerAnswer, ConsumerDescription, ConsumerHeartbeat,
     ConsumerState, Coordinator, Done, Granted, GroupDescription, GroupList, GroupPartition,
     GroupSession, Groups, JoinRequest, Lag, ListedGroup, MemberAction, MemberDescription,
 };
 pub use housekeeping::Housekeeping;
+pub use housekeeping::amqp::{AmqpListener, ManagementRequest};
 pub use housekeeping::relay::Relay;
-pub use labels::EXCHANGE_PREFIX;
 pub use log::Log;
 pub use log::calls::OffsetReader;
 pub use log::fetch::{FetchLimits, Isolation, ListedOffset, PartitionName, Reader};
 pub use log::fetch_many::FetchTarget;
 pub use log::produce::{ProducePayload, ProduceRequest, Queued};
-pub use log::publish::Published;
+pub use log::publish::{OnBlocked, Published};
 pub use log::record::PlainRecords;
 pub use log::traffic::Traffic;
 pub use options::{GroupOptions, StartOptions};

@@ -3,12 +3,15 @@
 
 mod actor;
 mod admin;
+mod admitted;
 mod background;
+mod consumers;
 mod format;
 mod inspect;
 mod jobs;
 mod leader;
 mod lease;
+mod memory;
 mod outputs;
 pub(crate) mod own_topic;
 pub(crate) mod owners;
@@ -22,6 +25,7 @@ mod view;
 
 use std::sync::Arc;
 
+use self::memory::InMemory;
 use self::shared::NodeQueues;
 use crate::access::gate::Gate;
 use crate::compute::ComputeSlots;
@@ -46,6 +50,7 @@ pub struct Queues {
     log: Arc<Log>,
     topics: Arc<Topics>,
     shared: Arc<NodeQueues>,
+    in_memory: Arc<InMemory>,
     /// Limits how many dispatchers read and decompress at the same time.
     rounds: Arc<ComputeSlots>,
 }
@@ -53,6 +58,13 @@ pub struct Queues {
 impl Queues {
     pub(crate) fn new(gate: Arc<Gate>, log: Arc<Log>, topics: Arc<Topics>) -> Self {
         let rounds = ComputeSlots::new(gate.env.tasks.clone(), limits::ROUNDS_IN_PARALLEL);
-        Self { gate, log, topics, shared: Arc::default(), rounds: Arc::new(rounds) }
+        Self {
+            gate,
+            log,
+            topics,
+            shared: Arc::default(),
+            in_memory: Arc::default(),
+            rounds: Arc::new(rounds),
+        }
     }
 }

@@ -51,13 +51,21 @@ pub struct Queue {
     name: Arc<str>,
     /// The default name of the worker in [`receive`](Self::receive).
     worker: Arc<str>,
+    worker_priority: i32,
     routes: Arc<Mutex<call::Routes>>,
 }
 
 impl Queue {
     pub(crate) fn new(cluster: Arc<Cluster>, name: &str) -> Self {
         let worker = worker_name(&cluster).into();
-        Self { cluster, name: name.into(), worker, routes: Arc::default() }
+        Self { cluster, name: name.into(), worker, worker_priority: 0, routes: Arc::default() }
+    }
+
+    /// Sets the priority with which this handle receives; the default is 0. While it waits for
+    /// messages, workers with a lower one get only those that it cannot take. Needs feature level 9.
+    #[must_use]
+    pub fn with_worker_priority(self, worker_priority: i32) -> Self {
+        Self { worker_priority, ..self }
     }
 
     /// The queue's name.

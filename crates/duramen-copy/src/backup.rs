@@ -12,6 +12,7 @@ mod restore;
 mod save;
 mod security;
 mod selection;
+mod topology;
 mod transactions;
 
 use std::num::{NonZeroU32, NonZeroUsize};

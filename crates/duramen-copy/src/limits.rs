@@ -56,3 +56,6 @@ pub(crate) const BACKUP_FILE_BYTES_MAX: u64 = 80 << 20;
 
 /// Size of a backup's manifest. It has room for the names of six million files, or 48 TB.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 512 << 20;
+
+/// Exchanges or bindings in one call of a restore. The largest ones fit a small request.
+pub(crate) const RESTORED_TOPOLOGY_ITEMS: usize = 15;

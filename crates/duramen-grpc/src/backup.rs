@@ -152,6 +152,24 @@ impl BackupService for BackupApi {
         }))
     }
 
+    async fn export_topology(
+        &self,
+        request: Request<v1::ExportTopologyRequest>,
+    ) -> Reply<v1::TopologyItems> {
+        let (session, request) = split(request);
+        let page = self.broker.exchanges().export(&session, &request.after).await;
+        answered(page.map(|items| v1::TopologyItems { items }))
+    }
+
+    async fn restore_topology(
+        &self,
+        request: Request<v1::TopologyItems>,
+    ) -> Reply<v1::RestoreTopologyResponse> {
+        let (session, request) = split(request);
+        let restored = self.broker.exchanges().restore(&session, &request.items).await;
+        answered(restored.map(|()| v1::RestoreTopologyResponse {}))
+    }
+
     async fn restore_security(
         &self,
         request: Request<v1::RestoreSecurityRequest>,

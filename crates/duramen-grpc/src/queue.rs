@@ -7,7 +7,7 @@ pub(crate) mod work;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use duramen_broker::{Broker, EXCHANGE_PREFIX};
+use duramen_broker::Broker;
 use duramen_net::Account;
 use duramen_net::grpc::{Direct, respond};
 use duramen_proto::v1;
@@ -100,8 +100,8 @@ impl QueueService for QueueApi {
 
     async fn create_queue(&self, request: Request<v1::ChangeQueueRequest>) -> Reply<v1::Queue> {
         let (session, request) = split(request);
-        // A restore creates the queues that store AMQP exchanges.
-        if request.topics.is_empty() && !request.queue.starts_with(EXCHANGE_PREFIX) {
+
+        if request.topics.is_empty() {
             return answered(Err(invalid("topics", "must contain at least one topic")));
         }
         if !request.remove_topics.is_empty() {

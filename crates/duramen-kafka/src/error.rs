@@ -149,6 +149,7 @@ pub(crate) const fn partition_code(error: &BrokerError) -> i16 {
         | BrokerError::Deadline(_)
         | BrokerError::Overloaded
         | BrokerError::Throttled(_)
+        | BrokerError::QueueFull
         | BrokerError::TooManyProducers => code::REQUEST_TIMED_OUT,
         BrokerError::DiskFull
         | BrokerError::CorruptReplica { .. }

@@ -83,6 +83,7 @@ fn code(error: &BrokerError) -> Code {
         BrokerError::Overloaded
         | BrokerError::Throttled(_)
         | BrokerError::DiskFull
+        | BrokerError::QueueFull
         | BrokerError::TooManyProducers
         | BrokerError::TooManyConnections { .. } => Code::ResourceExhausted,
         _ => match error.kind() {

@@ -58,7 +58,7 @@ pub(crate) async fn lease(
         wait,
         lease,
     };
-    let request = ReceiveRequest { take, preferred: None, partitions: None };
+    let request = ReceiveRequest::from(take);
     Ok(call.broker().queues().receive(&call.session, queue, &request, &call.account).await?)
 }
 

@@ -256,7 +256,7 @@ impl Mover {
             wait: PAUSE,
             lease: Some(limits::MOVE_SILENCE_MAX),
         };
-        let request = ReceiveRequest { take, preferred: None, partitions: None };
+        let request = ReceiveRequest::from(take);
         // A move counts as written, not as read.
         Ok(broker.queues().receive(&session.self_metered(), &self.name, &request, account).await?)
     }

@@ -45,7 +45,7 @@ async fn receive(node: &Node, session: &Session) -> Result<Option<Received>, Bro
     let wait = Duration::from_secs(20);
     let take =
         Take { worker: String::new(), messages_max: 1, bytes_max: 1 << 20, wait, lease: None };
-    let request = ReceiveRequest { take, preferred: None, partitions: None };
+    let request = ReceiveRequest::from(take);
     let account = Account::open(node.broker.client_memory());
     node.broker.queues().receive(session, QUEUE, &request, &account).await
 }

@@ -37,6 +37,10 @@ impl Dispatch {
                 let handle = local.replicas.get(id).filter(|it| it.group.replica() == replica);
                 Ok(Answer::CleanOffset(handle.map_or(Offset::ZERO, |it| it.group.clean_offset())))
             }
+            PeerCall::Memory(call) => Ok(features.queues.execute_in_memory(local, *call).await?),
+            PeerCall::Consumers(queues) => {
+                Ok(Answer::Consumers(features.housekeeping.own_consumers(&queues)))
+            }
             PeerCall::Relay(origin, question) => {
                 features.housekeeping.answer_relayed(Caller::from(*origin), question).await
             }
@@ -50,7 +54,7 @@ impl Dispatch {
         id: TopicPartition,
         call: LeaderCall,
     ) -> Result<Answer, BrokerError> {
-        if call.wait() > limits::WAIT_SLICE {
+        if call.wait() > limits::LONG_WAIT {
             return Err(BrokerError::invalid("wait", "is too long"));
         }
         let local = &self.local;
@@ -63,6 +67,7 @@ impl Dispatch {
             LeaderCall::Produce(batches) => {
                 log.append(local, id, batches).await.map(Answer::Produced)
             }
+            LeaderCall::Offer(batches) => log.offer_here(local, id, batches).await,
             LeaderCall::Locate(position, wait) => log.locate_here(local, id, position, wait).await,
             LeaderCall::Fetch(offset, bytes_max) => {
                 log.fetch_here(local, id, offset, bytes_max).await

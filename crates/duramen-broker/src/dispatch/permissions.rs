@@ -16,7 +16,9 @@ pub(super) async fn authorize(
     call: &LeaderCall,
 ) -> Result<(), BrokerError> {
     match call {
-        LeaderCall::Produce(_) => local.authorize_topic(caller, Operation::Write, "", id.topic),
+        LeaderCall::Produce(_) | LeaderCall::Offer(_) => {
+            local.authorize_topic(caller, Operation::Write, "", id.topic)
+        }
         LeaderCall::Locate(..) | LeaderCall::Fetch(..) => {
             local.authorize_topic(caller, Operation::Read, "", id.topic)
         }

@@ -66,6 +66,7 @@ impl BrokerError {
             | Self::TooManyConnections { .. }
             | Self::Throttled(_) => ErrorCode::Overloaded,
             Self::DiskFull => ErrorCode::DiskFull,
+            Self::QueueFull => ErrorCode::Overloaded,
             Self::CorruptReplica { .. } => ErrorCode::CorruptReplica,
             Self::Storage { .. } | Self::UnexpectedAnswer => ErrorCode::Storage,
             Self::Plan(plan) => plan_code(plan),
@@ -193,6 +194,7 @@ const fn refusal_code(refusal: &Refusal) -> ErrorCode {
         | Refusal::ReplacementPromoting
         | Refusal::QueueLimit
         | Refusal::LabelLimit
+        | Refusal::Topology(_)
         | Refusal::LastNode => ErrorCode::InvalidRequest,
     }
 }

@@ -8,16 +8,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_node::with_causes;
 use duramen_queue::{Call, Event, Explanation, QueueError, Reply, WorkerReply};
+use duramen_record::PlainRecord;
 use duramen_schema::{Change, Outcome, RegistryError};
 use duramen_transaction::TransactionError;
 use duramen_types::{
-    ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, ReplicaId, Sequence,
-    TopicId, TopicPartition,
+    ErrorKind, LedgerId, MetadataIndex, NodeId, Offset, ProducerEpoch, QueueId, ReplicaId,
+    Sequence, TopicId, TopicPartition,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::values::{Fetched, ListedTransaction, Position, Produced, TransactionCall};
+use super::values::{Consumers, Fetched, ListedTransaction, Position, Produced, TransactionCall};
 use crate::access::authorize::{Operation, Origin, ResourceKind};
 use crate::error::BrokerError;
 
@@ -36,6 +37,36 @@ pub(crate) enum PeerCall {
     CleanOffset(TopicPartition, ReplicaId),
     /// A question of a listener for the same listener on the called node. Needs feature level 6.
     Relay(Box<Origin>, Bytes),
+    /// A call for a queue in the called node's memory. Needs feature level 9.
+    Memory(Box<MemoryCall>),
+    /// Counts the called node's AMQP consumers of some queues. Needs feature level 9.
+    Consumers(Vec<QueueId>),
+}
+
+/// A call for a queue in memory. The calling node has authorized it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct MemoryCall {
+    pub(crate) name: String,
+    pub(crate) id: QueueId,
+    /// The queue exists at this index.
+    pub(crate) index: MetadataIndex,
+    pub(crate) action: MemoryAction,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum MemoryAction {
+    Call(Call),
+    /// Adds all records or none. The random number identifies a retry.
+    Append(u64, Vec<PlainRecord>),
+}
+
+impl MemoryAction {
+    pub(crate) const fn wait(&self) -> Duration {
+        match self {
+            Self::Call(call) => call.wait(),
+            Self::Append(..) => Duration::ZERO,
+        }
+    }
 }
 
 /// A call that only the leader of a partition can execute. The caller has authorized it.
@@ -55,6 +86,8 @@ pub(crate) enum LeaderCall {
     Transaction(Box<TransactionCall>),
     /// Changes the schema registry. Needs feature level 5.
     Schemas(Box<Change>),
+    /// Like `Produce`, unless a queue of the partition is full. Needs feature level 9.
+    Offer(Bytes),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,6 +108,7 @@ pub(crate) enum Answer {
     CleanOffset(Offset),
     Schemas(Result<Outcome, RegistryError>),
     Relayed(Bytes),
+    Consumers(Vec<Consumers>),
 }
 
 /// The errors that the calling node tells apart.
@@ -106,12 +140,14 @@ pub(crate) enum Failure {
     /// Only for [`PeerCall::LeaderFor`].
     Unauthenticated,
     Transaction(TransactionError),
+    /// Only for calls of feature level 9.
+    QueueFull,
 }
 
 impl LeaderCall {
     /// Whether the call may be sent again if its outcome is unknown.
     pub(crate) const fn is_repeatable(&self) -> bool {
-        !matches!(self, Self::Produce(_) | Self::Schemas(_))
+        !matches!(self, Self::Produce(_) | Self::Offer(_) | Self::Schemas(_))
     }
 
     /// How long the leader may wait for records or messages.
@@ -121,6 +157,7 @@ impl LeaderCall {
             Self::Locate(_, wait) => *wait,
             Self::History(..)
             | Self::Produce(_)
+            | Self::Offer(_)
             | Self::Fetch(..)
             | Self::Transaction(_)
             | Self::Schemas(_) => Duration::ZERO,
@@ -139,6 +176,7 @@ impl From<BrokerError> for Failure {
             BrokerError::UnknownOutcome => Self::UnknownOutcome,
             BrokerError::Overloaded => Self::Overloaded,
             BrokerError::DiskFull => Self::DiskFull,
+            BrokerError::QueueFull => Self::QueueFull,
             BrokerError::OutOfOrderSequence { found, expected } => {
                 Self::OutOfOrderSequence { found, expected }
             }
@@ -171,6 +209,7 @@ impl From<Failure> for BrokerError {
             Failure::UnknownOutcome => Self::UnknownOutcome,
             Failure::Overloaded => Self::Overloaded,
             Failure::DiskFull => Self::DiskFull,
+            Failure::QueueFull => Self::QueueFull,
             Failure::OutOfOrderSequence { found, expected } => {
                 Self::OutOfOrderSequence { found, expected }
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use duramen_boxed::boxed;
-use duramen_node::{Unanswered, choose_node, forward, note_leader};
+use duramen_node::{Unanswered, choose_node, forward, note_leader, wait_formed};
 use duramen_types::{FeatureLevel, MetadataIndex, NodeId, TopicPartition};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -51,7 +51,12 @@ pub(crate) async fn route<F: Future<Output = Result<Answer, BrokerError>>>(
         if Instant::now() >= deadline {
             return Err(error);
         }
-        sleep(limits::FORWARD_RETRY).await;
+        let is_new = local.metadata().state().partition(id).is_some_and(|it| !it.formed);
+        tokio::select! {
+            biased;
+            _ = wait_formed(local, id.topic, MetadataIndex::ZERO), if is_new => {}
+            () = sleep(limits::FORWARD_RETRY) => {}
+        }
     }
 }
 
@@ -81,7 +86,9 @@ pub(crate) async fn send(
 ) -> Result<Answer, Failure> {
     let wait = match &call {
         PeerCall::Leader(_, call) | PeerCall::LeaderFor(_, call, _) => call.wait(),
-        PeerCall::WorkerReplies(_)
+        PeerCall::Memory(call) => call.action.wait(),
+        PeerCall::Consumers(_)
+        | PeerCall::WorkerReplies(_)
         | PeerCall::TopicReplies(..)
         | PeerCall::AwaitApplied(_)
         | PeerCall::Relay(..)

@@ -127,3 +127,19 @@ pub struct ListedTransaction {
     /// The number of its partitions, including shards of groups.
     pub participants: u32,
 }
+
+/// The AMQP consumers of a queue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Consumers {
+    /// Their number.
+    pub all: u32,
+    /// The number of those that exclude all others.
+    pub exclusive: u32,
+}
+
+impl std::ops::AddAssign for Consumers {
+    fn add_assign(&mut self, more: Self) {
+        self.all = self.all.saturating_add(more.all);
+        self.exclusive = self.exclusive.saturating_add(more.exclusive);
+    }
+}

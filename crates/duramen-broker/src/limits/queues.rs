@@ -17,3 +17,15 @@ pub const REPORTED_DEAD_LETTER_SETTINGS: usize = 1_000;
 /// Copies of dead letters continue until their sponsor is this far beyond its quota. Calls may cause
 /// a shorter debt, so a busy producer cannot hold up its own dead letters for good.
 pub const COPY_DEBT: Duration = Duration::from_secs(1);
+
+/// How long a consumer's call waits at a leader. Thousands of idle queues then cause few calls.
+pub const LONG_WAIT: Duration = Duration::from_secs(30);
+
+/// How long a worker keeps its share in one of several partitions. It may take from another one.
+pub const SHORT_RETURN: Duration = Duration::from_millis(50);
+
+/// Appends that a queue in memory remembers, to recognize a retry after a lost answer.
+pub const REMEMBERED_APPENDS: usize = 1_024;
+
+/// Size of a page of the exported topology.
+pub const TOPOLOGY_PAGE_BYTES: usize = 256 << 10;

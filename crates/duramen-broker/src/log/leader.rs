@@ -6,10 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use duramen_boxed::boxed;
 use duramen_net::{Account, ClientMemory};
+use duramen_queue::keys::rejects_overflow;
 use duramen_types::{Offset, TopicPartition};
 
 use super::Log;
 use super::fetch::{FetchLimits, Reader};
+use super::partition::WriteQueue;
 use crate::access::authorize::Caller;
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
@@ -33,6 +35,44 @@ impl Log {
             Answer::Produced(produced) => Ok(produced),
             _ => Err(BrokerError::UnexpectedAnswer),
         }
+    }
+
+    /// Like [`Self::produce_at_leader`], but a full queue of the partition rejects the batches.
+    pub(crate) async fn offer_at_leader(
+        &self,
+        local: &ServingNode,
+        caller: &Caller,
+        id: TopicPartition,
+        batches: Bytes,
+    ) -> Result<Produced, BrokerError> {
+        let is_limited = local
+            .metadata()
+            .state()
+            .queues()
+            .of_topic(id.topic)
+            .any(|(_, it)| rejects_overflow(&it.settings));
+        if !is_limited {
+            return self.produce_at_leader(local, Some(caller), id, batches).await;
+        }
+        let here = || self.offer_here(local, id, batches.clone());
+        let call = LeaderCall::Offer(batches.clone());
+        match route(local, Some(caller), id, &call, limits::LEADER_WAIT, here).await? {
+            Answer::Produced(produced) => Ok(produced),
+            _ => Err(BrokerError::UnexpectedAnswer),
+        }
+    }
+
+    /// Executes [`LeaderCall::Offer`].
+    #[boxed]
+    pub(crate) async fn offer_here(
+        &self,
+        local: &ServingNode,
+        id: TopicPartition,
+        batches: Bytes,
+    ) -> Result<Answer, BrokerError> {
+        let handle = local.led(&local.find_by_id(id)?)?;
+        WriteQueue::of(&handle).check_queues()?;
+        self.append(local, id, batches).await.map(Answer::Produced)
     }
 
     /// Finds the offset of a position at the leader, and waits up to `wait` for a record there.

@@ -5,7 +5,7 @@ mod actor;
 mod gathering;
 mod overlay;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -111,13 +111,24 @@ pub(crate) struct WriteQueue {
     bytes: Arc<QueuedBytes>,
     node_entries: Arc<Semaphore>,
     pub(crate) traffic: TrafficCounters,
+    /// Whether a queue that reads the partition rejects producers.
+    pub(crate) is_queue_full: Arc<AtomicBool>,
 }
 
 impl WriteQueue {
+    pub(crate) fn check_queues(&self) -> Result<(), BrokerError> {
+        if self.is_queue_full.load(Ordering::Relaxed) {
+            Err(BrokerError::QueueFull)
+        } else {
+            Ok(())
+        }
+    }
+
     pub(crate) fn new(env: &Env, group: Arc<RaftGroup>, writes: &NodeWrites) -> Self {
         let (partition, node) = (AtomicUsize::new(0), Arc::clone(&writes.bytes));
         Self {
             group,
+            is_queue_full: Arc::default(),
             actor: OnceLock::new(),
             tasks: env.tasks.clone(),
             bytes: Arc::new(QueuedBytes { partition, node }),

@@ -149,6 +149,9 @@ impl Log {
         if !local.host.may_lead_records(&handle.group) {
             return Err(BrokerError::DiskFull);
         }
+        if source == Source::Client {
+            WriteQueue::of(&handle).check_queues()?;
+        }
         // Check for room first, so that rejected requests are not validated.
         if !WriteQueue::of(&handle).has_room(batches.len(), refused_for) {
             return Err(BrokerError::Overloaded);

@@ -39,6 +39,9 @@ pub struct Published {
     pub append_time: Timestamp,
 }
 
+/// Is called each time that records wait for space on a disk or in memory.
+pub type OnBlocked<'a> = &'a (dyn Fn() + Sync);
+
 impl Log {
     /// Stores records in a topic, and returns their positions in the order of the records.
     ///
@@ -53,6 +56,17 @@ impl Log {
         session: &Session,
         topic: &str,
         records: Vec<PlainRecord>,
+    ) -> Result<Vec<Published>, BrokerError> {
+        self.publish_with(session, topic, records, None).await
+    }
+
+    /// With `admitted`, the caller has checked the lengths of queues, and waits while a disk is full.
+    pub(crate) async fn publish_with(
+        &self,
+        session: &Session,
+        topic: &str,
+        records: Vec<PlainRecord>,
+        admitted: Option<OnBlocked<'_>>,
     ) -> Result<Vec<Published>, BrokerError> {
         session.admit_write(|| records.iter().map(PlainRecord::memory_bytes).sum()).await?;
         let topic = self.gate.open_topic(session, Operation::Write, topic).await?;
@@ -70,7 +84,8 @@ impl Log {
             part.1.push(record);
         }
         let deadline = Instant::now() + limits::PRODUCE_TIMEOUT_DEFAULT;
-        let call = Publication { log: self, local, caller: session, topic: &topic, deadline };
+        let call =
+            Publication { log: self, local, caller: session, topic: &topic, deadline, admitted };
         let stored = in_parallel(parts.iter().map(|(id, part)| call.store(*id, &part.1))).await;
         let mut all = Vec::new();
         for ((indexes, _), positions) in parts.values().zip(stored) {
@@ -113,6 +128,7 @@ struct Publication<'a> {
     caller: &'a Caller,
     topic: &'a Topic,
     deadline: Instant,
+    admitted: Option<OnBlocked<'a>>,
 }
 
 impl Publication<'_> {
@@ -152,21 +168,30 @@ impl Publication<'_> {
     async fn send(&self, id: TopicPartition, batch: Bytes) -> Result<Produced, BrokerError> {
         let mut may_be_stored = false;
         loop {
-            let sending =
-                self.log.produce_at_leader(self.local, Some(self.caller), id, batch.clone());
+            let Self { log, local, caller, admitted, .. } = *self;
+            let sending = async {
+                match admitted {
+                    Some(_) => log.produce_at_leader(local, Some(caller), id, batch.clone()).await,
+                    None => log.offer_at_leader(local, caller, id, batch.clone()).await,
+                }
+            };
             let error = match tokio::time::timeout_at(self.deadline, sending).await {
                 Ok(Ok(produced)) => return Ok(produced),
                 Ok(Err(error)) => error,
                 Err(_) => BrokerError::UnknownOutcome,
             };
             may_be_stored |= matches!(error, BrokerError::UnknownOutcome);
-            let is_temporary = matches!(
-                error,
-                BrokerError::UnknownOutcome
-                    | BrokerError::NoLeader
-                    | BrokerError::NotLeader { .. }
-                    | BrokerError::Overloaded
-            );
+            let blocked = admitted
+                .filter(|_| matches!(error, BrokerError::DiskFull))
+                .inspect(|notify| notify());
+            let is_temporary = blocked.is_some()
+                || matches!(
+                    error,
+                    BrokerError::UnknownOutcome
+                        | BrokerError::NoLeader
+                        | BrokerError::NotLeader { .. }
+                        | BrokerError::Overloaded
+                );
             let pause = error.retry_after().max(limits::FORWARD_RETRY);
             if !is_temporary || Instant::now() + pause >= self.deadline {
                 return Err(if may_be_stored { BrokerError::UnknownOutcome } else { error });

@@ -4,6 +4,7 @@
 //! Nothing that a round decides leaves the node before its entry is committed.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -26,6 +27,7 @@ use super::view::{Parsed, View};
 use crate::access::authorize::Caller;
 use crate::access::serving_node::ServingNode;
 use crate::error::BrokerError;
+use crate::log::partition::WriteQueue;
 use crate::{limits, metrics};
 
 impl Queues {
@@ -42,7 +44,7 @@ impl Queues {
         local.metadata().wait_for(MetadataIndex::new(ledger.get())).await?;
         // The worker should try other partitions while this one cannot commit.
         let is_stalled = || local.replicas.get(id).is_some_and(|it| it.group.is_disk_behind());
-        if matches!(call, Call::Take(_) | Call::Watch(_)) && is_stalled() {
+        if matches!(call, Call::Take(_) | Call::Watch(_) | Call::Demand(_)) && is_stalled() {
             return Err(BrokerError::Overloaded);
         }
         let bytes = match &call {
@@ -106,6 +108,7 @@ impl Queues {
             next_start: ReplicaQueues::of(&handle).next_start.clone(),
             started: Instant::now(),
             workers: Mutex::default(),
+            is_full: Arc::clone(&WriteQueue::of(&handle).is_queue_full),
             job_sponsors: Mutex::default(),
         });
         let (calls, received) = mpsc::channel(limits::DISPATCHER_CALLS_MAX);
@@ -121,7 +124,7 @@ struct Actor {
     /// The calls that the dispatcher has not answered yet.
     pending: BTreeMap<Ticket, PendingCall>,
     last_ticket: Ticket,
-    metadata: watch::Receiver<MetadataIndex>,
+    metadata: watch::Receiver<()>,
     parsed: Parsed,
     outputs: Outputs,
 }
@@ -129,7 +132,7 @@ struct Actor {
 impl Actor {
     fn new(view: Arc<View>, term: Term, calls: mpsc::Receiver<(Call, PendingCall)>) -> Self {
         Self {
-            metadata: view.local.metadata().changes(),
+            metadata: view.local.metadata().queue_changes(view.id.topic),
             outputs: Outputs::new(view.queues.clone(), Arc::clone(&view.local), view.id.topic),
             view,
             term,
@@ -158,9 +161,8 @@ impl Actor {
             self.wait(&mut dispatcher).await;
             // The definitions must be at least as new as the calls.
             self.collect(&mut dispatcher);
-            if self.metadata.borrow_and_update().has_changed()
-                && self.view.update(&mut self.parsed)?
-            {
+            let is_changed = self.metadata.borrow_and_update().has_changed();
+            if is_changed && self.view.update(&mut self.parsed)? {
                 dispatcher.define(self.parsed.definitions.clone());
             }
             let view = Arc::clone(&self.view);
@@ -271,6 +273,7 @@ impl Actor {
 
     /// Sends the results of a round.
     fn publish(&mut self, dispatcher: &mut Dispatcher, decisions: Decisions) {
+        self.view.is_full.store(dispatcher.is_full(), Ordering::Relaxed);
         for (ticket, reply) in decisions.replies {
             let Some(call) = self.pending.remove(&ticket) else { continue };
             if let Ok(Reply::Taken(taken)) = &reply {
@@ -283,6 +286,12 @@ impl Actor {
         }
         lock(&self.view.workers).retain(|ticket, _| self.pending.contains_key(ticket));
         self.outputs.send(decisions.sendings, decisions.responses);
+    }
+}
+
+impl Drop for Actor {
+    fn drop(&mut self) {
+        self.view.is_full.store(false, Ordering::Relaxed);
     }
 }
 

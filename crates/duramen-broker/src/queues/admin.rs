@@ -5,11 +5,12 @@ use std::sync::Arc;
 use duramen_boxed::boxed;
 use duramen_group::GroupName;
 use duramen_metadata::{
-    Command, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State, Topic,
-    WEIGHT_MAX,
+    Command, Holder, Outcome, QUEUE_TOPICS_MAX, Queue, QueueChange, Refusal, Settings, State,
+    Topic, WEIGHT_MAX,
 };
 use duramen_queue::keys;
 use duramen_queue::{Policy, Setting};
+use duramen_topology::names::EXCHANGE_PREFIX;
 use duramen_types::{FeatureLevel, QueueId, label};
 
 use super::sources::{OpenQueue, Source, authorize_definition};
@@ -18,7 +19,7 @@ use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
-use crate::labels::{self, EXCHANGE_PREFIX};
+use crate::labels;
 use crate::limits;
 use crate::parallel::in_parallel;
 
@@ -38,6 +39,11 @@ pub struct QueueEdit {
     /// Whether the broker has created the temporary ones of the topics for this call, or has
     /// authorized their deletion.
     pub owns_topics: bool,
+    /// Whether the topics are new, and read from their start. The queue then misses no record even
+    /// before its ledgers begin, so the call does not wait for them.
+    pub has_new_topics: bool,
+    /// Where a new queue without topics keeps its messages in memory.
+    pub holder: Option<Holder>,
 }
 
 /// A queue as users define it.
@@ -93,7 +99,7 @@ impl Queues {
         let creating = async {
             let queue = local.metadata().state().created_queue(&change)?;
             self.check_policy(session, &Queue::default(), &queue, &edit).await?;
-            self.change(&queue, (!edit.dry_run).then_some(Command::CreateQueue(change))).await
+            self.change(&queue, &edit, Command::CreateQueue(change)).await
         };
         let created = creating.await;
         // Clients ignore this error and produce. The queue must have begun before their records.
@@ -124,7 +130,7 @@ impl Queues {
         let queue = local.metadata().state().altered_queue(&change)?;
         let policy = self.check_policy(session, &old, &queue, &edit).await?;
         Policy::parse(&old.name, &old.settings)?.check_change(&policy)?;
-        self.change(&queue, (!edit.dry_run).then_some(Command::AlterQueue(change))).await
+        self.change(&queue, &edit, Command::AlterQueue(change)).await
     }
 
     /// Deletes a queue with its open messages and dead letters. Its topics remain.
@@ -135,7 +141,9 @@ impl Queues {
     pub async fn delete_queue(&self, session: &Session, name: &str) -> Result<(), BrokerError> {
         let OpenQueue { local, queue, .. } =
             self.open_queue(session, Operation::Delete, name).await?;
-        propose(local, &Command::DeleteQueue { name: name.to_owned(), id: queue.id }).await
+        propose(local, &Command::DeleteQueue { name: name.to_owned(), id: queue.id }).await?;
+        self.in_memory.forget(queue.id);
+        Ok(())
     }
 
     /// Returns a page of the queues whose names follow `after`, and whether there are more.
@@ -257,7 +265,8 @@ impl Queues {
             topics.push((self.gate.open_topic(caller, Operation::Read, name).await?.id, *weight));
         }
         let (name, set) = (edit.name.clone(), edit.set.clone());
-        let change = QueueChange { name, id, topics, set, unset, author: None };
+        let change =
+            QueueChange { name, id, topics, set, unset, author: None, holder: edit.holder };
         Ok(QueueChange { author: owners::author(self.gate.local()?, caller, &change), ..change })
     }
 
@@ -273,6 +282,14 @@ impl Queues {
             self.gate.local()?.metadata().state().require(FeatureLevel::SIX)?;
         }
         let local = self.gate.local()?;
+        if keys::OF_LEVEL_NINE.iter().any(|key| queue.settings.contains_key(*key)) {
+            local.metadata().state().require(FeatureLevel::NINE)?;
+        }
+        if queue.holder.is_some()
+            && (!queue.topics.is_empty() || policy.dead_letter_topic.is_some())
+        {
+            return Err(BrokerError::invalid("queue", "is in memory, and can use no topic"));
+        }
         authorize_definition(local, caller, queue)?;
         labels::authorize_routes(local, caller, before, queue)?;
         if !edit.owns_topics {
@@ -292,16 +309,19 @@ impl Queues {
         Ok(policy)
     }
 
-    /// Commits the command, if there is one, and waits for the leaders of the queue's partitions.
+    /// Commits the command of an edit, and waits for the leaders of the queue's partitions.
     async fn change(
         &self,
         planned: &Queue,
-        command: Option<Command>,
+        edit: &QueueEdit,
+        command: Command,
     ) -> Result<QueueDefinition, BrokerError> {
         let local = self.gate.local()?;
-        if let Some(command) = command {
+        if !edit.dry_run {
             propose(local, &command).await?;
-            self.await_ledgers(local, &planned.name).await?;
+            if !edit.has_new_topics {
+                self.await_ledgers(local, &planned.name).await?;
+            }
         }
         Ok(QueueDefinition::of(planned, &local.metadata().state()))
     }

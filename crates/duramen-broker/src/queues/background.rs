@@ -20,6 +20,7 @@ impl Queues {
             let mut scan = Scan::default();
             loop {
                 sleep(limits::QUEUES_INTERVAL).await;
+                self.in_memory.forget_deleted(local);
                 let led = led_with_queues(local, scan.next(local));
                 led.into_iter().for_each(|id| self.start_dispatcher(local, id));
             }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_net::{Account, Charge};
-use duramen_queue::{Call, DeliveryId, Reply, Take, Taken};
-use duramen_types::{ErrorKind, PartitionId, TopicPartition};
+use duramen_queue::{Call, DeliveryId, Demand, Reply, Standing, Take, Taken};
+use duramen_types::{ErrorKind, FeatureLevel, PartitionId, TopicPartition};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
@@ -18,7 +18,6 @@ use super::actor::release;
 use super::format::Receipt;
 use super::sources::{OpenQueue, Source};
 use crate::access::authorize::{Caller, Operation};
-use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::limits;
 
@@ -31,6 +30,48 @@ pub struct ReceiveRequest {
     pub preferred: Option<(String, PartitionId)>,
     /// The only partitions to take from; `None` for all.
     pub partitions: Option<BTreeSet<TopicPartition>>,
+    /// How the worker competes with others. A priority needs feature level 9.
+    pub standing: Standing,
+}
+
+impl From<Take> for ReceiveRequest {
+    fn from(take: Take) -> Self {
+        Self { take, preferred: None, partitions: None, standing: Standing::default() }
+    }
+}
+
+impl ReceiveRequest {
+    /// Returns the standing in each of a queue's partitions, or `None` if the plain calls have it.
+    pub(super) fn standing_in(
+        &self,
+        open: &OpenQueue<'_>,
+        partitions: usize,
+    ) -> Result<Option<Standing>, BrokerError> {
+        let state = open.local.metadata().state();
+        if self.standing.priority != 0 {
+            state.require(FeatureLevel::NINE)?;
+        }
+        let standing = match partitions {
+            1 => self.standing,
+            _ if self.standing.priority == 0 => Standing::default(),
+            _ => Standing { returns_within: limits::SHORT_RETURN, ..self.standing },
+        };
+        Ok(Some(standing)
+            .filter(|it| *it != Standing::default() && state.level() >= FeatureLevel::NINE))
+    }
+
+    pub(super) fn watching(&self, standing: Option<Standing>, wait: Duration) -> Call {
+        let Some(standing) = standing else { return Call::Watch(wait) };
+        Call::Demand(Demand { take: Take { wait, ..self.take.clone() }, standing, is_watch: true })
+    }
+
+    fn taking(&self, standing: Option<Standing>, wait: Duration) -> Call {
+        let take = Take { wait, ..self.take.clone() };
+        match standing {
+            Some(standing) => Call::Demand(Demand { take, standing, is_watch: false }),
+            None => Call::Take(take),
+        }
+    }
 }
 
 /// Leased messages of one partition.
@@ -76,8 +117,10 @@ impl Queues {
                 Some(bytes) => (Some(account.take(bytes, bytes).await), Duration::ZERO),
                 None => (None, deadline.saturating_duration_since(Instant::now())),
             };
-            let search = Search { open: &open, request, started };
-            match Box::pin(search.run(wait.min(limits::WAIT_SLICE))).await {
+            let sources = open.sources();
+            let standing = request.standing_in(&open, sources.len())?;
+            let search = Search { open: &open, request, standing, started };
+            match Box::pin(search.run(sources, wait.min(limits::WAIT_SLICE))).await {
                 Ok(Some((source, taken))) => {
                     let bytes = taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum();
                     let reserved = reserved.and_then(|mut it| it.resize(bytes).then_some(it));
@@ -102,49 +145,19 @@ impl Queues {
             }
         }
     }
-
-    /// Waits for up to a second until a queue has a deliverable message. Unlike [`Self::receive`],
-    /// this leases nothing, so the caller can cancel it without delaying a message.
-    ///
-    /// # Errors
-    /// [`BrokerError`]. Partitions without a leader are skipped if any other one answers.
-    #[boxed]
-    pub async fn wait_for_message(
-        &self,
-        session: &Session,
-        name: &str,
-    ) -> Result<bool, BrokerError> {
-        let open = self.open_queue(session, Operation::Read, name).await?;
-        let mut sources = open.sources();
-        let first = open.local.env.random.below(sources.len() as u64);
-        sources.rotate_left(usize::try_from(first).unwrap_or(0));
-        let watch = |it: &Source| {
-            open.call_within((it.id, it.ledger), Call::Watch(limits::WAIT_SLICE), Duration::ZERO)
-        };
-        let mut watches: futures::stream::FuturesUnordered<_> =
-            sources.iter().take(limits::PARTITIONS_WATCHED).map(watch).collect();
-        let mut result = Err(BrokerError::NoLeader);
-        while let Some(reply) = watches.next().await {
-            if matches!(reply, Ok(Reply::Available(true))) {
-                return Ok(true);
-            }
-            result = result.or(reply.map(|_| false));
-        }
-        result
-    }
 }
 
 struct Search<'a> {
     open: &'a OpenQueue<'a>,
     request: &'a ReceiveRequest,
+    standing: Option<Standing>,
     started: Instant,
 }
 
 type Found = Result<Option<(Source, Taken)>, BrokerError>;
 
 impl Search<'_> {
-    async fn run(&self, wait: Duration) -> Found {
-        let mut sources = self.open.sources();
+    async fn run(&self, mut sources: Vec<Source>, wait: Duration) -> Found {
         if let Some(only) = &self.request.partitions {
             sources.retain(|source| only.contains(&source.id));
         }
@@ -221,13 +234,13 @@ impl Search<'_> {
         deadline: Instant,
     ) -> (&'s Source, Result<bool, BrokerError>) {
         let wait = deadline.saturating_duration_since(Instant::now());
-        let reply = self.call(source, Call::Watch(wait)).await;
+        let reply = self.call(source, self.request.watching(self.standing, wait)).await;
         (source, reply.map(|reply| reply == Reply::Available(true)))
     }
 
     async fn take(&self, source: &Source, wait: Duration) -> Found {
         let before = self.started.elapsed();
-        match self.call(source, Call::Take(Take { wait, ..self.request.take.clone() })).await? {
+        match self.call(source, self.request.taking(self.standing, wait)).await? {
             Reply::Taken(taken) if taken.deliveries.is_empty() => Ok(None),
             Reply::Taken(taken) => {
                 let waited = before.saturating_add(taken.waited);

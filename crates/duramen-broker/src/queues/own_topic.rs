@@ -9,6 +9,7 @@ use duramen_metadata::{
 };
 use duramen_node::find_fresh;
 use duramen_queue::keys::{self, Beginning, Retry};
+use duramen_topology::names::EXCHANGE_PREFIX;
 use futures::future::try_join_all;
 
 use super::Queues;
@@ -18,7 +19,7 @@ use crate::access::serving_node::shown;
 use crate::access::session::Session;
 use crate::error::BrokerError;
 use crate::forward::send::await_applied;
-use crate::labels::{CREATED_FOR, DELETING, EXCHANGE_PREFIX, TEMPORARY, is_topic_of};
+use crate::labels::{CREATED_FOR, DELETING, TEMPORARY, is_topic_of};
 use crate::limits;
 
 /// A queue to create, with the topics that exist for it.
@@ -125,6 +126,7 @@ impl Queues {
             }
         }
         edit.set.extend([keys::START.with(self.start_of_queue(&edit.name, &existing)?)]);
+        edit.has_new_topics = existing.is_empty();
         let edit = QueueEdit { topics, dry_run: false, owns_topics, ..edit };
         is_new(self.create_queue(session, edit, 0).await)
     }
@@ -143,7 +145,7 @@ impl Queues {
         let settings = settings.clone();
         let request = TopicRequest { name: name.to_owned(), settings, ..TopicRequest::default() };
         let existed = self.topic_named(name)?.is_some()
-            || !is_new(self.topics.create_topic(session, request, false).await)?;
+            || !is_new(self.topics.register_topic(session, request, false).await)?;
         Ok(existed.then_some(name))
     }
 

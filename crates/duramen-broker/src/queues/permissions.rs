@@ -26,15 +26,22 @@ pub(crate) fn authorize_queue_call(
     call: &Call,
 ) -> Result<(), BrokerError> {
     let operation = match call {
-        Call::Describe => Operation::Describe,
-        Call::Take(_) | Call::Watch(_) | Call::Settle(_) | Call::Peek(_) | Call::Explain(_) => {
-            Operation::Read
-        }
+        Call::Describe | Call::Room => Operation::Describe,
+        Call::Take(_)
+        | Call::Watch(_)
+        | Call::Settle(_)
+        | Call::Peek(_)
+        | Call::Demand(_)
+        | Call::Leave(_)
+        | Call::Claim { .. }
+        | Call::Discard { .. }
+        | Call::Explain(_) => Operation::Read,
         Call::Cancel(_)
         | Call::Reset { .. }
         | Call::Count(_)
         | Call::StartJob(_)
         | Call::StopJob
+        | Call::Purge(_)
         | Call::Carry(_) => Operation::Alter,
     };
     // The calling node has audited an admitted change once for all partitions.

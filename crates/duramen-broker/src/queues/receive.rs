@@ -77,7 +77,7 @@ impl Queues {
     ) -> Result<Vec<Received>, BrokerError> {
         let has_one_source =
             self.open_queue(caller, Operation::Read, name).await?.sources().len() == 1;
-        let mut request = ReceiveRequest { take, preferred: None, partitions: None };
+        let mut request = ReceiveRequest::from(take);
         let mut all = Vec::new();
         loop {
             let received = match self.lease(caller, name, &request, account).await {

@@ -50,7 +50,8 @@ impl Queues {
         session.count_write(bytes);
         // Another node may have issued the receipts of a ledger that this one does not know yet.
         let local = self.gate.admit(session, Operation::Read, Resource::Queue(name))?;
-        let newest = settlements.iter().map(|(receipt, _)| receipt.ledger.get()).max();
+        let stored = settlements.iter().filter(|(receipt, _)| !receipt.partition.topic.is_nil());
+        let newest = stored.map(|(receipt, _)| receipt.ledger.get()).max();
         find_fresh(local, |state| (Some(state.applied().get()) >= newest).then_some(())).await?;
         let open = self.open_queue(session, Operation::Read, name).await?;
 
@@ -59,7 +60,7 @@ impl Queues {
         let mut by_ledger: BTreeMap<_, (Vec<_>, Vec<_>)> = BTreeMap::new();
         for (place, (receipt, outcome)) in settlements.into_iter().enumerate() {
             let Receipt { partition, ledger, delivery: id } = receipt;
-            if open.queue.topics.get(&partition.topic).is_some_and(|it| it.ledger == ledger) {
+            if open.has_ledger(partition.topic, ledger) {
                 let outcome = resolver.outcome(outcome, partition.partition).await?;
                 let (places, settlements) = by_ledger.entry((partition, ledger)).or_default();
                 places.push(place);
@@ -70,7 +71,9 @@ impl Queues {
         for (ledger, (its_places, settlements)) in by_ledger {
             let call = Call::Settle(settlements);
             call.check()?;
-            local.find_by_id(ledger.0)?;
+            if open.queue.holder.is_none() {
+                local.find_by_id(ledger.0)?;
+            }
             places.push(its_places);
             calls.push(open.call_within(ledger, call, limits::LEADER_WAIT));
         }

@@ -7,13 +7,13 @@ use duramen_boxed::boxed;
 use duramen_metadata::Queue;
 use duramen_node::find_fresh;
 use duramen_queue::{Call, Outcome, Policy, Reply, Settlement, Summary};
-use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicPartition};
+use duramen_types::{LedgerId, MetadataIndex, Offset, PartitionId, TopicId, TopicPartition};
 
 use super::Queues;
 use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::serving_node::{ServingNode, shown};
 use crate::error::BrokerError;
-use crate::forward::format::{Answer, LeaderCall};
+use crate::forward::format::{Answer, LeaderCall, MemoryAction};
 use crate::forward::send::route;
 use crate::limits;
 
@@ -72,8 +72,17 @@ impl<'a> OpenQueue<'a> {
         Ok(Self { queues, local, queue, caller })
     }
 
-    /// Returns the partitions, ordered by the names of their topics.
+    /// Returns the partitions, ordered by the names of their topics. A queue in memory has one, with a
+    /// nil topic and the queue's id as its ledger.
     pub(super) fn sources(&self) -> Vec<Source> {
+        if self.queue.holder.is_some() {
+            let id = TopicPartition { topic: TopicId::NIL, partition: PartitionId::ZERO };
+            return vec![Source {
+                topic: self.queue.name.as_str().into(),
+                id,
+                ledger: LedgerId::new(self.queue.id.get()),
+            }];
+        }
         let state = self.local.metadata().state();
         let topics = self.queue.topics.iter();
         let topics = topics.filter_map(|(id, it)| Some((state.topic_by_id(*id)?, it.ledger)));
@@ -87,6 +96,14 @@ impl<'a> OpenQueue<'a> {
             })
         });
         sources.collect()
+    }
+
+    /// Whether the receipts of a ledger belong to the queue.
+    pub(super) fn has_ledger(&self, topic: TopicId, ledger: LedgerId) -> bool {
+        match self.queue.holder {
+            Some(_) => topic.is_nil() && ledger.get() == self.queue.id.get(),
+            None => self.queue.topics.get(&topic).is_some_and(|it| it.ledger == ledger),
+        }
     }
 
     pub(super) fn source_of(&self, message: &MessageId) -> Result<Source, BrokerError> {
@@ -111,21 +128,25 @@ impl<'a> OpenQueue<'a> {
         leader_wait: Duration,
     ) -> Result<Reply, BrokerError> {
         call.check()?;
+        if self.queue.holder.is_some() {
+            return reply(
+                self.queues.call_holder(self.local, &self.queue, MemoryAction::Call(call)).await?,
+            );
+        }
         // Workers do not wait for the leader's metadata, unless it must find the topic of a reply.
         let has_reply =
             |it: &Settlement| matches!(it.outcome, Outcome::Done { reply: Some(_), .. });
         let index = match &call {
             Call::Settle(all) if all.iter().any(has_reply) => self.local.metadata().applied(),
-            Call::Take(_) | Call::Watch(_) | Call::Settle(_) => MetadataIndex::ZERO,
+            Call::Take(_) | Call::Watch(_) | Call::Demand(_) | Call::Settle(_) => {
+                MetadataIndex::ZERO
+            }
             _ => self.local.metadata().applied(),
         };
         let (local, caller) = (self.local, self.caller.as_ref());
         let here = || self.queues.execute(local, caller, (id, ledger), index, call.clone());
         let forwarded = LeaderCall::Queue(ledger, index, call.clone());
-        match route(local, caller, id, &forwarded, leader_wait, here).await? {
-            Answer::Queue(reply) => Ok(reply),
-            _ => Err(BrokerError::UnexpectedAnswer),
-        }
+        reply(route(local, caller, id, &forwarded, leader_wait, here).await?)
     }
 
     pub(super) async fn summary(&self, source: &Source) -> Result<Summary, BrokerError> {
@@ -133,6 +154,13 @@ impl<'a> OpenQueue<'a> {
             Reply::Summary(summary) => Ok(*summary),
             _ => Err(BrokerError::UnexpectedAnswer),
         }
+    }
+}
+
+fn reply(answer: Answer) -> Result<Reply, BrokerError> {
+    match answer {
+        Answer::Queue(reply) => Ok(reply),
+        _ => Err(BrokerError::UnexpectedAnswer),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,13 +11,14 @@ use duramen_auth::QuotaKind;
 use duramen_env::panics::lock;
 use duramen_log::LogError;
 use duramen_metadata::{Queue, dead_topic};
+use duramen_queue::limits::{EARLIER_MESSAGE_BYTES, MESSAGE_BYTES_MAX};
 use duramen_queue::{
     Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Sponsor, Start,
     StoredBatches, Ticket,
 };
 use duramen_raft::RaftGroup;
 use duramen_types::{
-    ErrorKind, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicPartition,
+    ErrorKind, FeatureLevel, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicPartition,
 };
 use tokio::time::Instant;
 
@@ -36,6 +38,8 @@ pub(super) struct View {
     pub(super) id: TopicPartition,
     pub(super) topic: String,
     pub(super) next_start: NextStart,
+    /// Makes the partition reject producers.
+    pub(super) is_full: Arc<AtomicBool>,
     /// The zero of the dispatcher's monotonic clock.
     pub(super) started: Instant,
     /// The callers of the unanswered calls that settle messages or start jobs.
@@ -133,6 +137,14 @@ impl Partition for View {
         let progress = *self.group.progress().borrow();
         let start = progress.log_start_offset.max(next_start);
         start..progress.last_stable_offset.max(start.min(progress.high_watermark))
+    }
+
+    fn message_bytes_max(&self) -> usize {
+        if self.local.metadata().level() >= FeatureLevel::NINE {
+            MESSAGE_BYTES_MAX
+        } else {
+            EARLIER_MESSAGE_BYTES
+        }
     }
 
     fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError> {

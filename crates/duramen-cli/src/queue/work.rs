@@ -37,6 +37,9 @@ pub struct WorkArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1_000))]
     concurrency: u16,
+    /// While this worker is idle, those with a lower priority get no messages
+    #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
+    priority: i32,
     /// Exit after this many deliveries
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
@@ -62,7 +65,7 @@ pub struct WorkArgs {
 /// Runs the command.
 pub(super) async fn run(args: WorkArgs, context: &Context) -> Result<(), CliError> {
     let client = connect(context, &args.servers, limits::WORK_CALL).await?;
-    let queue = client.queue(&args.name);
+    let queue = client.queue(&args.name).with_worker_priority(args.priority);
     queue.definition().await?;
     if let Some(topic) = &args.output {
         client.admin().describe_topic(topic).await?;

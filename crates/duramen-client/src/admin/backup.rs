@@ -214,6 +214,37 @@ impl BackupAdmin {
         Ok(!Box::pin(call).await?.conflict)
     }
 
+    /// Returns the virtual hosts, exchanges and bindings of AMQP as opaque items.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn export_topology(&self) -> Result<Vec<Bytes>, ClientError> {
+        let mut items = Vec::new();
+        loop {
+            let request =
+                &v1::ExportTopologyRequest { after: items.last().cloned().unwrap_or_default() };
+            let call = self.cluster.call_any("export the exchanges", |node| async move {
+                node.backup().export_topology(request.clone()).await
+            });
+            let page = Box::pin(call).await?.items;
+            if page.is_empty() {
+                return Ok(items);
+            }
+            items.extend(page);
+        }
+    }
+
+    /// Adds items of [`Self::export_topology`].
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    pub async fn restore_topology(&self, items: &[Bytes]) -> Result<(), ClientError> {
+        let call = self.cluster.call_any("restore the exchanges", |node| async move {
+            node.backup().restore_topology(v1::TopologyItems { items: items.to_vec() }).await
+        });
+        Box::pin(call).await.map(drop)
+    }
+
     async fn call_leader<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
         what: &'static str,

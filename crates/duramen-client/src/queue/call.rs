@@ -63,6 +63,7 @@ impl Queue {
                 max_bytes: saturate(options.max_bytes.min(limits::RECEIVE_BYTES)),
                 preferred_topic: place.topic.to_string(),
                 preferred_partition: place.partition.get(),
+                worker_priority: self.worker_priority,
             };
             async move { node.messages().receive(request).await }
         };

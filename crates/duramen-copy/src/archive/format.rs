@@ -33,6 +33,9 @@ pub(crate) struct Manifest {
     /// The files with users, API keys, ACLs and quotas, if these were saved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) security: Option<Vec<Content>>,
+    /// The topology of AMQP, from feature level 9. Before, it is in the labels of queues.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) topology: Vec<duramen_topology::Change>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use super::progress::Progress;
 use super::report::Summary;
 use super::save::partitions;
 use super::selection::{Existing, Selection, select};
-use super::{RestoreOptions, needs, security};
+use super::{RestoreOptions, needs, security, topology};
 use crate::archive::Archive;
 use crate::archive::format::{
     Manifest, SavedPartition, SavedQueue, SavedTopic, page_path, partition_dir,
@@ -80,7 +80,7 @@ impl Restore<'_> {
             let topic = self.create_topic(saved, replicas).await?;
             topics.extend(topic.restoring.then_some((saved, topic)));
         }
-        if topics.is_empty() && selection.new_queues.is_empty() {
+        if topics.is_empty() && selection.new_queues.is_empty() && selection.topology.is_empty() {
             progress.note("the topics are restored already, and were not changed");
             return Ok(());
         }
@@ -88,6 +88,7 @@ impl Restore<'_> {
         let run = xxh3_64(topics.first().map_or(self.manifest.id.as_bytes(), |(_, it)| &it.id));
         progress.run_jobs("queues", &selection.new_queues, |it| self.create_queue(it, run)).await?;
         progress.run_jobs("queues", &selection.extended_queues, |it| self.extend_queue(it)).await?;
+        topology::restore(client, &selection.topology, progress).await?;
         // Later calls then wait until their node knows the queues.
         client.backup().catalog().await?;
         let all = || {
@@ -155,19 +156,7 @@ impl Restore<'_> {
             set: settings.into_iter().collect(),
             ..v1::ChangeQueueRequest::default()
         };
-        match self.client.backup().restore_queue(&request).await {
-            // Older nodes create no queue without topics.
-            Err(error)
-                if saved.topics.is_empty() && error.code() == Some(ErrorCode::InvalidRequest) =>
-            {
-                self.progress.note(&format!(
-                    "skipped the AMQP exchange {:?}: {error}; upgrade the nodes, and restore again",
-                    saved.name
-                ));
-                Ok(())
-            }
-            created => Ok(created?),
-        }
+        Ok(self.client.backup().restore_queue(&request).await?)
     }
 
     /// Adds topics to an existing queue, which keeps its settings.

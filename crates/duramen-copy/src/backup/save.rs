@@ -26,7 +26,7 @@ use super::progress::Progress;
 use super::readers::{self, AllLedgers, Offsets, unless_deleted};
 use super::report::Summary;
 use super::transactions::Waiter;
-use super::{SaveOptions, needs, security};
+use super::{SaveOptions, needs, security, topology};
 use crate::archive::Archive;
 use crate::archive::format::{Manifest, SavedPartition, SavedTopic};
 use crate::limits;
@@ -152,7 +152,9 @@ impl Backup<'_> {
         let random = &self.env.random;
         let id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
         let (cluster, security) = (client.cluster_id().to_string(), None);
-        let manifest = Manifest { id, cluster, time, producer_id_end, topics, queues, security };
+        let topology = topology::export(client).await?;
+        let manifest =
+            Manifest { id, cluster, time, producer_id_end, topics, queues, security, topology };
         let losses = needs::describe_losses(&manifest, |page| self.copier.first_needed(page));
         let loss = losses.into_iter().next().or(missed_group);
         Ok(loss.map_or_else(|| Attempt::Complete(Box::new(manifest)), Attempt::Incomplete))

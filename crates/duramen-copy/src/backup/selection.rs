@@ -9,16 +9,19 @@ use duramen_proto::v1::CatalogTopic;
 use duramen_queue::Policy;
 use duramen_queue::keys::DEAD_LETTERS;
 use duramen_report::shell::duramen;
+use duramen_topology::{Change, Topology, names};
 
-use super::RestoreOptions;
 use super::progress::Progress;
 use super::readers::list_queues;
+use super::{RestoreOptions, topology};
 use crate::archive::format::{Manifest, SavedQueue};
 
 /// The work of a restore, apart from the topics of its manifest.
 #[derive(Debug)]
 pub(super) struct Selection {
-    /// The queues to create, including those that store AMQP exchanges.
+    /// The virtual hosts, exchanges and bindings to add.
+    pub(super) topology: Vec<Change>,
+    /// The queues to create.
     pub(super) new_queues: Vec<SavedQueue>,
     /// The existing queues, each with the topics that it lacks.
     pub(super) extended_queues: Vec<SavedQueue>,
@@ -31,16 +34,18 @@ pub(super) struct Existing {
     cluster: String,
     topics: BTreeMap<String, CatalogTopic>,
     queues: BTreeMap<String, SavedQueue>,
+    topology: Topology,
 }
 
 impl Existing {
     pub(super) async fn read(client: &Client) -> Result<Self, CliError> {
         let topics = client.backup().catalog().await?.topics.into_iter();
-        let queues = list_queues(client).await?.into_iter();
+        let queues = list_queues(client).await?;
         Ok(Self {
+            topology: topology::combine(&queues, topology::export(client).await?),
             cluster: client.cluster_id().to_string(),
             topics: topics.map(|topic| (topic.name.clone(), topic)).collect(),
-            queues: queues.map(|queue| (queue.name.clone(), queue)).collect(),
+            queues: queues.into_iter().map(|queue| (queue.name.clone(), queue)).collect(),
         })
     }
 
@@ -78,7 +83,7 @@ pub(super) fn select(
         id.is_some_and(|id| id.to_string() == saved.id)
     });
     let originals: BTreeSet<_> = originals.map(|topic| topic.name.clone()).collect();
-    let has_exchanges = manifest.queues.iter().any(is_exchange);
+    let saved = topology::combine(&manifest.queues, std::mem::take(&mut manifest.topology));
     reduce(manifest, options)?;
     manifest.topics.iter().try_for_each(|topic| existing.check_topic(&topic.name, &manifest.id))?;
     let earlier = existing.topics.values().filter(|topic| topic.backup == manifest.id);
@@ -88,9 +93,7 @@ pub(super) fn select(
     if has_schemas && !has(SCHEMAS_TOPIC) {
         progress.note(&format!("the schemas are not restored without --topic {SCHEMAS_TOPIC}"));
     }
-    if has_exchanges && !options.topics.is_empty() && !manifest.queues.is_empty() {
-        progress.note("AMQP exchanges and bindings are not restored with --topic");
-    }
+    let topology = select_topology(&saved, manifest, options, existing, progress);
     let (mut new_queues, mut extended_queues) = (Vec::new(), Vec::new());
     for mut queue in manifest.queues.iter().filter(|queue| !is_exchange(queue)).cloned() {
         let name = &queue.name;
@@ -127,36 +130,31 @@ pub(super) fn select(
         }
         new_queues.push(queue);
     }
-    new_queues.extend(missing_exchanges(manifest, existing, progress));
-    Ok(Selection { new_queues, extended_queues, restored_topics })
+    Ok(Selection { topology, new_queues, extended_queues, restored_topics })
 }
 
-/// An AMQP exchange is a queue without topics, and its bindings are labels. It has no dead-letter
-/// setting, for which a queue without topics would get the permissions of the restoring user.
+/// Below feature level 9, an AMQP exchange is a queue without topics.
 fn is_exchange(queue: &SavedQueue) -> bool {
-    let is_owned = |key: &String| key == DEAD_LETTERS.name() || key.contains("dead-letter");
-    queue.topics.is_empty()
-        && queue.name.starts_with(EXCHANGE_PREFIX)
-        && !queue.settings.keys().any(is_owned)
+    queue.topics.is_empty() && queue.name.starts_with(EXCHANGE_PREFIX)
 }
 
-fn missing_exchanges(
+fn select_topology(
+    saved: &Topology,
     manifest: &Manifest,
+    options: &RestoreOptions,
     existing: &Existing,
     progress: &Progress,
-) -> Vec<SavedQueue> {
-    let mut missing = Vec::new();
-    for saved in manifest.queues.iter().filter(|queue| is_exchange(queue)) {
-        match existing.queues.get(&saved.name) {
-            None => missing.push(saved.clone()),
-            Some(own) if own == saved => {}
-            Some(_) => progress.note(&format!(
-                "the AMQP exchange {:?} exists, and does not get its saved bindings",
-                &saved.name[EXCHANGE_PREFIX.len()..]
-            )),
-        }
+) -> Vec<Change> {
+    if options.topics.is_empty() && !options.no_queues {
+        return topology::missing(saved, manifest, &existing.topology, progress);
     }
-    missing
+    if saved.exchanges().next().is_some() && !manifest.queues.is_empty() {
+        progress.note("AMQP exchanges and bindings are not restored with --topic");
+    }
+    let hosts: BTreeSet<_> = manifest.queues.iter().map(|it| names::host(&it.name)).collect();
+    let missing =
+        hosts.into_iter().filter(|it| saved.has_host(it) && !existing.topology.has_host(it));
+    missing.map(|host| Change::CreateHost(host.into_owned())).collect()
 }
 
 fn reduce(manifest: &mut Manifest, options: &RestoreOptions) -> Result<(), CliError> {

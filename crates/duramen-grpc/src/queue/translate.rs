@@ -32,7 +32,7 @@ pub(super) fn edit(request: v1::ChangeQueueRequest) -> QueueEdit {
         set: request.set.into_iter().collect(),
         unset: request.unset,
         dry_run: request.dry_run,
-        owns_topics: false,
+        ..QueueEdit::default()
     }
 }
 

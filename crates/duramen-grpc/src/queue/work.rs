@@ -13,7 +13,7 @@ use duramen_net::Account;
 use duramen_net::grpc::Charged;
 use duramen_proto::v1;
 use duramen_queue::limits::REPLY_BYTES_MAX;
-use duramen_queue::{Outcome, Output, Settled, Take};
+use duramen_queue::{Outcome, Output, Settled, Standing, Take};
 use duramen_types::PartitionId;
 
 use super::bounded::Bounded;
@@ -41,7 +41,8 @@ pub(super) async fn receive(
     let (topic, partition) =
         (request.preferred_topic, PartitionId::new(request.preferred_partition));
     let preferred = (!topic.is_empty()).then_some((topic, partition));
-    let wanted = ReceiveRequest { take, preferred, partitions: None };
+    let standing = Standing { priority: request.worker_priority, ..Standing::default() };
+    let wanted = ReceiveRequest { take, preferred, partitions: None, standing };
     let meter = session.reads();
     meter.check()?;
     let Some(received) = broker.queues().receive(session, &request.queue, &wanted, account).await?

@@ -147,6 +147,8 @@ fn backups() -> Vec<Row> {
         ),
         row("Backup/DescribePartition", &[(Describe, CLUSTER), (Read, TOPIC)], partition.clone()),
         row("Backup/ExportSecurity", &[(Alter, CLUSTER)], ()),
+        row("Backup/ExportTopology", &[(Describe, CLUSTER)], ()),
+        row("Backup/RestoreTopology", &[(Alter, CLUSTER)], ()),
         row("Backup/RestoreSecurity", &[(Alter, CLUSTER)], ()).failing(Code::InvalidArgument),
         row("Backup/RestoreTopic", &[(Alter, CLUSTER)], ()).failing(Code::InvalidArgument),
         row(

@@ -254,7 +254,7 @@ impl<'a> SessionCall<'a> {
             tokio::time::sleep(take.wait.min(limits::SHARE_FETCH_PAUSE)).await;
             return None;
         }
-        let request = ReceiveRequest { take, preferred: None, partitions: Some(partitions) };
+        let request = ReceiveRequest { partitions: Some(partitions), ..take.into() };
         match broker
             .queues()
             .receive(&self.context.session(), self.key.0.as_str(), &request, account)
@@ -273,7 +273,12 @@ impl<'a> SessionCall<'a> {
     }
 
     /// Stores the receipts of leased messages in the session, and converts the messages.
-    async fn deliver(&self, received: Received) -> Option<(TopicPartition, ShareFetchedPartition)> {
+    async fn deliver(
+        &self,
+        mut received: Received,
+    ) -> Option<(TopicPartition, ShareFetchedPartition)> {
+        // Batches cannot have the order of priorities.
+        received.taken.deliveries.sort_by_key(|delivery| delivery.id.offset);
         let deliveries = &received.taken.deliveries;
         // If this fails, the leases expire until the record is a dead letter.
         let batches = build_batches(deliveries)?;
