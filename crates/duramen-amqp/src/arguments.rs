@@ -3,17 +3,22 @@
 //! As in RabbitMQ, a name without `x-` belongs to the application and is ignored. Any other name
 //! that this module does not know is rejected, because it could change the delivery.
 
+use std::time::Duration;
+
+use amq_protocol::protocol::exchange;
 use amq_protocol::types::{AMQPValue, FieldTable};
 use duramen_metadata::Settings;
+use duramen_topology::{Declaration, ExchangeType, names};
 
 use crate::error::{Code, Failure};
 use crate::format::{as_integer, as_text, exact_short};
 use crate::labels::{
-    ALTERNATE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, EXPIRES, MAX_PRIORITY, MESSAGE_TTL,
+    CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, EXPIRES, MAX_LENGTH,
+    MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL, OVERFLOW, QUEUE_TYPE, SINGLE_CONSUMER,
 };
 
 /// Arguments that only tell RabbitMQ how to store a queue.
-const STORAGE_HINTS: [&str; 9] = [
+pub(crate) const STORAGE_HINTS: [&str; 9] = [
     "x-queue-mode",
     "x-queue-version",
     "x-queue-master-locator",
@@ -25,6 +30,12 @@ const STORAGE_HINTS: [&str; 9] = [
     "x-dead-letter-strategy",
 ];
 
+/// The `x-overflow` with which rejected messages go to the dead-letter exchange.
+pub(crate) const REJECT_TO_EXCHANGE: &str = "reject-publish-dlx";
+
+/// The type of an exchange that delays messages.
+pub(crate) const DELAYING: &str = "x-delayed-message";
+
 /// The longest time in milliseconds: ten years, as in RabbitMQ.
 const MILLIS_END: i64 = 315_360_000_000;
 
@@ -35,11 +46,7 @@ const DELIVERY_LIMIT_END: i64 = 998;
 pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {
     let mut labels = Settings::new();
     for (name, value) in given(arguments) {
-        let number = |first, last| {
-            let valid = as_integer(value).filter(|number| (first..=last).contains(number));
-            let expected = || invalid(name, &format!("a number from {first} to {last}"));
-            valid.map(|number| number.to_string()).ok_or_else(expected)
-        };
+        let number = |first: i64, last| number(name, value, first, last).map(|it| it.to_string());
         let (key, value) = match (name, as_text(value)) {
             ("x-message-ttl", _) => (MESSAGE_TTL, number(0, MILLIS_END)?),
             ("x-expires", _) => (EXPIRES, number(1, MILLIS_END)?),
@@ -48,17 +55,32 @@ pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {
             ("x-delivery-limit", _) => (DELIVERY_LIMIT, number(0, DELIVERY_LIMIT_END)?),
             ("x-dead-letter-exchange", _) => (DEAD_EXCHANGE, short_text(name, value)?),
             ("x-dead-letter-routing-key", _) => (DEAD_ROUTING_KEY, short_text(name, value)?),
-            ("x-queue-type", Some("classic" | "quorum")) => continue,
+            ("x-queue-type", Some(kind @ ("classic" | "quorum"))) => (QUEUE_TYPE, kind.to_owned()),
             ("x-queue-type", Some(kind)) => {
                 return Err(Failure::unsupported(format!("{kind} queues")));
             }
-            // Without a limit of the length, nothing overflows.
-            ("x-overflow", _) => continue,
-            ("x-single-active-consumer", _) if *value == AMQPValue::Boolean(false) => continue,
+            ("x-max-length", _) => (MAX_LENGTH, number(0, i64::MAX)?),
+            ("x-max-length-bytes", _) => (MAX_LENGTH_BYTES, number(0, i64::MAX)?),
+            ("x-overflow", Some(kind @ ("drop-head" | "reject-publish" | REJECT_TO_EXCHANGE))) => {
+                (OVERFLOW, kind.to_owned())
+            }
+            ("x-overflow", _) => {
+                return Err(invalid(name, "drop-head, reject-publish or reject-publish-dlx"));
+            }
+            ("x-consumer-timeout", _) => (CONSUMER_TIMEOUT, number(1, MILLIS_END)?),
+            ("x-single-active-consumer", _) => match value.as_bool() {
+                Some(true) => (SINGLE_CONSUMER, true.to_string()),
+                Some(false) => continue,
+                None => return Err(invalid(name, "a boolean")),
+            },
             _ if STORAGE_HINTS.contains(&name) || !name.starts_with("x-") => continue,
             _ => return Err(Failure::unsupported(format!("the queue argument '{name}'"))),
         };
         labels.insert(key.to_owned(), value);
+    }
+    // Without a limit of the length, nothing overflows.
+    if !labels.contains_key(MAX_LENGTH) && !labels.contains_key(MAX_LENGTH_BYTES) {
+        labels.remove(OVERFLOW);
     }
     if labels.contains_key(DEAD_ROUTING_KEY) && !labels.contains_key(DEAD_EXCHANGE) {
         return Err(invalid("x-dead-letter-routing-key", "x-dead-letter-exchange, too"));
@@ -66,26 +88,71 @@ pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {
     Ok(labels)
 }
 
-/// Returns the labels for the arguments of an exchange.
-pub(crate) fn of_exchange(arguments: &FieldTable) -> Result<Settings, Failure> {
-    let mut labels = Settings::new();
-    for (name, value) in given(arguments) {
-        if name == "alternate-exchange" {
-            labels.insert(ALTERNATE.to_owned(), short_text(name, value)?);
-        } else if name.starts_with("x-") {
-            return Err(Failure::unsupported(format!("the exchange argument '{name}'")));
+/// Returns the exchange that a client of a virtual host declares, without an id.
+pub(crate) fn of_exchange(host: &str, declare: &exchange::Declare) -> Result<Declaration, Failure> {
+    let (mut kind, mut alternate) = (declare.kind.as_str(), None);
+    let is_delaying = kind == DELAYING;
+    for (name, value) in given(&declare.arguments) {
+        match name {
+            "alternate-exchange" => {
+                alternate = Some(names::full(host, &short_text(name, value)?).into_owned())
+            }
+            "x-delayed-type" if is_delaying => kind = as_text(value).unwrap_or_default(),
+            _ if name.starts_with("x-") => {
+                return Err(Failure::unsupported(format!("the exchange argument '{name}'")));
+            }
+            _ => {}
         }
     }
-    Ok(labels)
+    let unknown = || match is_delaying {
+        true => invalid("x-delayed-type", "direct, fanout, topic or headers"),
+        false => Failure::unsupported(format!("exchanges of the type '{kind}'")),
+    };
+    Ok(Declaration {
+        name: names::full(host, declare.exchange.as_str()).into_owned(),
+        id: 0,
+        kind: ExchangeType::parse(kind).ok_or_else(unknown)?,
+        is_durable: declare.durable,
+        is_auto_delete: declare.auto_delete,
+        is_internal: declare.internal,
+        is_delaying,
+        alternate,
+    })
 }
 
-pub(crate) fn check_consumer(arguments: &FieldTable) -> Result<(), Failure> {
-    given(arguments).try_for_each(|(name, value)| match name {
-        "x-priority" if as_integer(value) == Some(0) => Ok(()),
-        "x-cancel-on-ha-failover" => Ok(()),
-        _ if !name.starts_with("x-") => Ok(()),
-        _ => Err(Failure::unsupported(format!("the consumer argument '{name}'"))),
-    })
+/// The arguments of a consumer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ConsumerArguments {
+    pub(crate) priority: i32,
+    pub(crate) timeout: Option<Duration>,
+}
+
+pub(crate) fn of_consumer(arguments: &FieldTable) -> Result<ConsumerArguments, Failure> {
+    let mut all = ConsumerArguments::default();
+    for (name, value) in given(arguments) {
+        match name {
+            "x-priority" => all.priority = number(name, value, i32::MIN, i32::MAX)?,
+            "x-consumer-timeout" => {
+                all.timeout =
+                    Some(Duration::from_millis(number(name, value, 1, MILLIS_END.unsigned_abs())?))
+            }
+            "x-cancel-on-ha-failover" => {}
+            _ if !name.starts_with("x-") => {}
+            _ => return Err(Failure::unsupported(format!("the consumer argument '{name}'"))),
+        }
+    }
+    Ok(all)
+}
+
+fn number<T: TryFrom<i64> + Ord + std::fmt::Display>(
+    name: &str,
+    value: &AMQPValue,
+    first: T,
+    last: T,
+) -> Result<T, Failure> {
+    let number = as_integer(value).and_then(|number| T::try_from(number).ok());
+    let valid = number.filter(|number| (&first..=&last).contains(&number));
+    valid.ok_or_else(|| invalid(name, &format!("a number from {first} to {last}")))
 }
 
 fn given(arguments: &FieldTable) -> impl Iterator<Item = (&str, &AMQPValue)> {

@@ -11,17 +11,18 @@ use amq_protocol::protocol::exchange::AMQPMethod as Exchange;
 use amq_protocol::protocol::queue::AMQPMethod as Queue;
 use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, exchange, queue};
 use amq_protocol::types::ShortString;
+use duramen_topology::{Change, Destination};
 use tokio::sync::mpsc;
 
 use crate::client::Client;
 use crate::consumer::{Consumer, Ended};
 use crate::deliveries::Deliveries;
 use crate::error::{Code, Failure};
-use crate::exchanges::{Change, Destination};
 use crate::format::{self, MethodId, decode_method, has_prefetch_size, method_id, short};
 use crate::limits;
 use crate::reader::Command;
 use crate::settle::{Answer, Verdict};
+use crate::transaction::Transaction;
 
 /// An error, and the method that caused it.
 type Failed = (Failure, MethodId);
@@ -36,6 +37,8 @@ pub(crate) struct Channel {
     pub(crate) ended: mpsc::Sender<Ended>,
     /// The number of the last published message, if the client wants confirms.
     pub(crate) published: Option<u64>,
+    /// `None` unless the client has selected transactions.
+    pub(crate) transaction: Option<Transaction>,
     /// The queue behind `amq.rabbitmq.reply-to`, while the channel consumes it.
     pub(crate) reply_queue: Option<String>,
     /// The queue that an empty name stands for.
@@ -52,9 +55,12 @@ impl Channel {
         mut commands: mpsc::Receiver<Command>,
     ) {
         let deliveries = Arc::new(Deliveries::new(Arc::clone(&client), number));
-        let renewing =
-            client.node.env.tasks.request("amqp-leases", Arc::clone(&deliveries).renew());
         let (ended, mut endings) = mpsc::channel(limits::CONSUMERS_MAX);
+        let renewing = client
+            .node
+            .env
+            .tasks
+            .request("amqp-leases", Arc::clone(&deliveries).renew(ended.clone()));
         let mut this = Self {
             client,
             number,
@@ -62,6 +68,7 @@ impl Channel {
             consumers: BTreeMap::new(),
             ended,
             published: None,
+            transaction: None,
             reply_queue: None,
             last_queue: String::new(),
             next: None,
@@ -127,8 +134,8 @@ impl Channel {
             if id == format::CHANNEL_CLOSE || self.client.failure().is_some() {
                 return Ok(id == format::CHANNEL_CLOSE);
             }
-            self.client.session.requests().wait().await;
-            self.client.session.requests().count(1);
+            self.client.session().requests().wait().await;
+            self.client.session().requests().count(1);
             if !is_batched(id) {
                 Box::pin(self.execute(&first.method)).await.map_err(|failure| (failure, id))?;
                 continue;
@@ -168,6 +175,11 @@ impl Channel {
             };
             answers.push((messages.len(), id, Answer { tag, multiple, verdict }));
         }
+        if self.transaction.is_some() {
+            let id = answers.last().map_or(format::PUBLISH, |(_, id, _)| *id);
+            let answers: Vec<_> = answers.into_iter().map(|(.., answer)| answer).collect();
+            return self.postpone(messages, &answers).map_err(|failure| (failure, id));
+        }
         // A batch without output must not wait until the client has read its deliveries.
         if messages.iter().any(|(method, _)| method.mandatory || self.published.is_some()) {
             self.client.room().await;
@@ -195,6 +207,11 @@ impl Channel {
             AMQPClass::Basic(method) => self.execute_basic(method).await?.map(AMQPClass::Basic),
             AMQPClass::Queue(method) => self.execute_queue(method).await?.map(AMQPClass::Queue),
             AMQPClass::Exchange(it) => self.execute_exchange(it).await?.map(AMQPClass::Exchange),
+            AMQPClass::Confirm(_) if self.transaction.is_some() => {
+                return Err(
+                    Code::PreconditionFailed.because("cannot switch from tx to confirm mode")
+                );
+            }
             AMQPClass::Confirm(confirm::AMQPMethod::Select(select)) => {
                 self.published.get_or_insert(0);
                 let reply = confirm::AMQPMethod::SelectOk(confirm::SelectOk {});
@@ -206,7 +223,7 @@ impl Channel {
             AMQPClass::Channel(Control::Flow(_)) => {
                 return Err(Failure::unsupported("channel.flow"));
             }
-            AMQPClass::Tx(_) => return Err(Failure::unsupported("transactions: use confirms")),
+            AMQPClass::Tx(method) => Some(AMQPClass::Tx(self.execute_tx(method).await?)),
             _ => return Err(invalid_method()),
         };
         if let Some(reply) = reply {
@@ -240,8 +257,12 @@ impl Channel {
                 self.deliveries.settle(everything()).await?;
                 Some(Basic::RecoverOk(basic::RecoverOk {}))
             }
+            Basic::RecoverAsync(basic::RecoverAsync { requeue: true }) => {
+                self.deliveries.settle(everything()).await?;
+                None
+            }
             Basic::Recover(_) | Basic::RecoverAsync(_) => {
-                return Err(Failure::unsupported("recover-async, and recover without requeue"));
+                return Err(Failure::unsupported("recover without requeue"));
             }
             // Some clients answer the node's `basic.cancel`.
             Basic::CancelOk(_) => None,
@@ -264,15 +285,15 @@ impl Channel {
                 let is_implied = it.queue.is_empty() && it.routing_key.is_empty();
                 let name = self.queue_name(it.queue);
                 let key = if is_implied { &name } else { &it.routing_key };
-                let to = Destination::Queue(name.as_str());
-                client.bind(Change::Add, &it.exchange, to, key, &it.arguments).await?;
+                let to = Destination::Queue(name.to_string());
+                client.bind(Change::Bind, &it.exchange, to, key, &it.arguments).await?;
                 (!it.nowait).then_some(Queue::BindOk(queue::BindOk {}))
             }
             Queue::Unbind(it) => {
                 let name = self.queue_name(it.queue);
-                let to = Destination::Queue(name.as_str());
+                let to = Destination::Queue(name.to_string());
                 client
-                    .bind(Change::Remove, &it.exchange, to, &it.routing_key, &it.arguments)
+                    .bind(Change::Unbind, &it.exchange, to, &it.routing_key, &it.arguments)
                     .await?;
                 Some(Queue::UnbindOk(queue::UnbindOk {}))
             }
@@ -301,13 +322,13 @@ impl Channel {
                 (!it.nowait).then_some(Exchange::DeleteOk(exchange::DeleteOk {}))
             }
             Exchange::Bind(it) => {
-                let to = Destination::Exchange(it.destination.as_str());
-                client.bind(Change::Add, &it.source, to, &it.routing_key, &it.arguments).await?;
+                let to = Destination::Exchange(it.destination.to_string());
+                client.bind(Change::Bind, &it.source, to, &it.routing_key, &it.arguments).await?;
                 (!it.nowait).then_some(Exchange::BindOk(exchange::BindOk {}))
             }
             Exchange::Unbind(it) => {
-                let to = Destination::Exchange(it.destination.as_str());
-                client.bind(Change::Remove, &it.source, to, &it.routing_key, &it.arguments).await?;
+                let to = Destination::Exchange(it.destination.to_string());
+                client.bind(Change::Unbind, &it.source, to, &it.routing_key, &it.arguments).await?;
                 (!it.nowait).then_some(Exchange::UnbindOk(exchange::UnbindOk {}))
             }
             _ => return Err(invalid_method()),
@@ -337,7 +358,7 @@ const fn is_batched(id: MethodId) -> bool {
     matches!(id, format::PUBLISH | format::ACK | format::NACK | format::REJECT)
 }
 
-fn invalid_method() -> Failure {
+pub(crate) fn invalid_method() -> Failure {
     Code::CommandInvalid.because("a client must not send this method on a channel")
 }
 

@@ -1,15 +1,21 @@
 //! What the channels of one connection share.
 
-use std::sync::Arc;
+use std::borrow::Cow;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
 
+use amq_protocol::protocol::AMQPClass;
+use amq_protocol::protocol::connection::{AMQPMethod as Method, Blocked, Unblocked};
 use duramen_broker::{Operation, Resource, SelfMetered};
+use duramen_env::panics::lock;
 use duramen_net::Account;
+use duramen_topology::names;
 use tokio::sync::{Semaphore, watch};
 
 use crate::error::Failure;
-use crate::handshake::Agreement;
-use crate::labels::Owner;
+use crate::format::short;
+use crate::handshake::{Agreement, Peer};
+use crate::labels::Holder;
 use crate::limits;
 use crate::node::Node;
 use crate::outbox::Outbox;
@@ -27,14 +33,18 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) node: Arc<Node>,
-    pub(crate) session: SelfMetered,
+    /// `connection.update-secret` replaces it.
+    pub(crate) login: watch::Sender<SelfMetered>,
+    /// The virtual host.
+    pub(crate) host: String,
     /// Identifies the connection in the cluster.
-    pub(crate) owner: Owner,
+    pub(crate) owner: Holder,
     pub(crate) outbox: Outbox,
     /// The memory of deliveries that are not sent yet.
     pub(crate) account: Account,
-    /// Whether the client understands `basic.cancel` from the node.
-    pub(crate) accepts_cancel: bool,
+    pub(crate) peer: Peer,
+    /// The channels whose messages wait for space.
+    blocked: Mutex<usize>,
     /// One permit for each further consumer.
     pub(crate) consumers: Arc<Semaphore>,
     /// Whether the connection has tried to declare an exclusive queue.
@@ -46,14 +56,16 @@ impl Client {
     pub(crate) fn new(node: Arc<Node>, agreement: Agreement) -> Self {
         Self {
             // A message counts with all its copies, and a client is delayed but never rejected.
-            session: agreement.session.self_metered(),
-            owner: Owner {
+            login: watch::Sender::new(agreement.session.self_metered()),
+            host: agreement.host,
+            owner: Holder {
                 node: node.broker.housekeeping().node_id(),
                 connection: node.env.random.next_u64(),
             },
             outbox: Outbox::new(agreement.frame_bytes),
             account: Account::open(node.broker.client_memory()),
-            accepts_cancel: agreement.accepts_cancel,
+            peer: agreement.peer,
+            blocked: Mutex::default(),
             consumers: Arc::new(Semaphore::new(limits::CONSUMERS_MAX)),
             may_own_queues: AtomicBool::new(false),
             phase: watch::Sender::new(Phase::Open),
@@ -61,9 +73,55 @@ impl Client {
         }
     }
 
+    pub(crate) fn session(&self) -> SelfMetered {
+        self.login.borrow().clone()
+    }
+
+    /// Waits until the current login has lost its identity or a permission.
+    pub(crate) async fn logged_out(&self) -> Failure {
+        let mut logins = self.login.subscribe();
+        loop {
+            let session = logins.borrow_and_update().clone();
+            tokio::select! {
+                biased;
+                _ = logins.changed() => {}
+                error = session.ended() => return error.into(),
+            }
+        }
+    }
+
+    /// Returns the full name of a queue or an exchange.
+    pub(crate) fn full<'a>(&self, name: &'a str) -> Cow<'a, str> {
+        names::full(&self.host, name)
+    }
+
+    /// Tells the client that its messages wait for space, until the result is dropped.
+    pub(crate) fn block(&self) -> impl Drop + Send + Sync {
+        struct Blocking<'a>(&'a Client);
+        impl Drop for Blocking<'_> {
+            fn drop(&mut self) {
+                self.0.count_blocked(-1, Method::Unblocked(Unblocked {}));
+            }
+        }
+        self.count_blocked(
+            1,
+            Method::Blocked(Blocked { reason: short("low on disk space or memory") }),
+        );
+        Blocking(self)
+    }
+
+    fn count_blocked(&self, change: isize, notice: Method) {
+        let mut blocked = lock(&self.blocked);
+        let before = *blocked;
+        *blocked = before.saturating_add_signed(change);
+        if self.peer.accepts_blocked && before.min(*blocked) == 0 {
+            self.outbox.send(0, &AMQPClass::Connection(notice));
+        }
+    }
+
     /// Authorizes an operation on a Duramen queue.
     pub(crate) fn authorize(&self, operation: Operation, queue: &str) -> Result<(), Failure> {
-        Ok(self.session.authorize(operation, Resource::Queue(queue))?)
+        Ok(self.session().authorize(operation, Resource::Queue(queue))?)
     }
 
     /// Closes the connection. Only the first failure is sent to the client.

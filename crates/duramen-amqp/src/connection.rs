@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use amq_protocol::protocol::AMQPClass;
-use amq_protocol::protocol::connection::{AMQPMethod as Method, Close, CloseOk};
+use amq_protocol::protocol::connection::{AMQPMethod as Method, Close, CloseOk, UpdateSecretOk};
 use duramen_env::{Connection, TaskHandle};
-use duramen_net::Account;
 use duramen_net::limits::AUTHENTICATION_TIMEOUT;
+use duramen_net::{Account, Remote};
 use tokio::io::{AsyncRead, BufReader};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -34,10 +34,10 @@ pub(crate) async fn serve(
         opened = Box::pin(open(&node, stream, peer)) => opened?,
         () = stopped(&mut stopping) => None,
     };
-    let Some((stream, agreement)) = opened else { return Ok(()) };
+    let Some((stream, remote, agreement)) = opened else { return Ok(()) };
     let heartbeat = agreement.heartbeat;
     let client = Arc::new(Client::new(Arc::clone(&node), agreement));
-    let _open = node.usage.open_connection(client.owner);
+    let _open = node.usage.open_connection(&client);
     let (input, output) = tokio::io::split(stream);
     let writing = Arc::clone(&client);
     let writer = node.env.tasks.request("amqp-writer", async move {
@@ -53,7 +53,8 @@ pub(crate) async fn serve(
     });
     let requests = Account::open(node.broker.client_memory());
     let mut reader = Reader::new(input, &requests, heartbeat);
-    let mut channels = Channels { client: &client, open: BTreeMap::new(), closing: Vec::new() };
+    let mut channels =
+        Channels { client: &client, remote: &remote, open: BTreeMap::new(), closing: Vec::new() };
     let stalled = || Code::ResourceError.because("the client uses memory that others need");
     // After these errors, the channels discard their remaining commands.
     let abort = |failure: Failure| Err(failure).inspect_err(|it| client.fail(it.clone()));
@@ -63,7 +64,7 @@ pub(crate) async fn serve(
         () = stopped(&mut stopping) => Err(Code::ConnectionForced.because("the node is stopping")),
         () = requests.must_close() => abort(stalled()),
         () = client.account.must_close() => abort(stalled()),
-        error = client.session.ended() => abort(error.into()),
+        failure = client.logged_out() => abort(failure),
         ended = channels.run(&mut reader) => ended,
     };
     client.phase.send_if_modified(|phase| {
@@ -89,14 +90,13 @@ async fn open(
     node: &Node,
     stream: Connection,
     peer: SocketAddr,
-) -> Result<Option<(BufReader<Connection>, Agreement)>, Failure> {
+) -> Result<Option<(BufReader<Connection>, Arc<Remote>, Agreement)>, Failure> {
     let (stream, remote) =
         node.broker.gate().acceptor().accept(stream, peer).await.map_err(lost)?;
     let mut stream = BufReader::new(stream);
-    let agreed =
-        timeout(AUTHENTICATION_TIMEOUT, handshake::run(&mut stream, &node.broker, &remote));
+    let agreed = timeout(AUTHENTICATION_TIMEOUT, handshake::run(&mut stream, node, &remote, peer));
     match agreed.await.map_err(|elapsed| lost(elapsed.into()))? {
-        Ok(agreed) => Ok(agreed.map(|agreement| (stream, agreement))),
+        Ok(agreed) => Ok(agreed.map(|agreement| (stream, remote, agreement))),
         Err(failure) => {
             drop(
                 timeout(limits::CLOSE_LINGER, handshake::send(&mut stream, close(&failure))).await,
@@ -120,6 +120,7 @@ async fn linger(mut stream: impl AsyncRead + Unpin) {
 /// The tasks of a connection's channels.
 struct Channels<'a> {
     client: &'a Arc<Client>,
+    remote: &'a Remote,
     open: BTreeMap<u16, (mpsc::Sender<Command>, TaskHandle<()>)>,
     /// The channels that have received their last command.
     closing: Vec<TaskHandle<()>>,
@@ -134,14 +135,28 @@ impl Channels<'_> {
                 self.pass(number, command).await?;
                 continue;
             }
-            return match decode_method(&command.method)? {
-                AMQPClass::Connection(Method::Close(_)) => Ok(()),
-                AMQPClass::Connection(Method::UpdateSecret(_)) => {
-                    Err(Failure::unsupported("connection.update-secret"))
+            match decode_method(&command.method)? {
+                AMQPClass::Connection(Method::Close(_)) => return Ok(()),
+                AMQPClass::Connection(Method::UpdateSecret(it)) => {
+                    Box::pin(self.update_secret(it.new_secret.as_bytes())).await?
                 }
-                _ => Err(Code::CommandInvalid.because("the method is not valid on channel 0")),
-            };
+                _ => {
+                    return Err(
+                        Code::CommandInvalid.because("the method is not valid on channel 0")
+                    );
+                }
+            }
         }
+    }
+
+    async fn update_secret(&self, secret: &[u8]) -> Result<(), Failure> {
+        let (client, old) = (self.client, self.client.session());
+        client.outbox.room().await;
+        old.requests().pay(1).await;
+        let new = handshake::renew(&client.node.broker, self.remote, &old, secret).await?;
+        client.login.send_replace(new.self_metered());
+        client.outbox.send(0, &AMQPClass::Connection(Method::UpdateSecretOk(UpdateSecretOk {})));
+        Ok(())
     }
 
     async fn pass(&mut self, number: u16, command: Command) -> Result<(), Failure> {

@@ -1,29 +1,28 @@
 //! Delivers messages: `basic.consume` and `basic.get`.
-//!
-//! A consumer waits without leasing anything, and then takes what is ready. Cancelling it therefore
-//! neither delays a message nor marks one as redelivered.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use amq_protocol::protocol::basic::{self, AMQPMethod as Basic};
 use amq_protocol::protocol::queue;
-use amq_protocol::types::{AMQPValue, ShortString};
+use amq_protocol::types::AMQPValue;
 use duramen_broker::{Operation, ReceiveRequest, Received, Session, Source};
 use duramen_env::TaskHandle;
 use duramen_net::{Account, Charge};
 use duramen_queue::{Outcome, Take};
+use duramen_types::FeatureLevel;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::Instant;
 
 use crate::channel::Channel;
 use crate::client::Client;
 use crate::deliveries::{ConsumerId, Deliveries, Lease};
 use crate::error::{Code, Failure};
+use crate::feed::Feed;
 use crate::format::{Content, short};
-use crate::labels::{DELIVERY_LIMIT, Declared};
+use crate::labels::{CONSUMER_TIMEOUT, DELIVERY_LIMIT, Declared, SINGLE_CONSUMER};
 use crate::message::Message;
 use crate::node::{Node, with_retries};
 use crate::queues::DIRECT_REPLY_TO;
@@ -41,8 +40,8 @@ pub(crate) struct Consumer {
 /// A consumer that has ended by itself. Without an error, its queue was deleted.
 #[derive(Debug)]
 pub(crate) struct Ended {
-    id: ConsumerId,
-    result: Result<(), Failure>,
+    pub(crate) id: ConsumerId,
+    pub(crate) result: Result<(), Failure>,
 }
 
 /// A leased message.
@@ -62,7 +61,13 @@ pub(crate) struct Taken {
 impl Channel {
     pub(crate) async fn consume(&mut self, consume: basic::Consume) -> Result<(), Failure> {
         let (client, node) = (Arc::clone(&self.client), Arc::clone(&self.client.node));
-        arguments::check_consumer(&consume.arguments)?;
+        let arguments = arguments::of_consumer(&consume.arguments)?;
+        if arguments.priority != 0 && !node.has_level_nine() {
+            return Err(Failure::unsupported(format!(
+                "x-priority below feature level {}",
+                FeatureLevel::NINE
+            )));
+        }
         let tag = match short(consume.consumer_tag.as_str()) {
             given if given.is_empty() => short(&node.random_name("amq.ctag-")),
             given => given,
@@ -80,10 +85,8 @@ impl Channel {
         };
         let queue = client.open_queue(Operation::Read, &name).await?;
         let counted = node.add_consumer(&queue, consume.exclusive).await?;
-        node.expire_messages(&client.session, &queue);
-        if !consume.nowait {
-            self.send(Basic::ConsumeOk(basic::ConsumeOk { consumer_tag: tag.clone() }));
-        }
+        node.expire_messages(&client.session(), &queue);
+
         let (id, (stop, stopped)) = (node.env.random.next_u64(), watch::channel(false));
         let mut feed = Feed {
             deliveries: Arc::clone(&self.deliveries),
@@ -91,11 +94,20 @@ impl Channel {
             tag: tag.clone(),
             queue: queue.clone(),
             needs_ack: !consume.no_ack,
+            arguments,
             stopped,
         };
+        Box::pin(feed.join(counted.is_alone)).await;
+        if !consume.nowait {
+            self.send(Basic::ConsumeOk(basic::ConsumeOk { consumer_tag: tag.clone() }));
+        }
         let ended = self.ended.clone();
-        let task = node.env.tasks.request("amqp-consumer", async move {
+        let task = client.node.env.tasks.request("amqp-consumer", async move {
             let result = Box::pin(feed.run()).await;
+            node.broker
+                .queues()
+                .leave(&node.own, feed.queue.name(), &feed.request(1).take.worker)
+                .await;
             Box::pin(counted.remove()).await;
             if feed.stopping().now_or_never().is_none() {
                 tokio::select! {
@@ -123,7 +135,7 @@ impl Channel {
     /// Stops a consumer. Its unacknowledged messages stay with the channel.
     pub(crate) async fn cancel(&mut self, tag: &str) {
         if let Some(consumer) = self.consumers.remove(tag) {
-            self.reply_queue.take_if(|name| name == consumer.queue.name());
+            self.reply_queue.take_if(|name| name == consumer.queue.local_name());
             consumer.stop().await;
         }
     }
@@ -138,9 +150,9 @@ impl Channel {
             self.consumers.iter().find(|(_, it)| it.id == ended.id).map(|(tag, _)| short(tag));
         let Some(consumer_tag) = tag else { return Ok(()) };
         if let Some(consumer) = self.consumers.remove(consumer_tag.as_str()) {
-            self.reply_queue.take_if(|name| name == consumer.queue.name());
+            self.reply_queue.take_if(|name| name == consumer.queue.local_name());
         }
-        if self.client.accepts_cancel {
+        if self.client.peer.accepts_cancel {
             self.send(Basic::Cancel(basic::Cancel { consumer_tag, nowait: true }));
         }
         Ok(())
@@ -148,23 +160,36 @@ impl Channel {
 
     /// Sends the next message of a queue. Returns `false` if there is none.
     pub(crate) async fn get(&self, name: &str, no_ack: bool) -> Result<bool, Failure> {
-        let Client { node, session, account, .. } = &*self.client;
+        let (node, session) = (&self.client.node, &self.client.session());
         let queue = self.client.open_queue(Operation::Read, name).await?;
         if self.deliveries.state.borrow().room() == 0 {
             let reason = format!("the channel holds {} messages", limits::UNACKNOWLEDGED_MAX);
             return Err(Code::PreconditionFailed.because(reason));
         }
         node.note_use(&queue).await?;
-        self.client.session.reads().wait().await;
+        self.client.session().reads().wait().await;
         let request = ready_messages(session, self.client.owner.connection, 1, None);
-        while let Some(taken) =
-            with_retries(|| node.take(session, &queue, &request, account)).await?
+        let found = self.deliver_one(&queue, &request, no_ack).await;
+        if queue.has(SINGLE_CONSUMER) {
+            node.broker.queues().leave(session, queue.name(), &request.take.worker).await;
+        }
+        found
+    }
+
+    async fn deliver_one(
+        &self,
+        queue: &Declared,
+        request: &ReceiveRequest,
+        no_ack: bool,
+    ) -> Result<bool, Failure> {
+        let (Client { node, account, .. }, session) = (&*self.client, &self.client.session());
+        while let Some(taken) = with_retries(|| node.take(session, queue, request, account)).await?
         {
             if taken.messages.is_empty() {
                 continue;
             }
             // The count is only a hint.
-            let message_count = node.count_messages(session, &queue).await.map_or(0, |it| it.ready);
+            let message_count = node.count_messages(session, queue).await.map_or(0, |it| it.ready);
             let method = |message: &Message, delivery_tag, redelivered| {
                 let (exchange, routing_key) =
                     (short(&message.exchange), short(&message.routing_key));
@@ -176,8 +201,8 @@ impl Channel {
                     message_count,
                 })
             };
-            let holder = if no_ack { Holder::None } else { Holder::Channel };
-            if self.deliveries.deliver(taken, holder, method).await? {
+            let keeper = if no_ack { Keeper::None } else { Keeper::Channel };
+            if self.deliveries.deliver(taken, keeper, method).await? {
                 return Ok(true);
             }
         }
@@ -192,103 +217,9 @@ impl Consumer {
     }
 }
 
-/// The task of a consumer.
-struct Feed {
-    deliveries: Arc<Deliveries>,
-    id: ConsumerId,
-    tag: ShortString,
-    queue: Declared,
-    needs_ack: bool,
-    stopped: watch::Receiver<bool>,
-}
-
-impl Feed {
-    /// Returns when the consumer is stopped or its queue is deleted.
-    async fn run(&mut self) -> Result<(), Failure> {
-        let client = Arc::clone(&self.deliveries.client);
-        let (mut has_more, mut is_announced) = (true, false);
-        while self.stopping().now_or_never().is_none() {
-            let Some(queue) = client.node.current(&self.queue)? else { break };
-            self.queue = queue;
-            let result = match has_more {
-                true => self.deliver(is_announced).await,
-                false => tokio::select! {
-                    biased;
-                    () = self.stopping() => break,
-                    found = client.node.broker.queues().wait_for_message(&client.session, self.queue.name()) => {
-                        found.map_err(Failure::from)
-                    }
-                },
-            };
-            match result {
-                Ok(found) => (is_announced, has_more) = (!has_more, found),
-                Err(failure) if failure.is_temporary || failure.code == Code::NotFound => {
-                    sleep(limits::RETRY_PAUSE).await;
-                }
-                Err(failure) => return Err(failure),
-            }
-        }
-        Ok(())
-    }
-
-    async fn stopping(&self) {
-        let mut stopped = self.stopped.clone();
-        tokio::select! {
-            _ = stopped.wait_for(|stop| *stop) => {}
-            () = self.deliveries.client.closing() => {}
-        }
-    }
-
-    /// Waits for credit and sends the ready messages. Returns whether the queue may have more.
-    async fn deliver(&self, is_announced: bool) -> Result<bool, Failure> {
-        let client = &self.deliveries.client;
-        let Client { node, session, account, .. } = &**client;
-        let reserving = async {
-            let credit = self.needs_ack.then(|| self.deliveries.reserve(self.id));
-            let credit = futures::future::OptionFuture::from(credit).await;
-            client.outbox.room().await;
-            client.session.reads().wait().await;
-            credit
-        };
-        let credit = tokio::select! {
-            biased;
-            () = self.stopping() => return Ok(false),
-            credit = reserving => credit,
-        };
-        let count = credit.as_ref().map_or(limits::BATCH_MESSAGES, |credit| credit.messages);
-        let request = ready_messages(session, self.id, count, None);
-        let Some(taken) = node.take(session, &self.queue, &request, account).await? else {
-            drop(credit);
-            if is_announced {
-                sleep(limits::EMPTY_TAKE_PAUSE).await;
-            }
-            return Ok(false);
-        };
-        if self.stopping().now_or_never().is_some() {
-            let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
-            return node.settle(session, releases.collect()).await.map(|()| false);
-        }
-        let has_more = taken.messages.len() == count;
-        let method = |message: &Message, delivery_tag, redelivered| {
-            let (exchange, routing_key) = (short(&message.exchange), short(&message.routing_key));
-            let consumer_tag = self.tag.clone();
-            Basic::Deliver(basic::Deliver {
-                consumer_tag,
-                delivery_tag,
-                redelivered,
-                exchange,
-                routing_key,
-            })
-        };
-        let holder = if self.needs_ack { Holder::Consumer(self.id) } else { Holder::None };
-        self.deliveries.deliver(taken, holder, method).await?;
-        Ok(has_more)
-    }
-}
-
 /// The owner of a delivered message until the client acknowledges it.
 #[derive(Clone, Copy)]
-enum Holder {
+pub(crate) enum Keeper {
     /// The client sends no acknowledgement, so the message ends at once.
     None,
     Channel,
@@ -297,10 +228,10 @@ enum Holder {
 
 impl Deliveries {
     /// Sends messages. Returns whether any message was sent.
-    async fn deliver(
+    pub(crate) async fn deliver(
         &self,
         taken: Taken,
-        holder: Holder,
+        keeper: Keeper,
         method: impl Fn(&Message, u64, bool) -> Basic,
     ) -> Result<bool, Failure> {
         let (mut settlements, mut bytes) = (Vec::new(), 0);
@@ -321,10 +252,10 @@ impl Deliveries {
                 }
             };
             let redelivered = lease.receipt.delivery.number > 1;
-            let held = match holder {
-                Holder::None => None,
-                Holder::Channel => Some((lease.clone(), None)),
-                Holder::Consumer(id) => Some((lease.clone(), Some(id))),
+            let held = match keeper {
+                Keeper::None => None,
+                Keeper::Channel => Some((lease.clone(), None)),
+                Keeper::Consumer(id) => Some((lease.clone(), Some(id))),
             };
             settlements.extend(held.is_none().then_some((lease, Outcome::DONE)));
             let content = Content { properties: &properties, body: &message.body };
@@ -332,8 +263,8 @@ impl Deliveries {
             bytes += properties.len() + message.body.len();
         }
         self.client.outbox.keep(taken.charge);
-        self.client.session.reads().count(bytes);
-        self.client.node.settle(&self.client.session, settlements).await.map(|()| bytes > 0)
+        self.client.session().reads().count(bytes);
+        self.client.node.settle(&self.client.session(), settlements).await.map(|()| bytes > 0)
     }
 }
 
@@ -352,10 +283,13 @@ impl Node {
         let receiving = self.broker.queues().receive(session, queue.name(), request, account);
         let Some(received) = receiving.await? else { return Ok(None) };
         let (mut messages, mut dead) = (Vec::new(), Vec::new());
+        let deadline = queue
+            .number(CONSUMER_TIMEOUT)
+            .and_then(|it| Instant::now().checked_add(Duration::from_millis(it)));
         for delivery in &received.taken.deliveries {
             let Received { source, .. } = &received;
             let (topic, receipt) = (Arc::clone(&source.topic), received.receipt(delivery.id));
-            let lease = Lease { queue: queue.clone(), topic, receipt };
+            let lease = Lease { queue: queue.clone(), topic, receipt, deadline };
             let mut message = lease.message(&delivery.record);
             match self.dead_letter_cause(queue, delivery, &message) {
                 Some(cause) => dead.push((Leased { lease, message }, cause)),
@@ -399,5 +333,5 @@ pub(crate) fn ready_messages(
         wait: Duration::ZERO,
         lease: Some(limits::LEASE),
     };
-    ReceiveRequest { take, preferred: None, partitions: only.map(|source| [source.id].into()) }
+    ReceiveRequest { partitions: only.map(|source| [source.id].into()), ..take.into() }
 }

@@ -15,18 +15,19 @@ use duramen_broker::{
     BrokerError, MessageId, Operation, PeekRequest, PlainRecord, Resource, Session,
 };
 use duramen_queue::{Delivery, Outcome};
+use duramen_topology::names;
 use duramen_types::Timestamp;
 
+use crate::batch::Batch;
 use crate::consumer::Leased;
 use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
 use crate::expiry::expiry;
 use crate::format::{as_integer, as_text, short, table, text_value};
-use crate::labels::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, Declared};
+use crate::labels::{BURIES, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, Declared};
 use crate::message::Message;
 use crate::meter::Meter;
 use crate::node::{Node, with_retries};
-use crate::publish::Batch;
 
 const DEATHS: &str = "x-death";
 
@@ -36,6 +37,7 @@ pub(crate) enum Cause {
     Rejected,
     Expired,
     DeliveryLimit,
+    Overflow,
 }
 
 impl Cause {
@@ -44,6 +46,7 @@ impl Cause {
             Self::Rejected => "rejected",
             Self::Expired => "expired",
             Self::DeliveryLimit => "delivery_limit",
+            Self::Overflow => "maxlen",
         }
     }
 }
@@ -53,7 +56,7 @@ impl Lease {
     pub(crate) fn message(&self, record: &PlainRecord) -> Message {
         let id =
             || format!("{}/{}/{}", self.topic, self.receipt.partition.partition, record.offset);
-        Message::from_record(record, self.queue.name(), id)
+        Message::from_record(record, self.queue.local_name(), id)
     }
 }
 
@@ -71,7 +74,7 @@ impl Node {
         {
             return Some(Cause::DeliveryLimit);
         }
-        let end = expiry(queue, message, it.record.timestamp)?;
+        let end = expiry(queue, message, &it.record)?;
         (end <= self.env.clock.now()).then_some(Cause::Expired)
     }
 
@@ -118,6 +121,9 @@ impl Node {
     ) -> Result<(), Failure> {
         let (leases, messages): (Vec<_>, _) =
             dead.into_iter().map(|(it, cause)| (it.lease, (it.message, cause))).unzip();
+        if let Some(first) = leases.first().filter(|_| !queue.has(BURIES)) {
+            self.await_earlier_expired(first).await;
+        }
         let stored = self.store_dead_letters(session, queue, messages).await;
         let outcome = if stored.is_ok() { Outcome::DONE } else { Outcome::Release };
         let settlements = leases.into_iter().map(|lease| (lease, outcome.clone())).collect();
@@ -125,7 +131,7 @@ impl Node {
     }
 
     /// Stores copies. The consumer pays for a message that it rejects, and the owner for any other.
-    async fn store_dead_letters(
+    pub(crate) async fn store_dead_letters(
         self: &Arc<Self>,
         session: &Session,
         queue: &Declared,
@@ -141,24 +147,26 @@ impl Node {
         let (mut batch, mut meter) = (Batch::default(), Meter::new(self, payer));
         for (mut message, cause) in messages {
             message.make_routable();
-            record_death(&mut message, queue.name(), cause, self.env.clock.now());
+            record_death(&mut message, queue.local_name(), cause, self.env.clock.now());
             exchange.clone_into(&mut message.exchange);
             if let Some(key) = queue.label(DEAD_ROUTING_KEY) {
                 key.clone_into(&mut message.routing_key);
                 message.remove_header("CC");
             }
             // As in RabbitMQ, a dead letter without a queue is dropped.
-            let mut queues =
-                self.find_queues(&message, true, &mut meter).await?.unwrap_or_default();
+            let mut queues = self
+                .find_queues(&names::host(queue.name()), &message, true, &mut meter)
+                .await?
+                .unwrap_or_default();
             let passed = passed_queues(&message);
-            queues.retain(|queue| !passed.contains(queue.name()));
+            queues.retain(|route| !passed.contains(route.queue.local_name()));
             batch.add(self, writer, message, &queues)?;
         }
         payer.writes().pay(batch.bytes).await;
         if let Some(owner) = &owner {
             self.authorize_owner(owner, queue, &batch)?;
         }
-        batch.store(self, writer).await.into_values().next().map_or(Ok(()), Err)
+        batch.store(self, writer, &|| {}).await.into_values().next().map_or(Ok(()), Err)
     }
 
     fn authorize_owner(
@@ -167,7 +175,7 @@ impl Node {
         queue: &Declared,
         batch: &Batch,
     ) -> Result<(), Failure> {
-        let write = |topic| owner.authorize(Operation::Write, Resource::Topic(topic));
+        let write = |topic: String| owner.authorize(Operation::Write, Resource::Topic(&topic));
         let reading = self.broker.queues().authorize_exchange_owner(owner, &queue.0);
         reading.and_then(|()| batch.topics().try_for_each(write)).map_err(|error| match error {
             BrokerError::Denied { .. } => Code::AccessRefused.because(format!(
@@ -198,13 +206,14 @@ fn record_death(message: &mut Message, queue: &str, cause: Cause, now: Timestamp
         .cloned()
         .partition(|it| has(it, "queue", queue) && has(it, "reason", cause.name()));
     let count = same.first().and_then(|it| as_integer(it.inner().get("count")?)).unwrap_or(0);
+    let keys: Vec<_> = message.routing_keys().into_iter().flatten().map(text_value).collect();
     let mut death = table([
         ("count", AMQPValue::LongLongInt(count.saturating_add(1))),
         ("reason", text_value(cause.name())),
         ("queue", text_value(queue)),
         ("time", AMQPValue::Timestamp(now.millis_since(Timestamp::EPOCH) / 1_000)),
         ("exchange", text_value(&message.exchange)),
-        ("routing-keys", AMQPValue::FieldArray(vec![text_value(&message.routing_key)].into())),
+        ("routing-keys", AMQPValue::FieldArray(keys.into())),
     ]);
     if let Some(expiration) = message.expiration.take() {
         death.insert(short("original-expiration"), text_value(expiration.as_str()));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use amq_protocol::protocol::basic::{AMQPMethod as Basic, Qos};
 use duramen_broker::Receipt;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::{Code, Failure};
@@ -22,6 +23,8 @@ pub(crate) struct Lease {
     pub(crate) queue: Declared,
     pub(crate) topic: Arc<str>,
     pub(crate) receipt: Receipt,
+    /// When the client must have answered.
+    pub(crate) deadline: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -97,6 +100,11 @@ impl Unacknowledged {
         Ok(found)
     }
 
+    /// Withdraws the answer for a message.
+    pub(crate) fn take_back(&mut self, tag: u64) {
+        self.unanswered.extend(self.answered.remove_entry(&tag));
+    }
+
     /// Forgets an answered message, and returns its credit.
     pub(crate) fn finish(&mut self, tag: u64) {
         if let Some((_, consumer)) = self.answered.remove(&tag) {
@@ -136,11 +144,18 @@ impl Deliveries {
         });
     }
 
+    /// Waits until a consumer has credit, and returns it.
+    pub(crate) async fn credit(&self, consumer: ConsumerId) -> usize {
+        let mut state = self.state.subscribe();
+        let state = state.wait_for(|state| state.credit(consumer) > 0).await;
+        state.map_or(0, |state| state.credit(consumer))
+    }
+
     /// Waits until a consumer has credit, and reserves it.
     pub(crate) async fn reserve(&self, consumer: ConsumerId) -> Credit<'_> {
         let mut messages = 0;
         while messages == 0 {
-            drop(self.state.subscribe().wait_for(|state| state.credit(consumer) > 0).await);
+            self.credit(consumer).await;
             self.state.send_if_modified(|state| {
                 messages = state.credit(consumer).min(limits::BATCH_MESSAGES);
                 (messages > 0).then(|| state.count(Some(consumer), messages));

@@ -5,6 +5,7 @@ use std::fmt;
 use duramen_broker::BrokerError;
 use duramen_metadata::{PlanError, Refusal};
 use duramen_queue::QueueError;
+use duramen_topology::TopologyError;
 use duramen_types::ErrorKind;
 
 /// A reply code.
@@ -62,7 +63,7 @@ impl Code {
 #[error("{} - {reason}", code.name())]
 pub(crate) struct Failure {
     pub(crate) code: Code,
-    reason: String,
+    pub(crate) reason: String,
     /// Whether the same call may succeed later at this node.
     pub(crate) is_temporary: bool,
 }
@@ -99,10 +100,18 @@ impl From<BrokerError> for Failure {
                 | BrokerError::Queue(QueueError::UnknownLedger)
                 | BrokerError::Plan(PlanError::UnknownTopic { .. } | PlanError::TopicReplaced { .. })
                 | BrokerError::Refused(
-                    Refusal::UnknownQueue | Refusal::UnknownTopic | Refusal::TopicReplaced { .. },
+                    Refusal::UnknownQueue
+                    | Refusal::UnknownTopic
+                    | Refusal::Topology(
+                        TopologyError::UnknownHost
+                        | TopologyError::UnknownExchange
+                        | TopologyError::UnknownQueue,
+                    )
+                    | Refusal::TopicReplaced { .. },
                 ),
                 _,
             ) => Code::NotFound,
+            (BrokerError::Plan(PlanError::LevelTooLow { .. }), _) => Code::NotImplemented,
             (_, ErrorKind::Invalid) => Code::PreconditionFailed,
             (_, ErrorKind::Retry | ErrorKind::Fenced) => Code::ConnectionForced,
             (_, ErrorKind::Corrupt | ErrorKind::Fatal) => Code::InternalError,

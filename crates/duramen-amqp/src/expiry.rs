@@ -1,25 +1,35 @@
 //! Finds the expired messages of queues with a dead-letter exchange.
+//!
+//! A queue from feature level 9 on makes them dead letters, which the listeners claim. In an older
+//! queue, only the listeners know the times to live, so they look at its front again and again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use duramen_auth::{Mode, Proof};
-use duramen_broker::{MessageId, Operation, PeekRequest, Resource, Session, Source};
+use duramen_broker::{MessageId, Operation, PeekRequest, PlainRecord, Resource, Session, Source};
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
+use duramen_env::planted::{Planted, is_planted};
 use duramen_net::Account;
-use duramen_queue::{Outcome, Status};
+use duramen_queue::headers::POSTPONE;
+use duramen_queue::{DeadCause, Outcome, Status};
 use duramen_types::{Offset, QueueId, Timestamp};
-use futures::future::BoxFuture;
-use tokio::time::sleep;
+use futures::future::{BoxFuture, select_all};
+use tokio::time::{sleep, timeout};
 
 use crate::consumer::ready_messages;
+use crate::dead_letters::Cause;
+use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
-use crate::labels::{DEAD_EXCHANGE, Declared};
+use crate::labels::{BURIES, DEAD_EXCHANGE, Declared};
 use crate::limits;
 use crate::message::Message;
-use crate::node::Node;
+use crate::node::{Node, with_retries};
+
+/// The worker that takes expired messages.
+const EXPIRER: u64 = 0;
 
 /// The tasks that dead-letter the expired messages of queues, even if they have no consumer.
 #[derive(Debug, Default)]
@@ -35,14 +45,17 @@ impl Expirers {
     }
 }
 
-/// Returns when the listener must dead-letter a message that was stored at a time.
+/// Returns when the listener must dead-letter the message of a record.
 pub(crate) fn expiry(
     queue: &Declared,
     message: &Message,
-    stored_at: Timestamp,
+    record: &PlainRecord,
 ) -> Option<Timestamp> {
-    let ttl = queue.ttl_ms(message.ttl_ms().ok().flatten()).filter(|_| queue.has(DEAD_EXCHANGE))?;
-    Some(stored_at.saturating_add_millis(ttl))
+    let ttl = queue
+        .ttl_ms(message.ttl_ms().ok().flatten())
+        .filter(|_| queue.has(DEAD_EXCHANGE) && !queue.has(BURIES))?;
+    let postponed = record.header(POSTPONE).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+    Some(record.timestamp.saturating_add_millis(ttl.saturating_add(postponed.unwrap_or(0))))
 }
 
 impl Node {
@@ -88,6 +101,84 @@ impl Node {
         })
     }
 
+    /// Moves the dead letters of a partition to the exchange, until the queue changes.
+    async fn move_buried(
+        self: &Arc<Self>,
+        session: &Session,
+        queue: &Declared,
+        source: &Source,
+        sources: usize,
+    ) -> Result<(), Failure> {
+        let (queues, claimant) = (self.broker.queues(), self.broker.housekeeping().node_id().get());
+        loop {
+            let payer = self.dead_letter_owner(queue).unwrap_or_else(|| session.clone());
+            payer.writes().wait_for_short_debt().await;
+            let claimed =
+                queues.claim_dead_letters(session, queue.name(), source, claimant).await?;
+            if self.current(queue)?.is_none_or(|it| it.0 != queue.0)
+                || self.broker.queues().find_queue(&self.own, queue.name()).await?.1.len()
+                    != sources
+            {
+                return Ok(());
+            }
+            if claimed.is_empty() {
+                continue;
+            }
+            let offsets: Vec<_> = claimed.iter().map(|it| it.record.offset).collect();
+            let discard = || {
+                queues.discard_dead_letters(
+                    session,
+                    queue.name(),
+                    source,
+                    claimant,
+                    offsets.clone(),
+                )
+            };
+            if is_planted(Planted::DiscardBeforeCopy) {
+                discard().await?;
+            }
+            let messages = claimed.iter().filter_map(|it| {
+                let cause = match it.cause? {
+                    DeadCause::Expired => Cause::Expired,
+                    DeadCause::Overflow => Cause::Overflow,
+                    // A worker of another protocol may lack the permission for a copy.
+                    _ => return None,
+                };
+                let id =
+                    || format!("{}/{}/{}", source.topic, source.id.partition, it.record.offset);
+                Some((Message::from_record(&it.record, queue.local_name(), id), cause))
+            });
+            let messages = messages.collect();
+            self.store_dead_letters(session, queue, messages).await?;
+            with_retries(discard).await?;
+        }
+    }
+
+    /// Waits for a limited time while another node moves expired messages that precede a lease.
+    pub(crate) async fn await_earlier_expired(&self, lease: &Lease) {
+        let (topic, partition) = (lease.topic.to_string(), lease.receipt.partition.partition);
+        let start = Some(MessageId { topic, partition, offset: Offset::ZERO });
+        let request = PeekRequest {
+            status: Some(Status::Leased),
+            start,
+            messages_max: 1,
+            ..Default::default()
+        };
+        let expirer = format!("{EXPIRER:016x}");
+        let waiting = async {
+            while let Ok(page) =
+                self.broker.queues().peek(&self.own, lease.queue.name(), request.clone()).await
+                && page.messages.iter().any(|it| {
+                    it.record.offset < lease.receipt.delivery.offset
+                        && it.worker.ends_with(&expirer)
+                })
+            {
+                sleep(limits::EMPTY_TAKE_PAUSE).await;
+            }
+        };
+        drop(timeout(limits::LEASE_RENEWAL, Box::pin(waiting)).await);
+    }
+
     /// Dead-letters the expired messages at the front of a partition. Returns how long to wait.
     async fn expire_front(
         self: &Arc<Self>,
@@ -109,7 +200,7 @@ impl Node {
             let (now, mut expired) = (self.env.clock.now(), 0);
             for record in page.messages.into_iter().map(|it| it.record) {
                 let message = Message::from_record(&record, queue.name(), String::new);
-                match expiry(queue, &message, record.timestamp) {
+                match expiry(queue, &message, &record) {
                     Some(end) if end <= now => expired += 1,
                     end => {
                         wait = end.map_or(wait, |end| Duration::from_millis(end.millis_since(now)));
@@ -127,7 +218,7 @@ impl Node {
             if self.current(queue)?.is_none_or(|it| !Arc::ptr_eq(&it.0, &queue.0)) {
                 return Ok(limits::RETRY_PAUSE);
             }
-            let front = ready_messages(session, 0, expired, Some(source));
+            let front = ready_messages(session, EXPIRER, expired, Some(source));
             let taken = self.take(session, queue, &front, account).await?;
             let Some(taken) = taken else { return Ok(limits::RETRY_PAUSE) };
             // Another task has taken the expired messages first.
@@ -153,11 +244,19 @@ fn run_expirer(
         while let Ok(Some(queue)) = node.current(&queue) {
             let Some(session) = node.expiring_session(client.as_ref(), &queue) else { return };
             let round = async {
+                let sources = node.broker.queues().find_queue(session, queue.name()).await?.1;
+                if queue.has(BURIES) && !sources.is_empty() {
+                    let all: Vec<_> = sources
+                        .iter()
+                        .map(|it| Box::pin(node.move_buried(session, &queue, it, sources.len())))
+                        .collect();
+                    return select_all(all).await.0.map(|()| Duration::ZERO);
+                }
                 let ttl = queue.ttl_ms(None).map(|ms| Duration::from_millis(ms.unsigned_abs()));
                 let mut wait = ttl
                     .unwrap_or(Duration::MAX)
                     .clamp(limits::RETRY_PAUSE, limits::EXPIRY_INTERVAL);
-                for source in node.broker.queues().find_queue(session, queue.name()).await?.1 {
+                for source in sources {
                     wait = wait.min(node.expire_front(session, (&queue, &source), &account).await?);
                 }
                 Ok::<_, Failure>(wait)

@@ -4,12 +4,13 @@ use amq_protocol::protocol::{AMQPClass, BasicProperties, queue};
 use amq_protocol::types::{AMQPValue, FieldTable};
 use bytes::Bytes;
 use duramen_env::fuzz::{Decoder, MemoryLimit, Verdict};
+use duramen_topology::{Binding, Change, Destination, Topology};
 
 use crate::arguments;
-use crate::binding::{Binding, ExchangeType};
 use crate::format::{
     Head, decode_method, decode_properties, encode_properties, put_method, table, text_value,
 };
+use crate::headers;
 use crate::message::Message;
 
 /// The decoders.
@@ -25,8 +26,16 @@ pub const DECODERS: &[Decoder] = &[
         encode_properties(&all.with_priority(3)).into_iter().collect()
     }),
     decoder("amqp-binding", binding, || {
-        let label = Binding::label(("7f", "jobs"), "a.#.*", &sample());
-        label.into_iter().map(|(_, value)| value.into_bytes()).collect()
+        let binding = |arguments| Binding {
+            source: "amq.topic".into(),
+            key: "a.#.*".into(),
+            destination: Destination::Queue("jobs".into()),
+            arguments,
+        };
+        headers::encode_arguments(&sample())
+            .into_iter()
+            .map(|it| Change::Bind(binding(it)).encode())
+            .collect()
     }),
 ];
 
@@ -73,11 +82,9 @@ fn properties(bytes: &[u8]) -> Verdict {
 }
 
 fn binding(bytes: &[u8]) -> Verdict {
-    let Some(binding) = str::from_utf8(bytes).ok().and_then(Binding::parse) else {
-        return Verdict::Refused;
-    };
-    for kind in [ExchangeType::Topic, ExchangeType::Headers] {
-        binding.matches(kind, &["a.b.c"], &Message::default());
+    let Some(topology) = Topology::decode(bytes) else { return Verdict::Refused };
+    for binding in topology.exchanges().flat_map(|it| it.matching("a.b.c")).flatten().flatten() {
+        headers::matches(&binding.arguments, &Message::default());
     }
     Verdict::Accepted
 }

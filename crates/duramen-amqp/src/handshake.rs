@@ -1,20 +1,23 @@
 //! Opens a connection: the protocol's version, the login, the limits and the virtual host.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::connection::{AMQPMethod as Method, OpenOk, Start, StartOk, Tune};
 use amq_protocol::types::{AMQPValue, FieldTable};
-use duramen_auth::Mode;
+use duramen_auth::{Mode, Proof};
 use duramen_broker::{Broker, Credential, Session};
 use duramen_net::Remote;
+use duramen_topology::names::DEFAULT_HOST;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::error::{Code, Failure};
 use crate::format::{
-    Head, Kind, PROTOCOL_HEADER, decode_method, lost, put_method, table, text_value,
+    Head, Kind, PROTOCOL_HEADER, as_text, decode_method, lost, put_method, table, text_value,
 };
 use crate::limits;
+use crate::node::Node;
 
 /// The result of a handshake.
 #[derive(Debug)]
@@ -22,15 +25,30 @@ pub(crate) struct Agreement {
     pub(crate) session: Session,
     pub(crate) frame_bytes: u32,
     pub(crate) heartbeat: Option<Duration>,
+    pub(crate) host: String,
+    pub(crate) peer: Peer,
+}
+
+/// What a client has said about itself.
+#[derive(Debug, Default)]
+pub(crate) struct Peer {
+    pub(crate) address: Option<SocketAddr>,
+    /// The name that it has given to its connection.
+    pub(crate) name: Option<String>,
+    /// Whether it understands `basic.cancel` from the node.
     pub(crate) accepts_cancel: bool,
+    /// Whether it understands `connection.blocked`.
+    pub(crate) accepts_blocked: bool,
 }
 
 /// Returns `None` if the client speaks another protocol. It is then told the supported version.
 pub(crate) async fn run(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
-    broker: &Broker,
+    node: &Node,
     remote: &Remote,
+    address: SocketAddr,
 ) -> Result<Option<Agreement>, Failure> {
+    let broker = &node.broker;
     let mut header = [0; PROTOCOL_HEADER.len()];
     stream.read_exact(&mut header).await.map_err(lost)?;
     if header != PROTOCOL_HEADER {
@@ -52,13 +70,20 @@ pub(crate) async fn run(
         }
         chosen => chosen.min(frame_max),
     };
-    if !matches!(open.virtual_host.as_str(), "/" | "") {
-        return Err(Code::NotAllowed.because("Duramen has only the virtual host '/'"));
+    let host = Some(open.virtual_host.as_str()).filter(|it| !it.is_empty()).unwrap_or(DEFAULT_HOST);
+    if !node.has_host(host).await? {
+        return Err(Code::NotAllowed.because(format!("the virtual host '{host}' does not exist")));
     }
     send(stream, Method::OpenOk(OpenOk {})).await?;
     let heartbeat = (tuned.heartbeat > 0).then(|| Duration::from_secs(tuned.heartbeat.into()));
-    let accepts_cancel = has_capability(&login.client_properties, "consumer_cancel_notify");
-    Ok(Some(Agreement { session, frame_bytes, heartbeat, accepts_cancel }))
+    let said = &login.client_properties;
+    let peer = Peer {
+        address: Some(address),
+        name: said.inner().get("connection_name").and_then(as_text).map(str::to_owned),
+        accepts_cancel: has_capability(said, "consumer_cancel_notify"),
+        accepts_blocked: has_capability(said, "connection.blocked"),
+    };
+    Ok(Some(Agreement { session, frame_bytes, heartbeat, host: host.to_owned(), peer }))
 }
 
 fn start(remote: &Remote) -> Method {
@@ -70,6 +95,8 @@ fn start(remote: &Remote) -> Method {
         "authentication_failure_close",
         "per_consumer_qos",
         "direct_reply_to",
+        "connection.blocked",
+        "consumer_priorities",
     ];
     let capabilities = table(capabilities.map(|name| (name, AMQPValue::Boolean(true))));
     Method::Start(Start {
@@ -128,6 +155,28 @@ async fn log_in(broker: &Broker, remote: &Remote, login: &StartOk) -> Result<Ses
     };
     session.require_identity()?;
     Ok(session)
+}
+
+/// Logs the user of a session in again, with a new token, password or API key.
+pub(crate) async fn renew(
+    broker: &Broker,
+    remote: &Remote,
+    old: &Session,
+    secret: &[u8],
+) -> Result<Session, Failure> {
+    if old.is_anonymous() {
+        return Ok(old.clone());
+    }
+    let secret = String::from_utf8_lossy(secret);
+    let credential = match old.identity().proof {
+        Proof::Token(_) => Credential::Bearer(&secret),
+        _ => Credential::Password(old.name(), &secret),
+    };
+    let refused = |reason: &dyn std::fmt::Display| {
+        Code::NotAllowed.because(format!("the new secret was refused: {reason}"))
+    };
+    let new = broker.gate().login(remote, credential).await.map_err(|error| refused(&error))?;
+    if new.name() == old.name() { Ok(new) } else { Err(refused(&"it belongs to another user")) }
 }
 
 async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> Result<Method, Failure> {

@@ -18,21 +18,25 @@ pub(crate) struct Intake(Arc<Mutex<Total>>);
 #[derive(Debug)]
 struct Total {
     bytes: usize,
+    /// The part of `bytes` that waits for `tx.commit`.
+    uncommitted: usize,
     charge: Charge,
 }
 
 impl Intake {
     pub(crate) fn new(account: &Account) -> Self {
-        Self(Arc::new(Mutex::new(Total { bytes: 0, charge: account.empty() })))
+        Self(Arc::new(Mutex::new(Total { bytes: 0, uncommitted: 0, charge: account.empty() })))
     }
 
+    /// The memory of the commands that need no further input.
     pub(crate) fn bytes(&self) -> usize {
-        lock(&self.0).bytes
+        let total = lock(&self.0);
+        total.bytes - total.uncommitted
     }
 
     /// Returns an empty share.
     pub(crate) fn share(&self) -> Share {
-        Share { intake: self.clone(), bytes: 0 }
+        Share { intake: self.clone(), bytes: 0, is_uncommitted: false }
     }
 }
 
@@ -41,6 +45,7 @@ impl Intake {
 pub(crate) struct Share {
     intake: Intake,
     bytes: usize,
+    is_uncommitted: bool,
 }
 
 impl Share {
@@ -60,6 +65,18 @@ impl Share {
         Ok(())
     }
 
+    /// Keeps a complete command for a transaction, without holding up the connection's input.
+    pub(crate) fn keep_uncommitted(&mut self) -> Result<(), Failure> {
+        let (mut total, most) = (lock(&self.intake.0), limits::TRANSACTION_BYTES_MAX);
+        if total.uncommitted + self.bytes > most {
+            return Err(Code::PreconditionFailed
+                .because(format!("the open transactions of a connection may have {most} bytes")));
+        }
+        total.uncommitted += self.bytes;
+        self.is_uncommitted = true;
+        Ok(())
+    }
+
     fn try_grow(&mut self, bytes: usize) -> bool {
         let mut total = lock(&self.intake.0);
         let needed = total.bytes + bytes;
@@ -76,6 +93,9 @@ impl Drop for Share {
     fn drop(&mut self) {
         let mut total = lock(&self.intake.0);
         total.bytes -= self.bytes;
+        if self.is_uncommitted {
+            total.uncommitted -= self.bytes;
+        }
         let left = total.bytes;
         let has_shrunk = total.charge.cover(left);
         debug_assert!(has_shrunk);

@@ -1,63 +1,47 @@
-//! The labels that describe AMQP queues and exchanges, and the names of their Duramen objects.
+//! The labels that describe AMQP queues.
 //!
 //! A user with AlterConfigs on a queue can write any label. A label therefore never grants a
 //! permission, and an invalid value counts as absent. The broker authorizes the labels that route
 //! messages or delete topics, and records the owner of those for dead letters.
 
-use std::fmt;
 use std::ops::Bound;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use duramen_metadata::{Queue, Settings, is_topic_name};
+use duramen_metadata::{Queue, Settings};
+use duramen_queue::keys;
+use duramen_topology::names;
 use duramen_types::{NodeId, QueueId};
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits;
 
-/// A random id that distinguishes a queue or exchange from an earlier one with the same name. Unlike
-/// the queue's id, it survives a restore.
-pub(crate) const ID: &str = "label.amqp.id";
-pub(crate) const DURABLE: &str = "label.amqp.durable";
-pub(crate) const AUTO_DELETE: &str = "label.amqp.auto-delete";
-
-/// Of an exclusive queue: its [`Owner`].
+/// Of an exclusive queue with a topic: the node and the number of its connection.
 pub(crate) const OWNER: &str = "label.amqp.owner";
 pub(crate) const MESSAGE_TTL: &str = "label.amqp.x-message-ttl";
 pub(crate) const EXPIRES: &str = "label.amqp.x-expires";
-pub(crate) const MAX_PRIORITY: &str = "label.amqp.x-max-priority";
+pub(crate) const MAX_LENGTH: &str = "label.amqp.x-max-length";
+pub(crate) const MAX_LENGTH_BYTES: &str = "label.amqp.x-max-length-bytes";
+pub(crate) const OVERFLOW: &str = "label.amqp.x-overflow";
+pub(crate) const SINGLE_CONSUMER: &str = "label.amqp.x-single-active-consumer";
+pub(crate) const CONSUMER_TIMEOUT: &str = "label.amqp.x-consumer-timeout";
+pub(crate) const QUEUE_TYPE: &str = "label.amqp.x-queue-type";
 pub(crate) const DELIVERY_LIMIT: &str = "label.amqp.x-delivery-limit";
-/// Followed by a node's id: the numbers of its consumers and exclusive consumers.
-pub(crate) const CONSUMERS: &str = "label.amqp.consumers.";
+/// The queue makes its own dead letters, and the listener moves them to the dead-letter exchange.
+pub(crate) const BURIES: &str = "label.amqp.buries";
 /// Of an auto-delete queue: it has had a consumer.
 pub(crate) const CONSUMED: &str = "label.amqp.consumed";
 /// Of a queue with `x-expires`: when it was last used, in milliseconds since 1970.
 pub(crate) const USED_AT: &str = "label.amqp.used-at";
 
-pub(crate) const TYPE: &str = "label.amqp.type";
-pub(crate) const INTERNAL: &str = "label.amqp.internal";
+/// The start of these labels. That of an argument continues with its name.
+pub(crate) const PREFIX: &str = "label.amqp.";
 
 pub(crate) use duramen_broker::EXCHANGE_PREFIX;
-pub(crate) use duramen_broker::labels::{ALTERNATE, BINDING, DELETING};
-pub(crate) use duramen_metadata::{DEAD_EXCHANGE, DEAD_ROUTING_KEY};
+pub(crate) use duramen_broker::labels::{DELETING, topic_name};
+pub(crate) use duramen_metadata::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, Holder};
+pub(crate) use duramen_topology::labels::{AUTO_DELETE, CONSUMERS, DURABLE, ID, MAX_PRIORITY};
 
-/// Returns the name of the Duramen queue that stores an exchange.
-pub(crate) fn exchange_queue(exchange: &str) -> String {
-    [EXCHANGE_PREFIX, exchange].concat()
-}
-
-/// Returns the topic with the messages of a queue at one level of priority. The name starts like
-/// that of the queue, so that a permission for a prefix covers both.
-pub(crate) fn topic_name(queue: &str, level: usize) -> String {
-    if level == 0 && is_topic_name(queue) {
-        return queue.to_owned();
-    }
-    let allowed = |it: char| if it.is_ascii_alphanumeric() || ".-".contains(it) { it } else { '_' };
-    let start: String = queue.chars().take(200).map(allowed).collect();
-    format!("{start}.{level}.{:016x}", xxh3_64(queue.as_bytes()))
-}
-
-/// Returns the number of topics of a queue with this `x-max-priority`.
+/// Returns the number of topics of a queue with this `x-max-priority` below feature level 9.
 pub(crate) fn levels(priority_max: u8) -> usize {
     limits::PRIORITY_WEIGHTS.len().min(usize::from(priority_max) + 1)
 }
@@ -70,27 +54,18 @@ pub(crate) fn flags<const N: usize>(all: [(&str, bool); N]) -> Settings {
         .collect()
 }
 
-/// The connection that owns an exclusive queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Owner {
-    pub(crate) node: NodeId,
-    /// A random number.
-    pub(crate) connection: u64,
-}
-
-impl fmt::Display for Owner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.node, self.connection)
-    }
-}
-
-/// A Duramen queue that is an AMQP queue or stores an exchange.
+/// A Duramen queue as AMQP sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Declared(pub(crate) Arc<Queue>);
 
 impl Declared {
     pub(crate) fn name(&self) -> &str {
         &self.0.name
+    }
+
+    /// The name within its virtual host.
+    pub(crate) fn local_name(&self) -> &str {
+        names::local(self.name())
     }
 
     pub(crate) fn id(&self) -> QueueId {
@@ -128,21 +103,28 @@ impl Declared {
     /// Whether the deletion of the queue has begun. Its topics are deleted first.
     pub(crate) fn is_half_deleted(&self) -> bool {
         let has_begun = self.has(DELETING) || self.0.topics.is_empty();
-        self.is_from_amqp() && !self.is_exchange() && has_begun
+        self.is_from_amqp() && !self.is_exchange() && self.0.holder.is_none() && has_begun
     }
 
-    pub(crate) fn owner(&self) -> Option<Owner> {
+    pub(crate) fn owner(&self) -> Option<Holder> {
+        self.0.holder.or_else(|| self.labelled_owner())
+    }
+
+    fn labelled_owner(&self) -> Option<Holder> {
         let (node, connection) = self.label(OWNER)?.split_once(' ')?;
-        Some(Owner { node: NodeId::new(node.parse().ok()?), connection: connection.parse().ok()? })
+        Some(Holder { node: NodeId::new(node.parse().ok()?), connection: connection.parse().ok()? })
     }
 
-    /// Returns the number of the queue's own topics.
+    /// Returns how many topics of its own the queue may have.
     pub(crate) fn levels(&self) -> usize {
         levels(self.number(MAX_PRIORITY).unwrap_or(0))
     }
 
     /// Returns the level that stores a priority. Only priority 0 has the lowest level.
     pub(crate) fn level(&self, priority: u8) -> usize {
+        if self.has(keys::MAX_PRIORITY.name()) {
+            return 0;
+        }
         let priority_max: u8 = self.number(MAX_PRIORITY).unwrap_or(0);
         let scaled = usize::from(priority.min(priority_max)) * (levels(priority_max) - 1);
         scaled.div_ceil(usize::from(priority_max.max(1)))
@@ -158,6 +140,8 @@ impl Declared {
 
 #[cfg(test)]
 mod tests {
+    use duramen_metadata::is_topic_name;
+
     use super::*;
 
     #[test]

@@ -1,36 +1,41 @@
 //! The AMQP 0-9-1 listener, for the clients of RabbitMQ.
 //!
 //! An AMQP queue is a Duramen queue with a topic of its own. The node that receives a message
-//! routes it, and stores it in the topic of each matching queue. An exchange is a queue without
-//! topics, whose labels are the bindings.
+//! routes it, and stores it in the topic of each matching queue. An exclusive queue is in the
+//! memory of its connection's node. Exchanges and bindings are in the broker's topology.
 //!
-//! - `format` encodes frames, `message` converts between messages and records, and `labels` and
-//!   `binding` define what is stored in the metadata.
+//! - `format` encodes frames, `message` converts between messages and records, and `arguments` and
+//!   `labels` define what is stored with a queue.
 //! - `serve` accepts connections. `handshake` opens one, `connection` runs it, `reader` passes its
 //!   commands to a task for each `channel`, and `outbox` collects its output.
-//! - `queues`, `exchanges`, `publish`, `consumer` and `settle` execute the commands.
-//! - `routing` finds the queues of a message, and `meter` charges and paces that work.
-//! - `usage` counts consumers and deletes temporary queues, and `removal` confirms every deletion.
+//! - `queues`, `exchanges`, `publish`, `consumer`, `settle` and `transaction` execute the commands,
+//!   and `management` the requests of the HTTP API.
+//! - `routing` finds the queues of a message, `meter` paces that work, and `batch` stores the copies.
+//! - `usage` counts consumers, `sweeper` deletes unused queues, and `removal` confirms every deletion.
 //!   `dead_letters` reroutes messages, and `expiry` finds the expired ones.
 
 mod arguments;
-mod binding;
+mod batch;
 mod channel;
 mod client;
 mod connection;
 mod consumer;
+mod creation;
 mod dead_letters;
 mod deliveries;
 mod error;
 mod exchanges;
 mod expiry;
+mod feed;
 mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod handshake;
+mod headers;
 mod intake;
 mod labels;
 mod limits;
+mod management;
 mod message;
 mod meter;
 mod node;
@@ -42,6 +47,8 @@ mod removal;
 mod routing;
 mod serve;
 mod settle;
+mod sweeper;
+mod transaction;
 mod usage;
 
-pub use serve::serve;
+pub use serve::{AmqpOptions, serve};

@@ -15,13 +15,19 @@ pub(crate) const FRAME_BYTES_MIN: u32 = 4 << 10;
 pub(crate) const METHOD_BYTES_MAX: usize = 16 << 10;
 
 /// Size of a message's body. With its headers, it stays below the size that a queue delivers.
-pub(crate) const BODY_BYTES_MAX: usize = 8 << 20;
+pub(crate) const BODY_BYTES_MAX: usize = 16 << 20;
 
-/// `max.message.bytes` of a queue's topic: the largest body, and room for headers.
-pub(crate) const TOPIC_MESSAGE_BYTES: usize = BODY_BYTES_MAX + (1 << 20);
+/// The same below feature level 9.
+pub(crate) const EARLIER_BODY_BYTES: usize = 8 << 20;
+
+/// What `max.message.bytes` of a queue's topic allows besides the largest body.
+pub(crate) const HEADERS_BYTES: usize = 1 << 20;
 
 /// Memory of the incomplete messages of a connection. Several channels can send at the same time.
 pub(crate) const INCOMPLETE_BYTES_MAX: usize = 32 << 20;
+
+/// Memory of the uncommitted messages of a connection.
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 32 << 20;
 
 /// Memory of the commands that wait for their channels. Above it, the connection is not read.
 pub(crate) const QUEUED_BYTES: usize = 4 << 20;
@@ -44,8 +50,8 @@ pub(crate) const CONSUMERS_MAX: usize = 2_047;
 /// Unacknowledged messages of a channel: the largest prefetch count.
 pub(crate) const UNACKNOWLEDGED_MAX: usize = 65_535;
 
-/// Comparisons of a routing key with a binding for one message. It bounds the number of copies.
-pub(crate) const ROUTING_STEPS_MAX: usize = 5_000;
+/// Lookups and bindings that one message may pass. A cluster has fewer bindings.
+pub(crate) const ROUTING_STEPS_MAX: usize = 250_000;
 
 /// Work that counts as one request, and after which other tasks run. The unit is the parsing of one
 /// byte of a table, so a slice takes up to a millisecond.
@@ -67,14 +73,17 @@ pub(crate) const COPY_KEYS_MAX: usize = 16;
 /// Commands that a channel executes together, and messages that a consumer takes at once.
 pub(crate) const BATCH_MESSAGES: usize = 1_000;
 
+/// Copies after which a batch takes no further message.
+pub(crate) const BATCH_COPIES: usize = 1 << 20;
+
 /// Size of the copies of a batch that are being stored, unless a single copy is larger.
 pub(crate) const STORING_BYTES: usize = 8 << 20;
 
 /// Topics that store the copies of a batch at the same time.
 pub(crate) const TOPICS_IN_PARALLEL: usize = 32;
 
-/// The weights of a priority queue's topics, from the lowest priority. Each topic is a Raft group,
-/// and no weight may exceed 100.
+/// The weights of a priority queue's topics below feature level 9, from the lowest priority. Each
+/// topic is a Raft group, and no weight may exceed 100.
 pub(crate) const PRIORITY_WEIGHTS: [u32; 3] = [1, 10, 100];
 
 /// The heartbeat interval that the node proposes, as in RabbitMQ.
@@ -86,7 +95,8 @@ pub(crate) const LEASE: Duration = Duration::from_secs(20);
 /// How often a channel extends its leases. Two attempts in a row may fail.
 pub(crate) const LEASE_RENEWAL: Duration = Duration::from_secs(5);
 
-/// Replaces a time to live of 0. A waiting consumer needs this long to lease the message.
+/// Replaces a time to live of 0 where no single leader knows all consumers. A waiting consumer needs
+/// this long to lease the message.
 pub(crate) const TTL_OF_ZERO_MS: u64 = 100;
 
 /// How often a queue with a dead-letter exchange is searched for expired messages.
@@ -128,3 +138,12 @@ pub(crate) const READY_WAIT: Duration = Duration::from_secs(5);
 
 /// How often such a connection checks the node.
 pub(crate) const READY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a consumer keeps its turn and its share between two calls to the leader of its queue.
+pub(crate) const RETURN_TIME: Duration = Duration::from_secs(1);
+
+/// How long a new consumer waits until that leader knows it.
+pub(crate) const JOIN_WAIT: Duration = Duration::from_secs(5);
+
+/// The default for the memory of a node's exclusive queues.
+pub(crate) const EXCLUSIVE_BYTES: usize = 256 << 20;

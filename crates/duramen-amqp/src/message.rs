@@ -15,7 +15,9 @@ use amq_protocol::protocol::BasicProperties;
 use amq_protocol::types::{AMQPValue, ShortString};
 use bytes::Bytes;
 use duramen_broker::PlainRecord;
-use duramen_queue::headers::{CORRELATION_ID, DELAY, DELIVER_AT, MESSAGE_ID, TTL};
+use duramen_queue::headers::{
+    CORRELATION_ID, DELAY, DELIVER_AT, IMMEDIATE, MESSAGE_ID, POSTPONE, PRIORITY, TTL,
+};
 
 use crate::error::{Code, Failure};
 use crate::format::{as_text, decode_properties, encode_properties, exact_short, short};
@@ -29,7 +31,17 @@ const ROUTING_KEY: &str = "amqp-routing-key";
 const PROPERTIES: &str = "amqp-properties";
 
 /// Record headers with a meaning. An AMQP header of such a name must not get that meaning.
-const RESERVED: [&str; 6] = [MESSAGE_ID, CORRELATION_ID, CONTENT_TYPE, TTL, DELAY, DELIVER_AT];
+const RESERVED: [&str; 9] = [
+    MESSAGE_ID,
+    CORRELATION_ID,
+    CONTENT_TYPE,
+    TTL,
+    DELAY,
+    DELIVER_AT,
+    PRIORITY,
+    POSTPONE,
+    IMMEDIATE,
+];
 
 pub(crate) type Headers = BTreeMap<ShortString, AMQPValue>;
 
@@ -98,7 +110,13 @@ impl Message {
             CONTENT_TYPE => BasicProperties::with_content_type,
             EXCHANGE => return text.unwrap_or_default().clone_into(&mut self.exchange),
             ROUTING_KEY => return text.unwrap_or_default().clone_into(&mut self.routing_key),
-            PROPERTIES | TTL => return,
+            PROPERTIES | TTL | POSTPONE | IMMEDIATE => return,
+            PRIORITY => {
+                if let Some(priority) = text.and_then(|text| text.parse().ok()) {
+                    self.properties = std::mem::take(&mut self.properties).with_priority(priority);
+                }
+                return;
+            }
             _ => return self.set_header(name, header_value(value)),
         };
         match text.and_then(exact_short) {

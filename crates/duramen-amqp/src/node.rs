@@ -2,23 +2,28 @@
 
 use std::sync::{Arc, Mutex};
 
-use duramen_broker::{Broker, QueueEdit, Session};
+use bytes::Bytes;
+use duramen_broker::{AmqpListener, Broker, Consumers, ManagementRequest, QueueEdit, Session};
 use duramen_env::Env;
 use duramen_env::panics::lock;
-use duramen_metadata::Settings;
+use duramen_metadata::{Settings, Topic};
+use duramen_types::{FeatureLevel, QueueId};
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::error::Failure;
 use crate::expiry::Expirers;
-use crate::labels::Declared;
-use crate::limits;
+use crate::labels::{Declared, topic_name};
 use crate::meter::Turns;
+use crate::serve::AmqpOptions;
 use crate::usage::Usage;
+use crate::{limits, management};
 
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) env: Env,
     pub(crate) broker: Arc<Broker>,
+    pub(crate) options: AmqpOptions,
     /// The node's identity. It reads labels and cleans up, and never stores a client's message
     /// while permissions are enforced.
     pub(crate) own: Session,
@@ -29,7 +34,7 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(crate) fn new(env: &Env, broker: Arc<Broker>) -> Arc<Self> {
+    pub(crate) fn new(env: &Env, broker: Arc<Broker>, options: AmqpOptions) -> Arc<Self> {
         let (own, usage, expirers) = (
             broker.housekeeping().own_session().self_metered().into(),
             Usage::default(),
@@ -38,12 +43,37 @@ impl Node {
         Arc::new(Self {
             env: env.clone(),
             broker,
+            options,
             own,
             usage,
             expirers,
             turns: Turns::default(),
             refreshed_at: Mutex::default(),
         })
+    }
+
+    /// Whether the cluster has the feature level with the topology, and with queues in memory.
+    pub(crate) fn has_level_nine(&self) -> bool {
+        self.broker.housekeeping().level() >= FeatureLevel::NINE
+    }
+
+    pub(crate) fn body_bytes_max(&self) -> usize {
+        if self.has_level_nine() { limits::BODY_BYTES_MAX } else { limits::EARLIER_BODY_BYTES }
+    }
+
+    pub(crate) fn known_topic(&self, name: &str) -> Option<Arc<Topic>> {
+        self.broker.queues().known_topic(&self.own, name).ok()?
+    }
+
+    pub(crate) fn own_topics(&self, queue: &Declared) -> impl Iterator<Item = Arc<Topic>> {
+        (0..queue.levels())
+            .filter_map(move |level| self.known_topic(&topic_name(queue.name(), level)))
+    }
+
+    /// Whether a virtual host exists.
+    pub(crate) async fn has_host(&self, host: &str) -> Result<bool, Failure> {
+        let look = || Ok(self.broker.exchanges().read(|it| it.has_host(host))?.then_some(()));
+        Ok(self.find(look).await?.is_some())
     }
 
     /// Looks for a Duramen queue in this node's copy of the metadata.
@@ -116,9 +146,19 @@ impl Node {
         format!("{prefix}{:016x}{:016x}", random.next_u64(), random.next_u64())
     }
 
-    /// Returns a value for `label.amqp.id`. It is short, because every binding repeats it.
-    pub(crate) fn random_id(&self) -> String {
-        format!("{:08x}", self.env.random.next_u64() >> 32)
+    /// Returns the id of a new queue or exchange.
+    pub(crate) fn random_id(&self) -> u32 {
+        u32::try_from(self.env.random.next_u64() >> 32).unwrap_or(0)
+    }
+}
+
+impl AmqpListener for Node {
+    fn consumers(&self, queue: QueueId) -> Consumers {
+        self.usage.local(queue)
+    }
+
+    fn manage(self: Arc<Self>, request: ManagementRequest) -> BoxFuture<'static, (u16, Bytes)> {
+        Box::pin(management::answer(self, request))
     }
 }
 

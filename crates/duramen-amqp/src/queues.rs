@@ -3,30 +3,30 @@
 use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
-use duramen_broker::{BrokerError, Confirmed, Operation, OwnedQueue, Session};
+use duramen_broker::{Confirmed, Operation, Session};
 use duramen_metadata::Settings;
-use duramen_queue::keys::{self, DeadLetters, Span};
 use duramen_queue::{Outcome, Start};
+use duramen_topology::names;
 
+use crate::arguments;
 use crate::client::Client;
 use crate::consumer::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
-    self, AUTO_DELETE, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE, Declared,
-    EXCHANGE_PREFIX, EXPIRES, ID, MAX_PRIORITY, MESSAGE_TTL, OWNER, USED_AT, topic_name,
+    self, AUTO_DELETE, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE,
+    Declared, EXCHANGE_PREFIX, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL,
+    OVERFLOW, SINGLE_CONSUMER, topic_name,
 };
 use crate::node::{Node, with_retries};
 use crate::removal::Removal;
-use crate::{arguments, limits};
 
 /// The name under which a channel receives replies without declaring a queue.
 pub(crate) const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 /// The labels that a repeated declaration must not change.
-const COMPARED: [&str; 9] = [
+const COMPARED: [&str; 13] = [
     DURABLE,
-    OWNER,
     AUTO_DELETE,
     MESSAGE_TTL,
     EXPIRES,
@@ -34,13 +34,18 @@ const COMPARED: [&str; 9] = [
     DELIVERY_LIMIT,
     DEAD_EXCHANGE,
     DEAD_ROUTING_KEY,
+    MAX_LENGTH,
+    MAX_LENGTH_BYTES,
+    OVERFLOW,
+    SINGLE_CONSUMER,
+    CONSUMER_TIMEOUT,
 ];
 
 /// The numbers of a queue's messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) ready: u32,
-    pub(crate) has_leases: bool,
+    pub(crate) leased: u64,
 }
 
 impl Client {
@@ -50,29 +55,40 @@ impl Client {
         operation: Operation,
         name: &str,
     ) -> Result<Declared, Failure> {
-        self.authorize(operation, name)?;
-        let queue = self.node.find(|| self.node.known_queue(name)).await?;
-        let queue = queue.ok_or_else(|| Failure::no_queue(name))?;
+        let queue = self.find_queue(operation, name).await?;
         self.check_owner(&queue)?;
         Ok(queue)
+    }
+
+    /// Also finds the exclusive queues of other connections.
+    pub(crate) async fn find_queue(
+        &self,
+        operation: Operation,
+        name: &str,
+    ) -> Result<Declared, Failure> {
+        let full = self.full(name);
+        self.authorize(operation, &full)?;
+        let queue = self.node.find(|| self.node.known_queue(&full)).await?;
+        queue.ok_or_else(|| Failure::no_queue(name))
     }
 
     fn check_owner(&self, queue: &Declared) -> Result<(), Failure> {
         if queue.owner().is_none_or(|owner| owner == self.owner) {
             return Ok(());
         }
-        let reason = format!("cannot obtain exclusive access to locked queue '{}'", queue.name());
+        let reason =
+            format!("cannot obtain exclusive access to locked queue '{}'", queue.local_name());
         Err(Code::ResourceLocked.because(reason))
     }
 
     pub(crate) async fn declare_queue(&self, declare: &Declare) -> Result<DeclareOk, Failure> {
         let node = &self.node;
-        let queue = match declare.queue.as_str() {
+        let (queue, is_new) = match declare.queue.as_str() {
             DIRECT_REPLY_TO => {
                 let queue = short(DIRECT_REPLY_TO);
                 return Ok(DeclareOk { queue, message_count: 0, consumer_count: 1 });
             }
-            name if declare.passive => self.open_queue(Operation::Describe, name).await?,
+            name if declare.passive => (self.open_queue(Operation::Describe, name).await?, false),
             "" => self.ensure_queue(&node.random_name("amq.gen-"), declare).await?,
             name if name.starts_with("amq.") || name.starts_with(EXCHANGE_PREFIX) => {
                 let reason = format!("the queue name '{name}' has a reserved prefix");
@@ -80,16 +96,29 @@ impl Client {
             }
             name => self.ensure_queue(name, declare).await?,
         };
-        // This also waits until the queue has begun, so that it misses no later message.
-        let counts = with_retries(|| node.count_messages(&self.session, &queue)).await?;
-        node.note_use(&queue).await?;
-        node.expire_messages(&self.session, &queue);
-        let consumer_count = node.consumers(&queue).all;
-        Ok(DeclareOk { queue: short(queue.name()), message_count: counts.ready, consumer_count })
+        let session = self.session();
+        node.expire_messages(&session, &queue);
+        let mut declared = DeclareOk { queue: short(queue.local_name()), ..DeclareOk::default() };
+        if !is_new {
+            node.note_use(&queue).await?;
+            // This also waits until the queue has begun, so that it misses no later message.
+            let counting = with_retries(|| node.count_messages(&session, &queue));
+            let (counts, consumers) =
+                futures::future::join(counting, node.count_consumers(&queue)).await;
+            declared.message_count = counts?.ready;
+            declared.consumer_count = consumers.all;
+        }
+        Ok(declared)
     }
 
-    /// Creates a queue, or checks that the existing one is what the client expects.
-    async fn ensure_queue(&self, name: &str, declare: &Declare) -> Result<Declared, Failure> {
+    /// Creates a queue, or checks that the existing one is what the client expects. Returns whether
+    /// it is new.
+    async fn ensure_queue(
+        &self,
+        name: &str,
+        declare: &Declare,
+    ) -> Result<(Declared, bool), Failure> {
+        let name = &*self.full(name);
         self.authorize(Operation::Describe, name)?;
         let mut wanted = arguments::of_queue(&declare.arguments)?;
         // An exclusive queue is never durable.
@@ -97,28 +126,39 @@ impl Client {
         wanted.extend(labels::flags([(DURABLE, is_durable), (AUTO_DELETE, declare.auto_delete)]));
         if declare.exclusive {
             self.may_own_queues.store(true, Ordering::Relaxed);
-            wanted.insert(OWNER.to_owned(), self.owner.to_string());
         }
-        let queue = with_retries(|| self.find_or_create(name, &wanted)).await?;
+        let (queue, is_new) =
+            with_retries(|| self.find_or_create(name, &wanted, declare.exclusive)).await?;
         self.check_owner(&queue)?;
-        if declare.exclusive && queue.owner().is_none() {
-            return Err(Code::ResourceLocked.because(format!("queue '{name}' is not exclusive")));
+        if declare.exclusive != queue.owner().is_some() {
+            let reason = format!(
+                "queue '{}' was declared with another value of exclusive",
+                queue.local_name()
+            );
+            return Err(Code::ResourceLocked.because(reason));
         }
         // Every queue from another protocol is durable, and accepts a plain declaration.
         let compared = if queue.is_from_amqp() { &COMPARED[..] } else { &COMPARED[1..] };
         check_equivalent(&queue, &wanted, compared)?;
-        Ok(queue)
+        Ok((queue, is_new))
     }
 
-    async fn find_or_create(&self, name: &str, wanted: &Settings) -> Result<Declared, Failure> {
+    async fn find_or_create(
+        &self,
+        name: &str,
+        wanted: &Settings,
+        is_exclusive: bool,
+    ) -> Result<(Declared, bool), Failure> {
         let node = &self.node;
         let is_abandoned = |it: &Declared| {
             it.is_half_deleted()
-                || it.owner().is_some_and(|it| !node.broker.housekeeping().is_reachable(it.node))
+                || it.owner().is_some_and(|it| {
+                    !node.broker.housekeeping().is_reachable(it.node) || node.is_closed_here(it)
+                })
         };
         let found = node.known(name)?;
         if let Some(queue) = found.as_ref().filter(|it| !is_abandoned(it)) {
-            return Ok(queue.clone());
+            return Ok((queue.clone(), false));
         }
         self.authorize(Operation::Create, name)?;
         // A client whose node has died declares its exclusive queues again at another node.
@@ -128,18 +168,30 @@ impl Client {
         {
             node.delete_abandoned(&left).await?;
         }
-        ignore_missing(node.create_queue(&self.session, name, wanted).await)?;
+        if !node.has_host(&self.host).await? {
+            return Err(Code::NotAllowed.because("the virtual host was deleted"));
+        }
+        let created = node
+            .create_queue(&self.session(), name, wanted, is_exclusive.then_some(self.owner))
+            .await;
+        let is_new = matches!(created, Ok(true));
+        ignore_missing(created)?;
         node.broker.housekeeping().spread_metadata().await;
         let deleted = || Code::ConnectionForced.because("the queue was deleted meanwhile");
-        node.known_queue(name)?.ok_or_else(deleted)
+        Ok((node.known_queue(name)?.ok_or_else(deleted)?, is_new))
     }
 
     /// Removes the ready messages of a queue, and returns their number.
     pub(crate) async fn purge_queue(&self, name: &str) -> Result<u32, Failure> {
-        let (node, session) = (&self.node, &self.session);
+        let (node, session) = (&self.node, &self.session());
         let queue = self.open_queue(Operation::Alter, name).await?;
+        let name = queue.name();
+        if node.has_level_nine() {
+            let removed = with_retries(|| node.broker.queues().purge_ready(session, name)).await?;
+            return Ok(u32::try_from(removed).unwrap_or(u32::MAX));
+        }
         let counts = with_retries(|| node.count_messages(session, &queue)).await?;
-        if !counts.has_leases {
+        if counts.leased == 0 {
             let request = Some(node.env.random.next_u64());
             let reset = || {
                 node.broker.queues().reset_queue(session, name, |_| Some(Start::Latest), request)
@@ -163,26 +215,25 @@ impl Client {
     /// Deletes a queue if it exists, and returns the number of its ready messages.
     pub(crate) async fn delete_queue(&self, delete: &Delete) -> Result<u32, Failure> {
         let (node, name) = (&self.node, delete.queue.as_str());
+        let session = self.session();
         let queue = match self.open_queue(Operation::Delete, name).await {
             Ok(queue) => queue,
             missing => return ignore_missing(missing).map(|()| 0),
         };
-        let counts = match with_retries(|| node.count_messages(&self.session, &queue)).await {
+        let counts = match with_retries(|| node.count_messages(&session, &queue)).await {
             Ok(counts) => counts,
             missing => return ignore_missing(missing).map(|()| 0),
         };
         let confirmed = with_retries(|| node.confirm(Removal::requested(&queue))).await?;
         let Some(removal) = confirmed else { return Ok(0) };
         let queue = node.current(&queue)?.unwrap_or(queue);
-        if delete.if_unused && node.consumers(&queue).all > 0 {
+        if delete.if_unused && node.count_consumers(&queue).await.all > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' in use")));
         }
         if delete.if_empty && counts.ready > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' not empty")));
         }
-        with_retries(|| node.delete_queue(&self.session, &removal, false))
-            .await
-            .map(|()| counts.ready)
+        with_retries(|| node.delete_queue(&session, &removal, false)).await.map(|()| counts.ready)
     }
 
     /// Deletes the queues of a closed connection. After an error, the sweeper deletes them.
@@ -202,38 +253,6 @@ impl Client {
 }
 
 impl Node {
-    async fn create_queue(
-        &self,
-        session: &Session,
-        name: &str,
-        labels: &Settings,
-    ) -> Result<(), BrokerError> {
-        let number = |key| labels.get(key).and_then(|it| it.parse::<u64>().ok());
-        let levels =
-            labels::levels(number(MAX_PRIORITY).map_or(0, |it| it.try_into().unwrap_or(0)));
-        let topics = (0..levels).map(|level| topic_name(name, level));
-        let mut set = labels.clone();
-        set.extend([keys::DEAD_LETTERS.with(DeadLetters::Drop)]);
-        set.insert(ID.to_owned(), self.random_id());
-        if labels.contains_key(EXPIRES) {
-            set.insert(USED_AT.to_owned(), self.env.clock.now().as_millis().to_string());
-        }
-        // Published messages have a header for this. The setting covers those of other protocols.
-        if let Some(millis) = number(MESSAGE_TTL).filter(|_| !labels.contains_key(DEAD_EXCHANGE)) {
-            set.extend([keys::TTL.with(Span::Number(millis.max(1_000)))]);
-        }
-        let mut queue = OwnedQueue {
-            topics: topics.zip(limits::PRIORITY_WEIGHTS).collect(),
-            is_temporary: Some(
-                [OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| labels.contains_key(*it)),
-            ),
-            ..OwnedQueue::new(name, set)
-        };
-        let largest = limits::TOPIC_MESSAGE_BYTES.to_string();
-        queue.topic_settings.insert("max.message.bytes".to_owned(), largest);
-        self.broker.queues().create_owned_queue(session, queue).await.map(drop)
-    }
-
     /// Deletes a queue in the node's own name. The labels of the queue prove no permission on its
     /// topics, so only those that are labelled as temporary are deleted with it.
     pub(crate) async fn delete_abandoned(&self, it: &Confirmed<Removal>) -> Result<(), Failure> {
@@ -241,7 +260,7 @@ impl Node {
     }
 
     /// Deletes a queue, its bindings, and its own topics.
-    async fn delete_queue(
+    pub(crate) async fn delete_queue(
         &self,
         session: &Session,
         removal: &Confirmed<Removal>,
@@ -251,21 +270,12 @@ impl Node {
         let topics: Vec<_> =
             (0..queue.levels()).map(|level| topic_name(queue.name(), level)).collect();
         self.broker.queues().delete_own_topics(session, &queue.0, &topics, only_temporary).await?;
-        self.delete_declared(session, removal).await?;
-        Box::pin(self.remove_bindings_to(queue.name())).await
-    }
-
-    /// Deletes a Duramen queue, unless another one has taken its name.
-    pub(crate) async fn delete_declared(
-        &self,
-        session: &Session,
-        removal: &Confirmed<Removal>,
-    ) -> Result<(), Failure> {
-        let it = &removal.queue;
-        if self.current(it)?.is_some() {
-            ignore_missing(self.broker.queues().delete_queue(session, it.name()).await)?;
-            self.broker.housekeeping().spread_metadata().await;
+        // Another queue may have taken the name.
+        if self.current(queue)?.is_some() {
+            ignore_missing(self.broker.queues().delete_queue(session, queue.name()).await)?;
         }
+        self.broker.exchanges().remove_stale_bindings().await?;
+        self.broker.housekeeping().spread_metadata().await;
         Ok(())
     }
 
@@ -279,25 +289,34 @@ impl Node {
             let summary = summary?;
             let ready = u32::try_from(summary.backlog.saturating_add(summary.ready));
             counts.ready = counts.ready.saturating_add(ready.unwrap_or(u32::MAX));
-            counts.has_leases |= summary.leased > 0;
+            counts.leased += summary.leased;
         }
         Ok(counts)
     }
 }
 
 /// Checks that a repeated declaration has the labels of the first one.
-pub(crate) fn check_equivalent(
-    found: &Declared,
-    wanted: &Settings,
-    keys: &[&str],
-) -> Result<(), Failure> {
+fn check_equivalent(found: &Declared, wanted: &Settings, keys: &[&str]) -> Result<(), Failure> {
     let wanted = |key: &str| wanted.get(key).map(String::as_str);
     let Some(key) = keys.iter().find(|key| found.label(key) != wanted(key)) else { return Ok(()) };
-    Err(Code::PreconditionFailed.because(format!(
-        "inequivalent arg '{}' for '{}': received '{}' but current is '{}'",
-        key.trim_start_matches("label.amqp."),
-        found.name().trim_start_matches(EXCHANGE_PREFIX),
-        wanted(key).unwrap_or("none"),
-        found.label(key).unwrap_or("none"),
-    )))
+    Err(inequivalent(
+        found.name(),
+        key.trim_start_matches(labels::PREFIX),
+        wanted(key),
+        found.label(key),
+    ))
+}
+
+/// The error for a repeated declaration with another value.
+pub(crate) fn inequivalent(
+    name: &str,
+    field: &str,
+    new: Option<&str>,
+    old: Option<&str>,
+) -> Failure {
+    let [new, old] = [new, old].map(|value| value.unwrap_or("none"));
+    let name = names::local(name);
+    Code::PreconditionFailed.because(format!(
+        "inequivalent arg '{field}' for '{name}': received '{new}' but current is '{old}'"
+    ))
 }

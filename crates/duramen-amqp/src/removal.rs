@@ -1,4 +1,4 @@
-//! The confirmation that precedes the deletion of a queue or an exchange.
+//! The confirmation that precedes the deletion of a queue.
 
 use duramen_broker::{Confirmed, Deletion};
 use duramen_metadata::State;
@@ -7,7 +7,7 @@ use crate::error::Failure;
 use crate::labels::Declared;
 use crate::node::Node;
 
-/// The deletion of a queue or an exchange. Its confirmation also shows this node all other queues
+/// The deletion of a queue. Its confirmation also shows this node all other queues
 /// that read the same topics.
 #[derive(Clone, Debug)]
 pub(crate) struct Removal {

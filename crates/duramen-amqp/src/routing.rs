@@ -2,58 +2,70 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::binding::Binding;
+use duramen_topology::{Binding, Destination, Exchange, ExchangeType, names};
+use duramen_types::QueueId;
+
 use crate::error::{Code, Failure};
-use crate::exchanges::Exchange;
-use crate::labels::{ALTERNATE, BINDING, Declared, EXCHANGE_PREFIX};
+use crate::headers;
+use crate::labels::Declared;
 use crate::limits::{LOOKUP_WORK, ROUTING_STEPS_MAX};
 use crate::message::Message;
 use crate::meter::Meter;
 use crate::node::Node;
+
+/// A queue that receives a message.
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) queue: Declared,
+    /// Whether the way leads through an exchange that delays messages.
+    pub(crate) is_delayed: bool,
+}
 
 impl Node {
     /// Returns each queue that receives a message once, or `None` if its exchange does not exist.
     /// With `needs_fresh_metadata`, a node that may be disconnected does not report "no queue".
     pub(crate) async fn find_queues(
         &self,
+        host: &str,
         message: &Message,
         needs_fresh_metadata: bool,
         meter: &mut Meter<'_>,
-    ) -> Result<Option<Vec<Declared>>, Failure> {
-        let found = self.route(message, meter).await?;
+    ) -> Result<Option<Vec<Route>>, Failure> {
+        let found = self.route(host, message, meter).await?;
         if needs_fresh_metadata && found.as_ref().is_none_or(Vec::is_empty) && !self.is_fresh() {
             self.refresh().await?;
-            return self.route(message, meter).await;
+            return self.route(host, message, meter).await;
         }
         Ok(found)
     }
 
     async fn route(
         &self,
+        host: &str,
         message: &Message,
         meter: &mut Meter<'_>,
-    ) -> Result<Option<Vec<Declared>>, Failure> {
-        if !message.exchange.is_empty() && self.known_exchange(&message.exchange)?.is_none() {
+    ) -> Result<Option<Vec<Route>>, Failure> {
+        let keys = message.routing_keys()?;
+        let mut router = Router {
+            node: self,
+            message,
+            keys: &keys,
+            steps: 0,
+            meter,
+            pending: Vec::new(),
+            routes: BTreeMap::new(),
+        };
+        let first = names::full(host, &message.exchange);
+        if !router.visit(host, &first, false).await? {
             return Ok(None);
         }
-        let mut router =
-            Router { node: self, message, keys: message.routing_keys()?, steps: 0, meter };
-        let (mut pending, mut seen) = (vec![message.exchange.clone()], BTreeSet::new());
-        let mut queues = BTreeMap::new();
-        while let Some(name) = pending.pop() {
-            if !seen.insert(name.clone()) {
-                continue;
-            }
-            let (found, alternate) = router.visit(&name).await?;
-            pending.extend(alternate.filter(|_| found.is_empty()));
-            for it in found {
-                match it.name().strip_prefix(EXCHANGE_PREFIX) {
-                    Some(exchange) => pending.push(exchange.to_owned()),
-                    None => drop(queues.insert(it.id(), it)),
-                }
+        let mut seen = BTreeSet::new();
+        while let Some((name, is_delayed)) = router.pending.pop() {
+            if name != first && seen.insert(name.clone()) {
+                router.visit(host, &name, is_delayed).await?;
             }
         }
-        Ok(Some(queues.into_values().collect()))
+        Ok(Some(router.routes.into_values().collect()))
     }
 }
 
@@ -61,44 +73,84 @@ impl Node {
 struct Router<'a, 'm> {
     node: &'a Node,
     message: &'a Message,
-    keys: Vec<&'a str>,
-    /// The exchanges and the comparisons with bindings so far.
+    keys: &'a [&'a str],
     steps: usize,
     meter: &'a mut Meter<'m>,
+    /// The exchanges to visit, and whether the message reaches them with a delay.
+    pending: Vec<(String, bool)>,
+    routes: BTreeMap<QueueId, Route>,
 }
 
 impl Router<'_, '_> {
-    /// Returns the destinations of the message in one exchange, and the alternate exchange.
-    async fn visit(&mut self, name: &str) -> Result<(Vec<Declared>, Option<String>), Failure> {
+    /// Returns whether the exchange exists.
+    async fn visit(&mut self, host: &str, name: &str, is_delayed: bool) -> Result<bool, Failure> {
+        self.step(self.keys.len() * LOOKUP_WORK).await?;
+        if names::local(name).is_empty() {
+            for key in self.keys {
+                self.add_queue(&names::full(host, key), is_delayed)?;
+            }
+            return Ok(true);
+        }
+        let Some(exchange) = self.node.known_exchange(name)? else { return Ok(false) };
+        let is_delayed = is_delayed || exchange.declaration.is_delaying;
+        let mut alternate = exchange.declaration.alternate.as_ref();
+        for binding in self.matching(&exchange).await? {
+            self.step(LOOKUP_WORK).await?;
+            match &binding.destination {
+                Destination::Exchange(name) => self.pending.push((name.clone(), is_delayed)),
+                Destination::Queue(name) if self.add_queue(name, is_delayed)? => {}
+                Destination::Queue(_) => continue,
+            }
+            alternate = None;
+        }
+        self.pending.extend(alternate.map(|name| (name.clone(), is_delayed)));
+        Ok(true)
+    }
+
+    async fn matching<'e>(&mut self, exchange: &'e Exchange) -> Result<Vec<&'e Binding>, Failure>
+    where
+        Self: 'e,
+    {
         let mut found = Vec::new();
-        if name.is_empty() {
-            self.meter.spend(self.keys.len() * LOOKUP_WORK).await;
-            for key in &self.keys {
-                found.extend(self.node.known_queue(key)?);
+        match exchange.declaration.kind {
+            ExchangeType::Fanout => found.extend(exchange.bindings()),
+            ExchangeType::Direct => {
+                found.extend(self.keys.iter().filter_map(|key| exchange.with_key(key)).flatten())
             }
-            return Ok((found, None));
+            ExchangeType::Topic => {
+                for key in self.keys {
+                    for bindings in exchange.matching(key) {
+                        self.step(LOOKUP_WORK).await?;
+                        found.extend(bindings.into_iter().flatten());
+                    }
+                }
+            }
+            ExchangeType::Headers => {
+                for binding in exchange.bindings().collect::<Vec<_>>() {
+                    self.step(2 + binding.arguments.len()).await?;
+                    found.extend(
+                        headers::matches(&binding.arguments, self.message).then_some(binding),
+                    );
+                }
+            }
         }
-        self.meter.spend(LOOKUP_WORK).await;
-        let Some(Exchange { kind, stored: Some(stored) }) = self.node.known_exchange(name)? else {
-            return Ok((found, None));
-        };
-        let labels: Vec<_> = stored.labels(BINDING).map(|(_, value)| value).collect();
-        self.steps += 1 + self.keys.len() * labels.len();
+        Ok(found.into_iter().map(AsRef::as_ref).collect())
+    }
+
+    /// Returns whether the queue exists.
+    fn add_queue(&mut self, name: &str, is_delayed: bool) -> Result<bool, Failure> {
+        let Some(queue) = self.node.known_queue(name)? else { return Ok(false) };
+        self.routes.entry(queue.id()).or_insert(Route { queue, is_delayed });
+        Ok(true)
+    }
+
+    async fn step(&mut self, work: usize) -> Result<(), Failure> {
+        self.steps += 1;
         if self.steps > ROUTING_STEPS_MAX {
-            let reason = "the message must be compared with too many bindings";
-            return Err(Code::PreconditionFailed.because(reason));
+            return Err(Code::PreconditionFailed
+                .because("the message must be compared with too many bindings"));
         }
-        for label in labels {
-            let Some(binding) = Binding::parse(label) else {
-                self.meter.spend(1 + label.len() / 32).await;
-                continue;
-            };
-            self.meter.spend(binding.work(kind, &self.keys)).await;
-            if binding.matches(kind, &self.keys, self.message) {
-                self.meter.spend(LOOKUP_WORK).await;
-                found.extend(self.node.destination(&binding)?);
-            }
-        }
-        Ok((found, stored.label(ALTERNATE).map(str::to_owned)))
+        self.meter.spend(work).await;
+        Ok(())
     }
 }

@@ -8,7 +8,20 @@ use duramen_net::{Admitted, Incoming};
 use futures::future::{FutureExt as _, select};
 
 use crate::node::Node;
-use crate::{connection, limits, usage};
+use crate::{connection, limits, sweeper};
+
+/// Options of the listener.
+#[derive(Clone, Copy, Debug)]
+pub struct AmqpOptions {
+    /// The memory for the messages of exclusive queues. With 0, they are replicated like all others.
+    pub exclusive_bytes: usize,
+}
+
+impl Default for AmqpOptions {
+    fn default() -> Self {
+        Self { exclusive_bytes: limits::EXCLUSIVE_BYTES }
+    }
+}
 
 /// Serves AMQP clients on a listener. Returns when the node is stopping or `shutdown` has completed,
 /// and all connections have ended.
@@ -16,11 +29,14 @@ pub fn serve<'a>(
     env: &'a Env,
     listener: Arc<dyn Listener>,
     broker: Arc<Broker>,
+    options: AmqpOptions,
     shutdown: Boxed<'a>,
 ) -> Boxed<'a> {
     Box::pin(async move {
-        let node = Node::new(env, broker);
-        let sweeper = env.tasks.request("amqp-sweeper", usage::sweep(Arc::clone(&node)));
+        let node = Node::new(env, broker, options);
+        node.broker.queues().set_memory_limit(options.exclusive_bytes);
+        node.broker.housekeeping().set_amqp_listener(Arc::<Node>::downgrade(&node));
+        let sweeper = env.tasks.request("amqp-sweeper", sweeper::sweep(Arc::clone(&node)));
         let mut incoming = Incoming::new(listener, None, node.broker.admission());
         // Connections end early, while the broker can still requeue their messages.
         let announced = async {

@@ -7,10 +7,12 @@ use duramen_broker::{OutputTopic, Session};
 use duramen_queue::Outcome;
 use duramen_queue::limits::CALL_MESSAGES_MAX;
 use futures::StreamExt as _;
+use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
+use crate::consumer::Ended;
 use crate::deliveries::{Deliveries, Lease};
-use crate::error::{Failure, ignore_missing};
+use crate::error::{Code, Failure, ignore_missing};
 use crate::labels::{DEAD_EXCHANGE, DELIVERY_LIMIT, Declared};
 use crate::limits;
 use crate::node::{Node, with_retries};
@@ -47,26 +49,45 @@ pub(crate) struct Answer {
     pub(crate) verdict: Verdict,
 }
 
+/// A delivery tag whose answer is not recorded yet.
+pub(crate) type Answered = (u64, Lease, Verdict);
+
 /// A lease and its outcome.
 pub(crate) type Settlement = (Lease, Outcome<OutputTopic>);
 
 impl Deliveries {
     /// Records answers, up to the first one with an unknown tag.
     pub(crate) async fn settle(&self, answers: Vec<Answer>) -> Result<(), Failure> {
-        let (mut answered, mut checked) = (Vec::new(), Ok(()));
-        self.state.send_modify(|state| {
-            checked = answers.iter().try_for_each(|Answer { tag, multiple, verdict }| {
-                for (tag, lease) in state.answer(*tag, *multiple)? {
-                    // A requeued message keeps its credit, or the next message would overtake it.
-                    if *verdict == Verdict::Done {
-                        state.finish(tag);
-                    }
-                    answered.push((tag, lease, *verdict));
-                }
+        let mut answered = Vec::new();
+        let checked = self.mark(&answers, &mut answered);
+        self.complete(answered).await.and(checked)
+    }
+
+    /// Marks messages as answered, up to the first answer with an unknown tag.
+    pub(crate) fn mark(
+        &self,
+        answers: &[Answer],
+        answered: &mut Vec<Answered>,
+    ) -> Result<(), Failure> {
+        let mut checked = Ok(());
+        self.state.send_if_modified(|state| {
+            checked = answers.iter().try_for_each(|&Answer { tag, multiple, verdict }| {
+                answered.extend(
+                    state.answer(tag, multiple)?.into_iter().map(|(tag, it)| (tag, it, verdict)),
+                );
                 Ok(())
             });
+            false
         });
-        let (node, session) = (&self.client.node, &self.client.session);
+        checked
+    }
+
+    /// Records the answers of marked messages.
+    pub(crate) async fn complete(&self, answered: Vec<Answered>) -> Result<(), Failure> {
+        // A requeued message keeps its credit, or the next message would overtake it.
+        let done = answered.iter().filter(|(.., verdict)| *verdict == Verdict::Done);
+        self.state.send_modify(|state| done.for_each(|(tag, ..)| state.finish(*tag)));
+        let (node, session) = (&self.client.node, &self.client.session());
         // Acknowledged leases are no longer extended, so they must not wait for dead letters.
         let (rejected, others): (Vec<_>, Vec<_>) =
             answered.into_iter().partition(|(_, lease, verdict)| {
@@ -83,18 +104,18 @@ impl Deliveries {
             stored.push((tag, lease, Verdict::Done));
         }
         self.record(stored).await?;
-        moved.and(checked)
+        moved
     }
 
     /// Settles answered messages, and forgets their tags.
-    async fn record(&self, answered: Vec<(u64, Lease, Verdict)>) -> Result<(), Failure> {
+    async fn record(&self, answered: Vec<Answered>) -> Result<(), Failure> {
         let (mut tags, mut settlements) = (Vec::new(), Vec::new());
         for (tag, lease, verdict) in answered {
             let outcome = verdict.outcome(&lease.queue);
             tags.push(tag);
             settlements.push((lease, outcome));
         }
-        self.client.node.settle(&self.client.session, settlements).await?;
+        self.client.node.settle(&self.client.session(), settlements).await?;
         self.state.send_modify(|state| tags.into_iter().for_each(|tag| state.finish(tag)));
         Ok(())
     }
@@ -114,9 +135,19 @@ impl Deliveries {
         }
     }
 
-    /// Extends the leases until the task is dropped.
-    pub(crate) async fn renew(self: Arc<Self>) {
-        self.client.node.renew(&self.client.session, || self.state.borrow().leases()).await;
+    /// Extends the leases until the task is dropped. Closes the channel after a consumer timeout.
+    pub(crate) async fn renew(self: Arc<Self>, ended: mpsc::Sender<Ended>) {
+        let leases = || {
+            let (all, now) = (self.state.borrow().leases(), Instant::now());
+            if all.iter().any(|lease| lease.deadline.is_some_and(|deadline| deadline < now)) {
+                let failure =
+                    Code::PreconditionFailed.because("delivery acknowledgement timed out");
+                drop(ended.try_send(Ended { id: 0, result: Err(failure) }));
+            }
+            all
+        };
+        // A client that loses its permission loses its connection.
+        self.client.node.renew(&self.client.node.own, leases).await;
     }
 }
 

@@ -1,84 +1,65 @@
-//! Counts the consumers of each queue in the whole cluster, and deletes unused temporary queues.
-//!
-//! Each node writes its own counts to a label of the queue. A sweeper on every node corrects the
-//! labels that an error or a restart has left behind, and removes those of unreachable nodes.
+//! Counts the consumers of queues in the whole cluster. Each node knows its own, and asks the others.
+
+mod labelled;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
+use duramen_broker::Consumers;
 use duramen_env::panics::lock;
-use duramen_metadata::{Settings, Topic};
-use duramen_types::{NodeId, QueueId, Timestamp};
-use tokio::time::{Instant, sleep};
+use duramen_types::{NodeId, QueueId};
+use futures::future::join_all;
 
-use crate::error::{Code, Failure, ignore_missing};
-use crate::labels::{
-    AUTO_DELETE, CONSUMED, CONSUMERS, Declared, EXPIRES, Owner, USED_AT, topic_name,
-};
-use crate::limits;
+use self::labelled::{Writing, recorded};
+use crate::client::Client;
+use crate::error::{Code, Failure};
+use crate::labels::{AUTO_DELETE, CONSUMED, Declared, EXPIRES, Holder, flags};
 use crate::node::{Node, with_retries};
-use crate::removal::Removal;
 
 /// The consumers and connections of this node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Usage {
     consumers: Mutex<BTreeMap<QueueId, Consumers>>,
-    connections: Mutex<BTreeSet<u64>>,
-    /// An older count must not overwrite a newer one.
-    writing: [tokio::sync::Mutex<()>; limits::USAGE_LOCKS],
-}
-
-impl Default for Usage {
-    fn default() -> Self {
-        let writing = std::array::from_fn(|_| tokio::sync::Mutex::default());
-        Self { consumers: Mutex::default(), connections: Mutex::default(), writing }
-    }
+    connections: Mutex<BTreeMap<u64, Weak<Client>>>,
+    /// The nodes that have been unreachable for so long that their clients count as gone.
+    pub(crate) gone: Mutex<BTreeSet<NodeId>>,
+    writing: Writing,
 }
 
 impl Usage {
     /// Keeps the exclusive queues of a connection until the result is dropped.
-    pub(crate) fn open_connection(&self, owner: Owner) -> impl Drop {
+    pub(crate) fn open_connection(&self, client: &Arc<Client>) -> impl Drop {
         struct Open<'a>(&'a Usage, u64);
         impl Drop for Open<'_> {
             fn drop(&mut self) {
                 lock(&self.0.connections).remove(&self.1);
             }
         }
-        lock(&self.connections).insert(owner.connection);
-        Open(self, owner.connection)
+        lock(&self.connections).insert(client.owner.connection, Arc::downgrade(client));
+        Open(self, client.owner.connection)
     }
 
-    fn local(&self, queue: &Declared) -> Consumers {
-        lock(&self.consumers).get(&queue.id()).copied().unwrap_or_default()
+    pub(crate) fn clients(&self) -> Vec<Arc<Client>> {
+        lock(&self.connections).values().filter_map(Weak::upgrade).collect()
     }
-}
 
-/// Numbers of consumers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Consumers {
-    pub(crate) all: u32,
-    exclusive: u32,
-}
-
-impl Consumers {
-    fn add(&mut self, is_exclusive: bool) {
-        self.all += 1;
-        self.exclusive += u32::from(is_exclusive);
+    pub(crate) fn local(&self, queue: QueueId) -> Consumers {
+        lock(&self.consumers).get(&queue).copied().unwrap_or_default()
     }
 }
 
-/// Returns the consumers of each node that has some, as the labels of a queue state them.
-fn recorded(queue: &Declared) -> impl Iterator<Item = (NodeId, Consumers)> {
-    queue.labels(CONSUMERS).filter_map(|(key, value)| {
-        let node = NodeId::new(key.strip_prefix(CONSUMERS)?.parse().ok()?);
-        let (all, exclusive) = value.split_once(' ')?;
-        let consumers = Consumers { all: all.parse().ok()?, exclusive: exclusive.parse().ok()? };
-        (consumers.all > 0 && key == consumers_key(node)).then_some((node, consumers))
-    })
+/// The consumers of a queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Census {
+    pub(crate) known: Consumers,
+    /// Whether a node that may have more has not answered.
+    is_incomplete: bool,
 }
 
-fn consumers_key(node: NodeId) -> String {
-    format!("{CONSUMERS}{node}")
+impl Census {
+    pub(crate) const fn is_unused(self) -> bool {
+        self.known.all == 0 && !self.is_incomplete
+    }
 }
 
 /// A consumer of this node. It counts until it is dropped.
@@ -87,6 +68,8 @@ pub(crate) struct Counted {
     node: Arc<Node>,
     queue: Declared,
     is_exclusive: bool,
+    /// Whether the queue had no other consumer at the start.
+    pub(crate) is_alone: bool,
 }
 
 impl Counted {
@@ -94,7 +77,13 @@ impl Counted {
     pub(crate) async fn remove(self) {
         let (node, queue) = (Arc::clone(&self.node), self.queue.clone());
         drop(self);
-        drop(node.update(&queue, &BTreeSet::new()).await);
+        drop(node.record_consumers(&queue).await);
+        let Ok(Some(queue)) = node.current(&queue) else { return };
+        if queue.has(AUTO_DELETE) {
+            drop(node.delete_if_unused(&queue).await);
+        } else {
+            drop(node.note_use(&queue).await);
+        }
     }
 }
 
@@ -108,26 +97,72 @@ impl Drop for Counted {
     }
 }
 
-/// The sweeper's next action for a queue.
-#[derive(Debug, PartialEq, Eq)]
-enum Step {
-    Nothing,
-    Relabel { set: Settings, unset: Vec<String> },
-    Delete,
-}
-
 impl Node {
-    /// Returns the consumers of a queue on all reachable nodes.
-    pub(crate) fn consumers(&self, queue: &Declared) -> Consumers {
-        let is_other = |node| {
-            node != self.broker.housekeeping().node_id()
-                && self.broker.housekeeping().is_reachable(node)
+    pub(crate) fn other_nodes(&self) -> Result<Vec<NodeId>, Failure> {
+        let (this, mut all) = self.broker.housekeeping().node_ids(&self.own)?;
+        all.retain(|node| *node != this);
+        Ok(all)
+    }
+
+    /// Whether the clients of a node count as gone.
+    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
+        lock(&self.usage.gone).contains(&node) && !self.broker.housekeeping().is_reachable(node)
+    }
+
+    /// Whether a connection of this node has ended.
+    pub(crate) fn is_closed_here(&self, owner: Holder) -> bool {
+        owner.node == self.broker.housekeeping().node_id()
+            && !lock(&self.usage.connections).contains_key(&owner.connection)
+    }
+
+    /// Counts the consumers of each of some queues, with one call to each node.
+    pub(crate) async fn census(&self, queues: &[Declared]) -> Vec<Census> {
+        let housekeeping = self.broker.housekeeping();
+        let is_own = |it: &Declared| it.owner().is_some_and(|it| it.node == housekeeping.node_id());
+        let nodes = if queues.iter().all(is_own) { Ok(Vec::new()) } else { self.other_nodes() };
+        let mut all =
+            vec![Census { is_incomplete: nodes.is_err(), ..Census::default() }; queues.len()];
+        let nodes = nodes.unwrap_or_default();
+        let answers = join_all(nodes.iter().map(|node| self.consumers_at(*node, queues))).await;
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            for (census, consumers) in all.iter_mut().zip(answer) {
+                census.known += consumers.unwrap_or_default();
+                census.is_incomplete |= consumers.is_none() && !self.is_gone(node);
+            }
+        }
+        all.iter_mut()
+            .zip(queues)
+            .for_each(|(census, queue)| census.known += self.usage.local(queue.id()));
+        all
+    }
+
+    /// Returns `None` for each queue whose consumers at another node are unknown.
+    async fn consumers_at(&self, node: NodeId, queues: &[Declared]) -> Vec<Option<Consumers>> {
+        let housekeeping = self.broker.housekeeping();
+        // Read before the level, because the step to level 9 removes the labels.
+        let labelled = |queue| {
+            let found = recorded(&self.current(queue).ok()??).find(|it| it.0 == node);
+            found.map_or(Some(Consumers::default()), |it| {
+                housekeeping.is_reachable(node).then_some(it.1)
+            })
         };
-        let others = recorded(queue).filter(|(node, _)| is_other(*node));
-        others.fold(self.usage.local(queue), |sum, (_, it)| Consumers {
-            all: sum.all.saturating_add(it.all),
-            exclusive: sum.exclusive.saturating_add(it.exclusive),
-        })
+        let labelled = (!self.has_level_nine()).then(|| queues.iter().map(labelled).collect());
+        if let Some(labelled) = labelled.filter(|_| !self.has_level_nine()) {
+            return labelled;
+        }
+        match housekeeping.consumers_at(node, queues.iter().map(Declared::id).collect()).await {
+            Ok(counts) => counts.into_iter().map(Some).collect(),
+            Err(_) => vec![None; queues.len()],
+        }
+    }
+
+    pub(crate) async fn census_of(&self, queue: &Declared) -> Census {
+        Box::pin(self.census(std::slice::from_ref(queue))).await[0]
+    }
+
+    /// Returns the consumers of a queue on all reachable nodes.
+    pub(crate) async fn count_consumers(&self, queue: &Declared) -> Consumers {
+        self.census_of(queue).await.known
     }
 
     /// Counts a new consumer, unless it conflicts with an exclusive one.
@@ -136,149 +171,34 @@ impl Node {
         queue: &Declared,
         is_exclusive: bool,
     ) -> Result<Counted, Failure> {
-        let check = |found: Consumers, expected: u32| {
-            if found.all > expected && (is_exclusive || found.exclusive > 0) {
-                let reason = format!("queue '{}' in exclusive use", queue.name());
-                return Err(Code::AccessRefused.because(reason));
-            }
-            Ok(())
+        let in_use = || {
+            Code::AccessRefused.because(format!("queue '{}' in exclusive use", queue.local_name()))
         };
-        check(self.consumers(queue), 0)?;
-        lock(&self.usage.consumers).entry(queue.id()).or_default().add(is_exclusive);
-        let counted = Counted { node: Arc::clone(self), queue: queue.clone(), is_exclusive };
-        let none_gone = BTreeSet::new();
+        // An attempt that must fail should not make others fail.
+        if is_exclusive && self.count_consumers(queue).await.all > 0 {
+            return Err(in_use());
+        }
+        *lock(&self.usage.consumers).entry(queue.id()).or_default() +=
+            Consumers { all: 1, exclusive: is_exclusive.into() };
+        let mut counted =
+            Counted { node: Arc::clone(self), queue: queue.clone(), is_exclusive, is_alone: false };
         if is_exclusive || queue.has(AUTO_DELETE) || queue.has(EXPIRES) {
-            with_retries(|| self.update(queue, &none_gone)).await?;
+            with_retries(|| self.record_consumers(queue)).await?;
         } else {
             // An ordinary consumer must work while the metadata cannot be changed.
-            drop(Box::pin(self.update(queue, &none_gone)).await);
+            drop(Box::pin(self.record_consumers(queue)).await);
         }
-        // Of two consumers that start at the same time, at least one sees the other's label.
-        let current = self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.name()))?;
-        check(self.consumers(&current), 1).map(|()| counted)
-    }
-
-    /// Postpones the expiry of a queue. To save writes, the time may lag by a quarter of the period.
-    pub(crate) async fn note_use(&self, queue: &Declared) -> Result<(), Failure> {
-        if self.idle_time(queue).is_none_or(|(idle, period)| idle <= period / 4) {
-            return Ok(());
+        // Of two consumers that start at the same time, at least one sees the other.
+        let found = self.count_consumers(queue).await;
+        counted.is_alone = found.all == 1;
+        if !counted.is_alone && found.exclusive > 0 {
+            return Err(in_use());
         }
-        let now = || [(USED_AT.to_owned(), self.env.clock.now().as_millis().to_string())].into();
-        with_retries(|| self.relabel(&self.own, queue, now(), Vec::new())).await
-    }
-
-    /// Returns the milliseconds since the last recorded use of a queue, and its `x-expires`. The end of
-    /// a restore counts as a use, because the label is as old as the backup.
-    fn idle_time(&self, queue: &Declared) -> Option<(i64, i64)> {
-        let (used_at, period) = (queue.number(USED_AT)?, queue.number(EXPIRES)?);
-        let restored = self.own_topics(queue).filter_map(|topic| topic.restored_until());
-        let used_at = restored.map(Timestamp::as_millis).fold(used_at, i64::max);
-        Some((self.env.clock.now().as_millis().saturating_sub(used_at), period))
-    }
-
-    fn own_topics(&self, queue: &Declared) -> impl Iterator<Item = Arc<Topic>> {
-        let names = (0..queue.levels()).map(move |level| topic_name(queue.name(), level));
-        names.filter_map(move |name| self.broker.queues().known_topic(&self.own, &name).ok()?)
-    }
-
-    /// Decides what a queue needs, given the nodes whose clients are `gone`.
-    fn next_step(&self, queue: &Declared, gone: &BTreeSet<NodeId>) -> Step {
-        let (this, local) = (self.broker.housekeeping().node_id(), self.usage.local(queue));
-        let is_closed = |owner: Owner| match owner.node == this {
-            true => !lock(&self.usage.connections).contains(&owner.connection),
-            false => gone.contains(&owner.node),
-        };
-        let before: BTreeMap<_, _> = recorded(queue).collect();
-        let mut after = before.clone();
-        after.retain(|node, _| *node != this && !gone.contains(node));
-        after.extend((local.all > 0).then_some((this, local)));
-        let is_expired = before.is_empty()
-            && self.idle_time(queue).is_some_and(|(idle, it)| idle > it.saturating_add(it / 4));
-        let is_unused = after.is_empty() && (queue.has(CONSUMED) || is_expired);
-        if queue.is_from_amqp() && (is_unused || queue.owner().is_some_and(is_closed)) {
-            // A restore fails if one of its topics disappears.
-            let is_restoring = self.own_topics(queue).any(|topic| topic.is_restoring());
-            return if is_restoring { Step::Nothing } else { Step::Delete };
+        // An exclusive queue ends with its connection at the latest, so no other node must know this.
+        if queue.has(AUTO_DELETE) && !queue.has(CONSUMED) && queue.owner().is_none() {
+            with_retries(|| self.relabel(&self.own, queue, flags([(CONSUMED, true)]), Vec::new()))
+                .await?;
         }
-        if before == after {
-            return Step::Nothing;
-        }
-        let mut set = Settings::new();
-        if local.all > 0 {
-            set.insert(consumers_key(this), format!("{} {}", local.all, local.exclusive));
-            set.extend(queue.has(AUTO_DELETE).then(|| (CONSUMED.to_owned(), "true".to_owned())));
-        }
-        if queue.has(EXPIRES) {
-            set.insert(USED_AT.to_owned(), self.env.clock.now().as_millis().to_string());
-        }
-        let left = before.into_keys().filter(|node| !after.contains_key(node));
-        Step::Relabel { set, unset: left.map(consumers_key).collect() }
-    }
-
-    /// Brings the labels of a queue up to date, or deletes the queue.
-    async fn update(&self, queue: &Declared, gone: &BTreeSet<NodeId>) -> Result<(), Failure> {
-        let index = usize::try_from(queue.id().get() % limits::USAGE_LOCKS as u64).unwrap_or(0);
-        let _writing = self.usage.writing[index].lock().await;
-        let Some(queue) = self.current(queue)? else { return Ok(()) };
-        match self.next_step(&queue, gone) {
-            Step::Nothing => Ok(()),
-            Step::Relabel { set, unset } => self.relabel(&self.own, &queue, set, unset).await,
-            Step::Delete => match self.confirm(Removal::abandoned(&queue)).await? {
-                // A consumer of this node may have started meanwhile.
-                Some(removal) if self.next_step(&queue, gone) == Step::Delete => {
-                    Box::pin(self.delete_abandoned(&removal)).await
-                }
-                _ => Ok(()),
-            },
-        }
-    }
-
-    /// Updates all queues once. `missed` has the time since which each node is unreachable.
-    async fn sweep(
-        self: &Arc<Self>,
-        missed: &mut BTreeMap<NodeId, Instant>,
-    ) -> Result<(), Failure> {
-        self.broker.ready().map_err(|reason| Code::ConnectionForced.because(reason))?;
-        let mut queues: Vec<_> = self.all_known()?.filter(|it| !it.is_exchange()).collect();
-        let mut named = BTreeSet::new();
-        self.expirers.forget_finished();
-        for queue in &queues {
-            named.extend(
-                recorded(queue).map(|(node, _)| node).chain(queue.owner().map(|it| it.node)),
-            );
-            self.start_expirer(None, queue);
-        }
-        named.retain(|node| !self.broker.housekeeping().is_reachable(*node));
-        let since = |node| missed.get(&node).copied().unwrap_or_else(Instant::now);
-        *missed = named.iter().map(|node| (*node, since(*node))).collect();
-        named.retain(|node| missed[node].elapsed() >= limits::NODE_GONE_AFTER);
-        queues.retain(|queue| self.next_step(queue, &named) != Step::Nothing);
-        if queues.is_empty() {
-            return Ok(());
-        }
-        // A node that is cut off has outdated labels, and sees all other nodes as gone.
-        let refreshed = tokio::time::timeout(
-            limits::SWEEP_INTERVAL * 2,
-            self.broker.housekeeping().refresh_metadata(),
-        );
-        refreshed.await.map_err(|elapsed| Code::ConnectionForced.because(elapsed))??;
-        for queue in queues {
-            named.retain(|node| !self.broker.housekeeping().is_reachable(*node));
-            if let Err(error) = ignore_missing(Box::pin(self.update(&queue, &named)).await) {
-                tracing::debug!(queue = queue.name(), %error, "could not update an AMQP queue");
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Cleans up until the task is dropped.
-pub(crate) async fn sweep(node: Arc<Node>) {
-    let mut missed = BTreeMap::new();
-    loop {
-        sleep(limits::SWEEP_INTERVAL).await;
-        if Box::pin(node.sweep(&mut missed)).await.is_err() {
-            missed.clear();
-        }
+        self.note_use(queue).await.map(|()| counted)
     }
 }

@@ -79,11 +79,19 @@ pub enum Planted {
     ReuseJournalEarly,
     /// A truncation does not sync the frames that remain and are only in the journal.
     TruncateJournaledFrames,
+    /// The AMQP listener confirms a message before it has stored it.
+    ConfirmBeforeStore,
+    /// It removes an expired message before it has stored the dead letter.
+    DiscardBeforeCopy,
+    /// It answers `queue.unbind` without removing the binding.
+    KeepBinding,
+    /// It keeps the exclusive queues of a node that has died.
+    KeepExclusiveQueues,
 }
 
 impl Planted {
     /// All bugs.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 40] = [
         Self::SkipFsync,
         Self::RetryFailedSync,
         Self::TruncateOnBadChecksum,
@@ -120,6 +128,10 @@ impl Planted {
         Self::SkipJournalSync,
         Self::ReuseJournalEarly,
         Self::TruncateJournaledFrames,
+        Self::ConfirmBeforeStore,
+        Self::DiscardBeforeCopy,
+        Self::KeepBinding,
+        Self::KeepExclusiveQueues,
     ];
 
     /// Returns the bug's name on command lines, such as `forget-vote`.
@@ -162,6 +174,10 @@ impl Planted {
             Self::SkipJournalSync => "skip-journal-sync",
             Self::ReuseJournalEarly => "reuse-journal-early",
             Self::TruncateJournaledFrames => "truncate-journaled-frames",
+            Self::ConfirmBeforeStore => "confirm-before-store",
+            Self::DiscardBeforeCopy => "discard-before-copy",
+            Self::KeepBinding => "keep-binding",
+            Self::KeepExclusiveQueues => "keep-exclusive-queues",
         }
     }
 

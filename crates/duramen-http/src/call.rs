@@ -83,7 +83,7 @@ pub(crate) async fn read_body(
     })
 }
 
-fn no_memory() -> Failure {
+pub(crate) fn no_memory() -> Failure {
     Failure::new(503, "the memory for clients is in use: try again")
 }
 

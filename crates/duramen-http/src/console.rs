@@ -15,7 +15,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 
 use crate::api::Client;
 use crate::v1::{ApiError, JsonApi};
-use crate::{files, origin};
+use crate::{files, management, origin};
 
 /// `default-src` does not cover the last three.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -68,7 +68,9 @@ impl Console {
     /// Whether a path belongs to the console or its API.
     #[must_use]
     pub fn serves(path: &str) -> bool {
-        path.starts_with("/v1/") || files::find(path).is_some()
+        path.starts_with("/v1/")
+            || path.starts_with(management::PREFIX)
+            || files::find(path).is_some()
     }
 
     /// Answers a request.
@@ -90,6 +92,9 @@ impl Console {
                     ErrorCode::Denied,
                     "pages of other sites must not use this API",
                 )),
+                (_, None) if head.uri.path().starts_with(management::PREFIX) => {
+                    Ok(management::answer(broker, client, head, body).await)
+                }
                 (_, None) => Box::pin(self.api.answer(broker, (remote, client), head, body)).await,
             };
             let mut response = answered.into_response();

@@ -12,6 +12,7 @@ mod error;
 mod files;
 pub mod limits;
 mod listener;
+mod management;
 mod origin;
 mod registry;
 mod v1;

@@ -141,3 +141,6 @@ pub const HTTP_BUFFER_BYTES: usize = 64 << 10;
 
 /// Time limit for receiving the head of an HTTP request.
 pub const HTTP_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Size of a request to RabbitMQ's management API: a definitions file with about 50,000 bindings.
+pub const DEFINITIONS_BYTES: usize = 8 << 20;

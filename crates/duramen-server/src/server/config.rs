@@ -89,6 +89,7 @@ pub(crate) struct ServerConfig {
     pub(super) external: ExternalConfig,
     /// The enabled listeners for clients of other queue systems.
     pub(super) protocols: Vec<(Protocol, String)>,
+    pub(super) amqp: duramen_amqp::AmqpOptions,
 }
 
 impl ServerConfig {
@@ -130,6 +131,7 @@ impl ServerConfig {
             console: options.console([&advertise, &advertise_http])?,
             external: ExternalConfig::new(&options, kafka_listen.as_deref(), may_expose)?,
             protocols: options.protocols(may_expose)?,
+            amqp: options.amqp(),
             security: SecurityConfig::new(&options)?,
             id,
             dir,

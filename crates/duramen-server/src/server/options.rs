@@ -99,6 +99,9 @@ pub(crate) struct Options {
     /// Address for clients of RabbitMQ (AMQP 0-9-1) [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) amqp_listen: Option<String>,
+    /// Memory for the messages of exclusive AMQP queues; 0 replicates them [default: 268435456]
+    #[arg(long, value_name = "BYTES", help_heading = PROTOCOLS)]
+    pub(super) exclusive_queue_bytes: Option<usize>,
     /// Address for clients of Azure Storage Queue [default: off]
     #[arg(long, value_name = "HOST:PORT", help_heading = PROTOCOLS)]
     pub(super) azure_listen: Option<String>,

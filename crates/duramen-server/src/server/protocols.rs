@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use duramen_amqp::AmqpOptions;
 use duramen_broker::Broker;
 use duramen_command::error::CliError;
 use duramen_env::{Env, Listener, TaskHandle};
@@ -47,6 +48,7 @@ impl Protocol {
         env: &Env,
         listener: Arc<dyn Listener>,
         broker: Arc<Broker>,
+        amqp: AmqpOptions,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) -> TaskHandle<()> {
         let own = env.clone();
@@ -56,7 +58,9 @@ impl Protocol {
                     duramen_pubsub::serve(&own, listener, broker, Box::pin(shutdown)).await
                 }
                 Self::Sqs => duramen_sqs::serve(&own, listener, broker, Box::pin(shutdown)).await,
-                Self::Amqp => duramen_amqp::serve(&own, listener, broker, Box::pin(shutdown)).await,
+                Self::Amqp => {
+                    duramen_amqp::serve(&own, listener, broker, amqp, Box::pin(shutdown)).await
+                }
                 Self::Azure => {
                     duramen_azure::serve(&own, listener, broker, Box::pin(shutdown)).await
                 }
@@ -66,6 +70,12 @@ impl Protocol {
 }
 
 impl Options {
+    pub(super) fn amqp(&self) -> AmqpOptions {
+        self.exclusive_queue_bytes
+            .map(|exclusive_bytes| AmqpOptions { exclusive_bytes })
+            .unwrap_or_default()
+    }
+
     /// Returns the validated addresses of the enabled listeners.
     pub(super) fn protocols(&self, may_expose: bool) -> Result<Vec<(Protocol, String)>, CliError> {
         let addresses =

@@ -119,8 +119,9 @@ pub(super) async fn run(
         };
         serve_kafka(&env, listener, Arc::clone(&broker), options, shutdown())
     });
-    let serve =
-        |(it, listener)| Protocol::serve(it, &env, listener, Arc::clone(&broker), shutdown());
+    let serve = |(it, listener)| {
+        Protocol::serve(it, &env, listener, Arc::clone(&broker), config.amqp, shutdown())
+    };
     let listeners: Vec<_> = protocols.into_iter().map(serve).chain(kafka).collect();
     let upkeep = env.tasks.critical("metrics-upkeep", upkeep(metrics));
     announce(&config);

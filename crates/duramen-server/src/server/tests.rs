@@ -10,7 +10,7 @@ use duramen_command::global_args::GlobalArgs;
 use super::*;
 
 /// Each option with two values, as they are written in the file. `insecure` has its own test.
-const OPTIONS: [(&str, [&str; 2]); 46] = [
+const OPTIONS: [(&str, [&str; 2]); 47] = [
     ("id", ["11", "22"]),
     ("dir", ["'one'", "'22'"]),
     ("listen", ADDRESSES),
@@ -39,6 +39,7 @@ const OPTIONS: [(&str, [&str; 2]); 46] = [
     ("pubsub_listen", ADDRESSES),
     ("sqs_listen", ADDRESSES),
     ("amqp_listen", ADDRESSES),
+    ("exclusive_queue_bytes", NUMBERS),
     ("azure_listen", ADDRESSES),
     ("external_listen", ADDRESSES),
     ("external_advertise", ADDRESSES),
@@ -124,6 +125,7 @@ fn effect(config: &ServerConfig, key: &str) -> String {
         "log" => &config.log.filter,
         "log_format" => &config.log.format,
         "pubsub_listen" | "sqs_listen" | "amqp_listen" | "azure_listen" => &protocol,
+        "exclusive_queue_bytes" => &config.amqp.exclusive_bytes,
         "external_listen" => &external.listen,
         "external_advertise" => &external.advertised.client,
         "kafka_external_listen" => &external.kafka_listen,
@@ -235,6 +237,7 @@ fn defaults_are_the_released_ones() {
         ("connections_per_address", "0"),
         ("connections_per_user", "0"),
         ("client_memory_bytes", "134217728"),
+        ("exclusive_queue_bytes", "268435456"),
         ("connection_memory_bytes", "8388608"),
         ("http_access", "local"),
         ("http_hosts", r#"["127.0.0.1", "127.0.0.1"]"#),

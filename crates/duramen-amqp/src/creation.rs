@@ -1,0 +1,103 @@
+//! Creates the Duramen queue for a declaration, and translates its arguments into settings.
+
+use duramen_broker::{BrokerError, Operation, OwnedQueue, QueueEdit, Resource, Session};
+use duramen_metadata::{Refusal, Settings};
+use duramen_queue::keys::{self, Bury, DeadLetters, One, Overflow, Span};
+
+use crate::labels::{
+    self, AUTO_DELETE, BURIES, CONSUMER_TIMEOUT, DEAD_EXCHANGE, EXPIRES, Holder, ID, MAX_LENGTH,
+    MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL, OVERFLOW, OWNER, SINGLE_CONSUMER, USED_AT,
+    topic_name,
+};
+use crate::limits;
+use crate::node::Node;
+
+impl Node {
+    /// Returns `false` if the queue existed before.
+    pub(crate) async fn create_queue(
+        &self,
+        session: &Session,
+        name: &str,
+        labels: &Settings,
+        owner: Option<Holder>,
+    ) -> Result<bool, BrokerError> {
+        let has_level_nine = self.has_level_nine();
+        let mut set = settings(labels, has_level_nine);
+        set.insert(ID.to_owned(), format!("{:08x}", self.random_id()));
+        if labels.contains_key(EXPIRES) {
+            set.insert(USED_AT.to_owned(), self.env.clock.now().as_millis().to_string());
+        }
+        let mut queue = OwnedQueue::new(name, set);
+        if let Some(owner) = owner {
+            // A queue with the name of a topic reads that topic.
+            if has_level_nine
+                && self.options.exclusive_bytes > 0
+                && self.known_topic(&topic_name(name, 0)).is_none()
+            {
+                return self.create_in_memory(session, queue, owner).await;
+            }
+            queue.settings.insert(OWNER.to_owned(), format!("{} {}", owner.node, owner.connection));
+        }
+        let highest =
+            labels.get(MAX_PRIORITY).filter(|_| !has_level_nine).and_then(|it| it.parse().ok());
+        let topics = (0..labels::levels(highest.unwrap_or(0))).map(|level| topic_name(name, level));
+        queue.topics = topics.zip(limits::PRIORITY_WEIGHTS).collect();
+        queue.is_temporary =
+            Some([OWNER, AUTO_DELETE, EXPIRES].iter().any(|it| queue.settings.contains_key(*it)));
+        let largest = self.body_bytes_max() + limits::HEADERS_BYTES;
+        queue.topic_settings.insert("max.message.bytes".to_owned(), largest.to_string());
+        self.broker.queues().create_owned_queue(session, queue).await
+    }
+
+    async fn create_in_memory(
+        &self,
+        session: &Session,
+        queue: OwnedQueue,
+        holder: Holder,
+    ) -> Result<bool, BrokerError> {
+        // Publishers rely on the permissions of this topic, although it does not exist.
+        for operation in [Operation::Create, Operation::Read] {
+            session.authorize(operation, Resource::Topic(&topic_name(&queue.name, 0)))?;
+        }
+        let edit = QueueEdit {
+            name: queue.name,
+            set: queue.settings,
+            holder: Some(holder),
+            ..QueueEdit::default()
+        };
+        match self.broker.queues().create_queue(session, edit, 0).await {
+            Err(BrokerError::Refused(Refusal::QueueExists)) => Ok(false),
+            created => created.map(|_| true),
+        }
+    }
+}
+
+/// Returns the labels with their settings. The broker refuses those that need a higher level.
+fn settings(labels: &Settings, has_level_nine: bool) -> Settings {
+    let number = |key| labels.get(key).and_then(|it| it.parse::<u64>().ok());
+    let span = |key| number(key).map(|millis| Span::Number(millis.max(1_000)));
+    let (mut set, has_exchange) = (labels.clone(), labels.contains_key(DEAD_EXCHANGE));
+    if has_exchange && has_level_nine {
+        set.extend(labels::flags([(BURIES, true)]));
+        set.extend([keys::EXPIRED.with(Bury), keys::DEAD_RETENTION.with(Span::Unlimited)]);
+    } else {
+        set.extend([keys::DEAD_LETTERS.with(DeadLetters::Drop)]);
+    }
+    let overflow = match labels.get(OVERFLOW).map(String::as_str) {
+        None | Some("drop-head") if has_exchange => Overflow::Bury,
+        None | Some("drop-head") => Overflow::Drop,
+        Some(_) => Overflow::Reject,
+    };
+    let further = [
+        // Published messages have a header for this. The setting covers those of other protocols.
+        span(MESSAGE_TTL).filter(|_| has_level_nine || !has_exchange).map(|it| keys::TTL.with(it)),
+        number(MAX_PRIORITY).filter(|_| has_level_nine).map(|it| keys::MAX_PRIORITY.with(it)),
+        number(MAX_LENGTH).map(|it| keys::MAX_LENGTH.with(it)),
+        number(MAX_LENGTH_BYTES).map(|it| keys::MAX_LENGTH_BYTES.with(it)),
+        number(MAX_LENGTH).or(number(MAX_LENGTH_BYTES)).map(|_| keys::OVERFLOW.with(overflow)),
+        span(CONSUMER_TIMEOUT).map(|it| keys::WORKER_TIMEOUT.with(it)),
+        labels.get(SINGLE_CONSUMER).map(|_| keys::ACTIVE_WORKERS.with(One)),
+    ];
+    set.extend(further.into_iter().flatten());
+    set
+}

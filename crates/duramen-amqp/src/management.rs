@@ -1,0 +1,143 @@
+//! The part of RabbitMQ's management API that programs call. A request acts as a client of its
+//! virtual host, so it has the checks and permissions of the same AMQP method.
+
+mod bindings;
+mod cluster;
+mod definitions;
+mod format;
+mod objects;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use duramen_broker::ManagementRequest;
+use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::client::Client;
+use crate::error::{Code, Failure};
+use crate::handshake::{Agreement, Peer};
+use crate::limits;
+use crate::node::Node;
+
+enum Reply {
+    Json(Value),
+    List(Vec<Value>),
+    Created,
+    Done,
+}
+
+type Answer = Result<Reply, Failure>;
+
+struct Call {
+    node: Arc<Node>,
+    request: ManagementRequest,
+}
+
+/// Returns the status and the body of the response.
+pub(crate) async fn answer(node: Arc<Node>, request: ManagementRequest) -> (u16, Bytes) {
+    let call = Call { node, request };
+    let (status, body) = match Box::pin(call.route()).await {
+        Ok(Reply::Json(value)) => (200, value),
+        Ok(Reply::List(items)) => (200, call.page(items)),
+        Ok(Reply::Created) => return (201, Bytes::new()),
+        Ok(Reply::Done) => return (204, Bytes::new()),
+        Err(failure) => {
+            let (status, error) = match failure.code {
+                Code::NotFound => (404, "Object Not Found"),
+                Code::AccessRefused => (401, "not_authorised"),
+                Code::ConnectionForced | Code::InternalError => (503, "unavailable"),
+                _ => (400, "bad_request"),
+            };
+            (status, json!({"error": error, "reason": failure.to_string()}))
+        }
+    };
+    (status, body.to_string().into())
+}
+
+impl Call {
+    async fn route(&self) -> Answer {
+        let parts = self.request.path.trim_end_matches('/').split('/');
+        let parts: Vec<_> =
+            parts.map(|part| percent_decode_str(part).decode_utf8_lossy()).collect();
+        let parts: Vec<_> = parts.iter().map(AsRef::as_ref).collect();
+        let method = self.request.method.as_str();
+        match parts[..] {
+            ["queues", ref rest @ ..] => Box::pin(self.queues(method, rest)).await,
+            ["exchanges", ref rest @ ..] => Box::pin(self.exchanges(method, rest)).await,
+            ["bindings", ref rest @ ..] => Box::pin(self.bindings(method, rest)).await,
+            ["definitions", ref rest @ ..] => Box::pin(self.definitions(method, rest)).await,
+            _ => Box::pin(self.cluster(method, &parts)).await,
+        }
+    }
+
+    fn unknown(&self) -> Failure {
+        Code::NotFound.because(format!(
+            "Duramen has no route {} /api/{}",
+            self.request.method, self.request.path
+        ))
+    }
+
+    /// Returns a client without a connection.
+    async fn client(&self, host: &str) -> Result<Client, Failure> {
+        self.scope(&[host]).await?;
+        let agreement = Agreement {
+            session: self.request.session.clone(),
+            frame_bytes: limits::FRAME_BYTES_MAX,
+            heartbeat: None,
+            host: host.to_owned(),
+            peer: Peer::default(),
+        };
+        Ok(Client::new(Arc::clone(&self.node), agreement))
+    }
+
+    /// Returns the virtual host with which a path ends, or `None` for all.
+    async fn scope<'a>(&self, path: &[&'a str]) -> Result<Option<&'a str>, Failure> {
+        match *path {
+            [] => Ok(None),
+            [host] if self.node.has_host(host).await? => Ok(Some(host)),
+            [host] => Err(Code::NotFound.because(format!("no virtual host '{host}'"))),
+            _ => Err(self.unknown()),
+        }
+    }
+
+    fn parameter(&self, name: &str) -> Option<Cow<'_, str>> {
+        form_urlencoded::parse(self.request.query.as_bytes()).find(|it| it.0 == name).map(|it| it.1)
+    }
+
+    fn flag(&self, name: &str) -> bool {
+        self.parameter(name).is_some_and(|value| value == "true")
+    }
+
+    /// Decodes a body that stands for one AMQP method.
+    fn body<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        match &self.request.body[..] {
+            [] => format::decode(b"{}"),
+            body if body.len() <= limits::METHOD_BYTES_MAX => format::decode(body),
+            _ => Err(Code::PreconditionFailed
+                .because(format!("the body may have {} bytes", limits::METHOD_BYTES_MAX))),
+        }
+    }
+
+    /// Returns a list, or the page of it that the query selects.
+    fn page(&self, mut items: Vec<Value>) -> Value {
+        let number = |name| Some(self.parameter(name)?.parse::<usize>().ok()?.max(1));
+        let Some(page) = number("page") else { return items.into() };
+        let (total, size) = (items.len(), number("page_size").unwrap_or(100));
+        if let Some(part) = self.parameter("name") {
+            items.retain(|item| item["name"].as_str().is_some_and(|name| name.contains(&*part)));
+        }
+        let shown = items.chunks(size).nth(page - 1).unwrap_or_default();
+        json!({
+            "items": shown,
+            "item_count": shown.len(),
+            "filtered_count": items.len(),
+            "total_count": total,
+            "page": page,
+            "page_size": size,
+            "page_count": items.len().div_ceil(size),
+        })
+    }
+}

@@ -1,0 +1,147 @@
+//! The overview, virtual hosts, and the connections of this node.
+
+use std::sync::Arc;
+
+use duramen_broker::{Operation, Resource};
+use duramen_topology::Change;
+use duramen_topology::names::{self, DEFAULT_HOST};
+use serde_json::{Value, json};
+
+use super::{Answer, Call, Reply};
+use crate::client::Client;
+use crate::error::{Code, Failure};
+use crate::node::with_retries;
+use crate::removal::Removal;
+
+/// The version whose API this is. With a later one, clients would set policies for delivery limits.
+pub(super) const VERSION: &str = "3.13.0";
+
+/// NServiceBus takes `stream_queue` as the sign that dead letters are safe, and does not use streams.
+const FEATURE_FLAGS: [&str; 3] = ["implicit_default_bindings", "quorum_queue", "stream_queue"];
+
+impl Call {
+    pub(super) async fn cluster(&self, method: &str, path: &[&str]) -> Answer {
+        let session = &self.request.session;
+        Ok(match (method, path) {
+            ("GET", ["overview"]) => Reply::Json(self.overview().await?),
+            ("GET", ["whoami"]) => {
+                let tag = if session.allows(Operation::Alter, Resource::Cluster) {
+                    "administrator"
+                } else {
+                    "management"
+                };
+                Reply::Json(json!({"name": session.name(), "tags": [tag]}))
+            }
+            ("GET", ["feature-flags"]) => Reply::List(
+                FEATURE_FLAGS.map(|name| json!({"name": name, "state": "enabled"})).into(),
+            ),
+            ("GET", ["policies", host @ ..]) => {
+                self.scope(host).await.map(|_| Reply::List(Vec::new()))?
+            }
+            ("GET", ["aliveness-test", host]) => {
+                self.scope(&[host]).await?;
+                self.node.broker.housekeeping().refresh_metadata().await?;
+                Reply::Json(json!({"status": "ok"}))
+            }
+            ("GET", ["vhosts"]) => Reply::List(self.hosts()?),
+            ("GET", ["vhosts", host]) => Reply::Json(json!({"name": self.scope(&[host]).await?})),
+            ("PUT", ["vhosts", host]) => self.create_host(host).await?,
+            ("DELETE", ["vhosts", host]) => self.delete_host(host).await?,
+            ("GET", ["connections"]) => Reply::List(
+                self.clients(Operation::Describe)?.iter().map(|it| connection(it)).collect(),
+            ),
+            ("DELETE", ["connections", name]) => {
+                let found = self
+                    .clients(Operation::Alter)?
+                    .into_iter()
+                    .find(|it| connection_name(it) == *name);
+                let client = found
+                    .ok_or_else(|| Code::NotFound.because("this node has no such connection"))?;
+                client.fail(Code::ConnectionForced.because("closed through the management API"));
+                Reply::Done
+            }
+            _ => return Err(self.unknown()),
+        })
+    }
+
+    async fn overview(&self) -> Result<Value, Failure> {
+        let queues = self.with_counts(self.visible_queues(None)?).await;
+        let sum =
+            |field: &str| queues.iter().filter_map(|queue| queue[field].as_u64()).sum::<u64>();
+        let totals =
+            ["messages", "messages_ready", "messages_unacknowledged"].map(|it| (it, sum(it)));
+        Ok(json!({
+            "product_name": "Duramen",
+            "product_version": VERSION,
+            "rabbitmq_version": VERSION,
+            "management_version": VERSION,
+            "duramen_version": env!("CARGO_PKG_VERSION"),
+            "cluster_name": "duramen",
+            "node": format!("duramen@{}", self.node.broker.housekeeping().node_id()),
+            "rates_mode": "none",
+            "disable_stats": false,
+            "message_stats": {},
+            "queue_totals": Value::from_iter(totals),
+            "object_totals": {
+                "queues": queues.len(),
+                "exchanges": self.visible_exchanges(None)?.len(),
+                "consumers": sum("consumers"),
+            },
+        }))
+    }
+
+    pub(super) fn hosts(&self) -> Result<Vec<Value>, Failure> {
+        Ok(self
+            .node
+            .broker
+            .exchanges()
+            .read(|it| it.hosts().map(|name| json!({"name": name})).collect())?)
+    }
+
+    pub(super) async fn create_host(&self, host: &str) -> Answer {
+        if self.node.broker.exchanges().read(|it| it.has_host(host))? {
+            return Ok(Reply::Done);
+        }
+        let client = self.client(DEFAULT_HOST).await?;
+        client.change(Change::CreateHost(host.to_owned())).await.map(|()| Reply::Created)
+    }
+
+    /// Deletes the host after its queues, so that a failed request can be repeated.
+    async fn delete_host(&self, host: &str) -> Answer {
+        let (node, session) = (&self.node, &self.request.session);
+        session.authorize(Operation::Alter, Resource::Cluster)?;
+        if host == DEFAULT_HOST {
+            return Err(Code::PreconditionFailed.because("the virtual host '/' cannot be deleted"));
+        }
+        let client = self.client(host).await?;
+        node.refresh().await?;
+        let own = node.all_known()?.filter(|it| names::host(it.name()) == host);
+        let removals = own.map(|it| Removal::requested(&it)).collect();
+        for removal in node.broker.housekeeping().confirm(removals).await? {
+            client.authorize(Operation::Delete, removal.queue.name())?;
+            with_retries(|| node.delete_queue(session, &removal, false)).await?;
+        }
+        client.change(Change::DeleteHost(host.to_owned())).await.map(|()| Reply::Done)
+    }
+
+    fn clients(&self, operation: Operation) -> Result<Vec<Arc<Client>>, Failure> {
+        self.request.session.authorize(operation, Resource::Cluster)?;
+        Ok(self.node.usage.clients().into_iter().filter(|it| it.failure().is_none()).collect())
+    }
+}
+
+fn connection_name(client: &Client) -> String {
+    format!("{}-{:016x}", client.owner.node, client.owner.connection)
+}
+
+fn connection(client: &Client) -> Value {
+    json!({
+        "name": connection_name(client),
+        "vhost": client.host,
+        "user": client.session().name(),
+        "peer_host": client.peer.address.map(|it| it.ip()),
+        "peer_port": client.peer.address.map(|it| it.port()),
+        "user_provided_name": client.peer.name,
+        "client_properties": {"connection_name": client.peer.name},
+    })
+}

@@ -1,0 +1,178 @@
+//! Exports and imports the definitions of virtual hosts, queues, exchanges and bindings.
+
+use duramen_broker::{Operation, Resource};
+use duramen_topology::names::{self, DEFAULT_HOST};
+use duramen_topology::{Binding, Declaration, Destination};
+use futures::{StreamExt as _, TryStreamExt as _};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Map, Value, json};
+
+use super::bindings::bind;
+use super::cluster::VERSION;
+use super::format::{self, Object};
+use super::{Answer, Call, Reply};
+use crate::error::{Code, Failure};
+use crate::{arguments, limits};
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Definitions {
+    vhosts: Vec<Object>,
+    exchanges: Vec<Object>,
+    queues: Vec<Object>,
+    bindings: Vec<Object>,
+    policies: Vec<Policy>,
+    users: Vec<IgnoredAny>,
+    permissions: Vec<IgnoredAny>,
+    topic_permissions: Vec<IgnoredAny>,
+    parameters: Vec<IgnoredAny>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Policy {
+    name: String,
+    definition: Map<String, Value>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Kind {
+    Exchange,
+    Queue,
+    Binding,
+}
+
+impl Call {
+    pub(super) async fn definitions(&self, method: &str, path: &[&str]) -> Answer {
+        let host = self.scope(path).await?;
+        match method {
+            "GET" => self.export(host),
+            "POST" => self.import(host).await,
+            _ => Err(self.unknown()),
+        }
+    }
+
+    fn export(&self, host: Option<&str>) -> Answer {
+        let (mut queues, mut exchanges) =
+            (self.visible_queues(host)?, self.visible_exchanges(host)?);
+        queues.retain(|queue| queue.owner().is_none() && !queue.local_name().starts_with("amq."));
+        exchanges.retain(|it| {
+            !names::local(&it.name).is_empty() && Declaration::predefined(&it.name).is_none()
+        });
+        let has_end = |it: &Binding| match &it.destination {
+            Destination::Queue(name) => {
+                queues.binary_search_by(|queue| queue.name().cmp(name)).is_ok()
+            }
+            Destination::Exchange(_) => true,
+        };
+        let bindings = self.visible_bindings(host, has_end)?;
+        Ok(Reply::Json(json!({
+            "rabbit_version": VERSION,
+            "vhosts": if host.is_none() { self.hosts()? } else { Vec::new() },
+            "policies": [],
+            "queues": Value::from_iter(queues.iter().map(format::of_queue)),
+            "exchanges": Value::from_iter(exchanges.iter().map(format::of_exchange)),
+            "bindings": Value::from_iter(bindings.iter().map(|it| format::of_binding(it))),
+        })))
+    }
+
+    async fn import(&self, host: Option<&str>) -> Answer {
+        self.request.session.authorize(Operation::Alter, Resource::Cluster)?;
+        let all: Definitions = format::decode(&self.request.body)?;
+        if !self.flag("skip_policies") {
+            all.policies.iter().try_for_each(Policy::check)?;
+        }
+        let parts = [
+            (Kind::Exchange, &all.exchanges),
+            (Kind::Queue, &all.queues),
+            (Kind::Binding, &all.bindings),
+        ];
+        for (kind, objects) in parts {
+            objects
+                .iter()
+                .try_for_each(|it| kind.check(it).map_err(|failure| kind.name_in(it, &failure)))?;
+        }
+        if host.is_none() {
+            for it in &all.vhosts {
+                self.create_host(&it.name).await?;
+            }
+        }
+        for (kind, objects) in parts {
+            let add = |index: usize| async move {
+                let it = &objects[index];
+                Box::pin(self.add(host, kind, it))
+                    .await
+                    .map_err(|failure| kind.name_in(it, &failure))
+            };
+            futures::stream::iter(0..objects.len())
+                .map(Ok)
+                .try_for_each_concurrent(limits::TOPICS_IN_PARALLEL, add)
+                .await?;
+        }
+        Ok(Reply::Json(json!({"skipped": {
+            "users": all.users.len(),
+            "permissions": all.permissions.len() + all.topic_permissions.len(),
+            "policies": all.policies.len(),
+            "parameters": all.parameters.len(),
+        }})))
+    }
+
+    async fn add(&self, host: Option<&str>, kind: Kind, it: &Object) -> Result<(), Failure> {
+        let client = self.client(host.or(it.vhost.as_deref()).unwrap_or(DEFAULT_HOST)).await?;
+        // RabbitMQ exports server-named queues, and skips them and their bindings in an import.
+        match kind {
+            Kind::Queue | Kind::Exchange if it.name.starts_with("amq.") => Ok(()),
+            Kind::Binding if it.destination.starts_with("amq.gen") => Ok(()),
+            Kind::Exchange => client.declare_exchange(&it.to_exchange()?).await,
+            Kind::Queue => client.declare_queue(&it.to_queue()?).await.map(drop),
+            Kind::Binding => {
+                bind(
+                    &client,
+                    &it.source,
+                    format::destination(&it.destination_type, &it.destination)?,
+                    it,
+                )
+                .await
+            }
+        }
+    }
+}
+
+impl Kind {
+    /// Checks what needs no state, before anything is imported.
+    fn check(self, it: &Object) -> Result<(), Failure> {
+        match self {
+            Self::Exchange => arguments::of_exchange(DEFAULT_HOST, &it.to_exchange()?).map(drop),
+            Self::Queue => arguments::of_queue(&it.to_queue()?.arguments).map(drop),
+            Self::Binding => {
+                format::destination(&it.destination_type, "").and(it.arguments()).map(drop)
+            }
+        }
+    }
+
+    /// Adds the name of an object to its error.
+    fn name_in(self, it: &Object, failure: &Failure) -> Failure {
+        let what = match self {
+            Self::Exchange => format!("exchange '{}'", it.name),
+            Self::Queue => format!("queue '{}'", it.name),
+            Self::Binding => format!("binding from '{}' to '{}'", it.source, it.destination),
+        };
+        let code =
+            if failure.code == Code::NotFound { Code::PreconditionFailed } else { failure.code };
+        code.because(format!("{what}: {}", failure.reason))
+    }
+}
+
+impl Policy {
+    /// Refuses a policy that changes the delivery. The others only say how to store messages.
+    fn check(&self) -> Result<(), Failure> {
+        let is_hint = |key: &str| {
+            key.starts_with("ha-") || arguments::STORAGE_HINTS.contains(&&*format!("x-{key}"))
+        };
+        let Some(key) = self.definition.keys().find(|key| !is_hint(key)) else { return Ok(()) };
+        Err(Failure::unsupported(format!(
+            "policies, and '{}' sets {key}: give its queues that argument, and add ?skip_policies=true",
+            self.name
+        )))
+    }
+}
