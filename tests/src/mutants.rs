@@ -24,6 +24,8 @@ pub enum Detector {
     TransactionSimulation,
     /// Simulates a whole cluster with many features and changing settings.
     MixedSimulation,
+    /// The simulation with AMQP clients.
+    AmqpSimulation,
     /// Tests power failures and failing calls at every point of a trace of all durable data.
     CrashPoints,
     /// Damages a few hundred files.
@@ -74,6 +76,10 @@ impl Detector {
             | Planted::TrustStaleMetadata
             | Planted::CampaignOnlyAsEffectiveVoter
             | Planted::BackupIgnoresNeededRecords => Self::MixedSimulation,
+            Planted::ConfirmBeforeStore
+            | Planted::DiscardBeforeCopy
+            | Planted::KeepBinding
+            | Planted::KeepExclusiveQueues => Self::AmqpSimulation,
         }
     }
 
@@ -83,6 +89,7 @@ impl Detector {
             Self::Simulation
             | Self::QueueSimulation
             | Self::TransactionSimulation
+            | Self::AmqpSimulation
             | Self::MixedSimulation => "sim",
             Self::CrashPoints => "crashpoints",
             Self::Corruption => "corrupt",
@@ -97,6 +104,7 @@ impl Detector {
             Self::QueueSimulation => &["run", &seed, "--queue"],
             Self::TransactionSimulation => &["run", &seed, "--transactions"],
             Self::MixedSimulation => &["run", &seed, "--mixed"],
+            Self::AmqpSimulation => &["run", &seed, "--amqp"],
             Self::CrashPoints => &["--traces", "1", "--stop", "--seed", &seed],
             Self::Corruption => &["--files", FILES, "--stop", "--seed", &seed],
         };
@@ -112,6 +120,7 @@ impl Detector {
                 format!("cargo xtask sim --seeds 1 --from {seed} --transactions")
             }
             Self::MixedSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --mixed"),
+            Self::AmqpSimulation => format!("cargo xtask sim --seeds 1 --from {seed} --amqp"),
             Self::CrashPoints | Self::Corruption => {
                 format!("cargo xtask {} {}", self.name(), self.arguments(seed).join(" "))
             }

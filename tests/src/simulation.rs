@@ -67,6 +67,7 @@ pub fn run(seed: u64, load: Load, kinds: &[FaultKind], keep_trace: bool) -> Outc
         Load::Group => Plan::draw_group(seed, kinds),
         Load::Transactions => Plan::draw_transactions(seed, kinds),
         Load::Mixed => Plan::draw_mixed(seed),
+        Load::Amqp => Plan { load: Load::Amqp, ..Plan::draw_queue(seed, kinds) },
     };
     duramen_raft::seed_elections(plan.seed);
     let world = World::new(plan, keep_trace);
@@ -184,7 +185,10 @@ fn outcome(world: &World, losses: Losses) -> Outcome {
     let figures = RunFigures {
         virtual_ms: millis(world.now()),
         faults_ms: millis(faults),
-        acknowledged: if matches!(world.plan.load, Load::Queue | Load::Transactions | Load::Mixed) {
+        acknowledged: if matches!(
+            world.plan.load,
+            Load::Queue | Load::Transactions | Load::Mixed | Load::Amqp
+        ) {
             world.acknowledged.get()
         } else {
             counts.acknowledged

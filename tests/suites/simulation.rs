@@ -109,3 +109,9 @@ fn features_meet_without_a_loss_while_settings_change() {
         }
     }
 }
+
+#[test]
+fn amqp_clients_lose_nothing_under_faults() {
+    let trace = simulate(1, &["--amqp", "--trace"]);
+    assert!(trace.contains("ended: Lost"), "no fault has reached a client");
+}

@@ -99,6 +99,9 @@ struct LoadArguments {
     /// settings and aimed faults.
     #[arg(long, conflicts_with_all = ["different_nodes", "faults", "queue", "group", "transactions"])]
     mixed: bool,
+    /// Use AMQP clients that declare, bind, publish, consume and delete as the load.
+    #[arg(long, conflicts_with_all = ["different_nodes", "queue", "group", "transactions", "mixed"])]
+    amqp: bool,
 }
 
 impl LoadArguments {
@@ -108,6 +111,7 @@ impl LoadArguments {
             (_, true, ..) => Load::Group,
             (.., true, _) => Load::Transactions,
             (.., true) => Load::Mixed,
+            _ if self.amqp => Load::Amqp,
             _ => Load::Records,
         }
     }

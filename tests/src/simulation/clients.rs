@@ -1,5 +1,6 @@
 //! The clients of a simulation. They use the real SDK and record all responses.
 
+mod amqp;
 mod consumer;
 mod group;
 mod kafka;

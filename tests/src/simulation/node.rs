@@ -14,7 +14,7 @@ use duramen_types::{FeatureLevel, NodeId, PartitionId};
 
 use super::SimError;
 use super::fault::FaultKind;
-use super::plan::{NodePlan, Plan};
+use super::plan::{Load, NodePlan, Plan};
 use super::world::{EPOCH, World};
 
 /// Interval at which a node checks for requests of the test.
@@ -180,11 +180,27 @@ async fn serve(world: &World, node: &Node, env: &Env) -> Result<(), SimError> {
             .await;
         Ok::<(), std::io::Error>(())
     };
+    let amqp = async {
+        if world.plan.load != Load::Amqp {
+            return std::future::pending().await;
+        }
+        let listener = Arc::from(env.net.listen("0.0.0.0:5672").await?);
+        duramen_amqp::serve(
+            env,
+            listener,
+            Arc::clone(&broker),
+            Default::default(),
+            Box::pin(std::future::pending()),
+        )
+        .await;
+        Ok::<(), std::io::Error>(())
+    };
     tokio::select! {
         biased;
         ran = broker.run(peers) => ran?,
         () = serving => {}
         served = kafka => served?,
+        served = amqp => served?,
         () = hand_over(world, node, &broker) => {}
     }
     Ok(())

@@ -42,13 +42,15 @@ pub enum Load {
     Transactions,
     /// They use many features at once while settings change. Scenes replace the random faults.
     Mixed,
+    /// They use exchanges, a delay queue and temporary queues through AMQP.
+    Amqp,
 }
 
 impl Load {
     /// Returns the minimum simulated time with faults.
     pub(super) const fn faults_min(self) -> Duration {
         match self {
-            Self::Records | Self::Queue => FAULTS_MIN,
+            Self::Records | Self::Queue | Self::Amqp => FAULTS_MIN,
             Self::Group | Self::Transactions => SHORT_FAULTS,
             Self::Mixed => Duration::ZERO,
         }
@@ -58,7 +60,7 @@ impl Load {
     pub(super) const fn kinds_min(self) -> usize {
         match self {
             Self::Records | Self::Queue => 5,
-            Self::Group | Self::Transactions | Self::Mixed => 1,
+            Self::Group | Self::Transactions | Self::Amqp | Self::Mixed => 1,
         }
     }
 
@@ -66,7 +68,7 @@ impl Load {
     pub(super) const fn acknowledged_min(self) -> u64 {
         match self {
             Self::Records | Self::Queue => 1_000,
-            Self::Group | Self::Transactions => 30,
+            Self::Group | Self::Transactions | Self::Amqp => 30,
             Self::Mixed => 200,
         }
     }
@@ -79,6 +81,7 @@ impl Load {
             Self::Group => Some("--group"),
             Self::Transactions => Some("--transactions"),
             Self::Mixed => Some("--mixed"),
+            Self::Amqp => Some("--amqp"),
         }
     }
 }

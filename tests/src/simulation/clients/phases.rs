@@ -36,6 +36,11 @@ pub(super) async fn run(world: Rc<World>) {
         wait_for_clients(&world).await;
         return converge(&world, &client).await;
     }
+    if world.plan.load == Load::Amqp {
+        Box::pin(super::amqp::run(&world)).await;
+        wait_for_clients(&world).await;
+        return converge(&world, &client).await;
+    }
     world.enter(Phase::Faults);
     if world.plan.load == Load::Transactions {
         let load = async {
