@@ -308,7 +308,7 @@ impl Node {
         let ended = tokio::select! {
             biased;
             ended = Box::pin(self.end_dead_letters(session, queue, dead)) => ended,
-            () = Box::pin(self.renew(session, leases)) => Ok(()),
+            () = Box::pin(self.renew(|| session.clone(), leases)) => Ok(()),
         };
         if let Err(failure) = ended {
             let releases = messages.into_iter().map(|it| (it.lease, Outcome::Release));

@@ -137,16 +137,15 @@ impl Node {
             if is_planted(Planted::DiscardBeforeCopy) {
                 discard().await?;
             }
-            let messages = claimed.iter().filter_map(|it| {
-                let cause = match it.cause? {
-                    DeadCause::Expired => Cause::Expired,
-                    DeadCause::Overflow => Cause::Overflow,
-                    // A worker of another protocol may lack the permission for a copy.
-                    _ => return None,
+            let messages = claimed.iter().map(|it| {
+                let cause = if it.cause == Some(DeadCause::Overflow) {
+                    Cause::Overflow
+                } else {
+                    Cause::Expired
                 };
                 let id =
                     || format!("{}/{}/{}", source.topic, source.id.partition, it.record.offset);
-                Some((Message::from_record(&it.record, queue.local_name(), id), cause))
+                (Message::from_record(&it.record, queue.local_name(), id), cause)
             });
             let messages = messages.collect();
             self.store_dead_letters(session, queue, messages).await?;

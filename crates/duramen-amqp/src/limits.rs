@@ -147,3 +147,10 @@ pub(crate) const JOIN_WAIT: Duration = Duration::from_secs(5);
 
 /// The default for the memory of a node's exclusive queues.
 pub(crate) const EXCLUSIVE_BYTES: usize = 256 << 20;
+
+/// How long a node must have seen a queue unused before it expires, unless `x-expires` is shorter.
+/// After an outage, consumers have this long to return.
+pub(crate) const UNUSED_MS: i64 = 60_000;
+
+/// How long the management API waits for the counts of queues.
+pub(crate) const COUNT_WAIT: Duration = Duration::from_secs(5);

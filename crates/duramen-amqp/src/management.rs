@@ -25,6 +25,8 @@ use crate::node::Node;
 enum Reply {
     Json(Value),
     List(Vec<Value>),
+    /// JSON with many items, which would need ten times the memory as a tree.
+    Text(String),
     Created,
     Done,
 }
@@ -41,7 +43,10 @@ pub(crate) async fn answer(node: Arc<Node>, request: ManagementRequest) -> (u16,
     let call = Call { node, request };
     let (status, body) = match Box::pin(call.route()).await {
         Ok(Reply::Json(value)) => (200, value),
-        Ok(Reply::List(items)) => (200, call.page(items)),
+        Ok(Reply::List(mut items)) => {
+            (200, call.page(&mut items, |it| it["name"].as_str().unwrap_or_default()).with(items))
+        }
+        Ok(Reply::Text(text)) => return (200, text.into()),
         Ok(Reply::Created) => return (201, Bytes::new()),
         Ok(Reply::Done) => return (204, Bytes::new()),
         Err(failure) => {
@@ -121,23 +126,35 @@ impl Call {
         }
     }
 
-    /// Returns a list, or the page of it that the query selects.
-    fn page(&self, mut items: Vec<Value>) -> Value {
+    /// Reduces a list to the page that the query selects.
+    fn page<T>(&self, items: &mut Vec<T>, name_of: fn(&T) -> &str) -> Page {
         let number = |name| Some(self.parameter(name)?.parse::<usize>().ok()?.max(1));
-        let Some(page) = number("page") else { return items.into() };
+        let Some(page) = number("page") else { return Page(None) };
         let (total, size) = (items.len(), number("page_size").unwrap_or(100));
         if let Some(part) = self.parameter("name") {
-            items.retain(|item| item["name"].as_str().is_some_and(|name| name.contains(&*part)));
+            items.retain(|item| name_of(item).contains(&*part));
         }
-        let shown = items.chunks(size).nth(page - 1).unwrap_or_default();
-        json!({
-            "items": shown,
-            "item_count": shown.len(),
-            "filtered_count": items.len(),
+        let filtered = items.len();
+        items.drain(..filtered.min(size.saturating_mul(page - 1)));
+        items.truncate(size);
+        Page(Some(json!({
+            "item_count": items.len(),
+            "filtered_count": filtered,
             "total_count": total,
             "page": page,
             "page_size": size,
-            "page_count": items.len().div_ceil(size),
-        })
+            "page_count": filtered.div_ceil(size),
+        })))
+    }
+}
+
+/// The numbers of a page, if the query asks for one.
+struct Page(Option<Value>);
+
+impl Page {
+    fn with(self, items: Vec<Value>) -> Value {
+        let Some(mut page) = self.0 else { return items.into() };
+        page["items"] = items.into();
+        page
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
 use duramen_broker::{Confirmed, Operation, Session};
 use duramen_metadata::Settings;
-use duramen_queue::{Outcome, Start};
+use duramen_queue::{End, Outcome, Start};
 use duramen_topology::names;
 
 use crate::arguments;
@@ -14,9 +14,9 @@ use crate::consumer::ready_messages;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::short;
 use crate::labels::{
-    self, AUTO_DELETE, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, DURABLE,
-    Declared, EXCHANGE_PREFIX, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY, MESSAGE_TTL,
-    OVERFLOW, SINGLE_CONSUMER, topic_name,
+    self, AUTO_DELETE, CONSUMED, CONSUMER_TIMEOUT, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT,
+    DURABLE, Declared, EXCHANGE_PREFIX, EXPIRES, MAX_LENGTH, MAX_LENGTH_BYTES, MAX_PRIORITY,
+    MESSAGE_TTL, OVERFLOW, SINGLE_CONSUMER, topic_name,
 };
 use crate::node::{Node, with_retries};
 use crate::removal::Removal;
@@ -46,6 +46,7 @@ const COMPARED: [&str; 13] = [
 pub(crate) struct Counts {
     pub(crate) ready: u32,
     pub(crate) leased: u64,
+    pub(crate) done: u64,
 }
 
 impl Client {
@@ -103,10 +104,16 @@ impl Client {
             node.note_use(&queue).await?;
             // This also waits until the queue has begun, so that it misses no later message.
             let counting = with_retries(|| node.count_messages(&session, &queue));
-            let (counts, consumers) =
-                futures::future::join(counting, node.count_consumers(&queue)).await;
+            let (counts, census) = futures::future::join(counting, node.census_of(&queue)).await;
             declared.message_count = counts?.ready;
-            declared.consumer_count = consumers.all;
+            declared.consumer_count = census.known.all;
+            // The deletion after the last consumer is overdue. It must not take the client's next messages.
+            if !declare.passive && queue.has(CONSUMED) && census.known.all == 0 {
+                with_retries(|| {
+                    node.relabel(&node.own, &queue, Settings::new(), vec![CONSUMED.to_owned()])
+                })
+                .await?;
+            }
         }
         Ok(declared)
     }
@@ -227,7 +234,7 @@ impl Client {
         let confirmed = with_retries(|| node.confirm(Removal::requested(&queue))).await?;
         let Some(removal) = confirmed else { return Ok(0) };
         let queue = node.current(&queue)?.unwrap_or(queue);
-        if delete.if_unused && node.count_consumers(&queue).await.all > 0 {
+        if delete.if_unused && node.count_consumers(&queue).await?.all > 0 {
             return Err(Code::PreconditionFailed.because(format!("queue '{name}' in use")));
         }
         if delete.if_empty && counts.ready > 0 {
@@ -290,6 +297,7 @@ impl Node {
             let ready = u32::try_from(summary.backlog.saturating_add(summary.ready));
             counts.ready = counts.ready.saturating_add(ready.unwrap_or(u32::MAX));
             counts.leased += summary.leased;
+            counts.done = counts.done.saturating_add(summary.ended.get(End::Done));
         }
         Ok(counts)
     }

@@ -146,21 +146,25 @@ impl Deliveries {
             }
             all
         };
-        // A client that loses its permission loses its connection.
-        self.client.node.renew(&self.client.node.own, leases).await;
+        let session = || self.client.session().into();
+        self.client.node.renew(session, leases).await;
     }
 }
 
 impl Node {
     /// Extends leases at regular times. Never returns.
-    pub(crate) async fn renew(&self, session: &Session, leases: impl Fn() -> Vec<Lease>) {
+    pub(crate) async fn renew(
+        &self,
+        session: impl Fn() -> Session,
+        leases: impl Fn() -> Vec<Lease>,
+    ) {
         let mut ticks = interval_at(Instant::now() + limits::LEASE_RENEWAL, limits::LEASE_RENEWAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let extensions = leases().into_iter().map(|it| (it, Outcome::Extend(None))).collect();
             // A queue without a leader must not delay the next extension in the other queues.
-            drop(timeout(limits::LEASE_RENEWAL, self.settle(session, extensions)).await);
+            drop(timeout(limits::LEASE_RENEWAL, self.settle(&session(), extensions)).await);
         }
     }
 

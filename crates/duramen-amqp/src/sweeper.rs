@@ -40,7 +40,7 @@ struct Sweeper<'a> {
     started: Instant,
     /// Since when each node is unreachable.
     missed: BTreeMap<NodeId, Instant>,
-    /// When each queue with `x-expires` was last seen in use. A node that dies records no last use.
+    /// When each queue with `x-expires` was last seen in use.
     used: BTreeMap<QueueId, Instant>,
 }
 
@@ -57,8 +57,10 @@ impl Sweeper<'_> {
                 client.fail(Code::ConnectionForced.because("the virtual host was deleted"));
             }
         }
-        let outdated: Vec<_> =
-            queues.iter().filter(|it| node.outdated_counts(it).is_some()).collect();
+        let outdated: Vec<_> = queues
+            .iter()
+            .filter(|it| node.outdated_counts(it).is_some() || node.needs_note(it))
+            .collect();
         let mut due: Vec<_> =
             self.unused(&queues).await.into_iter().map(|it| (it, false)).collect();
         due.extend(queues.iter().filter(|it| node.has_lost_owner(it)).map(|it| (it.clone(), true)));
@@ -75,6 +77,7 @@ impl Sweeper<'_> {
         refreshed.await.map_err(|elapsed| Code::ConnectionForced.because(elapsed))??;
         for queue in outdated {
             report(queue, node.record_consumers(queue).await);
+            report(queue, node.note_use(queue).await);
         }
         let delete = |(queue, is_orphan): (Declared, bool)| async move {
             report(&queue, node.delete_if_due(&queue, is_orphan).await)
@@ -110,7 +113,8 @@ impl Sweeper<'_> {
             self.used.insert(queue.id(), used);
             let is_expired = self.node.idle_time(&queue).is_some_and(|(idle, period)| {
                 idle > period.saturating_add(period / 4)
-                    && used.elapsed().as_millis() > period.unsigned_abs().into()
+                    && used.elapsed().as_millis()
+                        > period.min(limits::UNUSED_MS).unsigned_abs().into()
             });
             if census.is_unused()
                 && (queue.has(CONSUMED) || is_expired)
@@ -130,6 +134,12 @@ fn report(queue: &Declared, result: Result<(), Failure>) {
 }
 
 impl Node {
+    /// Whether to record that a queue is still in use, because a node that dies records no last use.
+    fn needs_note(&self, queue: &Declared) -> bool {
+        let is_due = |(idle, period)| period > limits::UNUSED_MS && idle > period / 4;
+        self.idle_time(queue).is_some_and(is_due) && self.usage.local(queue.id()).all > 0
+    }
+
     fn has_lost_owner(&self, queue: &Declared) -> bool {
         queue.owner().is_some_and(|it| self.is_closed_here(it) || self.is_gone(it.node))
             && !is_planted(Planted::KeepExclusiveQueues)
@@ -139,6 +149,7 @@ impl Node {
         if !queue.is_from_amqp() {
             return Ok(());
         }
+        let _deleting = self.lock_usage(queue).await;
         let Some(removal) = self.confirm(Removal::abandoned(queue)).await? else { return Ok(()) };
         // A node may have returned, or a consumer may have started meanwhile.
         let is_due = if is_orphan {

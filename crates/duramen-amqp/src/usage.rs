@@ -10,10 +10,11 @@ use duramen_env::panics::lock;
 use duramen_types::{NodeId, QueueId};
 use futures::future::join_all;
 
-use self::labelled::{Writing, recorded};
+use self::labelled::recorded;
 use crate::client::Client;
 use crate::error::{Code, Failure};
 use crate::labels::{AUTO_DELETE, CONSUMED, Declared, EXPIRES, Holder, flags};
+use crate::limits;
 use crate::node::{Node, with_retries};
 
 /// The consumers and connections of this node.
@@ -24,6 +25,15 @@ pub(crate) struct Usage {
     /// The nodes that have been unreachable for so long that their clients count as gone.
     pub(crate) gone: Mutex<BTreeSet<NodeId>>,
     writing: Writing,
+}
+
+#[derive(Debug)]
+struct Writing([tokio::sync::Mutex<()>; limits::USAGE_LOCKS]);
+
+impl Default for Writing {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| Default::default()))
+    }
 }
 
 impl Usage {
@@ -54,6 +64,8 @@ pub(crate) struct Census {
     pub(crate) known: Consumers,
     /// Whether a node that may have more has not answered.
     is_incomplete: bool,
+    /// Whether such a node is reachable, and may answer soon.
+    is_late: bool,
 }
 
 impl Census {
@@ -128,6 +140,7 @@ impl Node {
             for (census, consumers) in all.iter_mut().zip(answer) {
                 census.known += consumers.unwrap_or_default();
                 census.is_incomplete |= consumers.is_none() && !self.is_gone(node);
+                census.is_late |= consumers.is_none() && housekeeping.is_reachable(node);
             }
         }
         all.iter_mut()
@@ -161,8 +174,23 @@ impl Node {
     }
 
     /// Returns the consumers of a queue on all reachable nodes.
-    pub(crate) async fn count_consumers(&self, queue: &Declared) -> Consumers {
-        self.census_of(queue).await.known
+    pub(crate) async fn count_consumers(&self, queue: &Declared) -> Result<Consumers, Failure> {
+        with_retries(|| async {
+            self.current(queue)?.ok_or_else(|| Failure::no_queue(queue.local_name()))?;
+            let census = self.census_of(queue).await;
+            if census.is_late {
+                Err(Code::ConnectionForced.because("a node does not report its consumers"))
+            } else {
+                Ok(census.known)
+            }
+        })
+        .await
+    }
+
+    /// Waits until this node neither records the consumers of a queue nor deletes it as unused.
+    pub(crate) async fn lock_usage(&self, queue: &Declared) -> tokio::sync::MutexGuard<'_, ()> {
+        let index = usize::try_from(queue.id().get() % limits::USAGE_LOCKS as u64).unwrap_or(0);
+        self.usage.writing.0[index].lock().await
     }
 
     /// Counts a new consumer, unless it conflicts with an exclusive one.
@@ -175,7 +203,7 @@ impl Node {
             Code::AccessRefused.because(format!("queue '{}' in exclusive use", queue.local_name()))
         };
         // An attempt that must fail should not make others fail.
-        if is_exclusive && self.count_consumers(queue).await.all > 0 {
+        if is_exclusive && self.count_consumers(queue).await?.all > 0 {
             return Err(in_use());
         }
         *lock(&self.usage.consumers).entry(queue.id()).or_default() +=
@@ -189,7 +217,7 @@ impl Node {
             drop(Box::pin(self.record_consumers(queue)).await);
         }
         // Of two consumers that start at the same time, at least one sees the other.
-        let found = self.count_consumers(queue).await;
+        let found = self.count_consumers(queue).await?;
         counted.is_alone = found.all == 1;
         if !counted.is_alone && found.exclusive > 0 {
             return Err(in_use());

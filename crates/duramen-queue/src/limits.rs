@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use duramen_types::FeatureLevel;
+
 /// Open messages of one queue in one partition. A full ledger examines no further records.
 pub const OPEN_MESSAGES_MAX: usize = 1_500_000;
 
@@ -32,8 +34,11 @@ pub const SETTLE_BYTES_MAX: usize = 4 << 20;
 /// Size of a deliverable message: a value of 16 MiB, and its headers.
 pub const MESSAGE_BYTES_MAX: usize = 17 << 20;
 
-/// The same below feature level 9. With the rest of a ledger entry, its copy has less than 16 MiB.
-pub const EARLIER_MESSAGE_BYTES: usize = 12 << 20;
+/// The same at a feature level. Below level 9, an entry with a copy has less than 16 MiB.
+#[must_use]
+pub fn message_bytes_max(level: FeatureLevel) -> usize {
+    if level >= FeatureLevel::NINE { MESSAGE_BYTES_MAX } else { 12 << 20 }
+}
 
 /// Bytes that are kept of a worker's error text.
 pub const ERROR_TEXT_BYTES_MAX: usize = 1_024;
@@ -122,3 +127,7 @@ pub(crate) const CLAIM_TIME: Duration = Duration::from_secs(20);
 
 /// Dead letters of one claim. After a failure, that many can be passed on twice.
 pub(crate) const CLAIM_MESSAGES: usize = 1_000;
+
+/// How long a priority queue delays deliveries to read its backlog. Then it delivers the best message
+/// that it knows, before calls give up.
+pub(crate) const READ_AHEAD_TIME: Duration = Duration::from_millis(1_800);

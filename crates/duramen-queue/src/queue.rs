@@ -55,6 +55,8 @@ pub(crate) struct Queue {
     claims: Claims,
     /// The message that expires next, as far as the queue has read it.
     front: Option<(Offset, Lifetime)>,
+    /// Since when a priority queue has unread records.
+    behind_since: Option<Duration>,
     /// The recent message ids, once the queue has examined a record.
     duplicates: Option<Duplicates>,
     /// When the job may process its next message.
@@ -87,6 +89,7 @@ impl Queue {
             roster: Roster::default(),
             claims: Claims::default(),
             front: None,
+            behind_since: None,
             duplicates: None,
             job_due: now.monotonic,
             copy_due: now.monotonic,
@@ -112,6 +115,7 @@ impl Queue {
         if is_new_policy {
             self.index = Index::of(&self.ledger, &policy, now.monotonic);
             self.duplicates = None;
+            self.behind_since = None;
             self.front = None;
         }
         self.policy = policy;
@@ -153,6 +157,13 @@ impl Queue {
             Call::Take(take) => {
                 let demand = Demand { take, standing: Standing::default(), is_watch: false };
                 return self.answer(round, ticket, Call::Demand(demand));
+            }
+            Call::Demand(demand) if self.policy.has_one_worker && demand.take.worker.is_empty() => {
+                return Err(QueueError::invalid(
+                    "worker",
+                    "needs a name, because the queue has active.workers=one",
+                )
+                .into());
             }
             Call::Demand(demand) => {
                 self.add_waiter(round, ticket, demand.take.wait, Some(demand));
@@ -207,7 +218,7 @@ impl Queue {
         self.expire_dead_letters(round);
         self.run_job(round)?;
         self.tend(round)?;
-        if self.serve_waiters(round)? {
+        while self.serve_waiters(round)? {
             // The workers have taken messages, or no longer wait for them.
             self.tend(round)?;
         }
@@ -235,7 +246,7 @@ impl Queue {
         self.read_facts(round)?;
         self.expire_front(round)?;
         if self.policy.looks_ahead() {
-            self.examine(round, |_, _| true)?;
+            self.read_ahead(round)?;
             self.shorten(round);
         }
         Ok(())

@@ -191,4 +191,7 @@ pub enum TopologyError {
     /// A queue cannot store an exchange at the cluster's feature level.
     #[error("from feature level 9, an exchange is not a queue: declare it through AMQP")]
     Migrated,
+    /// The virtual host has queues.
+    #[error("a client has declared another queue in the virtual host: stop it, and try again")]
+    HostInUse,
 }

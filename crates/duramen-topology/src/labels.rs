@@ -131,3 +131,23 @@ pub fn of_binding(it: &Binding, destination: &Settings) -> (String, String) {
     let value = fields.map(|field| percent_encode(field, ESCAPED).to_string()).join(" ");
     (format!("{BINDING}{:016x}", xxh3_64(value.as_bytes())), value)
 }
+
+/// Gives the settings of a queue the form of feature level 9. This must never change.
+pub fn migrate_queue(settings: &mut Settings) {
+    settings.retain(|key, _| !key.starts_with(CONSUMERS));
+    // With a dead-letter exchange, the listener must find expired messages at the front of each level.
+    if settings.contains_key(ID)
+        && !settings.contains_key("label.amqp.x-dead-letter-exchange")
+        && let Some(highest) = settings.get(MAX_PRIORITY).and_then(|it| it.parse::<u8>().ok())
+    {
+        settings.entry("max.priority".to_owned()).or_insert(highest.to_string());
+    }
+}
+
+/// Does the same for a topic of a queue: an unchanged limit rises from 9 to 17 MiB.
+pub fn migrate_topic(queue: &Settings, topic: &mut Settings) {
+    let largest = topic.get_mut("max.message.bytes").filter(|it| *it == "9437184");
+    if let Some(largest) = largest.filter(|_| queue.contains_key(ID)) {
+        "17825792".clone_into(largest);
+    }
+}

@@ -63,7 +63,11 @@ fn ledgers() -> Vec<Vec<u8>> {
 
 /// Checks that replicas can apply the entry of every accepted page.
 fn backup_page(page: &[u8]) -> Verdict {
-    let target = ImportTarget { ledger: LedgerId::new(1), end_offset: Offset::new(1 << 20) };
+    let target = ImportTarget {
+        ledger: LedgerId::new(1),
+        end_offset: Offset::new(1 << 20),
+        level: duramen_types::FeatureLevel::NEWEST,
+    };
     let (empty, topic) = (Ledgers::default(), Destination { topic: TopicId::NIL, partitions: 9 });
     match empty.import_ledger(target, page).or_else(|_| empty.import_outputs(page, |_| Some(topic)))
     {

@@ -41,7 +41,7 @@ impl Call {
         });
         let all =
             implicit.filter(&select).map(Arc::new).chain(self.visible_bindings(host, &select)?);
-        Ok(Reply::List(all.map(|it| format::of_binding(&it)).collect()))
+        Ok(Reply::Text(format::list(all.map(|it| format::of_binding(&it)))))
     }
 
     pub(super) async fn bindings(&self, method: &str, path: &[&str]) -> Answer {

@@ -66,14 +66,14 @@ impl Call {
             Destination::Exchange(_) => true,
         };
         let bindings = self.visible_bindings(host, has_end)?;
-        Ok(Reply::Json(json!({
-            "rabbit_version": VERSION,
-            "vhosts": if host.is_none() { self.hosts()? } else { Vec::new() },
-            "policies": [],
-            "queues": Value::from_iter(queues.iter().map(format::of_queue)),
-            "exchanges": Value::from_iter(exchanges.iter().map(format::of_exchange)),
-            "bindings": Value::from_iter(bindings.iter().map(|it| format::of_binding(it))),
-        })))
+        let lists = [
+            ("vhosts", format::list(self.hosts()?.into_iter().filter(|_| host.is_none()))),
+            ("queues", format::list(queues.iter().map(format::of_queue))),
+            ("exchanges", format::list(exchanges.iter().map(format::of_exchange))),
+            ("bindings", format::list(bindings.iter().map(|it| format::of_binding(it)))),
+        ];
+        let lists = lists.map(|(name, list)| format!(r#""{name}":{list}"#)).join(",");
+        Ok(Reply::Text(format!(r#"{{"rabbit_version":"{VERSION}","policies":[],{lists}}}"#)))
     }
 
     async fn import(&self, host: Option<&str>) -> Answer {

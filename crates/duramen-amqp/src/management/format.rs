@@ -190,3 +190,12 @@ pub(super) fn properties_key(it: &Binding) -> String {
         (_, false) => format!("{key}~{:x}", xxh3_64(&it.arguments)),
     }
 }
+
+/// Writes a list, one item at a time.
+pub(super) fn list(items: impl Iterator<Item = Value>) -> String {
+    let mut text = String::from("[");
+    for item in items {
+        text.extend([if text.len() > 1 { "," } else { "" }, &item.to_string()]);
+    }
+    text + "]"
+}

@@ -51,10 +51,10 @@ impl Call {
         Ok(all)
     }
 
-    /// Describes queues with their counts. A queue without a leader is `down`, and has none.
+    /// Describes queues with their counts. A queue that does not answer in time is `down`, and has none.
     pub(super) async fn with_counts(&self, queues: Vec<Declared>) -> Vec<Value> {
         self.request.session.requests().pay(queues.len() / limits::TOPICS_IN_PARALLEL).await;
-        let deadline = tokio::time::Instant::now() + limits::RETRY_TIME;
+        let deadline = tokio::time::Instant::now() + limits::COUNT_WAIT;
         let mut calls = Vec::new();
         for (census, queue) in self.node.census(&queues).await.into_iter().zip(queues) {
             calls.push(async move {
@@ -67,6 +67,7 @@ impl Call {
                 if let Ok(Ok(counts)) = tokio::time::timeout_at(deadline, counting).await {
                     value["state"] = "running".into();
                     value["messages"] = (u64::from(counts.ready) + counts.leased).into();
+                    value["message_stats"] = json!({"ack": counts.done});
                     value["messages_ready"] = counts.ready.into();
                     value["messages_unacknowledged"] = counts.leased.into();
                 }
@@ -78,8 +79,9 @@ impl Call {
 
     pub(super) async fn queues(&self, method: &str, path: &[&str]) -> Answer {
         let [host, name, ref rest @ ..] = *path else {
-            let queues = self.visible_queues(self.listed(method, path).await?)?;
-            return Ok(Reply::List(self.with_counts(queues).await));
+            let mut queues = self.visible_queues(self.listed(method, path).await?)?;
+            let page = self.page(&mut queues, Declared::local_name);
+            return Ok(Reply::Json(page.with(self.with_counts(queues).await)));
         };
         let client = self.client(host).await?;
         if method == "PUT" && rest.is_empty() {

@@ -5,22 +5,10 @@ use std::collections::BTreeMap;
 use duramen_broker::Consumers;
 use duramen_metadata::Settings;
 use duramen_types::NodeId;
-use tokio::sync::Mutex;
 
 use crate::error::Failure;
 use crate::labels::{CONSUMERS, Declared, EXPIRES, USED_AT};
-use crate::limits;
 use crate::node::Node;
-
-/// Keeps an older count from overwriting a newer one.
-#[derive(Debug)]
-pub(super) struct Writing([Mutex<()>; limits::USAGE_LOCKS]);
-
-impl Default for Writing {
-    fn default() -> Self {
-        Self(std::array::from_fn(|_| Mutex::default()))
-    }
-}
 
 /// Returns the consumers of each node that has some.
 pub(super) fn recorded(queue: &Declared) -> impl Iterator<Item = (NodeId, Consumers)> {
@@ -69,8 +57,8 @@ impl Node {
 
     /// Brings the labels of a queue up to date.
     pub(crate) async fn record_consumers(&self, queue: &Declared) -> Result<(), Failure> {
-        let index = usize::try_from(queue.id().get() % limits::USAGE_LOCKS as u64).unwrap_or(0);
-        let _writing = self.usage.writing.0[index].lock().await;
+        // An older count must not overwrite a newer one.
+        let _writing = self.lock_usage(queue).await;
         match self.current(queue)?.and_then(|queue| self.outdated_counts(&queue)) {
             Some((set, unset)) => self.relabel(&self.own, queue, set, unset).await,
             None => Ok(()),

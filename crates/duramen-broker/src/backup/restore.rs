@@ -337,8 +337,11 @@ impl<'a> Target<'a> {
         // A remaining clone would make the append copy the ledger.
         let ledgers = std::mem::take(&mut self.ledgers);
         let (local, end_offset) = (Arc::clone(self.local), self.end_offset);
+        let level = local.metadata().level();
         let importing = move || match ledger {
-            Some(ledger) => ledgers.import_ledger(ImportTarget { ledger, end_offset }, &page),
+            Some(ledger) => {
+                ledgers.import_ledger(ImportTarget { ledger, end_offset, level }, &page)
+            }
             None => ledgers.import_outputs(&page, |name| {
                 let topic = local.find_topic(name, TopicId::NIL).ok()?;
                 let partitions = u32::try_from(topic.partitions.len()).ok()?;

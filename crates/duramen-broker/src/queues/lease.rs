@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use duramen_boxed::boxed;
 use duramen_net::{Account, Charge};
+use duramen_queue::keys::{ACTIVE_WORKERS, One};
 use duramen_queue::{Call, DeliveryId, Demand, Reply, Standing, Take, Taken};
 use duramen_types::{ErrorKind, FeatureLevel, PartitionId, TopicPartition};
 use futures::StreamExt as _;
@@ -53,7 +54,9 @@ impl ReceiveRequest {
         }
         let standing = match partitions {
             1 => self.standing,
-            _ if self.standing.priority == 0 => Standing::default(),
+            _ if self.standing.priority == 0 && !ACTIVE_WORKERS.is(&open.queue.settings, &One) => {
+                Standing::default()
+            }
             _ => Standing { returns_within: limits::SHORT_RETURN, ..self.standing },
         };
         Ok(Some(standing)

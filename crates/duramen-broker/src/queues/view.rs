@@ -11,14 +11,13 @@ use duramen_auth::QuotaKind;
 use duramen_env::panics::lock;
 use duramen_log::LogError;
 use duramen_metadata::{Queue, dead_topic};
-use duramen_queue::limits::{EARLIER_MESSAGE_BYTES, MESSAGE_BYTES_MAX};
 use duramen_queue::{
     Definitions, Destination, Now, Partition, Policy, QueueError, ReadError, Sponsor, Start,
     StoredBatches, Ticket,
 };
 use duramen_raft::RaftGroup;
 use duramen_types::{
-    ErrorKind, FeatureLevel, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicPartition,
+    ErrorKind, LedgerEntry, LedgerId, Offset, PartitionId, Timestamp, TopicPartition,
 };
 use tokio::time::Instant;
 
@@ -140,11 +139,7 @@ impl Partition for View {
     }
 
     fn message_bytes_max(&self) -> usize {
-        if self.local.metadata().level() >= FeatureLevel::NINE {
-            MESSAGE_BYTES_MAX
-        } else {
-            EARLIER_MESSAGE_BYTES
-        }
+        duramen_queue::limits::message_bytes_max(self.local.metadata().level())
     }
 
     fn read(&self, offset: Offset) -> Result<Vec<StoredBatches>, ReadError> {

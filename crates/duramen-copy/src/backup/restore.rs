@@ -14,6 +14,7 @@ use duramen_proto::v1::restore_partition_request::Step;
 use duramen_proto::v1::{self, CatalogTopic};
 use duramen_queue::PageOutline;
 use duramen_record::RECORDS_MAX;
+use duramen_types::FeatureLevel;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::progress::Progress;
@@ -50,6 +51,9 @@ pub(super) async fn run(
         security::check_permission(client).await?;
     } else if manifest.security.is_some() && options.topics.is_empty() {
         progress.note("the saved users, ACLs and quotas are not restored without --security");
+    }
+    if client.admin().describe_cluster().await?.level >= FeatureLevel::NINE.get() {
+        topology::migrate(&mut manifest);
     }
     let selection = &select(&mut manifest, options, &Existing::read(client).await?, progress)?;
     let manifest = &manifest;

@@ -9,6 +9,7 @@ use duramen_proto::v1::CatalogTopic;
 use duramen_queue::Policy;
 use duramen_queue::keys::DEAD_LETTERS;
 use duramen_report::shell::duramen;
+use duramen_topology::labels::ID;
 use duramen_topology::{Change, Topology, names};
 
 use super::progress::Progress;
@@ -146,7 +147,20 @@ fn select_topology(
     progress: &Progress,
 ) -> Vec<Change> {
     if options.topics.is_empty() && !options.no_queues {
-        return topology::missing(saved, manifest, &existing.topology, progress);
+        let is_related = |it: &&SavedQueue| {
+            !it.topics.is_empty()
+                && existing
+                    .queues
+                    .get(&it.name)
+                    .is_none_or(|own| own.settings.get(ID) == it.settings.get(ID))
+        };
+        let queues = manifest.queues.iter().filter(is_related).map(|it| &it.name).collect();
+        let is_finished = !manifest.topics.is_empty()
+            && manifest
+                .topics
+                .iter()
+                .all(|it| existing.topics.get(&it.name).is_some_and(|it| !it.restoring));
+        return topology::missing(saved, &queues, &existing.topology, is_finished, progress);
     }
     if saved.exchanges().next().is_some() && !manifest.queues.is_empty() {
         progress.note("AMQP exchanges and bindings are not restored with --topic");

@@ -1,10 +1,10 @@
 //! Saves and restores the virtual hosts, exchanges and bindings of AMQP.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use duramen_client::{Client, ErrorCode};
 use duramen_command::error::CliError;
-use duramen_topology::labels::Labelled;
+use duramen_topology::labels::{self, Labelled};
 use duramen_topology::{Change, Destination, Topology};
 
 use super::progress::Progress;
@@ -31,13 +31,31 @@ pub(super) fn combine(queues: &[SavedQueue], exported: Vec<Change>) -> Topology 
     topology
 }
 
-/// Returns what a restore adds. An unrelated exchange with a saved name gets no bindings.
+/// Changes the saved settings as `cluster finalize` would have done.
+pub(super) fn migrate(manifest: &mut Manifest) {
+    let mut topics: BTreeMap<_, _> =
+        manifest.topics.iter_mut().map(|it| (&it.name, &mut it.settings)).collect();
+    for queue in &mut manifest.queues {
+        labels::migrate_queue(&mut queue.settings);
+        for name in queue.topics.keys() {
+            if let Some(topic) = topics.get_mut(name) {
+                labels::migrate_topic(&queue.settings, topic);
+            }
+        }
+    }
+}
+
+/// Returns what a restore of some queues adds. An unrelated exchange with a saved name gets no
+/// bindings. Nor does any existing one after a finished restore, because a user may have removed them.
 pub(super) fn missing(
     saved: &Topology,
-    manifest: &Manifest,
+    queues: &BTreeSet<&String>,
     existing: &Topology,
+    is_finished: bool,
     progress: &Progress,
 ) -> Vec<Change> {
+    let kept: BTreeSet<_> =
+        existing.exchanges().filter(|_| is_finished).map(|it| &it.declaration.name).collect();
     let mut unrelated = BTreeSet::new();
     for it in saved.exchanges().map(|it| &it.declaration) {
         if existing.exchange(&it.name).is_some_and(|own| own.declaration.id != it.id) {
@@ -48,11 +66,10 @@ pub(super) fn missing(
             unrelated.insert(&it.name);
         }
     }
-    let queues: BTreeSet<_> =
-        manifest.queues.iter().filter(|it| !it.topics.is_empty()).map(|it| &it.name).collect();
+
     let is_wanted = |change: &Change| match change {
         Change::Declare(it) => !unrelated.contains(&it.name),
-        Change::Bind(it) if unrelated.contains(&it.source) => false,
+        Change::Bind(it) if unrelated.contains(&it.source) || kept.contains(&it.source) => false,
         Change::Bind(it) => match &it.destination {
             Destination::Queue(name) => queues.contains(name),
             Destination::Exchange(name) => !unrelated.contains(name),
@@ -68,15 +85,18 @@ pub(super) async fn restore(
     changes: &[Change],
     progress: &Progress,
 ) -> Result<(), CliError> {
+    if !changes.is_empty()
+        && let Err(error) = client.backup().restore_topology(&[]).await
+        && error.code() == Some(ErrorCode::InvalidRequest)
+    {
+        progress.note(&format!(
+            "skipped the AMQP exchanges: {error}; upgrade the nodes, and restore again"
+        ));
+        return Ok(());
+    }
     for part in changes.chunks(limits::RESTORED_TOPOLOGY_ITEMS) {
         let items: Vec<_> = part.iter().map(|change| change.encode().into()).collect();
-        match client.backup().restore_topology(&items).await {
-            Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {
-                progress.note(&format!("skipped AMQP exchanges or bindings: {error}; upgrade and finalize the cluster, and restore again"));
-                break;
-            }
-            restored => restored?,
-        }
+        client.backup().restore_topology(&items).await?;
     }
     Ok(())
 }

@@ -3,15 +3,12 @@
 use std::sync::Arc;
 
 use duramen_topology::labels::{self, Labelled};
-use duramen_topology::{Change, Destination, Topology, TopologyError};
+use duramen_topology::{Change, Destination, Topology, TopologyError, names};
 use duramen_types::FeatureLevel;
 
 use super::State;
 use crate::outcome::{Outcome, Refusal};
 use crate::queue::{Queue, QueueChange};
-
-/// `max.message.bytes` of an AMQP queue's topic below feature level 9, and from it on.
-const MESSAGE_BYTES: [&str; 2] = ["9437184", "17825792"];
 
 impl State {
     /// Returns the topology, or `None` while it is still in [labels](Self::labelled).
@@ -27,6 +24,11 @@ impl State {
     }
 
     pub(super) fn change_topology(&mut self, change: &Change) -> Result<Outcome, Refusal> {
+        if let Change::DeleteHost(host) = change
+            && self.queues.iter().any(|it| names::host(&it.name) == **host)
+        {
+            return Err(TopologyError::HostInUse.into());
+        }
         self.topology.check(change, |name| self.queues.get(name).is_some())?;
         Arc::make_mut(&mut self.topology).apply(change.clone());
         Ok(Outcome::TopologyChanged)
@@ -55,24 +57,14 @@ impl State {
                 continue;
             }
             let mut queue = Queue::clone(&old);
-            queue.settings.retain(|key, _| !key.starts_with(labels::CONSUMERS));
-            if queue.settings.contains_key(labels::ID) {
-                self.migrate_amqp_queue(&mut queue);
+            labels::migrate_queue(&mut queue.settings);
+            for id in queue.topics.keys() {
+                if let Some(topic) = self.topics.get_mut(id) {
+                    labels::migrate_topic(&queue.settings, &mut Arc::make_mut(topic).settings);
+                }
             }
             if queue != *old {
                 Arc::make_mut(&mut self.queues).insert(queue);
-            }
-        }
-    }
-
-    fn migrate_amqp_queue(&mut self, queue: &mut Queue) {
-        let highest = queue.settings.get(labels::MAX_PRIORITY).and_then(|it| it.parse::<u8>().ok());
-        queue.settings.extend(highest.map(|it| ("max.priority".to_owned(), it.to_string())));
-        for id in queue.topics.keys() {
-            let topic = self.topics.get_mut(id).map(Arc::make_mut);
-            let largest = topic.and_then(|it| it.settings.get_mut("max.message.bytes"));
-            if let Some(largest) = largest.filter(|it| *it == MESSAGE_BYTES[0]) {
-                MESSAGE_BYTES[1].clone_into(largest);
             }
         }
     }

@@ -2,12 +2,13 @@
 //! everything that replicas and the dispatcher rely on. Importing a page again changes nothing.
 
 use duramen_record::PlainRecord;
-use duramen_types::{LedgerId, Offset, TopicPartition};
+use duramen_types::{FeatureLevel, LedgerId, Offset, TopicPartition};
 
 use super::PageError;
 use super::format::{Item, decode_record, next_item};
 use crate::format::{
-    Attachment, Change, Encoder, LedgerChange, Origin, RouteChange, Run, State, StoredRecord,
+    Attachment, Change, DeadCause, Encoder, LedgerChange, Origin, RouteChange, Run, State,
+    StoredRecord,
 };
 use crate::ledgers::Ledgers;
 use crate::limits;
@@ -20,6 +21,8 @@ pub struct ImportTarget {
     pub ledger: LedgerId,
     /// The high watermark of the partition.
     pub end_offset: Offset,
+    /// The cluster's feature level.
+    pub level: FeatureLevel,
 }
 
 impl Ledgers {
@@ -55,6 +58,12 @@ impl Ledgers {
                     let is_examined = examined.as_ref().is_some_and(|it| it.contains(&offset));
                     require(is_examined, "a message is outside its ledger")?;
                     require(!matches!(message.state, State::Leased { .. }), "a message is leased")?;
+                    let is_overflow =
+                        matches!(message.state, State::Dead { cause: DeadCause::Overflow, .. });
+                    require(
+                        !is_overflow || target.level >= FeatureLevel::NINE,
+                        "a dead letter needs feature level 9",
+                    )?;
                     last = Some(offset);
                     if is_new(offset) {
                         open += 1;
@@ -68,7 +77,8 @@ impl Ledgers {
                 (Item::Record(..) | Item::Error(_), Some(offset)) if !is_new(offset) => {}
                 (Item::Record(append_time, bytes), Some(offset)) => {
                     let record = PlainRecord { offset, ..decode_record(bytes, &mut memory)? };
-                    let is_deliverable = record.memory_bytes() <= limits::MESSAGE_BYTES_MAX;
+                    let is_deliverable =
+                        record.memory_bytes() <= limits::message_bytes_max(target.level);
                     require(is_deliverable, "a record is too large")?;
                     let copy = Attachment::Record(StoredRecord { record, append_time });
                     write(LedgerChange::Attach(offset, Box::new(copy)));

@@ -1,5 +1,5 @@
-//! Hands dead letters to a listener that passes them on. One caller has them at a time, so they keep
-//! their order. They stay in the ledger until that caller discards them.
+//! Hands expired and overflowed dead letters to a listener that passes them on. One caller has them
+//! at a time, so they keep their order. They stay in the ledger until that caller discards them.
 
 use std::time::Duration;
 
@@ -74,7 +74,7 @@ impl Queue {
 
     fn oldest_dead_letters(&self, round: &mut Round<'_>) -> Result<Page, ReadError> {
         let (mut page, mut bytes) = (Page::default(), 0);
-        for &(_, offset) in self.index.dead.iter().take(limits::CLAIM_MESSAGES) {
+        for &(_, offset) in self.index.claimable.iter().take(limits::CLAIM_MESSAGES) {
             let Some(message) = self.message(offset) else { continue };
             if self.index.uncopied.contains(&offset) {
                 break;

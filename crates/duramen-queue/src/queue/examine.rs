@@ -126,8 +126,17 @@ impl Queue {
     }
 
     /// Whether deliveries must wait, because an unread record may come first.
-    pub(super) fn is_reading_ahead(&self, round: &Round<'_>) -> bool {
-        self.policy.priority_max > 0 && (self.index.unread.is_some() || self.has_backlog(round))
+    pub(super) fn is_reading_ahead(&self, now: Now) -> bool {
+        self.behind_since.is_some_and(|since| now.monotonic < since + limits::READ_AHEAD_TIME)
+    }
+
+    /// Examines all records, as far as the round allows.
+    pub(super) fn read_ahead(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
+        self.examine(round, |_, _| true)?;
+        let is_behind = self.policy.priority_max > 0
+            && (self.index.unread.is_some() || self.has_backlog(round));
+        self.behind_since = is_behind.then(|| self.behind_since.unwrap_or(round.now.monotonic));
+        Ok(())
     }
 
     /// Reads the message ids before the frontier that an earlier leader had in memory.

@@ -8,7 +8,7 @@ use duramen_types::{Offset, Timestamp};
 
 use super::keys::{Head, Keys, Rank, Role};
 use super::ready::Ready;
-use crate::format::{Message, State};
+use crate::format::{DeadCause, Message, State};
 use crate::ledger::Ledger;
 use crate::offset_map::OffsetMap;
 use crate::policy::Policy;
@@ -30,6 +30,8 @@ pub(super) struct Index {
     pub(super) waiting: BTreeSet<(Timestamp, Offset)>,
     /// The dead letters by the time of their death.
     pub(super) dead: BTreeSet<(Timestamp, Offset)>,
+    /// Those that have expired or overflowed, which a listener can claim.
+    pub(super) claimable: BTreeSet<(Timestamp, Offset)>,
     /// The dead letters that the dead-letter topic still needs.
     pub(super) uncopied: BTreeSet<Offset>,
     pub(super) keys: Keys,
@@ -75,7 +77,10 @@ impl Index {
                 self.waiting.insert((due, offset));
                 Role::Busy
             }
-            State::Dead { at, needs_copy, .. } => {
+            State::Dead { at, needs_copy, cause } => {
+                if matches!(cause, DeadCause::Expired | DeadCause::Overflow) {
+                    self.claimable.insert((at, offset));
+                }
                 self.dead.insert((at, offset));
                 self.uncopied.extend(needs_copy.then_some(offset));
                 Role::Dead
@@ -105,6 +110,7 @@ impl Index {
             }
             State::Dead { at, .. } => {
                 self.dead.remove(&(at, offset));
+                self.claimable.remove(&(at, offset));
                 self.uncopied.remove(&offset);
             }
         }

@@ -7,7 +7,7 @@ use duramen_types::Offset;
 use super::Queue;
 use crate::call::Reply;
 use crate::error::ReadError;
-use crate::format::{DeadCause, End, LedgerChange};
+use crate::format::{DeadCause, End};
 use crate::keys::Overflow;
 use crate::limits;
 use crate::report::Length;
@@ -20,9 +20,7 @@ impl Queue {
             return;
         }
         let (mut length, most) = (self.index.ready.length(), self.policy.length_max);
-        if !self.has_room(round) {
-            length.messages += round.offsets.end.distance_from(self.ledger.frontier);
-        }
+
         let excess = self.index.ready.iter().take_while(|(_, bytes)| {
             (length.messages > most.messages || length.bytes > most.bytes)
                 && length.subtract(*bytes)
@@ -69,21 +67,19 @@ impl Queue {
         let Some(before) = before.map(|before| before.min(round.offsets.end)) else {
             return Ok(Reply::Purged { removed: 0, next: Some(round.offsets.end) });
         };
-        let mut removed = before.distance_from(self.ledger.frontier);
-        if removed > 0 {
-            self.write(round, LedgerChange::Count(End::Canceled, removed));
-            self.write(round, LedgerChange::Frontier(before));
-        }
-        loop {
+        // Each record is examined, because a delayed message stays.
+        let mut removed = 0;
+        while round.has_budget(Phase::Prepare) {
             let first = [self.index.ready.oldest(), self.index.suspects.first()];
-            let Some(offset) = first.into_iter().flatten().find(|offset| *offset < before) else {
+            if let Some(offset) = first.into_iter().flatten().find(|offset| *offset < before) {
+                self.end(round, offset, End::Canceled);
+                removed += 1;
+            } else if self.ledger.frontier < before && self.has_room(round) {
+                self.examine(round, |_, next| next < before)?;
+            } else {
                 return Ok(Reply::Purged { removed, next: None });
-            };
-            if !round.has_budget(Phase::Deliver) {
-                return Ok(Reply::Purged { removed, next: Some(before) });
             }
-            self.end(round, offset, End::Canceled);
-            removed += 1;
         }
+        Ok(Reply::Purged { removed, next: Some(before) })
     }
 }

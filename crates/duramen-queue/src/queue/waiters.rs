@@ -101,7 +101,7 @@ impl Queue {
         let wanted = (self.roster.credit() + watchers).max(1).min(self.lease_room());
         self.examine(round, |queue, _| queue.index.ready.len() < wanted)?;
         let mut unclaimed =
-            if self.is_reading_ahead(round) { 0 } else { self.serve_demands(round)? };
+            if self.is_reading_ahead(round.now) { 0 } else { self.serve_demands(round)? };
         let grace = if self.is_behind(round) { limits::EXAMINE_GRACE } else { Duration::ZERO };
         for waiter in std::mem::take(&mut self.waiters) {
             if waiter.demand.is_none() && unclaimed > 0 {

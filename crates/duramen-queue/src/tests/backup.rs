@@ -32,7 +32,14 @@ impl Restored {
 }
 
 fn import(ledgers: &Ledgers, page: &[u8]) -> Result<Vec<u8>, PageError> {
-    ledgers.import_ledger(ImportTarget { ledger: NEW, end_offset: at(10) }, page)
+    ledgers.import_ledger(
+        ImportTarget {
+            ledger: NEW,
+            end_offset: at(10),
+            level: duramen_types::FeatureLevel::NEWEST,
+        },
+        page,
+    )
 }
 
 fn import_outputs(ledgers: &Ledgers, page: &[u8]) -> Result<Vec<u8>, PageError> {

@@ -119,6 +119,12 @@ fn calls_and_replies_have_fixed_tags() {
     let selection = Selection { offsets: at(1)..at(2), ..all_dead() };
     let job = Job { selection: selection.clone(), total: 3, ..job(4, JobAction::Drop) };
     check(&[
+        (Call::Leave("w".into()), "0d 0177"),
+        (Call::Purge(Some(at(3))), "0e 0103"),
+        (Call::Room, "0f"),
+        (Call::Claim { claimant: 2, wait: ms(4_000) }, "10 02 0400"),
+        (Call::Discard { claimant: 2, offsets: vec![at(3)] }, "11 02 0103"),
+        (demand("w", -1, 2, false), "0c 0177 02 ffffffffffffffffff01 0000 00 01 0100 00"),
         (Call::Take(Take { bytes_max: 3, ..request("w", 2, 4_000) }), "00 0177 02 03 0400 00"),
         (Call::Watch(ms(1_000)), "01 0100"),
         (Call::Settle(vec![Settlement { id, outcome: retry("e") }]), "02 01 010203 01 00 0165"),

@@ -39,3 +39,25 @@ fn time_to_live_begins_after_a_postponement() {
     assert_eq!(queue.summary().waiting, 1);
     assert_eq!(queue.wait_for(0), 5_001);
 }
+
+#[test]
+fn rejected_message_is_not_claimed() {
+    let mut queue = Harness::new("expired=bury", &["m"]);
+    queue.work(1, reject(""));
+    assert_eq!(
+        queue.call(Call::Claim { claimant: 1, wait: ms(0) }),
+        Ok(Reply::Page(Page::default()))
+    );
+}
+
+#[test]
+fn worker_whose_share_has_expired_gets_the_next_message() {
+    let mut queue = Harness::new("expired=bury", &["m", "ttl=5", "m"]);
+    queue.work(2, Outcome::Release);
+    queue.advance(9);
+    let [_, second] = ["a", "b"].map(|name| queue.submit(Call::Take(request(name, 1, 1_000))));
+    assert_eq!(
+        (reply!(Taken, queue.wait(second)).deliveries[0].id.offset, queue.now_ms),
+        (at(2), 9)
+    );
+}

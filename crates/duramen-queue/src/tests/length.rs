@@ -48,3 +48,10 @@ fn repeated_purge_spares_leased_and_later_messages() {
     queue.settle(&[0], Outcome::Release);
     assert_eq!(queue.take(9), [0, 4]);
 }
+
+#[test]
+fn purge_spares_a_delayed_message_behind_a_ready_one() {
+    let mut queue = Harness::new("", &["m", "delay=50"]);
+    assert_eq!(queue.call(Call::Purge(Some(at(2)))), Ok(Reply::Purged { removed: 1, next: None }));
+    queue.wait_for(1);
+}

@@ -64,3 +64,9 @@ fn extensions_end_at_the_timeout() {
     queue.settle(&[0], Outcome::Extend(None));
     assert_eq!(queue.wait_for(0), 2_000);
 }
+
+#[test]
+fn active_worker_needs_a_name() {
+    let reply = Harness::new("active.workers=one", &["m"]).call(Call::Take(request("", 1, 0)));
+    assert!(reply.unwrap_err().to_string().contains("needs a name"));
+}
