@@ -91,7 +91,7 @@ impl Queue {
         }
     }
 
-    /// Returns whether a call was answered.
+    /// Returns whether the call of a known worker was answered. The others then need another pass.
     pub(super) fn serve_waiters(&mut self, round: &mut Round<'_>) -> Result<bool, ReadError> {
         let count = self.waiters.len();
         if count == 0 {
@@ -102,6 +102,9 @@ impl Queue {
         self.examine(round, |queue, _| queue.index.ready.len() < wanted)?;
         let mut unclaimed =
             if self.is_reading_ahead(round.now) { 0 } else { self.serve_demands(round)? };
+        if self.waiters.len() < count {
+            return Ok(true);
+        }
         let grace = if self.is_behind(round) { limits::EXAMINE_GRACE } else { Duration::ZERO };
         for waiter in std::mem::take(&mut self.waiters) {
             if waiter.demand.is_none() && unclaimed > 0 {
@@ -113,27 +116,19 @@ impl Queue {
                 self.waiters.push_back(waiter);
             }
         }
-        Ok(self.waiters.len() < count)
+        Ok(self.waiters.iter().filter(|waiter| waiter.demand.is_some()).count() < count - watchers)
     }
 
     /// Serves the workers that have a share. Returns the number of messages that remain for others.
     fn serve_demands(&mut self, round: &mut Round<'_>) -> Result<usize, ReadError> {
-        loop {
-            let count = self.waiters.len();
-            let left = self.roster.deal(self.index.ready.len().min(self.lease_room()));
-            for waiter in std::mem::take(&mut self.waiters) {
-                match self.serve(round, &waiter)? {
-                    Some(reply) => self.finish(round, &waiter, reply),
-                    None => self.waiters.push_back(waiter),
-                }
+        let left = self.roster.deal(self.index.ready.len().min(self.lease_room()));
+        for waiter in std::mem::take(&mut self.waiters) {
+            match self.serve(round, &waiter)? {
+                Some(reply) => self.finish(round, &waiter, reply),
+                None => self.waiters.push_back(waiter),
             }
-            if self.waiters.len() == count {
-                return Ok((left.min(self.index.ready.len()) + self.index.suspects.len())
-                    .min(self.lease_room()));
-            }
-            // A worker may have taken less than its share.
-            self.update_roster(round);
         }
+        Ok((left.min(self.index.ready.len()) + self.index.suspects.len()).min(self.lease_room()))
     }
 
     fn serve(

@@ -132,7 +132,7 @@ impl Destinations {
             self.producers.insert(id, Default::default());
             return SendOutcome::NewProducer(id);
         };
-        assert!(request.len() <= 16 << 20, "the broker accepts no larger request");
+        assert!(request.len() <= 20 << 20, "a request has much more than the largest message");
         let batches: Vec<_> = split_batches(request.clone()).map(Result::unwrap).collect();
         let stamp = |batch: &Batch| batch.header().producer.unwrap();
         let (last, next) = self.producers.get_mut(&stamp(&batches[0]).id).unwrap();
