@@ -187,7 +187,7 @@ def test_all_properties_and_the_largest_body_survive(sender, receiver):
     texts = "content_type content_encoding correlation_id reply_to message_id type app_id".split()
     numbers = dict(delivery_mode=2, priority=3, timestamp=5, expiration="600000")
     sent = Properties(headers=headers, **numbers, **{it: it for it in texts})
-    queue, body = temporary(receiver), os.urandom(8 << 20)
+    queue, body = temporary(receiver), os.urandom(16 << 20)
     sender.basic_publish("", queue, body, sent)
     _, properties, received = receiver.basic_get(queue)
     assert vars(properties) == vars(sent) and received == body
@@ -284,15 +284,6 @@ def test_expiration_and_delivery_limit(sender, receiver, name):
     assert letters[1][1].headers["x-first-death-reason"] == "delivery_limit"
 
 
-def test_higher_priorities_are_delivered_first_most_of_the_time(sender, receiver):
-    queue = temporary(receiver, **{"x-max-priority": 10})
-    for priority in [0] * 10 + [10] * 10:
-        sender.basic_publish("", queue, str(priority), Properties(priority=priority))
-    bodies = drain(receiver, queue)
-    # Each of the first ten is an exception with a probability of a tenth, or less.
-    assert sorted(bodies) == ["0"] * 10 + ["10"] * 10 and bodies[:10].count("10") >= 3
-
-
 def test_temporary_queues_disappear_with_their_topics_and_bindings(cluster, sender, receiver, name):
     with connect(addresses(cluster)[-1]) as owner:
         channel = owner.channel()
@@ -383,22 +374,9 @@ def test_queue_that_is_declared_during_its_deletion_gets_new_topics():
                     os.kill(cluster.nodes[3]["pid"], signal.SIGCONT)
                 deleted.result()
             new = topic_ids()
-            assert len(new) == 3 and new.isdisjoint(old) and exists(declarer, "jobs")
+            assert len(new) == 1 and new.isdisjoint(old) and exists(declarer, "jobs")
     finally:
         cluster.stop()
-
-
-def test_priority_queue_keeps_its_messages_after_losing_one_topic(cluster, sender, name):
-    arguments = {"x-max-priority": 1}
-    sender.queue_declare(name, arguments=arguments)
-    sender.basic_publish("", name, "urgent", Properties(priority=1))
-    duramen(cluster, f"topic delete {name} --yes")
-    # Looking for an unknown queue brings the node's metadata up to date.
-    assert not exists(sender, f"{name}.unknown")
-    sender.queue_declare(name, arguments=arguments)
-    assert drain(sender, name) == ["urgent"]
-    with refused(406, "does not read the topic"):
-        sender.basic_publish("", name, "lost")
 
 
 def test_queue_starts_before_its_creation_if_another_client_has_created_its_topic(cluster, sender, name):
@@ -462,12 +440,10 @@ def test_each_consumer_is_a_worker_of_its_own(cluster, sender, receiver, name):
 def test_unsupported_and_invalid_requests_close_only_their_channel(cluster, sender, name):
     sender.queue_declare(name, durable=True)
     for code, text, call in [
-        (540, "x-max-length", lambda it: it.queue_declare("", arguments={"x-max-length": 5})),
+        (540, "x-other", lambda it: it.queue_declare("", arguments={"x-other": 5})),
         (540, "stream", lambda it: it.queue_declare("", arguments={"x-queue-type": "stream"})),
-        (540, "x-delayed-message", lambda it: it.exchange_declare(name, "x-delayed-message")),
-        (540, "x-priority", lambda it: Consumer(it, name, arguments={"x-priority": 5})),
+        (540, "x-random", lambda it: it.exchange_declare(name, "x-random")),
         (540, "prefetch_size", lambda it: it.basic_qos(prefetch_size=1)),
-        (540, "transactions", lambda it: it.tx_select()),
         (406, "inequivalent arg 'durable'", lambda it: it.queue_declare(name)),
         (406, "x-message-ttl", lambda it: it.queue_declare("", arguments={"x-message-ttl": -1})),
         (403, "reserved", lambda it: it.queue_declare("amq.mine")),
@@ -478,15 +454,6 @@ def test_unsupported_and_invalid_requests_close_only_their_channel(cluster, send
             call(fresh(sender))
     with pytest.raises(AMQPError, match="virtual host"):
         connect(addresses(cluster)[0], virtual_host="other")
-
-
-def test_bindings_of_an_exchange_are_limited(sender, name):
-    queue = temporary(sender)
-    sender.exchange_declare(name, "headers")
-    for key in "abcd":
-        sender.queue_bind(queue, name, key, {"padding": "x" * 7900})
-    with refused(406, "bindings of an exchange"):
-        sender.queue_bind(queue, name, "e", {"padding": "x" * 8000})
 
 
 def test_silent_client_gets_heartbeats_and_loses_its_messages(cluster, sender, name):

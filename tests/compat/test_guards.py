@@ -138,15 +138,12 @@ def test_labels_need_the_permissions_of_their_effects(node):
         node.json(f"acl add --for club --allow read,alter-configs --topic {topic}")
     node.json("acl add --for club --allow all --queue left")
 
-    def alter(setting):
-        line = f"queue alter amqp.exchange.club.events --servers {node.addresses(GRPC)} {password_login('club')}"
-        return subprocess.run([PROGRAM, *line.split(), "--set", setting], cwd=node.home).returncode
-
-    assert alter("label.amqp.to.1= club.jobs  ") == 0
-    for setting in "to.2= vault  ", "to.2= amqp.exchange.b%61nk  ", "alternate-exchange=bank", "alternate-exchange=":
-        assert alter(f"label.amqp.{setting}") != 0, setting
+    club.queue_bind("club.jobs", "club.events")
     with refused(403, "no permission"):
-        fresh(club).exchange_declare("club.other", arguments={"alternate-exchange": "bank"})
+        fresh(club).exchange_bind("bank", "club.events")
+    for alternate in "bank", "":
+        with refused(403, "no permission"):
+            fresh(club).exchange_declare("club.other", arguments={"alternate-exchange": alternate})
     for line in "queue create left --topic left", "topic alter kept --config label.amqp.temporary=true":
         assert "no permission for delete" in node.run(line, password_login("club"), code=1)
 

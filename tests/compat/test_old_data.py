@@ -128,6 +128,14 @@ def test_large_batches_are_accepted_from_finalize(tmp_path):
         assert len(nodes.run("consume scans")) == len(line)
 
 
+def migrate(expected):
+    """Feature level 9 moves the exchanges out of the queues, and allows larger AMQP messages."""
+    expected["queues"] = {name: it for name, it in expected["queues"].items() if not name.startswith("amqp.exchange.")}
+    for name, topic in expected["topics"].items():
+        if name.startswith("amqp"):
+            topic["config"]["max.message.bytes"] = str(17 << 20)
+
+
 def test_directories_of_c73e512_open_whole(tmp_path):
     old = unpack("c73e512", tmp_path)
     with Nodes(PROGRAM, tmp_path) as nodes:
@@ -139,6 +147,7 @@ def test_directories_of_c73e512_open_whole(tmp_path):
         assert nodes.sealed_bytes("changelog") > 300 * full_state.TRANSACTIONS
         nodes.run("cluster finalize")
         wait_for(lambda: nodes.sealed_bytes("changelog") < 30 * full_state.TRANSACTIONS, "the changelog did not shrink")
+        migrate(old["contents"])
         check_after_writes_and_restart(nodes, old["contents"], contents.EVERYTHING)
         check_producer_continues(nodes, old["kept"])
         check_credentials(nodes, old["kept"])
@@ -157,7 +166,6 @@ def test_backup_of_c73e512_is_restored_whole(tmp_path):
         assert verified["sound"] and len(verified["backups"]) == 2
         nodes.start([1])
         nodes.run("restore ../backup")
-        # The old program saved AMQP exchanges, which are queues without topics, but did not restore them.
-        old["restored"]["queues"] |= {name: it for name, it in old["contents"]["queues"].items() if not it["topics"]}
+        migrate(old["restored"])
         contents.check(contents.read_restored(nodes), old["restored"])
         check_routing(nodes)

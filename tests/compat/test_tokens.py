@@ -24,8 +24,8 @@ def publish(home, *names):
     (home / "keys.new").replace(home / "keys.json")
 
 
-def token(user, key="first"):
-    claims = {"iss": "provider", "aud": "duramen", "sub": user, "exp": time.time() + 600}
+def token(user, key="first", seconds=600):
+    claims = {"iss": "provider", "aud": "duramen", "sub": user, "exp": time.time() + seconds}
     text = f"{encode({'alg': 'EdDSA', 'kid': key})}.{encode(claims)}"
     return f"{text}.{encode(KEYS[key].sign(text.encode()))}"
 

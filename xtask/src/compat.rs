@@ -18,6 +18,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
               needs kcat, curl, openssl, and grpcurl or Go; the console needs Chromium and npm
   java        Kafka's own client; needs Maven
   spring      Spring AMQP; needs Maven
+  rabbitmq    the tests of amqp091-go and kombu, and Celery 5.6; needs Go, unshare and ip
   go          franz-go, sarama and kafka-go
   node        kafkajs
   pubsub-node Google's client of Pub/Sub for Node.js
@@ -34,7 +35,7 @@ variable DURAMEN names the program to test; without it, an optimized one is buil
   deploy      packages, image, compose file, chart, systemd unit and alerts; runs only if named;
               needs root on Debian, helm or micromamba, and a static program";
 
-const ALL: &str = "python,java,spring,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
+const ALL: &str = "python,java,spring,rabbitmq,go,node,pubsub-node,sqs-azure,tools,frameworks,changelog,rdkafka,librdkafka";
 
 /// Runs the chosen suites, even if one of them fails. Returns whether all passed.
 pub(crate) fn run(root: &Path, arguments: &[String]) -> bool {
@@ -101,6 +102,7 @@ fn suite(root: &Path, name: &str) -> Option<(Vec<Command>, Command)> {
         "frameworks" => python("-m pytest -q --confcutdir=. frameworks"),
         "tools" => python("-m pytest -q --confcutdir=. tools"),
         "rdkafka" | "librdkafka" => python(&format!("librdkafka/run.py {name}")),
+        "rabbitmq" => python("-m rabbitmq.run"),
         "record" => python("-m differential.record"),
         "screenshots" => python("-m console.screenshots"),
         "deploy" => (Vec::new(), tool("bash", "run")),

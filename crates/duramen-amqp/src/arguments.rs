@@ -59,6 +59,7 @@ pub(crate) fn of_queue(arguments: &FieldTable) -> Result<Settings, Failure> {
             ("x-queue-type", Some(kind)) => {
                 return Err(Failure::unsupported(format!("{kind} queues")));
             }
+            ("x-queue-type", None) => return Err(invalid(name, "classic or quorum")),
             ("x-max-length", _) => (MAX_LENGTH, number(0, i64::MAX)?),
             ("x-max-length-bytes", _) => (MAX_LENGTH_BYTES, number(0, i64::MAX)?),
             ("x-overflow", Some(kind @ ("drop-head" | "reject-publish" | REJECT_TO_EXCHANGE))) => {

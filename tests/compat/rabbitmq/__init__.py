@@ -1,0 +1,1 @@
+"""Compares the AMQP listener with RabbitMQ."""

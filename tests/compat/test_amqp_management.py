@@ -1,0 +1,125 @@
+"""Tests RabbitMQ's management API, virtual hosts, and backups of the topology."""
+
+import json
+
+import pytest
+from http_api import Api
+from pika.exceptions import ConnectionClosedByBroker
+from secured import HTTP, wait_for
+from test_amqp import Consumer, addresses, connect, drain, exists, fresh, refused
+from test_amqp_sizes import single_node
+from test_guards import Node
+
+JOBS = {"name": "jobs", "type": "quorum", "arguments": {"x-queue-type": "quorum", "x-max-length": 9, "x-dead-letter-exchange": "7"}}
+
+
+def call(api, method, path, body=None):
+    """Returns the JSON of a response, or its status if it has none."""
+    response = api.open(method, f"/api/{path}", body and json.dumps(body))
+    return json.loads(response.read() or "null") if response.status in (200, 400) else response.status
+
+
+def definitions(host, keys=1):
+    common = {"vhost": host, "durable": True, "auto_delete": False}
+    binding = {"vhost": host, "source": "events", "destination": "jobs", "destination_type": "queue", "arguments": {}}
+    return {
+        "users": [{"name": "guest"}],
+        "vhosts": [{"name": host}],
+        "policies": [{"name": "mirrored", "definition": {"ha-mode": "all"}}],
+        "queues": [JOBS | common],
+        "exchanges": [common | {"name": "events", "type": "topic", "internal": False, "arguments": {"alternate-exchange": "rest"}}],
+        "bindings": [binding | {"routing_key": f"{it}.#"} for it in range(keys)],
+    }
+
+
+def sender(address, host):
+    channel = connect(address, virtual_host=host).channel()
+    channel.confirm_delivery()
+    return channel
+
+
+@pytest.fixture
+def api(cluster):
+    return Api(cluster.nodes[1]["http"])
+
+
+def test_imported_definitions_route_and_are_exported_again(cluster, api):
+    given = definitions("/shop eu")
+    for _ in range(2):
+        assert call(api, "POST", "definitions", given)["skipped"] == {"users": 1, "permissions": 0, "policies": 1, "parameters": 0}
+    exported = call(api, "GET", "definitions/%2Fshop%20eu")
+    assert (exported["queues"], exported["exchanges"]) == (given["queues"], given["exchanges"])
+    assert exported["bindings"] == [given["bindings"][0] | {"properties_key": "0.%23"}]
+    channel = sender(addresses(cluster)[-1], "/shop eu")
+    channel.queue_declare("jobs", durable=True, arguments=JOBS["arguments"])
+    channel.basic_qos(prefetch_count=1)
+    for body in "abc":
+        channel.basic_publish("events", "0.new", body)
+    Consumer(channel, "jobs").until(1)
+    [queue] = call(api, "GET", "queues/%2Fshop%20eu?page=1&page_size=1&name=job")["items"]
+    assert [queue[it] for it in ["messages", "messages_ready", "messages_unacknowledged", "consumers"]] == [3, 2, 1, 1]
+
+
+def test_import_names_what_it_refuses_and_changes_nothing(api):
+    for more, text in [
+        ({"policies": [{"name": "retry", "definition": {"dead-letter-exchange": "x"}}]}, "'retry' sets dead-letter-exchange"),
+        ({"queues": [{"name": "log", "arguments": {"x-queue-type": "stream"}}]}, "queue 'log'"),
+    ]:
+        assert text in call(api, "POST", "definitions", definitions("refused") | more)["reason"]
+    assert call(api, "GET", "vhosts/refused") == 404
+
+
+def test_objects_are_created_and_deleted(api):
+    bindings = "bindings/%2F/e/made/q/made"
+    assert [call(api, "PUT", f"{it}/%2F/made", {"type": "direct"}) for it in ["exchanges", "queues"] * 2] == [201, 201, 204, 204]
+    assert call(api, "POST", bindings, {"routing_key": "k"}) == 201
+    assert [it["source"] for it in call(api, "GET", "queues/%2F/made/bindings")] == ["", "made"]
+    assert "in use" in call(api, "DELETE", "exchanges/%2F/made?if-unused=true")["reason"]
+    paths = [f"{bindings}/k", "queues/%2F/made/contents", "queues/%2F/made", "exchanges/%2F/made"]
+    assert [call(api, "DELETE", it) for it in paths * 2] == [204] * 4 + [404] * 4
+    assert call(api, "GET", "overview")["rabbitmq_version"] == "3.13.0"
+    assert {"name": "stream_queue", "state": "enabled"} in call(api, "GET", "feature-flags")
+
+
+def test_virtual_hosts_are_separate_and_end_with_all_that_they_have(cluster, api):
+    assert call(api, "PUT", "vhosts/test") == 201
+    own, default = (sender(addresses(cluster)[-1], host) for host in ["test", "/"])
+    for channel in own, default:
+        channel.queue_declare("same")
+        channel.queue_declare("wait", arguments={"x-message-ttl": 1, "x-dead-letter-exchange": "amq.fanout"})
+        channel.queue_bind("same", "amq.fanout")
+    own.basic_publish("", "wait", "own")
+    default.basic_publish("", "amq.host.test.same", "foreign")
+    assert (wait_for(lambda: drain(own, "same")), drain(default, "same"), exists(default, "amq.host.test.same")) == (["own"], [], False)
+    assert call(api, "DELETE", "vhosts/test") == 204
+    with pytest.raises(ConnectionClosedByBroker, match="virtual host"):
+        wait_for(own.connection.process_data_events)
+    assert (call(api, "PUT", "vhosts/test"), call(api, "GET", "bindings/test")) == (201, [])
+
+
+def test_restore_adds_the_topology_once(tmp_path):
+    with single_node(tmp_path / "old") as (old, _), single_node(tmp_path / "new") as (new, address):
+        old.start([1], "off"), new.start([1], "off")
+        before, after = (Api(it.addresses(HTTP)) for it in (old, new))
+        # More than one page.
+        call(before, "POST", "definitions", definitions("s" * 100, keys=1500))
+        old.run(f"backup {tmp_path}/backup", login="")
+        new.run(f"restore {tmp_path}/backup", login="")
+        assert call(after, "GET", "definitions") == call(before, "GET", "definitions")
+        sender(address, "s" * 100).queue_unbind("jobs", "events", "7.#")
+        new.run(f"restore {tmp_path}/backup", login="")
+        assert len(call(after, "GET", "definitions")["bindings"]) == 1499
+
+
+def test_permissions_for_a_prefix_cover_a_virtual_host(tmp_path):
+    with Node(tmp_path).start_secured() as node:
+        node.tenant("amq.host.shop")
+        admin, shop = node.api("admin"), node.api("amq.host.shop")
+        for host in "shop", "bank":
+            call(admin, "POST", "definitions", definitions(host))
+        assert {it["vhost"] for kind in ["queues", "exchanges", "bindings"] for it in call(shop, "GET", kind)} == {"shop"}
+        assert call(shop, "PUT", "queues/shop/more") == 201
+        denied = ["PUT vhosts/new", "DELETE vhosts/shop", "POST definitions", "GET connections", "GET queues/bank/jobs", "DELETE exchanges/bank/events"]
+        assert [call(shop, *it.split()) for it in denied] == [401] * len(denied)
+        with refused(403):
+            fresh(node.channel("amq.host.shop")).queue_declare("", exclusive=True)
