@@ -5,6 +5,7 @@ import argparse
 import json
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import install
@@ -17,6 +18,8 @@ from rows import ROWS
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 CACHE = Path.home() / ".cache" / "duramen-compare"
+AMQP_ROWS = ["rpc", "churn", "bindings", "backlog", "queues"]
+AMQP_SYSTEMS = ["duramen", "rabbitmq"]
 
 EXAMPLES = """\
 examples:
@@ -110,6 +113,12 @@ def arguments():
     sub.add_argument("--duramen", type=Path, default=ROOT / "target" / "release" / "duramen",
                      metavar="PATH", help="the Duramen program (default: %(default)s)")
 
+    sub = command("amqp", "Measure Duramen and RabbitMQ with many clients, queues and bindings")
+    sub.add_argument("--rows", type=names(AMQP_ROWS), default=AMQP_ROWS, help=", ".join(AMQP_ROWS))
+    sub.add_argument("--systems", type=names(AMQP_SYSTEMS), default=AMQP_SYSTEMS)
+    sub.add_argument("--duramen", type=Path, default=ROOT / "target" / "release" / "duramen",
+                     metavar="PATH", help="the Duramen program (default: %(default)s)")
+
     sub = command("table", "Print results as Markdown")
     sub.add_argument("results", type=Path)
     sub.add_argument("--full", action="store_true",
@@ -121,6 +130,16 @@ def arguments():
     return parser.parse_args()
 
 
+def run_amqp(args):
+    for name in args.systems:
+        with tempfile.TemporaryDirectory() as data:
+            with systems.KINDS[name](systems.SYSTEMS[name], 3, Path(data), args) as cluster:
+                print(name, flush=True)
+                for row in args.rows:
+                    command = ["go", "run", ".", row, ",".join(cluster.amqp_addresses)]
+                    subprocess.run(command, cwd=HERE / "amqp", check=True)
+
+
 def main():
     args = arguments()
     if args.command == "install":
@@ -129,6 +148,8 @@ def main():
         return measure.run(args)
     elif args.command == "startup":
         startup.run(args)
+    elif args.command == "amqp":
+        run_amqp(args)
     elif args.command == "table":
         results = json.loads(args.results.read_text())
         print(present.full_table(results) if args.full else present.table(results))

@@ -130,11 +130,12 @@ class Duramen(Cluster):
     benches = (*Cluster.benches, "queue")
 
     def start(self):
-        ports = free_ports(4 * self.nodes)
+        ports = free_ports(5 * self.nodes)
         addresses = [f"{HOST}:{port}" for port in ports]
         self.addresses = addresses[:self.nodes]
         https = addresses[self.nodes:2 * self.nodes]
-        self.kafka_addresses = addresses[3 * self.nodes:]
+        self.kafka_addresses = addresses[3 * self.nodes:4 * self.nodes]
+        self.amqp_addresses = addresses[4 * self.nodes:]
         env = {k: v for k, v in os.environ.items() if not k.startswith("DURAMEN_")}
         for node in self.ids():
             self.spawn(node, [
@@ -142,6 +143,7 @@ class Duramen(Cluster):
                 "--listen", self.addresses[node - 1], "--http-listen", https[node - 1],
                 "--peer-listen", addresses[2 * self.nodes + node - 1],
                 "--kafka-listen", self.kafka_addresses[node - 1], "--group-initial-delay-ms", 0,
+                "--amqp-listen", self.amqp_addresses[node - 1],
                 "--seed", ",".join(self.addresses), "--exit-with-stdin"], env)
         deadline = time.monotonic() + READY_SECONDS
         while not all(is_ready(f"http://{http}/health/ready") for http in https):
@@ -282,6 +284,7 @@ class RabbitMq(Cluster):
     def start(self):
         mapper, *ports = free_ports(1 + 2 * self.nodes)
         self.addresses = [f"{HOST}:{port}" for port in ports[:self.nodes]]
+        self.amqp_addresses = self.addresses
         # Erlang would start its port mapper as a daemon that outlives this program.
         self.spawn("epmd", ["epmd", "-address", HOST, "-port", mapper])
         wait_for_port(f"{HOST}:{mapper}", READY_SECONDS)
