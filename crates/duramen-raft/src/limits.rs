@@ -136,8 +136,8 @@ const _: () = assert!(CROWDED_COMMIT_HOLD.as_millis() < HIBERNATE_AFTER.as_milli
 /// A node with this many replicas awake is crowded.
 pub const CROWDED_REPLICAS: usize = 64;
 
-/// How long a leader may delay the commit of other entries, such as metadata, for which clients of a
-/// follower may wait.
+/// How long a leader may delay the commit of other entries, for which clients of a follower may wait.
+/// That of the metadata is never delayed.
 pub const COMMIT_HOLD: Duration = Duration::from_millis(5);
 
 /// Bytes in flight in one append stream.

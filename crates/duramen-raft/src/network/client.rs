@@ -328,9 +328,14 @@ impl RaftNetworkV2<TypeConfig> for GroupNetwork {
             let has_reads = move || {
                 replica.upgrade().is_some_and(|it| it.has_follower_reads.load(Ordering::Relaxed))
             };
-            let input = Box::pin(with_entries(input, move || {
-                records_hold(has_reads(), links.is_crowded())
-            }));
+            // The author of a change of the metadata waits until all nodes have applied it.
+            let input = match network.target.group {
+                GroupId::Metadata => input.boxed(),
+                GroupId::Partition(_) => {
+                    with_entries(input, move || records_hold(has_reads(), links.is_crowded()))
+                        .boxed()
+                }
+            };
             Ok(pipelined(network.target, Arc::clone(&network.acknowledged), link, input).boxed())
         };
         opening.boxed()
