@@ -90,6 +90,15 @@ def test_consumer_timeout_closes_the_channel(channels, name):
     assert drain(sender, name) == ["slow"]
 
 
+def test_connection_ends_if_someone_else_deletes_its_exclusive_queue(cluster):
+    channel = connect(addresses(cluster)[0]).channel()
+    own, other = temporary(channel), temporary(channel)
+    channel.queue_delete(own)
+    duramen(cluster, f"queue delete {other} --yes")
+    with pytest.raises(ConnectionClosedByBroker, match=f"320.*{other}"):
+        wait_for(channel.connection.process_data_events)
+
+
 def test_open_transactions_are_limited(channels):
     _, receiver = channels
     queue = temporary(receiver)

@@ -107,8 +107,10 @@ impl Batch {
                 };
             let record = |index: usize| &self.items[index].record;
             let bytes = |index| record(index).value.as_ref().map_or(0, |body| body.len() as u64);
-            let excess: Vec<_> =
-                copies.extract_if(.., |it| !room.subtract(bytes(it.0))).map(|it| it.0).collect();
+            let excess: Vec<_> = copies
+                .extract_if(.., |it| !room.try_subtract(bytes(it.0)))
+                .map(|it| it.0)
+                .collect();
             if queue.label(OVERFLOW) == Some(REJECT_TO_EXCHANGE) {
                 let message =
                     |index| Message::from_record(record(index), queue.local_name(), String::new);
@@ -215,7 +217,7 @@ impl Target {
         let is_zero = || [item.ttl_ms, queue.number(MESSAGE_TTL)].contains(&Some(0));
         match queue.ttl_ms(item.ttl_ms) {
             // The queue would drop an expired message that the listener must dead-letter.
-            Some(_) if queue.has(DEAD_EXCHANGE) && !queue.has(BURIES) => {}
+            Some(_) if queue.is_polled() => {}
             Some(_) if is_zero() && self.has_one_leader && delay_ms.is_none() => {
                 record.set_header(IMMEDIATE, "")
             }

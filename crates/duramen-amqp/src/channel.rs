@@ -178,7 +178,7 @@ impl Channel {
         if self.transaction.is_some() {
             let id = answers.last().map_or(format::PUBLISH, |(_, id, _)| *id);
             let answers: Vec<_> = answers.into_iter().map(|(.., answer)| answer).collect();
-            return self.postpone(messages, &answers).map_err(|failure| (failure, id));
+            return self.add_to_transaction(messages, &answers).map_err(|failure| (failure, id));
         }
         // A batch without output must not wait until the client has read its deliveries.
         if messages.iter().any(|(method, _)| method.mandatory || self.published.is_some()) {

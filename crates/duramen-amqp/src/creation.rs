@@ -19,7 +19,7 @@ impl Node {
         session: &Session,
         name: &str,
         labels: &Settings,
-        owner: Option<Holder>,
+        holder: Option<Holder>,
     ) -> Result<bool, BrokerError> {
         let has_level_nine = self.has_level_nine();
         let mut set = settings(labels, has_level_nine);
@@ -28,15 +28,17 @@ impl Node {
             set.insert(USED_AT.to_owned(), self.env.clock.now().as_millis().to_string());
         }
         let mut queue = OwnedQueue::new(name, set);
-        if let Some(owner) = owner {
+        if let Some(holder) = holder {
             // A queue with the name of a topic reads that topic.
             if has_level_nine
                 && self.options.exclusive_bytes > 0
                 && self.known_topic(&topic_name(name, 0)).is_none()
             {
-                return self.create_in_memory(session, queue, owner).await;
+                return self.create_in_memory(session, queue, holder).await;
             }
-            queue.settings.insert(OWNER.to_owned(), format!("{} {}", owner.node, owner.connection));
+            queue
+                .settings
+                .insert(OWNER.to_owned(), format!("{} {}", holder.node, holder.connection));
         }
         let highest =
             labels.get(MAX_PRIORITY).filter(|_| !has_level_nine).and_then(|it| it.parse().ok());

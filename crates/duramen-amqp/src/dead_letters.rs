@@ -22,7 +22,7 @@ use crate::batch::Batch;
 use crate::consumer::Leased;
 use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
-use crate::expiry::expiry;
+use crate::expiry::polled::expiry;
 use crate::format::{as_integer, as_text, short, table, text_value};
 use crate::labels::{BURIES, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, Declared};
 use crate::message::Message;
@@ -121,7 +121,7 @@ impl Node {
     ) -> Result<(), Failure> {
         let (leases, messages): (Vec<_>, _) =
             dead.into_iter().map(|(it, cause)| (it.lease, (it.message, cause))).unzip();
-        if let Some(first) = leases.first().filter(|_| !queue.has(BURIES)) {
+        if let Some(first) = leases.first().filter(|_| queue.is_polled()) {
             self.await_earlier_expired(first).await;
         }
         let stored = self.store_dead_letters(session, queue, messages).await;

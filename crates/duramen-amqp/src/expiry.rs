@@ -1,7 +1,9 @@
 //! Finds the expired messages of queues with a dead-letter exchange.
 //!
-//! A queue from feature level 9 on makes them dead letters, which the listeners claim. In an older
-//! queue, only the listeners know the times to live, so they look at its front again and again.
+//! A queue from feature level 9 on makes them dead letters, which the listeners claim. An older
+//! queue is [`polled`].
+
+pub(crate) mod polled;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -28,9 +30,6 @@ use crate::limits;
 use crate::message::Message;
 use crate::node::{Node, with_retries};
 
-/// The worker that takes expired messages.
-const EXPIRER: u64 = 0;
-
 /// The tasks that dead-letter the expired messages of queues, even if they have no consumer.
 #[derive(Debug, Default)]
 pub(crate) struct Expirers(Mutex<BTreeMap<QueueId, TaskHandle<()>>>);
@@ -43,19 +42,6 @@ impl Expirers {
     pub(crate) fn stop(&self) {
         lock(&self.0).clear();
     }
-}
-
-/// Returns when the listener must dead-letter the message of a record.
-pub(crate) fn expiry(
-    queue: &Declared,
-    message: &Message,
-    record: &PlainRecord,
-) -> Option<Timestamp> {
-    let ttl = queue
-        .ttl_ms(message.ttl_ms().ok().flatten())
-        .filter(|_| queue.has(DEAD_EXCHANGE) && !queue.has(BURIES))?;
-    let postponed = record.header(POSTPONE).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
-    Some(record.timestamp.saturating_add_millis(ttl.saturating_add(postponed.unwrap_or(0))))
 }
 
 impl Node {
@@ -152,83 +138,6 @@ impl Node {
             with_retries(discard).await?;
         }
     }
-
-    /// Waits for a limited time while another node moves expired messages that precede a lease.
-    pub(crate) async fn await_earlier_expired(&self, lease: &Lease) {
-        let (topic, partition) = (lease.topic.to_string(), lease.receipt.partition.partition);
-        let start = Some(MessageId { topic, partition, offset: Offset::ZERO });
-        let request = PeekRequest {
-            status: Some(Status::Leased),
-            start,
-            messages_max: 1,
-            ..Default::default()
-        };
-        let expirer = format!("{EXPIRER:016x}");
-        let waiting = async {
-            while let Ok(page) =
-                self.broker.queues().peek(&self.own, lease.queue.name(), request.clone()).await
-                && page.messages.iter().any(|it| {
-                    it.record.offset < lease.receipt.delivery.offset
-                        && it.worker.ends_with(&expirer)
-                })
-            {
-                sleep(limits::EMPTY_TAKE_PAUSE).await;
-            }
-        };
-        drop(timeout(limits::LEASE_RENEWAL, Box::pin(waiting)).await);
-    }
-
-    /// Dead-letters the expired messages at the front of a partition. Returns how long to wait.
-    async fn expire_front(
-        self: &Arc<Self>,
-        session: &Session,
-        (queue, source): (&Declared, &Source),
-        account: &Account,
-    ) -> Result<Duration, Failure> {
-        let (topic, partition) = (source.topic.to_string(), source.id.partition);
-        let start = Some(MessageId { topic, partition, offset: Offset::ZERO });
-        let mut request = PeekRequest {
-            status: Some(Status::Ready),
-            start,
-            messages_max: 1,
-            ..Default::default()
-        };
-        let mut wait = limits::EXPIRY_INTERVAL;
-        loop {
-            let page = self.broker.queues().peek(session, queue.name(), request.clone()).await?;
-            let (now, mut expired) = (self.env.clock.now(), 0);
-            for record in page.messages.into_iter().map(|it| it.record) {
-                let message = Message::from_record(&record, queue.name(), String::new);
-                match expiry(queue, &message, &record) {
-                    Some(end) if end <= now => expired += 1,
-                    end => {
-                        wait = end.map_or(wait, |end| Duration::from_millis(end.millis_since(now)));
-                        break;
-                    }
-                }
-            }
-            if expired == 0 {
-                return Ok(wait);
-            }
-            // Waiting messages should not be leased.
-            let payer = self.dead_letter_owner(queue).unwrap_or_else(|| session.clone());
-            payer.writes().wait_for_short_debt().await;
-            // A long backlog must not keep an outdated setting in use.
-            if self.current(queue)?.is_none_or(|it| !Arc::ptr_eq(&it.0, &queue.0)) {
-                return Ok(limits::RETRY_PAUSE);
-            }
-            let front = ready_messages(session, EXPIRER, expired, Some(source));
-            let taken = self.take(session, queue, &front, account).await?;
-            let Some(taken) = taken else { return Ok(limits::RETRY_PAUSE) };
-            // Another task has taken the expired messages first.
-            let releases = taken.messages.into_iter().map(|it| (it.lease, Outcome::Release));
-            let releases: Vec<_> = releases.collect();
-            if !releases.is_empty() {
-                return self.settle(session, releases).await.map(|()| limits::RETRY_PAUSE);
-            }
-            request.messages_max = (2 * expired).min(limits::BATCH_MESSAGES);
-        }
-    }
 }
 
 /// Runs until the queue is deleted or the caller lacks a permission. The result is boxed, because a
@@ -251,14 +160,7 @@ fn run_expirer(
                         .collect();
                     return select_all(all).await.0.map(|()| Duration::ZERO);
                 }
-                let ttl = queue.ttl_ms(None).map(|ms| Duration::from_millis(ms.unsigned_abs()));
-                let mut wait = ttl
-                    .unwrap_or(Duration::MAX)
-                    .clamp(limits::RETRY_PAUSE, limits::EXPIRY_INTERVAL);
-                for source in sources {
-                    wait = wait.min(node.expire_front(session, (&queue, &source), &account).await?);
-                }
-                Ok::<_, Failure>(wait)
+                node.poll_expired(session, &queue, &sources, &account).await
             };
             match Box::pin(round).await {
                 Ok(wait) => sleep(wait).await,

@@ -96,6 +96,11 @@ impl Declared {
         self.has(ID)
     }
 
+    /// Whether the listeners must find the expired messages themselves.
+    pub(crate) fn is_polled(&self) -> bool {
+        self.has(DEAD_EXCHANGE) && !self.has(BURIES)
+    }
+
     pub(crate) fn is_exchange(&self) -> bool {
         self.name().starts_with(EXCHANGE_PREFIX)
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use amq_protocol::protocol::queue::{Declare, DeclareOk, Delete};
 use duramen_broker::{Confirmed, Operation, Session};
+use duramen_env::panics::lock;
 use duramen_metadata::Settings;
 use duramen_queue::{End, Outcome, Start};
 use duramen_topology::names;
@@ -147,6 +148,9 @@ impl Client {
         // Every queue from another protocol is durable, and accepts a plain declaration.
         let compared = if queue.is_from_amqp() { &COMPARED[..] } else { &COMPARED[1..] };
         check_equivalent(&queue, &wanted, compared)?;
+        if declare.exclusive {
+            lock(&self.node.usage.exclusive).insert(queue.id(), queue.clone());
+        }
         Ok((queue, is_new))
     }
 
@@ -274,6 +278,7 @@ impl Node {
         only_temporary: bool,
     ) -> Result<(), Failure> {
         let queue = &removal.queue;
+        lock(&self.usage.exclusive).remove(&queue.id());
         let topics: Vec<_> =
             (0..queue.levels()).map(|level| topic_name(queue.name(), level)).collect();
         self.broker.queues().delete_own_topics(session, &queue.0, &topics, only_temporary).await?;

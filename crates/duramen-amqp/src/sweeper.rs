@@ -35,6 +35,12 @@ pub(crate) async fn sweep(node: Arc<Node>) {
     }
 }
 
+/// Why a queue is deleted.
+enum Reason {
+    Unused,
+    OwnerLost,
+}
+
 struct Sweeper<'a> {
     node: &'a Arc<Node>,
     started: Instant,
@@ -52,18 +58,19 @@ impl Sweeper<'_> {
         node.expirers.forget_finished();
         queues.iter().for_each(|queue| node.start_expirer(None, queue));
         self.find_gone_nodes(&queues)?;
-        for client in node.usage.clients() {
-            if !node.broker.exchanges().read(|topology| topology.has_host(&client.host))? {
-                client.fail(Code::ConnectionForced.because("the virtual host was deleted"));
-            }
-        }
+        node.close_deprived_clients()?;
         let outdated: Vec<_> = queues
             .iter()
             .filter(|it| node.outdated_counts(it).is_some() || node.needs_note(it))
             .collect();
         let mut due: Vec<_> =
-            self.unused(&queues).await.into_iter().map(|it| (it, false)).collect();
-        due.extend(queues.iter().filter(|it| node.has_lost_owner(it)).map(|it| (it.clone(), true)));
+            self.unused(&queues).await.into_iter().map(|it| (it, Reason::Unused)).collect();
+        due.extend(
+            queues
+                .iter()
+                .filter(|it| node.has_lost_owner(it))
+                .map(|it| (it.clone(), Reason::OwnerLost)),
+        );
         // A restore fails if one of its topics disappears.
         due.retain(|(it, _)| {
             it.is_from_amqp() && !node.own_topics(it).any(|topic| topic.is_restoring())
@@ -79,8 +86,8 @@ impl Sweeper<'_> {
             report(queue, node.record_consumers(queue).await);
             report(queue, node.note_use(queue).await);
         }
-        let delete = |(queue, is_orphan): (Declared, bool)| async move {
-            report(&queue, node.delete_if_due(&queue, is_orphan).await)
+        let delete = |(queue, reason): (Declared, Reason)| async move {
+            report(&queue, node.delete_if_due(&queue, reason).await)
         };
         futures::stream::iter(due).for_each_concurrent(limits::TOPICS_IN_PARALLEL, delete).await;
         Ok(())
@@ -102,8 +109,13 @@ impl Sweeper<'_> {
 
     /// Returns the queues that have lost their last consumer, or have expired.
     async fn unused(&mut self, queues: &[Declared]) -> Vec<Declared> {
-        let watched: Vec<_> =
-            queues.iter().filter(|it| it.has(CONSUMED) || it.has(EXPIRES)).cloned().collect();
+        let this = self.node.broker.housekeeping().node_id();
+        let watched: Vec<_> = queues
+            .iter()
+            .filter(|it| it.owner().is_none_or(|it| it.node == this))
+            .filter(|it| it.has(CONSUMED) || it.has(EXPIRES))
+            .cloned()
+            .collect();
         let (before, mut unused) = (std::mem::take(&mut self.used), Vec::new());
         for (census, queue) in self.node.census(&watched).await.into_iter().zip(watched) {
             let used = match census.is_unused() {
@@ -134,6 +146,28 @@ fn report(queue: &Declared, result: Result<(), Failure>) {
 }
 
 impl Node {
+    /// Closes the connections whose virtual host or exclusive queue someone else has deleted. Their
+    /// clients would otherwise wait for messages that never come.
+    fn close_deprived_clients(&self) -> Result<(), Failure> {
+        let is_deleted = |_: &_, queue: &mut Declared| matches!(self.current(queue), Ok(None));
+        let lost: BTreeMap<_, _> = lock(&self.usage.exclusive)
+            .extract_if(.., is_deleted)
+            .filter_map(|(_, it)| Some((it.owner()?.connection, it)))
+            .collect();
+        for client in self.usage.clients() {
+            if !self.broker.exchanges().read(|topology| topology.has_host(&client.host))? {
+                client.fail(Code::ConnectionForced.because("the virtual host was deleted"));
+            } else if let Some(queue) = lost.get(&client.owner.connection) {
+                let reason = format!(
+                    "the exclusive queue '{}' was deleted, perhaps while this node was unreachable",
+                    queue.local_name()
+                );
+                client.fail(Code::ConnectionForced.because(reason));
+            }
+        }
+        Ok(())
+    }
+
     /// Whether to record that a queue is still in use, because a node that dies records no last use.
     fn needs_note(&self, queue: &Declared) -> bool {
         let is_due = |(idle, period)| period > limits::UNUSED_MS && idle > period / 4;
@@ -145,18 +179,20 @@ impl Node {
             && !is_planted(Planted::KeepExclusiveQueues)
     }
 
-    async fn delete_if_due(&self, queue: &Declared, is_orphan: bool) -> Result<(), Failure> {
+    async fn delete_if_due(&self, queue: &Declared, reason: Reason) -> Result<(), Failure> {
         if !queue.is_from_amqp() {
             return Ok(());
         }
         let _deleting = self.lock_usage(queue).await;
         let Some(removal) = self.confirm(Removal::abandoned(queue)).await? else { return Ok(()) };
         // A node may have returned, or a consumer may have started meanwhile.
-        let is_due = if is_orphan {
-            self.has_lost_owner(queue)
-        } else {
-            self.census_of(queue).await.is_unused()
+        let is_due = match reason {
+            Reason::OwnerLost => self.has_lost_owner(queue),
+            Reason::Unused => self.census_of(queue).await.is_unused(),
         };
+        if let Some(owner) = queue.owner().filter(|it| is_due && self.is_gone(it.node)) {
+            tracing::info!(queue = queue.name(), node = %owner.node, "deleting an exclusive queue, because its node is unreachable");
+        }
         if is_due { Box::pin(self.delete_abandoned(&removal)).await } else { Ok(()) }
     }
 
@@ -165,7 +201,7 @@ impl Node {
         if self.usage.local(queue.id()).all > 0 {
             Ok(())
         } else {
-            self.delete_if_due(queue, false).await
+            self.delete_if_due(queue, Reason::Unused).await
         }
     }
 

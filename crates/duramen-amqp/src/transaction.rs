@@ -19,7 +19,7 @@ pub(crate) struct Transaction {
 
 impl Channel {
     /// Adds messages and answers to the open transaction.
-    pub(crate) fn postpone(
+    pub(crate) fn add_to_transaction(
         &mut self,
         mut messages: Vec<(Publish, Command)>,
         answers: &[Answer],

@@ -24,6 +24,8 @@ pub(crate) struct Usage {
     connections: Mutex<BTreeMap<u64, Weak<Client>>>,
     /// The nodes that have been unreachable for so long that their clients count as gone.
     pub(crate) gone: Mutex<BTreeSet<NodeId>>,
+    /// The exclusive queues of these connections, until this node deletes them.
+    pub(crate) exclusive: Mutex<BTreeMap<QueueId, Declared>>,
     writing: Writing,
 }
 

@@ -150,8 +150,8 @@ impl Policy {
         };
         if policy.order.is_some() && policy.length_max != Length::UNLIMITED {
             return Err(QueueError::invalid(
-                "max.length",
-                "a queue with an order has no maximum length",
+                "settings",
+                "a maximum length cannot be combined with order",
             ));
         }
         Ok(policy)

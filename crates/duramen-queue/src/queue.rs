@@ -181,7 +181,7 @@ impl Queue {
             Call::Leave(worker) => self.leave(round, &worker),
             Call::Purge(before) => self.purge(round, before)?,
             Call::Room => {
-                self.tend(round)?;
+                self.enforce_limits(round)?;
                 Reply::Room(self.room(round))
             }
             Call::Settle(settlements) => {
@@ -189,7 +189,7 @@ impl Queue {
                 Reply::Settled(results.collect::<Result<_, _>>()?)
             }
             Call::Describe => {
-                self.tend(round)?;
+                self.enforce_limits(round)?;
                 Reply::Summary(self.summary(round)?)
             }
             Call::Peek(peek) => Reply::Page(self.peek(round, &peek)?),
@@ -217,10 +217,10 @@ impl Queue {
         self.copy_dead_letters(round)?;
         self.expire_dead_letters(round);
         self.run_job(round)?;
-        self.tend(round)?;
+        self.enforce_limits(round)?;
         while self.serve_waiters(round)? {
             // The workers have taken messages, or no longer wait for them.
-            self.tend(round)?;
+            self.enforce_limits(round)?;
         }
         self.serve_claims(round)?;
         if !round.has_budget(Phase::Prepare) {
@@ -237,7 +237,7 @@ impl Queue {
     }
 
     /// Removes the messages that have expired or that exceed the maximum length.
-    fn tend(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
+    fn enforce_limits(&mut self, round: &mut Round<'_>) -> Result<(), ReadError> {
         self.end_deleted(round);
         self.update_roster(round);
         if self.policy.is_eager() || !self.waiters.is_empty() {

@@ -181,7 +181,9 @@ impl Explanation {
             End::Duplicate => "an earlier message within dedup.window has the same message-id",
             End::Expired => "the message's time to live ended before its delivery",
             End::Trimmed => "the record was deleted from the topic, and the message is not open",
-            End::Dropped => "the message became a dead letter and was dropped",
+            End::Dropped => {
+                "the message was dropped as a dead letter, or from a queue that was too long"
+            }
             End::Canceled => "the message was canceled",
             End::Moved => "the dead letter was moved to another topic",
         };
@@ -210,9 +212,15 @@ impl Length {
     /// More than any queue has.
     pub const UNLIMITED: Self = Self { messages: u64::MAX, bytes: u64::MAX };
 
-    /// Subtracts a message. Returns `false`, and changes nothing, if the message is more.
-    pub const fn subtract(&mut self, bytes: u64) -> bool {
-        let fits = self.messages > 0 && self.bytes >= bytes;
+    /// Whether this is at least one message of a size.
+    #[must_use]
+    pub const fn fits(self, bytes: u64) -> bool {
+        self.messages > 0 && self.bytes >= bytes
+    }
+
+    /// Subtracts a message if it fits.
+    pub const fn try_subtract(&mut self, bytes: u64) -> bool {
+        let fits = self.fits(bytes);
         if fits {
             self.messages -= 1;
             self.bytes -= bytes;

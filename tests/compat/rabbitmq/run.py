@@ -105,7 +105,7 @@ def main():
             results = SUITES[suite](1 if args.rabbitmq else 3)
             failed = [name for name, result in results.items() if result not in ("PASS", "SKIP")]
             print(f"{suite}: {dict(Counter(results.values()))} {failed}", flush=True)
-            has_failed |= not results or any(f"`{name}`" not in exceptions for name in failed)
+            has_failed |= not results or any(results[name] != "LEAK" or f"`{name}`" not in exceptions for name in failed)
     sys.exit(has_failed)
 
 

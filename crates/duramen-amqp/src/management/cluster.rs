@@ -114,6 +114,7 @@ impl Call {
             return Err(Code::PreconditionFailed.because("the virtual host '/' cannot be deleted"));
         }
         let client = self.client(host).await?;
+        tracing::info!(host, "deleting a virtual host");
         node.refresh().await?;
         let own = node.all_known()?.filter(|it| names::host(it.name()) == host);
         let removals = own.map(|it| Removal::requested(&it)).collect();

@@ -159,7 +159,8 @@ impl Kind {
         };
         let code =
             if failure.code == Code::NotFound { Code::PreconditionFailed } else { failure.code };
-        code.because(format!("{what}: {}", failure.reason))
+        let host = it.vhost.as_deref().unwrap_or(DEFAULT_HOST);
+        code.because(format!("{what} in '{host}': {}", failure.reason))
     }
 }
 

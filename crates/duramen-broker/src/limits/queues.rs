@@ -21,7 +21,7 @@ pub const COPY_DEBT: Duration = Duration::from_secs(1);
 /// How long a consumer's call waits at a leader. Thousands of idle queues then cause few calls.
 pub const LONG_WAIT: Duration = Duration::from_secs(30);
 
-/// How long a worker keeps its share in one of several partitions. It may take from another one.
+/// How long a worker keeps its share if it may not return, or may take from another partition.
 pub const SHORT_RETURN: Duration = Duration::from_millis(50);
 
 /// Appends that a queue in memory remembers, to recognize a retry after a lost answer.

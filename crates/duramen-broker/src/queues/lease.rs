@@ -53,7 +53,7 @@ impl ReceiveRequest {
             state.require(FeatureLevel::NINE)?;
         }
         let standing = match partitions {
-            1 => self.standing,
+            1 if !self.standing.returns_within.is_zero() => self.standing,
             _ if self.standing.priority == 0 && !ACTIVE_WORKERS.is(&open.queue.settings, &One) => {
                 Standing::default()
             }

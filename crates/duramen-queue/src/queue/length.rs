@@ -23,7 +23,7 @@ impl Queue {
 
         let excess = self.index.ready.iter().take_while(|(_, bytes)| {
             (length.messages > most.messages || length.bytes > most.bytes)
-                && length.subtract(*bytes)
+                && length.try_subtract(*bytes)
         });
         let spared = self.roster.credit_for(round.offsets.end.saturating_sub(1));
         // If more remain, this uses up the round's budget, so that another round follows.
@@ -53,7 +53,7 @@ impl Queue {
     }
 
     pub(crate) fn is_full(&self, round: &Round<'_>) -> bool {
-        !self.room(round).subtract(1)
+        !self.room(round).fits(1)
     }
 
     /// Removes ready messages. The caller first learns the offset, so that a retry spares later ones.
@@ -63,7 +63,7 @@ impl Queue {
         before: Option<Offset>,
     ) -> Result<Reply, ReadError> {
         self.promote_due(round);
-        self.tend(round)?;
+        self.enforce_limits(round)?;
         let Some(before) = before.map(|before| before.min(round.offsets.end)) else {
             return Ok(Reply::Purged { removed: 0, next: Some(round.offsets.end) });
         };

@@ -83,7 +83,7 @@ impl Queue {
             now,
             round.offsets.end,
         );
-        self.roster.only = self.ledger.active.filter(|_| self.policy.has_one_worker);
+        self.roster.active = self.ledger.active.filter(|_| self.policy.has_one_worker);
         if self.policy.has_one_worker
             && let Some(new) = self.roster.elect(!self.index.leases.is_empty(), now)
         {
