@@ -15,7 +15,7 @@ use crate::arguments::REJECT_TO_EXCHANGE;
 use crate::dead_letters::Cause;
 use crate::error::{Code, Failure, ignore_missing};
 use crate::format::as_integer;
-use crate::labels::{BURIES, DEAD_EXCHANGE, Declared, MESSAGE_TTL, OVERFLOW, topic_name};
+use crate::labels::{Declared, MESSAGE_TTL, OVERFLOW, topic_name};
 use crate::limits;
 use crate::message::Message;
 use crate::node::{Node, with_retries};

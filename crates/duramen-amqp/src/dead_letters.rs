@@ -24,7 +24,7 @@ use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
 use crate::expiry::polled::expiry;
 use crate::format::{as_integer, as_text, short, table, text_value};
-use crate::labels::{BURIES, DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, Declared};
+use crate::labels::{DEAD_EXCHANGE, DEAD_ROUTING_KEY, DELIVERY_LIMIT, Declared};
 use crate::message::Message;
 use crate::meter::Meter;
 use crate::node::{Node, with_retries};

@@ -10,20 +10,17 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use duramen_auth::{Mode, Proof};
-use duramen_broker::{MessageId, Operation, PeekRequest, PlainRecord, Resource, Session, Source};
+use duramen_broker::{Operation, Resource, Session, Source};
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
 use duramen_env::planted::{Planted, is_planted};
 use duramen_net::Account;
-use duramen_queue::headers::POSTPONE;
-use duramen_queue::{DeadCause, Outcome, Status};
-use duramen_types::{Offset, QueueId, Timestamp};
+use duramen_queue::DeadCause;
+use duramen_types::QueueId;
 use futures::future::{BoxFuture, select_all};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use crate::consumer::ready_messages;
 use crate::dead_letters::Cause;
-use crate::deliveries::Lease;
 use crate::error::{Code, Failure};
 use crate::labels::{BURIES, DEAD_EXCHANGE, Declared};
 use crate::limits;

@@ -1,30 +1,23 @@
 //! In a queue from before feature level 9, only the listeners know the times to live, so they look at
 //! its front again and again.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use duramen_auth::{Mode, Proof};
-use duramen_broker::{MessageId, Operation, PeekRequest, PlainRecord, Resource, Session, Source};
-use duramen_env::TaskHandle;
-use duramen_env::panics::lock;
-use duramen_env::planted::{Planted, is_planted};
+use duramen_broker::{MessageId, PeekRequest, PlainRecord, Session, Source};
 use duramen_net::Account;
 use duramen_queue::headers::POSTPONE;
-use duramen_queue::{DeadCause, Outcome, Status};
-use duramen_types::{Offset, QueueId, Timestamp};
-use futures::future::{BoxFuture, select_all};
+use duramen_queue::{Outcome, Status};
+use duramen_types::{Offset, Timestamp};
 use tokio::time::{sleep, timeout};
 
 use crate::consumer::ready_messages;
-use crate::dead_letters::Cause;
 use crate::deliveries::Lease;
-use crate::error::{Code, Failure};
-use crate::labels::{BURIES, DEAD_EXCHANGE, Declared};
+use crate::error::Failure;
+use crate::labels::Declared;
 use crate::limits;
 use crate::message::Message;
-use crate::node::{Node, with_retries};
+use crate::node::Node;
 
 /// The worker that takes expired messages.
 const EXPIRER: u64 = 0;
