@@ -59,7 +59,7 @@ struct Scene {
 
 fn play(replicas: u32, script: impl AsyncFnOnce(Scene) + 'static) {
     let (mut sim, machines) =
-        build(1, Duration::from_millis(5), Duration::from_secs(60), RESERVE_BYTES);
+        build(2, Duration::from_millis(5), Duration::from_secs(60), RESERVE_BYTES);
     let switches = Switches::default();
     let scene = Box::pin(Scene::new(replicas, machines.clone(), Rc::clone(&switches)));
     sim.client("client", async move {
@@ -145,15 +145,13 @@ impl Scene {
         turmoil::release(name(self.leader()), name(self.controller));
     }
 
-    /// Kills the partition's leader. It returns with the metadata up to `stale`, but without the
-    /// change after it, which can have several entries.
-    async fn crash_leader(&self, stale: u64) {
+    /// Kills the partition's leader. It returns without the last change of the metadata.
+    async fn crash_leader(&self) {
         let known = self.metadata_index(self.leader()).await;
         self.switch(&[self.leader()], false).await;
         self.cut_off();
         self.switch(&[self.leader()], true).await;
-        let returned = self.metadata_index(self.leader()).await;
-        assert!((stale..known).contains(&returned), "{returned} is not in {stale}..{known}");
+        assert_eq!(self.metadata_index(self.leader()).await, known - 1);
     }
 
     async fn count_lost(&self, acknowledged: &Records) -> usize {
@@ -191,10 +189,9 @@ fn with_cut_off_leader(change: Change) {
 fn with_crashed_leader(change: Change) {
     play(1, async move |scene| {
         scene.alter(change.deleting).await;
-        let stale = scene.metadata_index(scene.controller).await;
         scene.alter(change.keeping).await;
         let acknowledged = scene.fill(change.keys).await;
-        scene.crash_leader(stale).await;
+        scene.crash_leader().await;
         sleep(TICKS).await;
         scene.reconnect();
         scene.check(change, &acknowledged).await;
@@ -284,10 +281,9 @@ fn crashed_leader_keeps_messages_after_their_time_to_live_was_raised() {
     play(1, async |scene| {
         let queue = scene.client.queue("jobs");
         queue.create(QueueChange::default().topic(TOPIC).set("ttl", "1s")).await.unwrap();
-        let stale = scene.metadata_index(scene.controller).await;
         queue.alter(QueueChange::default().unset("ttl")).await.unwrap();
         let mut open = scene.fill(1).await;
-        scene.crash_leader(stale).await;
+        scene.crash_leader().await;
         sleep(TICKS / 2).await;
         let early = timeout(TICKS / 2, queue.receive(ReceiveOptions::default())).await;
         assert!(!matches!(early, Ok(Ok(messages)) if !messages.is_empty()));
