@@ -11,6 +11,7 @@ pub(crate) mod moves;
 mod partition_counts;
 pub(crate) mod sizes;
 pub(crate) mod topic_state;
+mod unenforced;
 
 use std::sync::Arc;
 

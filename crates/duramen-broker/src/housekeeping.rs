@@ -7,12 +7,13 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use duramen_auth::Owner;
 use duramen_boxed::boxed;
+use duramen_metadata::{Command, State};
 use duramen_node::find_fresh;
-use duramen_types::{FeatureLevel, NodeId};
+use duramen_types::{FeatureLevel, NodeId, label};
 
 use self::amqp::AmqpListener;
 use self::relay::Relay;
-use crate::access::authorize::Caller;
+use crate::access::authorize::{Caller, Operation, Resource};
 use crate::access::gate::Gate;
 use crate::access::session::Session;
 use crate::deletion::{Confirmed, Deletion, confirm};
@@ -49,6 +50,37 @@ impl Housekeeping {
     #[must_use]
     pub fn owner_session(&self, owner: &Owner) -> Session {
         self.gate.session(Caller::of_owner(owner))
+    }
+
+    /// Reads this node's metadata without checking permissions. `read` must not call the broker.
+    ///
+    /// # Errors
+    /// [`BrokerError`] if the node is not ready.
+    pub fn with_metadata<T>(&self, read: impl FnOnce(&State) -> T) -> Result<T, BrokerError> {
+        Ok(read(&self.gate.local()?.metadata().state()))
+    }
+
+    /// Sets a label of the cluster.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also below feature level 10.
+    #[boxed]
+    pub async fn set_label(
+        &self,
+        session: &Session,
+        key: &'static str,
+        value: String,
+    ) -> Result<(), BrokerError> {
+        let local = self.gate.admit(session, Operation::AlterConfigs, Resource::Cluster)?;
+        local.metadata().state().require(FeatureLevel::TEN)?;
+        if value.len() > label::BYTES_MAX {
+            return Err(BrokerError::invalid(
+                "label",
+                format!("must have at most {} bytes", label::BYTES_MAX),
+            ));
+        }
+        local.writer.propose(&Command::SetLabel(key.to_owned(), value)).await?;
+        Ok(())
     }
 
     /// Returns the cluster's feature level as this node knows it.

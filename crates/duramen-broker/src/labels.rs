@@ -1,11 +1,12 @@
-//! Authorizes the labels on which the AMQP listener acts.
+//! Authorizes the labels on which the AMQP and Pub/Sub listeners act.
 //!
 //! Every listener can write labels. A label that routes messages or lets a node delete a topic
-//! therefore needs the same permission as the AMQP method that has this effect.
+//! therefore needs the same permission as the call that has this effect.
 
 use duramen_metadata::{Queue, Settings, Topic, is_topic_name};
 use duramen_topology::labels::{ALTERNATE, BINDING};
 use duramen_topology::names::{self, EXCHANGE_PREFIX};
+use duramen_types::label::RETIRED;
 use percent_encoding::percent_decode_str;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -97,7 +98,7 @@ pub(crate) fn authorize_leftovers(
     Ok(())
 }
 
-/// Authorizes the labels with which an existing topic is deleted together with a queue.
+/// Authorizes the labels that let a node delete an existing topic.
 pub(crate) fn authorize_topic_labels(
     local: &ServingNode,
     caller: &Caller,
@@ -105,8 +106,8 @@ pub(crate) fn authorize_topic_labels(
     set: &Settings,
 ) -> Result<(), BrokerError> {
     let Some(topic) = local.metadata().state().topic(name).cloned() else { return Ok(()) };
-    let deletes =
-        changed(&topic.settings, set).any(|(key, _)| matches!(key, TEMPORARY | CREATED_FOR));
+    let deletes = changed(&topic.settings, set)
+        .any(|(key, _)| matches!(key, TEMPORARY | CREATED_FOR | RETIRED));
     if !deletes || is_operator(local, caller) {
         return Ok(());
     }

@@ -167,6 +167,17 @@ impl Schemas {
         self.compute(local, move |registry| registry.serialize(schema)).await
     }
 
+    /// Runs work that parses schemas or checks messages, within the node's limit for such work.
+    ///
+    /// # Errors
+    /// [`BrokerError::Overloaded`].
+    pub async fn validate<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        Ok(reserve(&self.checks).await?.run("schema-validate", work).await)
+    }
+
     fn admit_schema(
         &self,
         caller: &Caller,
@@ -195,6 +206,9 @@ impl Schemas {
         self.gate.guard.audit(session, &permissions::describe(&change))?;
         if matches!(change, Change::SetMode { .. } | Change::Import(..)) {
             local.metadata().state().require(FeatureLevel::EIGHT).map_err(BrokerError::from)?;
+        }
+        if matches!(change, Change::Revise { .. }) {
+            local.metadata().state().require(FeatureLevel::TEN).map_err(BrokerError::from)?;
         }
         let has_old_nodes = local.metadata().state().require(FeatureLevel::SEVEN).is_err();
         if has_old_nodes && let Change::Register(_, schema) = &change {

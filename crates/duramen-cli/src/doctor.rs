@@ -155,6 +155,7 @@ fn report(report: v1::DescribeNodeResponse) -> NodeReport {
             .map(|it| (it.name, it.partitions.into_iter().map(partition).collect()))
             .collect(),
         has_hidden_topics: report.has_hidden_topics,
+        unenforced_settings: report.unenforced_settings,
         dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),
     }
 }

@@ -316,8 +316,8 @@ async fn tally(
             Err(_) => {
                 if !std::mem::replace(&mut has_warned, true) {
                     output::note(
-                        "no acknowledgement yet: a disk may be full, nodes may be down, or a quota \
-                         may apply. Retrying until --delivery-timeout, which a quota extends; \
+                        "no acknowledgement yet: a disk may be full, a queue at its maximum length, nodes \
+                         down, or a quota used. Retrying until --delivery-timeout, which a quota extends; \
                          press Ctrl-C to stop",
                     );
                 }

@@ -52,13 +52,21 @@ pub struct Queue {
     /// The default name of the worker in [`receive`](Self::receive).
     worker: Arc<str>,
     worker_priority: i32,
+    key_series: bool,
     routes: Arc<Mutex<call::Routes>>,
 }
 
 impl Queue {
     pub(crate) fn new(cluster: Arc<Cluster>, name: &str) -> Self {
         let worker = worker_name(&cluster).into();
-        Self { cluster, name: name.into(), worker, worker_priority: 0, routes: Arc::default() }
+        Self {
+            cluster,
+            name: name.into(),
+            worker,
+            worker_priority: 0,
+            key_series: false,
+            routes: Arc::default(),
+        }
     }
 
     /// Sets the priority with which this handle receives; the default is 0. While it waits for
@@ -66,6 +74,14 @@ impl Queue {
     #[must_use]
     pub fn with_worker_priority(self, worker_priority: i32) -> Self {
         Self { worker_priority, ..self }
+    }
+
+    /// Lets [`receive`](Self::receive) and [`work_batches`](Self::work_batches) get several messages of one
+    /// key from a queue with an order. Process and settle them in order. After a retry, the key's later
+    /// messages return, whatever their outcome. Has no effect below feature level 10.
+    #[must_use]
+    pub fn with_key_series(self) -> Self {
+        Self { key_series: true, ..self }
     }
 
     /// The queue's name.

@@ -29,6 +29,7 @@ pub(crate) fn node(report: NodeDiagnosis) -> v1::DescribeNodeResponse {
         unreachable_nodes: ids(report.unreachable_nodes),
         topics: topics.collect(),
         has_hidden_topics: report.has_hidden_topics,
+        unenforced_settings: report.unenforced_settings,
         dead_letter_settings: report.dead_letter_settings.into_iter().map(setting).collect(),
     }
 }

@@ -71,6 +71,7 @@ impl From<RegistryError> for Failure {
             RegistryError::SubjectFull
             | RegistryError::RegistryFull
             | RegistryError::NotPermitted(_)
+            | RegistryError::SubjectExists
             | RegistryError::NumbersUsed => 42205,
             RegistryError::Referenced(_) => 42206,
             RegistryError::InvalidSubject => 42208,

@@ -164,6 +164,9 @@ pub(crate) fn of_group(queue: Option<&Queue>) -> Vec<Setting> {
         };
         if let Some((name, _, kind)) = SHARE_KEYS.into_iter().find(|it| it.1 == key) {
             let mut alias = Setting { name, kind, ..own.clone() };
+            if alias.value == keys::UNLIMITED {
+                alias.value = i32::MAX.to_string();
+            }
             if key == keys::LEASE.name() {
                 alias.value = lease_ms(&explicit);
                 alias.default_value = lease_ms(&Settings::new());

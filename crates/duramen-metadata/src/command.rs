@@ -66,6 +66,8 @@ pub enum Command {
     ReplaceAutomatically(ReplaceReplicas),
     /// Pauses the balancer, or resumes it.
     PauseBalance(bool),
+    /// Sets a label of the cluster: its key and its value.
+    SetLabel(String, String),
     /// Creates a queue.
     CreateQueue(QueueChange),
     /// Changes the topics and settings of a queue.
@@ -98,6 +100,7 @@ impl Command {
             | Self::AlterQueue(_)
             | Self::DeleteQueue { .. }
             | Self::ChangeAccess(_)
+            | Self::SetLabel(..)
             | Self::ChangeTopology(_) => false,
             _ => true,
         }
@@ -108,6 +111,7 @@ impl Command {
     #[must_use]
     pub fn needs(&self) -> FeatureLevel {
         match self {
+            Self::SetLabel(..) => FeatureLevel::TEN,
             Self::ChangeTopology(_) | Self::CreateQueue(QueueChange { holder: Some(_), .. }) => {
                 FeatureLevel::NINE
             }

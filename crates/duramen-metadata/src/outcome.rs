@@ -70,8 +70,8 @@ pub enum Outcome {
     },
     /// The users, API keys, ACLs or quotas are changed, now or by an earlier attempt.
     AccessChanged,
-    /// The balancer is paused or resumed.
-    BalanceSet,
+    /// The balancer is paused or resumed, or a label of the cluster was set.
+    ClusterChanged,
     /// The topology is changed, now or by an earlier attempt.
     TopologyChanged,
     /// Nothing was changed.

@@ -1,9 +1,10 @@
-//! The owners of a queue's dead-letter settings.
+//! The owners of a queue's dead-letter settings and push endpoint.
 //!
 //! An owner is not a label, because a client can write any label. The node that authorizes a change
 //! names its author in the command.
 
 use duramen_auth::Owner;
+use duramen_types::label::PUSH_ENDPOINT;
 
 use crate::config::Settings;
 use crate::queue::QueueChange;
@@ -17,7 +18,7 @@ pub const DEAD_EXCHANGE: &str = "label.amqp.x-dead-letter-exchange";
 /// The label with the routing key in that exchange.
 pub const DEAD_ROUTING_KEY: &str = "label.amqp.x-dead-letter-routing-key";
 
-/// The users whose permissions the dead letters of a queue need. A setting has no owner if it was
+/// The users whose permissions a queue's dead letters and pushes need. A setting has no owner if it was
 /// made anonymously, by a restore, or below feature level 7.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Owners {
@@ -25,12 +26,17 @@ pub struct Owners {
     pub dead_topic: Option<Owner>,
     /// The last author of [`DEAD_EXCHANGE`] or [`DEAD_ROUTING_KEY`].
     pub dead_exchange: Option<Owner>,
+    /// The owner of the endpoint to which messages are pushed.
+    pub push: Option<Owner>,
 }
 
 impl Owners {
     /// Gives each setting that a change writes to the change's author, even if it has none.
     /// `settings` are those after the change.
     pub(crate) fn update(&mut self, change: &QueueChange, settings: &Settings) {
+        if change.writes(PUSH_ENDPOINT) {
+            self.push = change.author.clone().filter(|_| settings.contains_key(PUSH_ENDPOINT));
+        }
         if change.writes(DEAD_TOPIC) {
             self.dead_topic = change.author.clone().filter(|_| dead_topic(settings).is_some());
         }
@@ -51,7 +57,9 @@ impl QueueChange {
     /// Whether the change sets or resets a setting that has an owner.
     #[must_use]
     pub fn writes_owned_setting(&self) -> bool {
-        [DEAD_TOPIC, DEAD_EXCHANGE, DEAD_ROUTING_KEY].into_iter().any(|key| self.writes(key))
+        [DEAD_TOPIC, DEAD_EXCHANGE, DEAD_ROUTING_KEY, PUSH_ENDPOINT]
+            .into_iter()
+            .any(|key| self.writes(key))
     }
 
     fn writes(&self, key: &str) -> bool {

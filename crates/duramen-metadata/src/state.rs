@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use duramen_auth::{Access, Change};
 use duramen_topology::Topology;
+use duramen_types::label::{POSITION_IDS_PENDING, POSITION_IDS_UNTIL};
 use duramen_types::{
     ClusterId, FeatureLevel, MetadataIndex, NodeId, Offset, PartitionId, ProducerId, ReplicaId,
     TopicId, label,
@@ -47,6 +48,8 @@ pub struct State {
     /// Nodes that are being removed. They get no new replicas.
     pub(crate) leaving: BTreeSet<NodeId>,
     pub(crate) balance_paused: bool,
+    /// Only nodes choose the keys, so there are few.
+    pub(crate) labels: crate::Settings,
     pub(crate) queues: Arc<Queues>,
     pub(crate) access: Arc<Access>,
     /// Empty below feature level 9.
@@ -102,7 +105,7 @@ impl State {
             Command::KeepNode(node) => self.keep_node(*node),
             Command::PauseBalance(paused) => {
                 self.balance_paused = *paused;
-                Ok(Outcome::BalanceSet)
+                Ok(Outcome::ClusterChanged)
             }
             Command::AdvanceReplacement(advance) => self.advance_replacement(advance),
             Command::AllocateProducers { count } => self.allocate(*count),
@@ -111,6 +114,10 @@ impl State {
             Command::CreateQueue(new) => Ok(self.store_queue(self.created_queue(new)?)),
             Command::AlterQueue(change) => Ok(self.store_queue(self.altered_queue(change)?)),
             Command::DeleteQueue { name, id } => Ok(self.delete_queue(name, *id)),
+            Command::SetLabel(key, value) => {
+                self.labels.insert(key.clone(), value.clone());
+                Ok(Outcome::ClusterChanged)
+            }
             Command::ChangeAccess(change) => self.change_access(change),
             Command::ChangeTopology(change) => self.change_topology(change),
         }
@@ -133,6 +140,9 @@ impl State {
     fn finalize(&mut self, level: FeatureLevel) -> Outcome {
         if self.level < FeatureLevel::NINE && level >= FeatureLevel::NINE {
             self.migrate_amqp_labels();
+        }
+        if self.level < FeatureLevel::TEN && level >= FeatureLevel::TEN {
+            self.labels.insert(POSITION_IDS_UNTIL.to_owned(), POSITION_IDS_PENDING.to_string());
         }
         self.level = self.level.max(level);
         Outcome::LevelFinalized { level: self.level }

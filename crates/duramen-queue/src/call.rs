@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use duramen_record::PlainRecord;
-use duramen_types::{LedgerEntry, NodeId, Offset, TopicPartition};
+use duramen_types::{LedgerEntry, NodeId, Offset, Timestamp, TopicPartition};
 use serde::{Deserialize, Serialize};
 
 use crate::error::QueueError;
@@ -70,6 +70,12 @@ pub enum Call {
         /// The dead letters.
         offsets: Vec<Offset>,
     },
+    /// Like [`Call::Demand`]. This and all later calls need feature level 10.
+    DemandWith(Demand, Extras),
+    /// Like [`Call::Describe`], after examining some records, which finds delays and duplicates.
+    Survey,
+    /// Removes some of the messages before a start, and replays none. Returns [`Reply::Purged`].
+    Skip(Start),
 }
 
 /// The result of a call.
@@ -111,6 +117,8 @@ pub enum Reply {
     },
     /// What the queue accepts before it rejects producers.
     Room(Length),
+    /// The leased messages, and when each was first delivered.
+    TakenWithTimes(Taken, Vec<Timestamp>),
 }
 
 /// A worker's request for messages.
@@ -137,6 +145,27 @@ pub struct Demand {
     pub standing: Standing,
     /// Whether to only report that it has a share, which a later call takes.
     pub is_watch: bool,
+}
+
+/// What a worker asks for beyond single messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Extras {
+    /// Whether it takes several messages of one key.
+    pub series: Series,
+    /// Whether it wants [`Reply::TakenWithTimes`] if there are messages.
+    pub wants_first_times: bool,
+}
+
+/// How a reply is filled with further messages of the keys that it has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Series {
+    /// It has one message of each key.
+    #[default]
+    Off,
+    /// It has the oldest messages, so that the worker can process many keys in parallel.
+    ByAge,
+    /// It has all that it can get of one key before the next, which leaves more keys to others.
+    ByKey,
 }
 
 /// How a worker competes with others.
@@ -219,6 +248,11 @@ pub enum Outcome<D> {
     /// Restarts the lease, with a new length or the previous one. With zero, the lease expires at
     /// once; unlike after a retry, the worker can then still finish the message.
     Extend(Option<Duration>),
+    /// Like [`Self::Extend`], but also after the lease has expired, unless another worker has the
+    /// message or its key. This and all later outcomes need feature level 10.
+    Resume(Duration),
+    /// Like [`Self::DONE`], but counts only after the earlier messages of its series have ended.
+    DoneInTurn,
 }
 
 /// A record that is sent if its message is settled.
@@ -239,8 +273,12 @@ pub enum Settled {
     AlreadyEnded,
     /// The message was returned, leased again or reset in the meantime. Nothing changed.
     LeaseLost,
-    /// The partition has too many unsent outputs. Nothing changed; the worker should try again.
+    /// The partition has too many unsent outputs, or they must wait for an earlier message of the series.
+    /// Nothing changed; the worker should try again.
     OutboxFull,
+    /// An earlier message of the series is still open. Until it ends, the leader keeps
+    /// [`Outcome::DoneInTurn`] in its memory.
+    Early,
 }
 
 /// Selects messages to show.
@@ -291,7 +329,24 @@ impl<D> Outcome<D> {
                 records.map(PlainRecord::memory_bytes).sum()
             }
             Self::Retry { error, .. } | Self::Reject { error } => error.len(),
-            Self::Release | Self::Extend(_) => 0,
+            Self::Release | Self::Extend(_) | Self::Resume(_) | Self::DoneInTurn => 0,
+        }
+    }
+}
+
+impl From<Series> for Extras {
+    fn from(series: Series) -> Self {
+        Self { series, ..Self::default() }
+    }
+}
+
+impl Reply {
+    /// Returns the messages that the call has leased.
+    #[must_use]
+    pub const fn taken(&self) -> Option<&Taken> {
+        match self {
+            Self::Taken(it) | Self::TakenWithTimes(it, _) => Some(it),
+            _ => None,
         }
     }
 }
@@ -306,7 +361,9 @@ impl Call {
             Self::Discard { offsets, .. } => {
                 at_most("offsets", offsets.len(), limits::CALL_MESSAGES_MAX, "items")
             }
-            Self::Take(take) | Self::Demand(Demand { take, .. }) => {
+            Self::Take(take)
+            | Self::Demand(Demand { take, .. })
+            | Self::DemandWith(Demand { take, .. }, _) => {
                 at_most("worker", take.worker.len(), limits::WORKER_NAME_BYTES_MAX, "bytes")?;
                 check_lease(take.lease)
             }
@@ -315,6 +372,7 @@ impl Call {
                 let bytes = settlements.iter().map(|it| it.outcome.bytes()).sum();
                 at_most("settlements", bytes, limits::SETTLE_BYTES_MAX, "bytes")?;
                 settlements.iter().try_for_each(|settlement| match settlement.outcome {
+                    Outcome::Resume(lease) if !lease.is_zero() => check_lease(Some(lease)),
                     Outcome::Extend(lease) => check_lease(lease.filter(|it| !it.is_zero())),
                     _ => Ok(()),
                 })
@@ -334,7 +392,7 @@ impl Call {
     pub const fn wait(&self) -> Duration {
         match self {
             Self::Take(Take { wait, .. }) | Self::Watch(wait) | Self::Claim { wait, .. } => *wait,
-            Self::Demand(demand) => demand.take.wait,
+            Self::Demand(demand) | Self::DemandWith(demand, _) => demand.take.wait,
             _ => Duration::ZERO,
         }
     }

@@ -28,7 +28,10 @@ pub const START: Key<Beginning> =
 /// How long a worker has a message.
 pub const LEASE: Key<Span> = key("lease", "30s", "a duration from 1s to 12h");
 /// The failures after which a message becomes a dead letter.
-pub const MAX_DELIVERIES: Key<u64> = key("max.deliveries", "5", "a number from 1 to 1000");
+pub const MAX_DELIVERIES: Key<u64> =
+    key("max.deliveries", "5", "a number from 1 to 1000, or unlimited");
+/// The value of [`MAX_DELIVERIES`] that needs feature level 10.
+pub const UNLIMITED: &str = "unlimited";
 /// The delays after failures.
 pub const RETRY: Key<Retry> = key(
     "retry",

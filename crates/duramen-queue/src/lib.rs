@@ -46,8 +46,8 @@ mod tests;
 
 pub use backup::{ExportSource, ExportedPage, ImportTarget, PageError, PageOutline};
 pub use call::{
-    Call, Carry, Delivery, DeliveryId, Demand, Outcome, Output, Peek, Reply, Settled, Settlement,
-    Standing, Take, Taken, Ticket, WorkerReply,
+    Call, Carry, Delivery, DeliveryId, Demand, Extras, Outcome, Output, Peek, Reply, Series,
+    Settled, Settlement, Standing, Take, Taken, Ticket, WorkerReply,
 };
 pub use dispatcher::{Decisions, Definitions, Dispatcher};
 pub use error::{DecodeError, QueueError, ReadError};

@@ -131,3 +131,21 @@ pub(crate) const CLAIM_MESSAGES: usize = 1_000;
 /// How long a priority queue delays deliveries to read its backlog. Then it delivers the best message
 /// that it knows, before calls give up.
 pub(crate) const READ_AHEAD_TIME: Duration = Duration::from_millis(1_800);
+
+/// Ready messages that a queue opens to count them exactly. Retention never deletes open messages.
+pub(crate) const SURVEYED_MESSAGES: usize = 1_000;
+
+/// The same in a queue with a time to live, which ends them.
+pub(crate) const SURVEYED_EXPIRING_MESSAGES: usize = 100_000;
+
+/// Failures after which a message with unlimited deliveries lets others pass.
+pub(crate) const YIELDING_FAILURES: u16 = 3;
+
+/// It then waits for this many milliseconds, doubled for each failure: from 80 ms on.
+pub(crate) const YIELDING_BASE_MS: i64 = 10;
+
+/// The most doublings, which give 41 s.
+pub(crate) const YIELDING_DOUBLINGS: u16 = 12;
+
+/// Ready messages that are searched for one with fewer failures. With more, the failing one always yields.
+pub(crate) const YIELDING_SEARCH: usize = 100;

@@ -7,6 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use duramen_env::planted::{Planted, is_planted};
 use duramen_record::PlainRecord;
+use duramen_types::label::DEAD_SUBSCRIPTION;
 use duramen_types::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -52,6 +53,9 @@ pub const SETTINGS: [Setting; 19] = [
     keys::WORKER_TIMEOUT.setting,
 ];
 
+/// A number of failures that no message reaches.
+pub(crate) const UNLIMITED_FAILURES: u16 = u16::MAX;
+
 const SECOND_MS: i64 = 1_000;
 const HOUR_MS: i64 = 3_600 * SECOND_MS;
 const CENTURY_MS: i64 = 100 * 365 * 24 * HOUR_MS;
@@ -85,6 +89,8 @@ pub struct Policy {
     pub(crate) drops_dead_letters: bool,
     /// The topic that receives copies of dead letters.
     pub dead_letter_topic: Option<String>,
+    /// The value of [`DEAD_SUBSCRIPTION`].
+    pub(crate) subscription: Option<String>,
     pub(crate) dead_retention_ms: Option<i64>,
     order: Option<Field>,
     parks: bool,
@@ -120,7 +126,7 @@ impl Policy {
             queue: queue.to_owned(),
             start: get.value(keys::START, start)?,
             lease: get.value(keys::LEASE, lease)?,
-            failures_max: get.value(keys::MAX_DELIVERIES, |text| number(text, 1..=1_000))?,
+            failures_max: get.value(keys::MAX_DELIVERIES, failures)?,
             retry_ms: get.value(keys::RETRY, retry)?,
             drops_dead_letters: dead_letters == "drop",
             dead_letter_topic: keys::DEAD_LETTERS.topic(settings).map(str::to_owned),
@@ -136,6 +142,7 @@ impl Policy {
             keeps_expired: get.value(keys::EXPIRED, |text| either(text, "bury", "drop"))?,
             duplicate_window_ms: get.value(keys::DEDUP_WINDOW, window)?,
             restored_until: None,
+            subscription: settings.get(DEAD_SUBSCRIPTION).cloned(),
             in_flight_max: get.value(keys::MAX_IN_FLIGHT, |text| number(text, 1..=100_000))?,
             priority_max: get.value(keys::MAX_PRIORITY, |text| text.parse().ok())?,
             length_max: Length {
@@ -328,4 +335,8 @@ fn length(text: &str) -> Option<u64> {
 
 fn overflow(text: &str) -> Option<Overflow> {
     [Overflow::Reject, Overflow::Drop, Overflow::Bury].into_iter().find(|it| it.to_string() == text)
+}
+
+fn failures(text: &str) -> Option<u16> {
+    if text == keys::UNLIMITED { Some(UNLIMITED_FAILURES) } else { number(text, 1..=1_000) }
 }

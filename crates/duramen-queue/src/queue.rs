@@ -14,7 +14,9 @@ mod keys;
 mod length;
 mod ready;
 mod roster;
+mod series;
 mod settle;
+mod skip;
 mod waiters;
 
 use std::collections::VecDeque;
@@ -22,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
-use duramen_types::{LedgerId, Offset};
+use duramen_types::{LedgerId, Offset, Timestamp};
 
 use self::claim::Claims;
 use self::duplicates::Duplicates;
@@ -30,12 +32,14 @@ use self::expiry::Lifetime;
 use self::index::Index;
 use self::roster::Roster;
 use self::waiters::Waiter;
-use crate::call::{Call, Demand, Reply, Standing, Ticket};
+use crate::call::{Call, DeliveryId, Demand, Extras, Reply, Standing, Ticket};
 use crate::error::{QueueError, ReadError};
 use crate::format::{
     Attachment, AttachmentKind, Change, End, LedgerChange, Message, Origin, Run, State,
 };
 use crate::ledger::Ledger;
+use crate::limits;
+use crate::offset_map::OffsetMap;
 use crate::partition::Now;
 use crate::policy::{Policy, Start};
 use crate::records::Found;
@@ -53,6 +57,10 @@ pub(crate) struct Queue {
     waiters: VecDeque<Waiter>,
     roster: Roster,
     claims: Claims,
+    /// When this leader first delivered the open messages to a worker that asks for that time.
+    first_times: OffsetMap<Timestamp>,
+    /// For the messages that this leader last delivered in a series: the first delivery of that reply.
+    series: OffsetMap<DeliveryId>,
     /// The message that expires next, as far as the queue has read it.
     front: Option<(Offset, Lifetime)>,
     /// Since when a priority queue has unread records.
@@ -88,6 +96,8 @@ impl Queue {
             waiters: VecDeque::new(),
             roster: Roster::default(),
             claims: Claims::default(),
+            first_times: OffsetMap::default(),
+            series: OffsetMap::default(),
             front: None,
             behind_since: None,
             duplicates: None,
@@ -158,19 +168,24 @@ impl Queue {
                 let demand = Demand { take, standing: Standing::default(), is_watch: false };
                 return self.answer(round, ticket, Call::Demand(demand));
             }
-            Call::Demand(demand) if self.policy.has_one_worker && demand.take.worker.is_empty() => {
+            Call::Demand(demand) => {
+                return self.answer(round, ticket, Call::DemandWith(demand, Extras::default()));
+            }
+            Call::DemandWith(demand, _)
+                if self.policy.has_one_worker && demand.take.worker.is_empty() =>
+            {
                 return Err(QueueError::invalid(
                     "worker",
                     "needs a name, because the queue has active.workers=one",
                 )
                 .into());
             }
-            Call::Demand(demand) => {
-                self.add_waiter(round, ticket, demand.take.wait, Some(demand));
+            Call::DemandWith(demand, extras) => {
+                self.add_waiter(round, ticket, demand.take.wait, Some(demand), extras);
                 return Ok(None);
             }
             Call::Watch(wait) => {
-                self.add_waiter(round, ticket, wait, None);
+                self.add_waiter(round, ticket, wait, None, Extras::default());
                 return Ok(None);
             }
             Call::Claim { claimant, wait } => {
@@ -187,6 +202,18 @@ impl Queue {
             Call::Settle(settlements) => {
                 let results = settlements.into_iter().map(|it| self.settle(round, ticket, it));
                 Reply::Settled(results.collect::<Result<_, _>>()?)
+            }
+            Call::Skip(to) => self.skip(round, to)?,
+            Call::Survey => {
+                let most = if self.policy.ttl_ms.is_some() {
+                    limits::SURVEYED_EXPIRING_MESSAGES
+                } else {
+                    limits::SURVEYED_MESSAGES
+                };
+                self.examine(round, |queue, _| {
+                    queue.index.ready.len() + queue.index.keys.blocked < most
+                })?;
+                return self.answer(round, ticket, Call::Describe);
             }
             Call::Describe => {
                 self.enforce_limits(round)?;
@@ -277,6 +304,8 @@ impl Queue {
             let resets = last.resets.wrapping_add(1);
             self.write(round, LedgerChange::Begin(Origin { offset, resets, request, removed }));
             (self.index, self.duplicates) = (Index::default(), None);
+            self.first_times = OffsetMap::default();
+            self.series = OffsetMap::default();
             self.front = None;
             round.draft.contents.attachments.retain(|(id, ..), _| *id != self.id);
         }
@@ -309,6 +338,8 @@ impl Queue {
             self.index.remove(offset, &old, &self.policy);
         }
         self.index.ready.forget(offset);
+        self.first_times.remove(offset);
+        self.series.remove(offset);
         self.write(round, LedgerChange::End(Run::one(offset), end));
     }
 

@@ -18,6 +18,7 @@ mod priorities;
 mod retention;
 mod scheduled;
 mod selection;
+mod series;
 mod workers;
 
 use std::time::Duration;

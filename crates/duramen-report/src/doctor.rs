@@ -52,6 +52,8 @@ pub struct NodeReport {
     pub has_hidden_topics: bool,
     #[serde(default)]
     pub dead_letter_settings: Vec<DeadLetterReport>,
+    #[serde(default)]
+    pub unenforced_settings: Vec<String>,
 }
 
 /// A dead-letter setting in a [`NodeReport`].
@@ -124,7 +126,7 @@ pub fn diagnose(
     let mut findings = Findings::default();
     nodes::check(nodes, &mut findings);
     partitions::check(nodes, earlier, &mut findings);
-    check_dead_letter_settings(nodes, &mut findings);
+    check_settings(nodes, &mut findings);
     for GroupHealth { group, lag_records, is_empty, stuck, .. } in groups {
         let (check, text) = match stuck {
             Some(reason) => (checks::GROUP_STUCK, reason.text.clone()),
@@ -139,9 +141,12 @@ pub fn diagnose(
 }
 
 /// Uses the report with the newest metadata. An older node reports no settings.
-fn check_dead_letter_settings(nodes: &[SurveyedNode], findings: &mut Findings) {
+fn check_settings(nodes: &[SurveyedNode], findings: &mut Findings) {
     let reports = nodes.iter().filter_map(|it| Some((it.metadata_index, it.report.as_ref()?)));
     let newest = reports.max_by_key(|(index, it)| (*index, it.dead_letter_settings.len()));
+    for line in newest.into_iter().flat_map(|(_, report)| &report.unenforced_settings) {
+        findings.add(checks::NOT_ENFORCED, line.clone());
+    }
     let settings = newest.into_iter().flat_map(|(_, report)| &report.dead_letter_settings);
     for DeadLetterReport { queue, setting, refusal } in settings {
         let (check, text) = match refusal {

@@ -4,6 +4,7 @@
 //! refer to each other by index. Only JSON is walked recursively, because its depth is limited.
 
 mod decode;
+mod json;
 mod normal;
 mod parse;
 mod resolve;

@@ -15,6 +15,10 @@ impl Budget {
         Self(STEPS_MAX)
     }
 
+    pub(crate) const fn of(steps: usize) -> Self {
+        Self(steps)
+    }
+
     pub(crate) fn spend(&mut self, steps: usize) -> Result<(), RegistryError> {
         let left = self.0.checked_sub(steps);
         self.0 = left.unwrap_or(0);

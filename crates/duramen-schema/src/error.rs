@@ -65,6 +65,9 @@ pub enum RegistryError {
     /// The mode or the existing numbers do not allow the change.
     #[error("{0}")]
     NotPermitted(String),
+    /// A subject that must be new has a version.
+    #[error("the subject already exists")]
+    SubjectExists,
 }
 
 impl RegistryError {

@@ -21,6 +21,7 @@ mod parsed;
 mod protobuf;
 mod registry;
 mod schema;
+mod validator;
 mod value;
 
 pub use error::{DecodeError, RegistryError};
@@ -30,4 +31,5 @@ pub use level::Level;
 pub use mode::Mode;
 pub use registry::{Change, Deletion, Outcome, Plan, Registered, Registry, Shown};
 pub use schema::{Reference, Schema, SchemaId, SchemaType, Version};
+pub use validator::{Encoding, Validator};
 pub use value::{ValueDecoder, framed_value};

@@ -75,3 +75,6 @@ pub const DECODED_BYTES_MAX: usize = 8 << 20;
 
 /// Stack of the recursive validator of JSON Schema. Unoptimized, it needs up to 16 MiB.
 pub(crate) const VALIDATOR_STACK_BYTES: usize = 64 << 20;
+
+/// Fields and branches of a schema that the messages of one request are compared with: about a second.
+pub(crate) const VALIDATION_STEPS: usize = 32 << 20;

@@ -2,6 +2,7 @@
 
 mod compare;
 mod known;
+mod message;
 mod prepare;
 mod scan;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use prost_reflect::{DescriptorPool, FileDescriptor};
 use prost_types::FileDescriptorProto;
 
 pub(crate) use self::compare::{has_same_messages, read_problems};
+pub(crate) use self::message::check_message;
 use crate::budget::Budget;
 use crate::error::RegistryError;
 use crate::limits::PROTOBUF_PARTS_MAX;

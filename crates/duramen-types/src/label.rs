@@ -1,4 +1,5 @@
-//! Labels: settings of topics and queues that the cluster stores but does not interpret.
+//! Labels: settings in which listeners keep their state, on a topic, a queue or the cluster. Those named
+//! here are also read outside their listener.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +11,33 @@ pub const BYTES_MAX: usize = 32 << 10;
 
 /// The memory of a label besides its key and its value.
 pub const OVERHEAD_BYTES: usize = 64;
+
+/// Of a queue: the URL to which the Pub/Sub listener pushes its messages.
+pub const PUSH_ENDPOINT: &str = "label.pubsub.push.endpoint";
+
+/// Of a queue: `PROJECT/SUBSCRIPTION`, for the attributes that Pub/Sub adds to dead letters.
+pub const DEAD_SUBSCRIPTION: &str = "label.pubsub.dead.source";
+
+/// Of a topic: Pub/Sub has deleted it. A node removes it when its queues are empty.
+pub const RETIRED: &str = "label.pubsub.deleted";
+
+/// Of a topic or a queue: its IAM policy, which is not enforced.
+pub const IAM_POLICY: &str = "label.pubsub.iam";
+
+/// Of a queue: the time in its `expiration_policy`, which is not enforced.
+pub const EXPIRATION: &str = "label.pubsub.expiration";
+
+/// Of an upgraded cluster: up to this timestamp, Pub/Sub shows a record's position as its id.
+pub const POSITION_IDS_UNTIL: &str = "label.pubsub.position.ids.until";
+
+/// Its value until `cluster finalize` has stored a time.
+pub const POSITION_IDS_PENDING: i64 = i64::MAX;
+
+/// Of a topic or a queue: the full name with which Pub/Sub has created it.
+pub const PUBSUB_NAME: &str = "label.pubsub.name";
+
+/// Of the cluster: the service properties of Azure Storage Queue, which have no effect.
+pub const AZURE_PROPERTIES: &str = "label.azure.properties";
 
 /// Whether the key of a setting names a label.
 #[must_use]

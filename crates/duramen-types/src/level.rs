@@ -20,6 +20,7 @@ use std::fmt;
 /// | 7 | Removed entries, the journal, owners of dead letters, names with colons, any Avro default. |
 /// | 8 | Kafka's other topic settings, large batches, follower reads, registry modes, kept offsets. |
 /// | 9 | The topology of AMQP, queues in memory, and priorities, lengths and consumers of queues. |
+/// | 10 | Series of a key, unlimited deliveries, labels of the cluster, and Pub/Sub's projects, push and schemas. |
 ///
 /// A new cluster has the newest level that all its founders support. Only `duramen cluster
 /// finalize` raises the level of an existing cluster. The level never falls.
@@ -51,8 +52,10 @@ impl FeatureLevel {
     /// The level that adds the topology of AMQP, queues in memory, and further settings and calls of
     /// queues.
     pub const NINE: Self = Self(9);
+    /// The level that adds series of a key, labels of the cluster, and projects, push and schemas of Pub/Sub.
+    pub const TEN: Self = Self(10);
     /// The newest level that this version supports.
-    pub const NEWEST: Self = Self::NINE;
+    pub const NEWEST: Self = Self::TEN;
 
     /// Creates a level from another node or a file. It may be higher than [`Self::NEWEST`].
     #[must_use]

@@ -187,6 +187,7 @@ fn commands() -> Vec<Command> {
         }),
         Command::KeepNode(NodeId::new(2)),
         Command::PauseBalance(true),
+        Command::SetLabel("label.a".into(), "b".into()),
         Command::AllocateProducers { count: 300 },
         Command::DeleteTopic { name: "t".into(), topic },
     ]

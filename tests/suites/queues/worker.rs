@@ -23,6 +23,7 @@ async fn worker_copes_with_slow_and_failing_handlers_and_stops_cleanly() {
     invalid_output_fails_only_its_message(&client).await.unwrap();
     deleted_queue_ends_the_worker(&client).await.unwrap();
     slow_handler_keeps_its_lease(&client).await.unwrap();
+    series_stays_in_one_handler(&client).await.unwrap();
     cluster.passed();
 }
 
@@ -120,5 +121,30 @@ async fn deleted_queue_ends_the_worker(client: &Client) -> Outcome {
     queue.delete().await?;
     let end = timeout(DEADLINE, worker.finished()).await?;
     assert_eq!(end.map_err(|error| error.code()), Err(Some(ErrorCode::UnknownQueue)));
+    Ok(())
+}
+
+async fn series_stays_in_one_handler(client: &Client) -> Outcome {
+    let queue =
+        create(client, "series", &[("order", "key"), ("retry", "none")]).await?.with_key_series();
+    produce(client, "series", (0..8).map(|it| numbered(it).key("a"))).await?;
+    let (report, batches) = std::sync::mpsc::sync_channel(99);
+    let worker = queue.work_batches(
+        WorkOptions::default().concurrency(4).batch_messages(4),
+        move |messages| {
+            assert!(report.send(Vec::from_iter(messages.iter().map(|it| number_of(it)))).is_ok());
+            let outcomes = messages.iter().map(|it| {
+                if (number_of(it), it.attempt) == (1, 1) {
+                    Settled::done().send("missing", numbered(0))
+                } else {
+                    Settled::done()
+                }
+            });
+            std::future::ready(Ok(outcomes.collect()))
+        },
+    )?;
+    until_done(&queue, 8).await?;
+    worker.stop(DEADLINE).await?;
+    assert_eq!(Vec::from_iter(batches.try_iter()), [&[0, 1, 2, 3][..], &[1, 2, 3, 4], &[5, 6, 7]]);
     Ok(())
 }

@@ -82,7 +82,7 @@ impl Admin {
         let act = if paused { "pause the balancer" } else { "resume the balancer" };
         let local = self.gate.admit_operator(session, act)?;
         match local.writer.propose(&Command::PauseBalance(paused)).await? {
-            (index, Outcome::BalanceSet) => Ok(index),
+            (index, Outcome::ClusterChanged) => Ok(index),
             (_, outcome) => Err(refused(outcome)),
         }
     }

@@ -6,10 +6,12 @@ use duramen_metadata::{
 };
 use duramen_node::reports;
 use duramen_raft::{ClockState, GroupId};
+use duramen_types::label::{POSITION_IDS_PENDING, POSITION_IDS_UNTIL};
 use duramen_types::{ClusterId, FeatureLevel, MetadataIndex, NodeId};
 
 use super::Admin;
 use super::partition_counts::PartitionCounts;
+use crate::access::serving_node::ServingNode;
 use crate::access::session::Session;
 use crate::error::{BrokerError, refused};
 
@@ -131,11 +133,13 @@ impl Admin {
         let nodes = state.nodes().map(|node| node.id);
         let supported = nodes.filter_map(|node| Some((node, local.host.node_level(node)?)));
         let Some(command) = plan_finalize(&state, &supported.collect())? else {
+            end_position_ids(local).await?;
             return Ok(Finalized { level: previous, previous, metadata_index });
         };
         match local.writer.propose(&command).await? {
             (metadata_index, Outcome::LevelFinalized { level }) => {
                 tracing::info!(%level, %previous, "the cluster's feature level was raised");
+                end_position_ids(local).await?;
                 Ok(Finalized { level, previous, metadata_index })
             }
             (_, Outcome::Refused(refusal)) => Err(refusal.into()),
@@ -191,4 +195,22 @@ impl Admin {
             (_, outcome) => Err(refused(outcome)),
         }
     }
+}
+
+/// Lets Pub/Sub show new records with the ids of the other protocols. The command that raises the level
+/// has no time, so this is a second step, which a repeated `cluster finalize` completes.
+async fn end_position_ids(local: &ServingNode) -> Result<(), BrokerError> {
+    if local.metadata().state().label(POSITION_IDS_UNTIL) == Some(&POSITION_IDS_PENDING.to_string())
+    {
+        let until =
+            local.host.time().now().saturating_add_millis(crate::limits::POSITION_IDS_MARGIN_MS);
+        local
+            .writer
+            .propose(&Command::SetLabel(
+                POSITION_IDS_UNTIL.to_owned(),
+                until.as_millis().to_string(),
+            ))
+            .await?;
+    }
+    Ok(())
 }

@@ -52,6 +52,8 @@ pub struct NodeDiagnosis {
     pub has_hidden_topics: bool,
     /// The first dead-letter settings without a working owner. Needs a probe.
     pub dead_letter_settings: Vec<DeadLetterReport>,
+    /// Settings of other systems that are stored but not enforced.
+    pub unenforced_settings: Vec<String>,
 }
 
 /// A partition and the node's replica of it.
@@ -114,6 +116,11 @@ impl Admin {
                 .map(|it| (it.name.clone(), partitions(local, it)))
                 .collect(),
             has_hidden_topics: !hidden.is_empty(),
+            unenforced_settings: if probe {
+                super::unenforced::report(local, &state, session)
+            } else {
+                Vec::new()
+            },
             dead_letter_settings: if probe { owners::reports(local, session) } else { Vec::new() },
         })
     }

@@ -44,7 +44,9 @@ impl Queues {
         local.metadata().wait_for(MetadataIndex::new(ledger.get())).await?;
         // The worker should try other partitions while this one cannot commit.
         let is_stalled = || local.replicas.get(id).is_some_and(|it| it.group.is_disk_behind());
-        if matches!(call, Call::Take(_) | Call::Watch(_) | Call::Demand(_)) && is_stalled() {
+        if matches!(call, Call::Take(_) | Call::Watch(_) | Call::Demand(_) | Call::DemandWith(..))
+            && is_stalled()
+        {
             return Err(BrokerError::Overloaded);
         }
         let bytes = match &call {
@@ -276,12 +278,14 @@ impl Actor {
         self.view.is_full.store(dispatcher.is_full(), Ordering::Relaxed);
         for (ticket, reply) in decisions.replies {
             let Some(call) = self.pending.remove(&ticket) else { continue };
-            if let Ok(Reply::Taken(taken)) = &reply {
+            if let Some(taken) = reply.as_ref().ok().and_then(Reply::taken) {
                 metrics::delivered(taken.deliveries.len());
             }
-            if let Err(Ok(Reply::Taken(taken))) = call.reply.send(reply.map_err(Into::into)) {
+            if let Err(Ok(unsent)) = call.reply.send(reply.map_err(Into::into))
+                && let Some(taken) = unsent.taken()
+            {
                 // The worker has left. No call has the ticket 0.
-                dispatcher.submit(0, call.ledger, release(&taken));
+                dispatcher.submit(0, call.ledger, release(taken));
             }
         }
         lock(&self.view.workers).retain(|ticket, _| self.pending.contains_key(ticket));

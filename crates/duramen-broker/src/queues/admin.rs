@@ -285,6 +285,10 @@ impl Queues {
         if keys::OF_LEVEL_NINE.iter().any(|key| queue.settings.contains_key(*key)) {
             local.metadata().state().require(FeatureLevel::NINE)?;
         }
+        let sets_push = edit.set.contains_key(label::PUSH_ENDPOINT);
+        if sets_push || keys::MAX_DELIVERIES.text(&queue.settings) == keys::UNLIMITED {
+            local.metadata().state().require(FeatureLevel::TEN)?;
+        }
         if queue.holder.is_some()
             && (!queue.topics.is_empty() || policy.dead_letter_topic.is_some())
         {

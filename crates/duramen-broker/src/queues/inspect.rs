@@ -2,7 +2,8 @@
 
 use duramen_boxed::boxed;
 use duramen_queue::{Call, Event, Explanation, Filter, Peek, Peeked, Reply, Status, Summary};
-use duramen_types::Offset;
+use duramen_types::{FeatureLevel, Offset};
+use tokio::time::Instant;
 
 use super::Queues;
 use super::sources::{MessageId, Source};
@@ -64,6 +65,37 @@ impl Queues {
         let sources = open.sources();
         let summaries = in_parallel(sources.iter().map(|source| open.summary(source))).await;
         Ok(sources.into_iter().zip(summaries).collect())
+    }
+
+    /// Like [`Self::describe_queue`], but first examines the backlog for a limited time, so that delayed
+    /// messages and duplicates are counted as such.
+    ///
+    /// # Errors
+    /// [`BrokerError`].
+    #[boxed]
+    pub async fn survey_queue(
+        &self,
+        session: &Session,
+        name: &str,
+    ) -> Result<Vec<Summary>, BrokerError> {
+        let open = &self.open_queue(session, Operation::Describe, name).await?;
+        let deadline = Instant::now() + limits::SURVEY_TIME;
+        let surveys = open.sources().into_iter().map(|source| async move {
+            if open.local.metadata().level() < FeatureLevel::TEN {
+                return open.summary(&source).await;
+            }
+            let mut before = u64::MAX;
+            loop {
+                let Reply::Summary(summary) = open.call(&source, Call::Survey).await? else {
+                    return Err(BrokerError::UnexpectedAnswer);
+                };
+                if !(1..before).contains(&summary.backlog) || Instant::now() >= deadline {
+                    return Ok(*summary);
+                }
+                before = summary.backlog;
+            }
+        });
+        in_parallel(surveys).await.into_iter().collect()
     }
 
     /// Shows messages without leasing them.

@@ -6,7 +6,7 @@ use duramen_boxed::boxed;
 use duramen_queue::{
     Call, Counted, Filter, Job, JobAction, JobState, QueueError, Reply, Selection, Start,
 };
-use duramen_types::Offset;
+use duramen_types::{FeatureLevel, Offset};
 use tokio::time::Instant;
 
 use super::Queues;
@@ -97,6 +97,32 @@ impl Queues {
             }
         }));
         resets.await.into_iter().collect()
+    }
+
+    /// Removes the messages before a start. Unlike a reset, this replays nothing.
+    ///
+    /// # Errors
+    /// [`BrokerError`], also below feature level 10.
+    #[boxed]
+    pub async fn skip_messages(
+        &self,
+        session: &Session,
+        name: &str,
+        to: Start,
+    ) -> Result<(), BrokerError> {
+        let open = &self.open_queue(session, Operation::Alter, name).await?;
+        open.local.metadata().state().require(FeatureLevel::TEN)?;
+        authorize_definition(open.local, session, &open.queue)?;
+        let skips = open.sources().into_iter().map(|source| async move {
+            let mut to = to;
+            while let Reply::Purged { next: Some(offset), .. } =
+                open.call(&source, Call::Skip(to)).await?
+            {
+                to = Start::Offset(offset);
+            }
+            Ok(())
+        });
+        in_parallel(skips).await.into_iter().collect()
     }
 
     /// Starts a redrive or drop. The dead letters are counted first, so that each partition gets

@@ -9,8 +9,8 @@ use std::time::Duration;
 use duramen_boxed::boxed;
 use duramen_net::{Account, Charge};
 use duramen_queue::keys::{ACTIVE_WORKERS, One};
-use duramen_queue::{Call, DeliveryId, Demand, Reply, Standing, Take, Taken};
-use duramen_types::{ErrorKind, FeatureLevel, PartitionId, TopicPartition};
+use duramen_queue::{Call, DeliveryId, Demand, Extras, Reply, Standing, Take, Taken};
+use duramen_types::{ErrorKind, FeatureLevel, PartitionId, Timestamp, TopicPartition};
 use futures::StreamExt as _;
 use tokio::time::Instant;
 
@@ -33,11 +33,19 @@ pub struct ReceiveRequest {
     pub partitions: Option<BTreeSet<TopicPartition>>,
     /// How the worker competes with others. A priority needs feature level 9.
     pub standing: Standing,
+    /// Has no effect below feature level 10.
+    pub extras: Extras,
 }
 
 impl From<Take> for ReceiveRequest {
     fn from(take: Take) -> Self {
-        Self { take, preferred: None, partitions: None, standing: Standing::default() }
+        Self {
+            take,
+            preferred: None,
+            partitions: None,
+            standing: Standing::default(),
+            extras: Extras::default(),
+        }
     }
 }
 
@@ -68,9 +76,15 @@ impl ReceiveRequest {
         Call::Demand(Demand { take: Take { wait, ..self.take.clone() }, standing, is_watch: true })
     }
 
-    fn taking(&self, standing: Option<Standing>, wait: Duration) -> Call {
+    fn taking(&self, standing: Option<Standing>, wait: Duration, level: FeatureLevel) -> Call {
         let take = Take { wait, ..self.take.clone() };
         match standing {
+            _ if self.extras != Extras::default() && level >= FeatureLevel::TEN => {
+                Call::DemandWith(
+                    Demand { take, standing: standing.unwrap_or_default(), is_watch: false },
+                    self.extras,
+                )
+            }
             Some(standing) => Call::Demand(Demand { take, standing, is_watch: false }),
             None => Call::Take(take),
         }
@@ -84,6 +98,8 @@ pub struct Received {
     pub source: Source,
     /// At least one message.
     pub taken: Taken,
+    /// When each message was first delivered; empty unless the request asked for it.
+    pub first_times: Vec<Timestamp>,
     /// The memory of the messages, which is charged to the client's connection.
     pub charge: Charge,
 }
@@ -124,11 +140,11 @@ impl Queues {
             let standing = request.standing_in(&open, sources.len())?;
             let search = Search { open: &open, request, standing, started };
             match Box::pin(search.run(sources, wait.min(limits::WAIT_SLICE))).await {
-                Ok(Some((source, taken))) => {
+                Ok(Some((source, taken, first_times))) => {
                     let bytes = taken.deliveries.iter().map(|it| it.record.memory_bytes()).sum();
                     let reserved = reserved.and_then(|mut it| it.resize(bytes).then_some(it));
                     if let Some(charge) = reserved.or_else(|| account.take_now(bytes)) {
-                        return Ok(Some(Received { source, taken, charge }));
+                        return Ok(Some(Received { source, taken, first_times, charge }));
                     }
                     // The client has not read its earlier responses.
                     let releasing = release(&taken);
@@ -157,7 +173,7 @@ struct Search<'a> {
     started: Instant,
 }
 
-type Found = Result<Option<(Source, Taken)>, BrokerError>;
+type Found = Result<Option<(Source, Taken, Vec<Timestamp>)>, BrokerError>;
 
 impl Search<'_> {
     async fn run(&self, mut sources: Vec<Source>, wait: Duration) -> Found {
@@ -243,14 +259,15 @@ impl Search<'_> {
 
     async fn take(&self, source: &Source, wait: Duration) -> Found {
         let before = self.started.elapsed();
-        match self.call(source, self.request.taking(self.standing, wait)).await? {
-            Reply::Taken(taken) if taken.deliveries.is_empty() => Ok(None),
-            Reply::Taken(taken) => {
-                let waited = before.saturating_add(taken.waited);
-                Ok(Some((source.clone(), Taken { waited, ..taken })))
-            }
-            _ => Err(BrokerError::UnexpectedAnswer),
-        }
+        let call = self.request.taking(self.standing, wait, self.open.local.metadata().level());
+        let (taken, first_times) = match self.call(source, call).await? {
+            Reply::Taken(taken) => (taken, Vec::new()),
+            Reply::TakenWithTimes(taken, first_times) => (taken, first_times),
+            _ => return Err(BrokerError::UnexpectedAnswer),
+        };
+        let waited = before.saturating_add(taken.waited);
+        Ok((!taken.deliveries.is_empty())
+            .then(|| (source.clone(), Taken { waited, ..taken }, first_times)))
     }
 
     async fn call(&self, source: &Source, call: Call) -> Result<Reply, BrokerError> {

@@ -71,7 +71,7 @@ pub(crate) fn reports(local: &ServingNode, caller: &Caller) -> Vec<DeadLetterRep
     };
     let visible = queues.iter().filter(|queue| is_visible(queue));
     let all = visible.flat_map(|queue| reports_of(local, queue)).flatten();
-    all.take(limits::REPORTED_DEAD_LETTER_SETTINGS).collect()
+    all.take(limits::REPORTED_SETTINGS).collect()
 }
 
 fn reports_of(local: &ServingNode, queue: &Queue) -> [Option<DeadLetterReport>; 2] {

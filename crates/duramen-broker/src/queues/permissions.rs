@@ -26,12 +26,13 @@ pub(crate) fn authorize_queue_call(
     call: &Call,
 ) -> Result<(), BrokerError> {
     let operation = match call {
-        Call::Describe | Call::Room => Operation::Describe,
+        Call::Describe | Call::Room | Call::Survey => Operation::Describe,
         Call::Take(_)
         | Call::Watch(_)
         | Call::Settle(_)
         | Call::Peek(_)
         | Call::Demand(_)
+        | Call::DemandWith(..)
         | Call::Leave(_)
         | Call::Claim { .. }
         | Call::Discard { .. }
@@ -42,6 +43,7 @@ pub(crate) fn authorize_queue_call(
         | Call::StartJob(_)
         | Call::StopJob
         | Call::Purge(_)
+        | Call::Skip(_)
         | Call::Carry(_) => Operation::Alter,
     };
     // The calling node has audited an admitted change once for all partitions.

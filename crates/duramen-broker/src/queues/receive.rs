@@ -48,12 +48,12 @@ impl Queues {
         &self,
         session: &Session,
         name: &str,
-        take: Take,
+        mut request: ReceiveRequest,
         account: &Account,
     ) -> Result<Vec<Received>, BrokerError> {
-        let stays_visible = take.lease == Some(Duration::ZERO);
-        let take = Take { lease: take.lease.map(|lease| lease.max(LEASE_MIN)), ..take };
-        let collecting = Box::pin(self.collect(session, name, take, account));
+        let stays_visible = request.take.lease == Some(Duration::ZERO);
+        request.take.lease = request.take.lease.map(|lease| lease.max(LEASE_MIN));
+        let collecting = Box::pin(self.collect(session, name, request, account));
         let all = session.read(collecting, |all| all.iter().map(Received::bytes).sum()).await?;
         let all = all.unwrap_or_default();
         let mut expiries = Vec::new();
@@ -72,12 +72,12 @@ impl Queues {
         &self,
         caller: &Caller,
         name: &str,
-        take: Take,
+        mut request: ReceiveRequest,
         account: &Account,
     ) -> Result<Vec<Received>, BrokerError> {
         let has_one_source =
             self.open_queue(caller, Operation::Read, name).await?.sources().len() == 1;
-        let mut request = ReceiveRequest::from(take);
+
         let mut all = Vec::new();
         loop {
             let received = match self.lease(caller, name, &request, account).await {

@@ -7,7 +7,7 @@ use duramen_node::find_fresh;
 use duramen_queue::limits::{CALL_MESSAGES_MAX, SETTLE_BYTES_MAX};
 use duramen_queue::{Call, Destination, Outcome, Output, QueueError, Reply, Settled, Settlement};
 use duramen_record::PlainRecord;
-use duramen_types::{PartitionId, Timestamp, TopicPartition};
+use duramen_types::{FeatureLevel, PartitionId, Timestamp, TopicPartition};
 
 use super::Queues;
 use super::format::Receipt;
@@ -104,6 +104,10 @@ impl<'a> Resolver<'a> {
         Self { gate, caller, topics: BTreeMap::new() }
     }
 
+    fn has_series(&self) -> Result<bool, BrokerError> {
+        Ok(self.gate.local()?.metadata().level() >= FeatureLevel::TEN)
+    }
+
     async fn outcome(
         &mut self,
         outcome: Outcome<OutputTopic>,
@@ -122,6 +126,10 @@ impl<'a> Resolver<'a> {
             Outcome::Reject { error } => Outcome::Reject { error },
             Outcome::Release => Outcome::Release,
             Outcome::Extend(lease) => Outcome::Extend(lease),
+            Outcome::Resume(lease) if self.has_series()? => Outcome::Resume(lease),
+            Outcome::Resume(lease) => Outcome::Extend(Some(lease)),
+            Outcome::DoneInTurn if self.has_series()? => Outcome::DoneInTurn,
+            Outcome::DoneInTurn => Outcome::DONE,
         })
     }
 

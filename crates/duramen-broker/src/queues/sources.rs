@@ -138,9 +138,11 @@ impl<'a> OpenQueue<'a> {
             |it: &Settlement| matches!(it.outcome, Outcome::Done { reply: Some(_), .. });
         let index = match &call {
             Call::Settle(all) if all.iter().any(has_reply) => self.local.metadata().applied(),
-            Call::Take(_) | Call::Watch(_) | Call::Demand(_) | Call::Settle(_) => {
-                MetadataIndex::ZERO
-            }
+            Call::Take(_)
+            | Call::Watch(_)
+            | Call::Demand(_)
+            | Call::DemandWith(..)
+            | Call::Settle(_) => MetadataIndex::ZERO,
             _ => self.local.metadata().applied(),
         };
         let (local, caller) = (self.local, self.caller.as_ref());

@@ -20,7 +20,7 @@ pub(crate) fn authorize(
     change: &Change,
 ) -> Result<(), BrokerError> {
     let operation = match change {
-        Change::Register(_, schema) => {
+        Change::Register(_, schema) | Change::Revise { schema, .. } => {
             authorize_references(guard, caller, schema)?;
             Operation::Write
         }
@@ -50,7 +50,7 @@ pub(super) fn authorize_references(
 pub(super) fn describe(change: &Change) -> String {
     let subject = change.subject().map_or("all subjects".into(), |it| format!("subject {it:?}"));
     match change {
-        Change::Register(..) => format!("register a schema in {subject}"),
+        Change::Register(..) | Change::Revise { .. } => format!("register a schema in {subject}"),
         Change::Import(_, _, id, _) => format!("import schema {} into {subject}", id.0),
         Change::SetMode { mode: Some(mode), .. } => format!("set mode {mode:?} for {subject}"),
         Change::SetMode { mode: None, .. } => format!("reset the mode for {subject}"),

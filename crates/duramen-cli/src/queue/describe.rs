@@ -89,6 +89,9 @@ fn joined(texts: impl Iterator<Item = String>) -> Option<String> {
 
 /// Formats the topics in the syntax of `--topic`.
 pub(super) fn topics_text(queue: &QueueDefinition) -> String {
+    if queue.topics.is_empty() {
+        return "no topic".to_owned();
+    }
     table::list(queue.topics.iter().map(|topic| match topic.weight {
         1 => topic.topic.clone(),
         weight => format!("{}={weight}", topic.topic),

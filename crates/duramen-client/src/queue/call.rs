@@ -64,6 +64,7 @@ impl Queue {
                 preferred_topic: place.topic.to_string(),
                 preferred_partition: place.partition.get(),
                 worker_priority: self.worker_priority,
+                key_series: self.key_series,
             };
             async move { node.messages().receive(request).await }
         };

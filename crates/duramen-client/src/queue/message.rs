@@ -202,7 +202,8 @@ pub enum SettleResult {
     AlreadyEnded,
     /// The message was returned, leased again or reset in the meantime.
     LeaseLost,
-    /// The partition has too many unsent outputs: try again later.
+    /// The partition has too many unsent outputs, or they must wait for an earlier message of the series:
+    /// try again later.
     OutboxFull,
 }
 

@@ -106,7 +106,9 @@ impl Unsent {
         let mut retry = None;
         self.complete(id, |invalid| retry = Some(failed(&invalid, error)));
         if let Some(retry) = retry {
-            self.push(Kind::Outcomes, retry);
+            self.push(id.0, retry);
+            // It keeps its place before the later messages of its series.
+            self.lanes.entry(id.clone()).or_default().settlements.rotate_right(1);
         }
         true
     }

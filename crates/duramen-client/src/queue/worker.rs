@@ -96,7 +96,10 @@ impl Queue {
         let (report, status) = watch::channel(Status::default());
         let (stop, stopped) = watch::channel(Duration::ZERO);
         let mut driver = Driver {
-            queue: self.clone(),
+            queue: Self {
+                key_series: self.key_series && options.batch_messages > 1,
+                ..self.clone()
+            },
             handler: Arc::new(move |messages| handler(messages).boxed()),
             held: Held::new(options),
             events: FuturesUnordered::new(),
@@ -195,10 +198,14 @@ impl Driver {
             self.events.push(settle(self.queue.clone(), lane, settlements).boxed());
         }
         if !self.is_receiving
-            && let Some(options) = self.held.next_receive()
+            && let Some(mut options) = self.held.next_receive()
         {
             self.is_receiving = true;
             let least = self.held.options.batch_messages;
+            if self.queue.key_series {
+                // A series must not be divided among handlers that run at the same time.
+                options.max_messages = options.max_messages.min(least);
+            }
             self.events.push(receive(self.queue.clone(), options, least).boxed());
         }
     }

@@ -13,7 +13,7 @@ use duramen_net::Account;
 use duramen_net::grpc::Charged;
 use duramen_proto::v1;
 use duramen_queue::limits::REPLY_BYTES_MAX;
-use duramen_queue::{Outcome, Output, Settled, Standing, Take};
+use duramen_queue::{Outcome, Output, Series, Settled, Standing, Take};
 use duramen_types::PartitionId;
 
 use super::bounded::Bounded;
@@ -42,7 +42,9 @@ pub(super) async fn receive(
         (request.preferred_topic, PartitionId::new(request.preferred_partition));
     let preferred = (!topic.is_empty()).then_some((topic, partition));
     let standing = Standing { priority: request.worker_priority, ..Standing::default() };
-    let wanted = ReceiveRequest { take, preferred, partitions: None, standing };
+    let series = if request.key_series { Series::ByAge } else { Series::Off };
+    let extras = series.into();
+    let wanted = ReceiveRequest { take, preferred, partitions: None, standing, extras };
     let meter = session.reads();
     meter.check()?;
     let Some(received) = broker.queues().receive(session, &request.queue, &wanted, account).await?
@@ -67,7 +69,7 @@ fn response(received: Received) -> Charged<v1::ReceiveResponse> {
         received.receipt(delivery.id).encode(&mut receipts);
     }
     let mut receipts = receipts.freeze();
-    let Received { source, taken, charge } = received;
+    let Received { source, taken, charge, .. } = received;
     let messages = taken.deliveries.into_iter().map(|delivery| v1::Message {
         record: Some(record_to_wire(delivery.record)),
         receipt: receipts.split_to(Receipt::BYTES),
@@ -100,7 +102,7 @@ pub(super) async fn settle(
         Settled::Accepted => v1::SettleResult::Accepted,
         Settled::AlreadyEnded => v1::SettleResult::AlreadyEnded,
         Settled::LeaseLost => v1::SettleResult::LeaseLost,
-        Settled::OutboxFull => v1::SettleResult::OutboxFull,
+        Settled::OutboxFull | Settled::Early => v1::SettleResult::OutboxFull,
     });
     Ok(v1::SettleResponse { results: results.map(i32::from).collect() })
 }

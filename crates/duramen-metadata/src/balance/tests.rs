@@ -349,7 +349,7 @@ fn commands_of_the_balancer_keep_their_bytes() {
     assert_eq!(Command::PauseBalance(true).encode()[..], *b"\x08\x05\xa8\x01\x01");
     assert_eq!(Command::PauseBalance(false).encode()[..], *b"\x08\x05\xa8\x01\x00");
     assert_eq!(Command::KeepNode(NodeId::new(3)).encode()[..], *b"\x08\x05\xb0\x01\x03");
-    assert!(Outcome::BalanceSet.encode().ends_with(b"\x78\x01"));
+    assert!(Outcome::ClusterChanged.encode().ends_with(b"\x78\x01"));
     let partition = TopicPartition { topic: TOPIC, partition: PartitionId::new(1) };
     let planned = Move { partition, from: NodeId::new(1), to: NodeId::new(4), bytes: 0 };
     let command = start_move(&Cluster::grown(2).state, &planned, &mut || 9).unwrap();

@@ -71,6 +71,9 @@ impl Command {
             Self::KeepNode(node) => Wire::KeepNode(node.get()),
             Self::ReplaceAutomatically(it) => Wire::ReplaceAutomatically(encode_replace(it)),
             Self::PauseBalance(paused) => Wire::PauseBalance(*paused),
+            Self::SetLabel(key, value) => {
+                Wire::SetLabel(proto::Setting { key: key.clone(), value: value.clone() })
+            }
             Self::CreateQueue(new) => Wire::CreateQueue(encode_change(new)),
             Self::AlterQueue(change) => Wire::AlterQueue(encode_change(change)),
             Self::DeleteQueue { name, id } => {
@@ -164,6 +167,7 @@ impl Command {
             Wire::KeepNode(node) => Ok(Self::KeepNode(NodeId::new(node))),
             Wire::ReplaceAutomatically(it) => decode_replace(&it).map(Self::ReplaceAutomatically),
             Wire::PauseBalance(paused) => Ok(Self::PauseBalance(paused)),
+            Wire::SetLabel(label) => Ok(Self::SetLabel(label.key, label.value)),
             Wire::CreateQueue(new) => decode_change(new).map(Self::CreateQueue),
             Wire::AlterQueue(change) => decode_change(change).map(Self::AlterQueue),
             Wire::DeleteQueue(delete) => {

@@ -36,7 +36,7 @@ impl Outcome {
             Self::LevelFinalized { level } => Wire::LevelFinalized(level.get()),
             Self::NodeRemoved { node } => Wire::NodeRemoved(node.get()),
             Self::QueueChanged { queue } => Wire::QueueChanged(queue.get()),
-            Self::BalanceSet => Wire::BalanceSet(true),
+            Self::ClusterChanged => Wire::BalanceSet(true),
             Self::TopologyChanged => Wire::TopologyChanged(true),
             Self::AccessChanged => Wire::AccessChanged(true),
             Self::Refused(refusal) => Wire::Refused(encode_refusal(*refusal)),
@@ -72,7 +72,7 @@ impl Outcome {
             }
             Wire::NodeRemoved(node) => Ok(Self::NodeRemoved { node: NodeId::new(node) }),
             Wire::QueueChanged(queue) => Ok(Self::QueueChanged { queue: QueueId::new(queue) }),
-            Wire::BalanceSet(_) => Ok(Self::BalanceSet),
+            Wire::BalanceSet(_) => Ok(Self::ClusterChanged),
             Wire::TopologyChanged(_) => Ok(Self::TopologyChanged),
             Wire::AccessChanged(_) => Ok(Self::AccessChanged),
             Wire::Refused(refusal) => decode_refusal(&refusal).map(Self::Refused),

@@ -12,8 +12,8 @@ use prost::Message;
 use super::command::decode_new_topic;
 use super::queue::{decode_queue, encode_queue};
 use super::{
-    BAD_ACCESS, BAD_TOPOLOGY, check_version, decode_cluster_id, decode_node, decode_topic_id,
-    encode_id, encode_node, encode_partition, encode_settings, version_for,
+    BAD_ACCESS, BAD_TOPOLOGY, check_version, decode_cluster_id, decode_node, decode_settings,
+    decode_topic_id, encode_id, encode_node, encode_partition, encode_settings, version_for,
 };
 use crate::error::DecodeError;
 use crate::limits::{
@@ -38,6 +38,7 @@ impl State {
             next_producer_id: self.next_producer,
             removed_replicas: self.removed.iter().map(ReplicaId::get).collect(),
             balance_paused: self.balance_paused,
+            labels: encode_settings(&self.labels),
             level: self.level.get(),
             queues: self.queues.iter().map(|queue| encode_queue(queue)).collect(),
             access: access.unwrap_or_default().into(),
@@ -57,6 +58,7 @@ impl State {
         let mut state = Self {
             applied: MetadataIndex::new(message.applied),
             balance_paused: message.balance_paused,
+            labels: decode_settings(message.labels),
             next_producer: message.next_producer_id,
             level: FeatureLevel::new(message.level),
             ..Self::default()

@@ -83,6 +83,12 @@ impl State {
         self.balance_paused
     }
 
+    /// Returns a label of the cluster.
+    #[must_use]
+    pub fn label(&self, key: &str) -> Option<&str> {
+        self.labels.get(key).map(String::as_str)
+    }
+
     /// Returns the number of nodes that are not being removed.
     #[must_use]
     pub fn staying_nodes(&self) -> usize {

@@ -29,6 +29,8 @@ pub struct Messages<T> {
     /// Length of the current message, once its prefix was received.
     due: Option<usize>,
     ended: bool,
+    /// Whether the latest message is compressed; `None` if that is not allowed.
+    is_compressed: Option<bool>,
     /// The memory of the received data, if it is counted.
     charge: Option<Charge>,
     /// The memory of a whole large message.
@@ -68,7 +70,19 @@ impl<T: Message + Default> Messages<T> {
     fn new(body: Body, side: Side, bytes_max: usize) -> Self {
         let chunks = Chunks::default();
         let (due, ended, charge, weight, _messages) = (None, false, None, 1, PhantomData);
-        Self { body, side, bytes_max, chunks, due, ended, charge, large: None, weight, _messages }
+        Self {
+            body,
+            side,
+            bytes_max,
+            chunks,
+            due,
+            ended,
+            charge,
+            large: None,
+            is_compressed: None,
+            weight,
+            _messages,
+        }
     }
 
     /// Charges the received data to an account: `weight` bytes of memory for each byte. The charge
@@ -77,6 +91,18 @@ impl<T: Message + Default> Messages<T> {
     #[must_use]
     pub fn charged_to(self, account: &Account, weight: usize) -> Self {
         Self { charge: Some(account.empty()), weight, ..self }
+    }
+
+    /// Passes compressed messages on as they are, for a `T` that keeps their bytes.
+    #[must_use]
+    pub fn allowing_compression(self) -> Self {
+        Self { is_compressed: Some(false), ..self }
+    }
+
+    /// Whether the message that was just returned is compressed.
+    #[must_use]
+    pub fn is_compressed(&self) -> bool {
+        self.is_compressed == Some(true)
     }
 
     /// Returns the next message, or `None` at the end. Cancel-safe.
@@ -171,7 +197,10 @@ impl<T: Message + Default> Messages<T> {
             Some(due) => due,
             None if self.chunks.remaining() < PREFIX_BYTES => return Ok(None),
             None => {
-                if self.chunks.get_u8() != 0 {
+                let flag = self.chunks.get_u8();
+                if let Some(is_compressed) = &mut self.is_compressed {
+                    *is_compressed = flag != 0;
+                } else if flag != 0 {
                     return Err(Status::unimplemented("compressed messages are not supported"));
                 }
                 let len = self.chunks.get_u32();

@@ -9,7 +9,7 @@ pub struct MetadataCommand {
     pub version: u32,
     #[prost(
         oneof = "metadata_command::Command",
-        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24"
     )]
     pub command: ::core::option::Option<metadata_command::Command>,
 }
@@ -66,6 +66,9 @@ pub mod metadata_command {
         /// A `Change` of `duramen-topology`.
         #[prost(bytes, tag = "23")]
         ChangeTopology(::prost::bytes::Bytes),
+        /// Sets a label of the cluster.
+        #[prost(message, tag = "24")]
+        SetLabel(super::Setting),
     }
 }
 /// A queue, or a change of one.
@@ -94,6 +97,9 @@ pub struct MetadataQueue {
     pub holder_node: u64,
     #[prost(fixed64, tag = "10")]
     pub holder_connection: u64,
+    /// From level 10, like the other owners.
+    #[prost(bytes = "bytes", tag = "11")]
+    pub push_owner: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueTopic {
@@ -501,6 +507,9 @@ pub struct MetadataSnapshot {
     /// A `Topology` of `duramen-topology`.
     #[prost(bytes = "bytes", tag = "15")]
     pub topology: ::prost::bytes::Bytes,
+    /// The labels of the cluster, sorted by key.
+    #[prost(message, repeated, tag = "16")]
+    pub labels: ::prost::alloc::vec::Vec<Setting>,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

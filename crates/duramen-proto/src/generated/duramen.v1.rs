@@ -707,6 +707,10 @@ pub struct DescribeNodeResponse {
     /// The first 1,000 dead-letter settings without a working owner. Needs `probe` and security.
     #[prost(message, repeated, tag = "14")]
     pub dead_letter_settings: ::prost::alloc::vec::Vec<DeadLetterReport>,
+    /// The first 1,000 settings of other systems that are stored but not enforced, each as a line of
+    /// text. Needs `probe`.
+    #[prost(string, repeated, tag = "15")]
+    pub unenforced_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeadLetterReport {
@@ -2031,6 +2035,11 @@ pub struct ReceiveRequest {
     /// needs feature level 9.
     #[prost(sint32, tag = "9")]
     pub worker_priority: i32,
+    /// In a queue with an order, the response may have several messages of one key. Process and settle
+    /// them in order. After a retry or a release, the later ones lose their leases and return. Has no
+    /// effect below feature level 10.
+    #[prost(bool, tag = "10")]
+    pub key_series: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReceiveResponse {
@@ -2328,7 +2337,7 @@ pub struct PeekedMessage {
     pub time: ::core::option::Option<i64>,
     #[prost(string, tag = "7")]
     pub worker: ::prost::alloc::string::String,
-    /// Why it is dead: rejected, failed, lease-expired, expired or too-large.
+    /// Why it is dead: rejected, failed, lease-expired, expired, too-large or overflow.
     #[prost(string, tag = "8")]
     pub cause: ::prost::alloc::string::String,
     /// The last error that a worker reported.
@@ -2524,7 +2533,8 @@ pub enum SettleResult {
     AlreadyEnded = 2,
     /// The message was returned, leased again or reset in the meantime. Nothing changed.
     LeaseLost = 3,
-    /// The partition cannot take more outputs or replies now. Nothing changed: try again later.
+    /// The partition cannot take more outputs or replies now, or they must wait for an earlier message
+    /// of the series. Nothing changed: try again later.
     OutboxFull = 4,
 }
 impl SettleResult {

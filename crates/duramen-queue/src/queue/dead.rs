@@ -82,6 +82,9 @@ impl Queue {
                 copy.record.set_header(headers::DEAD_SOURCE, source);
                 copy.record.set_header(headers::DEAD_CAUSE, cause.name());
                 copy.record.set_header(headers::DEAD_ERROR, self.error_text(round, offset)?);
+                if let Some(subscription) = &self.policy.subscription {
+                    headers::add_pubsub_source(&mut copy.record, subscription, message.failures);
+                }
                 round.partition.charge_copy(sponsor, copy.record.memory_bytes());
                 round.output_to_topic(topic, copy.record);
             }

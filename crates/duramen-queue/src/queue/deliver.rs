@@ -1,13 +1,14 @@
 //! Leases deliverable messages.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use duramen_env::planted::{Planted, is_planted};
-use duramen_types::Offset;
+use duramen_types::{Offset, Timestamp};
 
 use super::Queue;
-use crate::call::{Delivery, DeliveryId, Take, Taken};
+use crate::call::{Delivery, DeliveryId, Reply, Series, Take, Taken};
 use crate::error::ReadError;
 use crate::format::{DeadCause, End, LedgerChange, Message, State, StoredRecord};
 use crate::records::Found;
@@ -42,11 +43,13 @@ impl Queue {
     }
 
     /// Leases messages for one call. A suspect is delivered alone, and a worker holds only one.
+    /// `count` is the worker's share of the deliverable messages. Series can add to it.
     pub(super) fn take(
         &mut self,
         round: &mut Round<'_>,
         take: &Take,
-        count: usize,
+        series: Series,
+        mut count: usize,
         since: Duration,
     ) -> Result<Option<Taken>, ReadError> {
         let worker = (!take.worker.is_empty()).then(|| Arc::<str>::from(take.worker.as_str()));
@@ -54,9 +57,19 @@ impl Queue {
         let lease = self.policy.worker_timeout.map_or(lease, |timeout| lease.min(timeout));
         let (mut bytes, mut is_suspect) = (0, false);
         let mut deliveries = Vec::with_capacity(count.min(self.index.ready.len()));
-        while !is_suspect && deliveries.len() < count && round.has_budget(Phase::Deliver) {
+        // The next message of each series.
+        let mut followers = BTreeSet::new();
+        let most = take.messages_max.min(self.lease_room());
+        while !is_suspect && deliveries.len() < most && round.has_budget(Phase::Deliver) {
             let suspect = self.suspect_for(&take.worker).filter(|_| deliveries.is_empty());
-            let Some(offset) = suspect.or_else(|| self.index.ready.first()) else { break };
+            let head = self.index.ready.first().filter(|_| count > 0);
+            let follower = followers.first().copied().filter(|place| {
+                series == Series::ByKey
+                    || head.is_none_or(|head| *place < self.index.ready.place(head))
+            });
+            let follower =
+                follower.and_then(|place| followers.take(&place)).map(|(_, offset)| offset);
+            let Some(offset) = suspect.or(follower).or(head) else { break };
             let Some(mut message) = self.message(offset) else { break };
             let Some(StoredRecord { record, .. }) = self.deliverable(round, offset, message)?
             else {
@@ -76,11 +89,34 @@ impl Queue {
             let id = DeliveryId { resets, offset, number: message.deliveries };
             deliveries.push(Delivery { id, attempt: message.failures.saturating_add(1), record });
             is_suspect = suspect.is_some();
+            count -= usize::from(follower.is_none());
+            if series == Series::Off || message.key.is_none() {
+                self.series.remove(offset);
+            } else {
+                self.series.insert(offset, deliveries[0].id);
+                followers.extend(
+                    self.next_in_series(offset, &message).map(|it| self.index.ready.place(it)),
+                );
+            }
         }
         // A message that expired may have unblocked an earlier one of its key.
         deliveries.sort_unstable_by_key(|delivery| self.index.ready.place(delivery.id.offset));
         let waited = round.now.monotonic.saturating_sub(since);
         Ok((!deliveries.is_empty()).then_some(Taken { deliveries, lease, waited, is_suspect }))
+    }
+
+    /// Adds the time of each message's first delivery.
+    pub(super) fn with_first_times(&mut self, taken: Taken, now: Timestamp) -> Reply {
+        let times = taken
+            .deliveries
+            .iter()
+            .map(|delivery| {
+                let first = self.first_times.get(delivery.id.offset).copied().unwrap_or(now);
+                self.first_times.insert(delivery.id.offset, first);
+                first
+            })
+            .collect();
+        Reply::TakenWithTimes(taken, times)
     }
 
     /// Reads the record of a ready message. If it must not be delivered, the message ends or dies.
@@ -116,7 +152,8 @@ impl Queue {
         worker: Option<Arc<str>>,
     ) {
         let now = round.now.monotonic;
-        let since = self.index.leases.get(offset).map_or(now, |lease| lease.since);
+        let (since, is_done) =
+            self.index.leases.get(offset).map_or((now, false), |it| (it.since, it.is_done));
         let left = self.policy.worker_timeout.map(|timeout| (since + timeout).saturating_sub(now));
         let length = left.map_or(length, |left| length.min(left));
         let lease_ms = u32::try_from(length.as_millis()).unwrap_or(u32::MAX);
@@ -127,6 +164,7 @@ impl Queue {
         if let Some(lease) = self.index.leases.get_mut(offset) {
             lease.worker = worker;
             lease.since = since;
+            lease.is_done = is_done;
         }
     }
 }

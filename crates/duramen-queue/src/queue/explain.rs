@@ -5,6 +5,7 @@ use duramen_types::Offset;
 use super::Queue;
 use crate::error::ReadError;
 use crate::format::{DeadCause, End, Message};
+use crate::policy::UNLIMITED_FAILURES;
 use crate::report::{Explanation, Peeked, Reason, Status, time_text};
 use crate::round::Round;
 
@@ -73,7 +74,10 @@ impl Queue {
             self.peeked(round, offset, message)?;
         let when = time.map(time_text).unwrap_or_default();
         let attempt = message.failures.saturating_add(1);
-        let attempt = format!("attempt {attempt} of {}", self.policy.failures_max);
+        let attempt = match self.policy.failures_max {
+            UNLIMITED_FAILURES => format!("attempt {attempt}"),
+            most => format!("attempt {attempt} of {most}"),
+        };
         let error = if error.is_empty() { error } else { format!("; last error: {error}") };
         let worker = if worker.is_empty() { "a worker".into() } else { format!("worker {worker}") };
         let blocked_by = self.index.blocker(offset, &message).map(|head| head.offset);

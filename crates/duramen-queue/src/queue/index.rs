@@ -45,6 +45,8 @@ pub(super) struct Lease {
     pub(super) end: Duration,
     /// `None` if the worker has no name, or an earlier leader granted the lease.
     pub(super) worker: Option<Arc<str>>,
+    /// Whether the worker has finished the message before an earlier one of its series.
+    pub(super) is_done: bool,
 }
 
 impl Index {
@@ -69,7 +71,7 @@ impl Index {
             State::Ready => Role::Ready,
             State::Leased { lease_ms } => {
                 let end = now + Duration::from_millis(lease_ms.into());
-                self.leases.insert(offset, Lease { since: now, end, worker: None });
+                self.leases.insert(offset, Lease { since: now, end, worker: None, is_done: false });
                 self.lease_check = Some(self.lease_check.map_or(end, |check| check.min(end)));
                 Role::Busy
             }

@@ -1,4 +1,4 @@
-//! The order of the open messages of each key. Only the first message of a key is deliverable.
+//! The order of the open messages of each key. A delivery starts with the first one.
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
@@ -52,6 +52,18 @@ pub(super) struct Keys {
 impl Keys {
     pub(super) fn head(&self, key: NonZeroU64) -> Option<Head> {
         self.lines.get(&key)?.head()
+    }
+
+    /// Returns the first message that is not leased.
+    pub(super) fn first_unleased(&self, key: NonZeroU64) -> Option<Head> {
+        let mut rest = self.lines.get(&key)?.messages.range((Rank::Started, Offset::ZERO)..);
+        rest.next().map(|(&(_, offset), &role)| Head { offset, role })
+    }
+
+    /// Returns the first message of a rank from an offset on.
+    pub(super) fn first_of(&self, key: NonZeroU64, rank: Rank, from: Offset) -> Option<Offset> {
+        let (&(found, offset), _) = self.lines.get(&key)?.messages.range((rank, from)..).next()?;
+        (found == rank).then_some(offset)
     }
 
     /// Inserts a message, or removes it if `role` is `None`. Returns the old and the new head.

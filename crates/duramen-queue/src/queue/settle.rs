@@ -7,9 +7,11 @@ use duramen_record::PlainRecord;
 use duramen_types::{Offset, TopicPartition};
 
 use super::Queue;
-use crate::call::{Outcome, Output, Settled, Settlement, Ticket, WorkerReply};
+use super::keys::Rank;
+use crate::call::{DeliveryId, Outcome, Output, Settled, Settlement, Ticket, WorkerReply};
 use crate::error::ReadError;
 use crate::format::{Attachment, DeadCause, End, Message, State, WorkerId};
+use crate::policy::UNLIMITED_FAILURES;
 use crate::records::Found;
 use crate::round::{Phase, Round};
 use crate::{headers, limits};
@@ -35,10 +37,53 @@ impl Queue {
         }
         if let Some(worker) =
             self.index.leases.get(offset).and_then(|lease| lease.worker.as_deref())
-            && !matches!(outcome, Outcome::Extend(_))
+            && !matches!(outcome, Outcome::Extend(_) | Outcome::Resume(_))
         {
             self.roster.settled(WorkerId::of(worker));
         }
+        let is_leased = matches!(message.state, State::Leased { .. });
+        let settled = match outcome {
+            Outcome::DoneInTurn
+                if self.follows(offset, &message, Rank::Leased)
+                    || self.follows(offset, &message, Rank::Started) =>
+            {
+                let Some(lease) = self.index.leases.get_mut(offset) else {
+                    return Ok(Settled::LeaseLost);
+                };
+                lease.is_done = true;
+                Settled::Early
+            }
+            // As in SQS, a worker can still remove a message that it has leased, but its outputs keep the order.
+            Outcome::Done { .. }
+                if (!is_leased || outcome != Outcome::DONE)
+                    && self.is_overtaking(offset, &message) =>
+            {
+                if is_leased {
+                    self.revoke(round, offset, message);
+                    self.break_series(round, offset);
+                }
+                Settled::LeaseLost
+            }
+            Outcome::DoneInTurn => self.apply(round, ticket, id, message, Outcome::DONE)?,
+            Outcome::Resume(length) if is_leased => {
+                self.apply(round, ticket, id, message, Outcome::Extend(Some(length)))?
+            }
+            outcome => self.apply(round, ticket, id, message, outcome)?,
+        };
+        self.continue_series(round, &message);
+        Ok(settled)
+    }
+
+    /// Applies the outcome of a message's latest delivery.
+    fn apply(
+        &mut self,
+        round: &mut Round<'_>,
+        ticket: Ticket,
+        id: DeliveryId,
+        message: Message,
+        outcome: Outcome<TopicPartition>,
+    ) -> Result<Settled, ReadError> {
+        let offset = id.offset;
         let answered = Message { is_unanswered: false, ..message };
         match (outcome, message.state) {
             // After the lease has expired, this still saves a repeated delivery.
@@ -47,9 +92,10 @@ impl Queue {
             {
                 // A reply needs the record of its request, which may take long to read.
                 let is_over_budget = reply.is_some() && !round.has_budget(Phase::Deliver);
-                if is_over_budget
-                    || (!round.has_outbox_room() && (!outputs.is_empty() || reply.is_some()))
-                {
+                // The outputs of a series keep its order.
+                let must_wait =
+                    || !round.has_outbox_room() || self.follows(offset, &message, Rank::Leased);
+                if is_over_budget || ((!outputs.is_empty() || reply.is_some()) && must_wait()) {
                     return Ok(Settled::OutboxFull);
                 }
                 if let Some(reply) = reply
@@ -67,6 +113,7 @@ impl Queue {
             (Outcome::Retry { delay, error }, State::Leased { .. }) => {
                 self.fail(round, offset, answered, delay);
                 self.note_error(round, offset, error);
+                self.break_series(round, offset);
             }
             (Outcome::Reject { error }, State::Leased { .. }) => {
                 let failures = message.failures.saturating_add(1);
@@ -77,14 +124,23 @@ impl Queue {
                     DeadCause::Rejected,
                 );
                 self.note_error(round, offset, error);
+                self.break_series(round, offset);
             }
             (Outcome::Release, State::Leased { .. }) => {
                 self.set(round, offset, Message { state: State::Ready, ..message });
+                self.break_series(round, offset);
             }
             (Outcome::Extend(length), State::Leased { lease_ms }) => {
                 let length = length.unwrap_or(Duration::from_millis(lease_ms.into()));
                 let worker = self.index.leases.get(offset).and_then(|lease| lease.worker.clone());
                 self.lease(round, offset, message, length, worker);
+            }
+            (Outcome::Resume(length), State::Ready | State::Waiting { .. })
+                if self.can_resume(offset, &message) =>
+            {
+                // It is still the same attempt.
+                let failures = message.failures.saturating_sub(1);
+                self.lease(round, offset, Message { failures, ..answered }, length, None);
             }
             _ if message.is_unanswered => return Ok(Settled::LeaseLost),
             // The worker repeats a call whose reply was lost.
@@ -102,12 +158,24 @@ impl Queue {
             return;
         }
         let expired = self.index.leases.iter().filter(|(_, lease)| lease.end <= now);
-        for offset in expired.map(|(offset, _)| offset).collect::<Vec<_>>() {
-            let Some(message) = self.message(offset) else { continue };
+        let expired = expired.filter_map(|(offset, _)| Some((offset, self.message(offset)?)));
+        // Only the first message of a series has failed. The worker may not have reached the others.
+        let mut expired: Vec<_> = expired
+            .map(|(offset, it)| (!self.follows(offset, &it, Rank::Leased), offset, it))
+            .collect();
+        // Later messages go first, so that none is taken for the first of its series in the next round.
+        expired.sort_by_key(|(is_first, ..)| *is_first);
+        for (is_first, offset, message) in expired {
             if !round.has_budget(Phase::Prepare) {
                 return;
             }
-            self.fail(round, offset, Message { is_unanswered: true, ..message }, None);
+            let message = Message { is_unanswered: true, ..message };
+            if is_first {
+                self.fail(round, offset, message, None);
+                self.continue_series(round, &message);
+            } else {
+                self.set(round, offset, Message { state: State::Ready, ..message });
+            }
         }
         let next = self.index.leases.values().map(|lease| lease.end).min();
         self.index.lease_check = next.map(|end| end.max(now + limits::LEASE_CHECK_INTERVAL));
@@ -121,7 +189,7 @@ impl Queue {
         mut message: Message,
         delay: Option<Duration>,
     ) {
-        message.failures = message.failures.saturating_add(1);
+        message.failures = message.failures.saturating_add(1).min(UNLIMITED_FAILURES - 1);
         if message.failures >= self.policy.failures_max {
             let cause =
                 if message.is_unanswered { DeadCause::LeaseExpired } else { DeadCause::Failed };
@@ -130,9 +198,29 @@ impl Queue {
         let chosen_ms = delay.map(|delay| i64::try_from(delay.as_millis()).unwrap_or(i64::MAX));
         let delay_ms =
             chosen_ms.unwrap_or_else(|| self.policy.retry_delay_ms(offset, message.failures));
+        let delay_ms =
+            if delay_ms == 0 { self.yielding_delay_ms(round, &message) } else { delay_ms };
         let due = round.now.time.saturating_add_millis(delay_ms);
         message.state = if delay_ms == 0 { State::Ready } else { State::Waiting { due } };
         self.set(round, offset, message);
+    }
+
+    /// The oldest message is delivered first. One that fails forever and returns at once would therefore keep
+    /// all others from their workers, so it steps back while they wait.
+    fn yielding_delay_ms(&self, round: &Round<'_>, failed: &Message) -> i64 {
+        let is_untried = |(offset, _)| {
+            self.message(offset).is_some_and(|it| it.failures < limits::YIELDING_FAILURES)
+        };
+        let yields = self.policy.failures_max == UNLIMITED_FAILURES
+            && failed.failures >= limits::YIELDING_FAILURES
+            && (self.has_backlog(round)
+                || self.index.ready.len() > limits::YIELDING_SEARCH
+                || self.index.ready.iter().any(is_untried));
+        if yields {
+            limits::YIELDING_BASE_MS << failed.failures.min(limits::YIELDING_DOUBLINGS)
+        } else {
+            0
+        }
     }
 
     fn note_error(&self, round: &mut Round<'_>, offset: Offset, mut error: String) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Queue;
-use crate::call::{Demand, Reply, Taken, Ticket};
+use crate::call::{Demand, Extras, Reply, Taken, Ticket};
 use crate::error::ReadError;
 use crate::format::{LedgerChange, WorkerId};
 use crate::limits;
@@ -21,6 +21,7 @@ pub(super) struct Waiter {
     pub(super) ticket: Ticket,
     /// `None` if an unknown worker watches for messages.
     pub(super) demand: Option<(WorkerId, Demand)>,
+    extras: Extras,
     since: Duration,
     deadline: Duration,
 }
@@ -39,6 +40,7 @@ impl Queue {
         ticket: Ticket,
         wait: Duration,
         demand: Option<Demand>,
+        extras: Extras,
     ) {
         let demand = demand.map(|mut demand| {
             let take = &mut demand.take;
@@ -53,6 +55,7 @@ impl Queue {
             ticket,
             demand,
             since,
+            extras,
             deadline: since.saturating_add(wait),
         });
     }
@@ -150,12 +153,19 @@ impl Queue {
         if *is_watch {
             return Ok(Some(Reply::Available(true)));
         }
-        Ok(self.take(round, take, count, waiter.since)?.map(Reply::Taken))
+        let taken = self.take(round, take, waiter.extras.series, count, waiter.since)?;
+        Ok(taken.map(|it| {
+            if waiter.extras.wants_first_times {
+                self.with_first_times(it, round.now.time)
+            } else {
+                Reply::Taken(it)
+            }
+        }))
     }
 
     fn finish(&mut self, round: &mut Round<'_>, waiter: &Waiter, reply: Reply) {
         if let Some((id, _)) = waiter.demand {
-            let count = if let Reply::Taken(taken) = &reply { taken.deliveries.len() } else { 0 };
+            let count = reply.taken().map_or(0, |it| it.deliveries.len());
             self.roster.answered(id, count, round.now.monotonic);
         }
         round.reply(waiter.ticket, reply);

@@ -13,6 +13,7 @@ use crate::format::{
     Attachment, AttachmentKind, Change, Encoder, LedgerChange, Message, Origin, Place, RouteChange,
     Run, State, StoredRecord,
 };
+use crate::{Extras, Series};
 
 pub(super) fn encode(changes: impl IntoIterator<Item = Change>) -> Vec<u8> {
     let mut encoder = Encoder::default();
@@ -118,10 +119,21 @@ fn calls_and_replies_have_fixed_tags() {
     let carry = Carry { start_offset: at(1), start_entry: LedgerEntry::new(2), from: at(3) };
     let selection = Selection { offsets: at(1)..at(2), ..all_dead() };
     let job = Job { selection: selection.clone(), total: 3, ..job(4, JobAction::Drop) };
+    let plain = Demand {
+        take: Take { bytes_max: 3, ..request("", 2, 0) },
+        standing: Standing::default(),
+        is_watch: false,
+    };
     check(&[
         (Call::Leave("w".into()), "0d 0177"),
         (Call::Purge(Some(at(3))), "0e 0103"),
         (Call::Room, "0f"),
+        (
+            Call::DemandWith(plain, Extras { series: Series::ByKey, wants_first_times: true }),
+            "12 00 02 03 0000 00 00 0000 00 0201",
+        ),
+        (Call::Survey, "13"),
+        (Call::Skip(Start::Latest), "14 01"),
         (Call::Claim { claimant: 2, wait: ms(4_000) }, "10 02 0400"),
         (Call::Discard { claimant: 2, offsets: vec![at(3)] }, "11 02 0103"),
         (demand("w", -1, 2, false), "0c 0177 02 ffffffffffffffffff01 0000 00 01 0100 00"),
@@ -154,8 +166,21 @@ fn calls_and_replies_have_fixed_tags() {
         (Reply::Reset { offset: at(1), removed: 2 }, "07 0102"),
         (Reply::Counted(Counted { selected: 1, need_force: 2, next: None }), "08 010200"),
         (Reply::Carried(None), "09 00"),
+        (Reply::Settled(vec![Settled::Early]), "02 01 04"),
+        (
+            Reply::TakenWithTimes(Taken::default(), vec![Timestamp::EPOCH]),
+            "0d 00 0000 0000 00 0100",
+        ),
     ]);
-    check_tags(&[Outcome::DONE, retry(""), reject(""), Outcome::Release, Outcome::Extend(None)]);
+    check_tags(&[
+        Outcome::DONE,
+        retry(""),
+        reject(""),
+        Outcome::Release,
+        Outcome::Extend(None),
+        Outcome::Resume(ms(0)),
+        Outcome::DoneInTurn,
+    ]);
     check_tags(&[Start::Earliest, Start::Latest, Start::Time(START), Start::Offset(at(0))]);
     check_tags(&[Status::Ready, Status::Leased, Status::Waiting, Status::Dead, Status::Parked]);
 }

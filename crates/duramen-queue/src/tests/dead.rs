@@ -177,3 +177,17 @@ fn comparisons_of_a_filter_count_as_the_work_of_a_round() {
     let most = (2 * crate::limits::PHASE_WORK).div_ceil(per_record) as u64;
     assert!(counted.next.is_some_and(|next| next.get() <= most), "{counted:?}");
 }
+
+#[test]
+fn message_with_unlimited_deliveries_never_dies() {
+    let mut queue = Harness::new("retry=none; max.deliveries=unlimited", &["a"]);
+    for _ in 0..=u16::MAX {
+        assert_eq!(queue.work(1, retry("")), [0]);
+    }
+}
+
+#[test]
+fn message_that_fails_forever_lets_others_pass() {
+    let mut queue = Harness::new("retry=none; max.deliveries=unlimited", &["poison", "a"]);
+    assert_eq!([(); 4].map(|()| queue.work(1, retry(""))[0]), [0, 0, 0, 1]);
+}

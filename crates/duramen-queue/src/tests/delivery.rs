@@ -259,3 +259,15 @@ fn queue_whose_deletion_a_recovery_has_lost_begins_again() {
         assert_eq!(queue.ended(End::Done), delivered.len() as u64);
     }
 }
+
+#[test]
+fn skipping_replays_nothing() {
+    for (to, rest) in [(0, &[0, 2, 3][..]), (1, &[2, 3]), (3, &[3])] {
+        let mut queue = Harness::new("", &["a"; 4]);
+        queue.take(2);
+        queue.settle(&[0], Outcome::Release);
+        queue.settle(&[1], Outcome::DONE);
+        queue.call(Call::Skip(Start::Offset(at(to)))).unwrap();
+        assert_eq!(queue.take(9), rest);
+    }
+}

@@ -130,3 +130,21 @@ fn peek_and_summary_show_every_status_and_write_nothing() {
     assert_eq!((it.first_offset, it.oldest, it.workers), (at(1), Some(START), vec!["ann".into()]));
     assert_eq!(queue.log.end(), end);
 }
+
+#[test]
+fn survey_counts_delays_and_duplicates() {
+    let mut queue =
+        Harness::new("dedup.window=5min", &["message-id=a", "message-id=a", "delay=9000"]);
+    let summary = reply!(Summary, queue.call(Call::Survey));
+    assert_eq!((summary.backlog, summary.ready, summary.waiting), (0, 1, 1));
+}
+
+#[test]
+fn survey_opens_few_messages_unless_they_expire() {
+    for (settings, backlog) in [("", 500), ("ttl=1h", 0)] {
+        assert_eq!(
+            reply!(Summary, Harness::new(settings, &["a"; 1_500]).call(Call::Survey)).backlog,
+            backlog
+        );
+    }
+}

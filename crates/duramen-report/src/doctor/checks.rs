@@ -210,6 +210,13 @@ pub(super) const DEAD_LETTER_OWNER: Check = Check {
              should apply: duramen queue alter QUEUE --set KEY=VALUE",
 };
 
+pub(super) const NOT_ENFORCED: Check = Check {
+    severity: Severity::Note,
+    name: "not-enforced",
+    problem: "settings of other systems are stored, but not enforced",
+    advice: "limit access with `duramen acl`, encrypt the disks, and delete unused queues yourself",
+};
+
 pub(super) const NOT_CHECKED: Check = Check {
     severity: Severity::Note,
     name: "not-checked",

@@ -18,7 +18,7 @@ const PART_BYTES: usize = 160;
 
 #[derive(Debug)]
 pub(crate) struct AvroDecoder {
-    types: Types,
+    pub(crate) types: Types,
     /// The fields of each type, in the order of the encoding.
     fields: Vec<Vec<(String, TypeIndex)>>,
 }
@@ -28,6 +28,8 @@ struct Decoding<'a> {
     input: &'a [u8],
     output: Vec<u8>,
     output_max: usize,
+    /// Whether the output is not needed. It then only counts the work, with a byte for each value.
+    is_check: bool,
 }
 
 impl AvroDecoder {
@@ -59,10 +61,19 @@ impl AvroDecoder {
     pub(crate) fn decode(&self, input: &[u8]) -> Option<String> {
         let output_max = input.len().saturating_mul(OUTPUT_PER_BYTE).saturating_add(OUTPUT_BYTES);
         let output_max = output_max.min(DECODED_BYTES_MAX);
-        let mut decoding = Decoding { decoder: self, input, output: Vec::new(), output_max };
+        let mut decoding =
+            Decoding { decoder: self, input, output: Vec::new(), output_max, is_check: false };
         decoding.value(self.types.root, 0)?;
         let is_whole = decoding.input.is_empty() && decoding.output.len() <= output_max;
         String::from_utf8(decoding.output).ok().filter(|_| is_whole)
+    }
+
+    /// Whether the input is one value of the schema.
+    pub(crate) fn fits(&self, input: &[u8]) -> bool {
+        let output_max = input.len().saturating_mul(8).saturating_add(OUTPUT_BYTES);
+        let mut decoding =
+            Decoding { decoder: self, input, output: Vec::new(), output_max, is_check: true };
+        decoding.value(self.types.root, 0).is_some() && decoding.input.is_empty()
     }
 }
 
@@ -138,6 +149,10 @@ impl<'a> Decoding<'a> {
                 [byte @ (0 | 1)] => self.write(&(*byte == 1)),
                 _ => None,
             },
+            "int" if self.is_check => {
+                let number = i32::try_from(self.long()?).ok()?;
+                self.write(&number)
+            }
             "int" | "long" => {
                 let number = self.long()?;
                 self.write(&number)
@@ -168,6 +183,10 @@ impl<'a> Decoding<'a> {
     }
 
     fn write(&mut self, value: &impl Serialize) -> Option<()> {
+        if self.is_check {
+            self.output.push(0);
+            return Some(());
+        }
         serde_json::to_writer(&mut self.output, value).ok()
     }
 

@@ -24,7 +24,9 @@ impl Registry {
         match (self.mode(change.subject()), change) {
             (_, Change::SetMode { .. }) => Ok(()),
             (Mode::ReadOnly, _) => refuse("the mode is READONLY"),
-            (Mode::Import, Change::Register(..)) => refuse("in mode IMPORT, a schema needs an id"),
+            (Mode::Import, Change::Register(..) | Change::Revise { .. }) => {
+                refuse("in mode IMPORT, a schema needs an id")
+            }
             (Mode::ReadWrite, Change::Import(..)) => refuse("only mode IMPORT accepts an id"),
             _ => Ok(()),
         }

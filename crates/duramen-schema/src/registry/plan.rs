@@ -37,6 +37,16 @@ pub enum Change {
     },
     /// Adds a schema with its id, as the given version or else as the next one.
     Import(String, Schema, SchemaId, Option<Version>),
+    /// Adds a version even if the subject has the schema, as Pub/Sub does. The level is `FULL` unless the
+    /// subject has its own. Needs feature level 10.
+    Revise {
+        /// The subject.
+        subject: String,
+        /// The schema.
+        schema: Schema,
+        /// Whether the subject must be new. Otherwise it must exist.
+        is_first: bool,
+    },
 }
 
 /// How versions are deleted.
@@ -59,6 +69,8 @@ pub enum Outcome {
     LevelSet(Level),
     /// The mode that applied before.
     ModeSet(Mode),
+    /// The new version, and the id of its schema.
+    Revised(Version, SchemaId),
 }
 
 /// A decided change.
@@ -75,9 +87,10 @@ impl Change {
     #[must_use]
     pub fn subject(&self) -> Option<&str> {
         match self {
-            Self::Register(subject, _) | Self::Delete(subject, ..) | Self::Import(subject, ..) => {
-                Some(subject)
-            }
+            Self::Register(subject, _)
+            | Self::Delete(subject, ..)
+            | Self::Import(subject, ..)
+            | Self::Revise { subject, .. } => Some(subject),
             Self::SetLevel(subject, _) | Self::SetMode { subject, .. } => subject.as_deref(),
         }
     }
@@ -93,7 +106,10 @@ impl Change {
         {
             return Err(RegistryError::InvalidSubject);
         }
-        if let Self::Register(_, schema) | Self::Import(_, schema, ..) = self {
+        if let Self::Register(_, schema)
+        | Self::Import(_, schema, ..)
+        | Self::Revise { schema, .. } = self
+        {
             schema.check_size()
         } else {
             Ok(())
@@ -115,6 +131,9 @@ impl Registry {
         let allowed = self.check_mode(&change);
         let (mut entries, outcome) = match change {
             Change::Register(subject, schema) => self.register(subject, schema, &mut counters)?,
+            Change::Revise { subject, schema, is_first } => {
+                self.revise(subject, schema, is_first, &mut counters)?
+            }
             Change::Delete(subject, version, how) => self.delete(&subject, version, how)?,
             Change::SetLevel(subject, level) => self.set_level(subject, level)?,
             Change::SetMode { subject, mode, is_forced } => {
@@ -174,15 +193,60 @@ impl Registry {
         if !problems.is_empty() {
             return Err(RegistryError::Incompatible(problems));
         }
-        let id = match self.lowest_id(&fingerprint) {
-            Some(id) => id,
-            None => SchemaId(next(counters.last_id.0)?),
-        };
-        counters.last_id = counters.last_id.max(id);
+        let id = self.choose_id(&fingerprint, counters)?;
         Ok((
             self.add_version(subject, None, id, StoredSchema { fingerprint, schema })?,
             Outcome::Registered(id),
         ))
+    }
+
+    fn revise(
+        &self,
+        subject: String,
+        mut schema: Schema,
+        is_first: bool,
+        counters: &mut Counters,
+    ) -> Result<(Vec<Entry>, Outcome), RegistryError> {
+        let (budget, earlier) = (&mut Budget::new(), self.compared_versions(&subject));
+        if earlier.is_empty() != is_first {
+            return Err(if is_first {
+                RegistryError::SubjectExists
+            } else {
+                RegistryError::UnknownSubject
+            });
+        }
+        self.pin_references(&mut schema, Shown::Live)?;
+        let fingerprint = schema.fingerprint(budget)?;
+        let problems = self.compare(
+            &schema,
+            &earlier,
+            self.own_level(&subject).unwrap_or(Level::Full),
+            budget,
+        )?;
+        if !problems.is_empty() {
+            return Err(RegistryError::Incompatible(problems));
+        }
+        let id = self.choose_id(&fingerprint, counters)?;
+        let version = Version(next(
+            self.versions(&subject, Shown::All).next_back().map_or(0, |it| it.version.0),
+        )?);
+        Ok((
+            self.add_version(subject, Some(version), id, StoredSchema { fingerprint, schema })?,
+            Outcome::Revised(version, id),
+        ))
+    }
+
+    fn choose_id(
+        &self,
+        fingerprint: &str,
+        counters: &mut Counters,
+    ) -> Result<SchemaId, RegistryError> {
+        let id = match self.lowest_id(fingerprint) {
+            Some(id) => id,
+            None => SchemaId(next(counters.last_id.0)?),
+        };
+        counters.last_id = counters.last_id.max(id);
+        Ok(id)
     }
 
     /// Returns the entries for a new version, by default the next one, if there is room for it.

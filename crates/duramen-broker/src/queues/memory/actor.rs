@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use duramen_env::Env;
 use duramen_metadata::Queue;
-use duramen_queue::{MemoryQueue, Now, Policy, Reply, Ticket};
+use duramen_queue::{MemoryQueue, Now, Policy, Ticket};
 use duramen_record::PlainRecord;
 use duramen_types::{Term, Timestamp};
 use tokio::sync::{mpsc, oneshot};
@@ -135,11 +135,12 @@ impl Actor {
         self.charge(self.queue.bytes());
         for (ticket, reply) in decisions.replies {
             let Some(responder) = self.pending.remove(&ticket) else { continue };
-            if let Err(Ok(Answer::Queue(Reply::Taken(taken)))) =
+            if let Err(Ok(Answer::Queue(unsent))) =
                 responder.send(reply.map(Answer::Queue).map_err(Into::into))
+                && let Some(taken) = unsent.taken()
             {
                 // The worker has left. No call has the ticket 0.
-                self.queue.submit(0, release(&taken));
+                self.queue.submit(0, release(taken));
             }
         }
     }

@@ -185,7 +185,7 @@ fn dead_letter_setting_belongs_to_its_last_author() {
         });
         assert_eq!(command.needs() == FeatureLevel::SEVEN, !name.is_empty());
         assert_eq!(apply(&mut log, command), CHANGED);
-        let Owners { dead_topic, dead_exchange } =
+        let Owners { dead_topic, dead_exchange, .. } =
             log.state.queues().get("billing").unwrap().owners.clone();
         let names = [dead_topic, dead_exchange].map(|it| it.map(|it| it.identity.name));
         assert_eq!(names.map(Option::unwrap_or_default), expected, "{key}");

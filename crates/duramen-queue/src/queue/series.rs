@@ -1,0 +1,87 @@
+//! A series is several messages of one key that a worker has leased together. The key stays busy until
+//! all these leases have ended, so the leased messages of a key always belong to one series.
+
+use duramen_types::Offset;
+
+use super::Queue;
+use super::keys::{Rank, Role};
+use crate::format::{End, Message, State};
+use crate::round::Round;
+
+impl Queue {
+    /// Returns the next message of a series. It must follow `last` by offset and by priority, so that a
+    /// redelivery keeps the order.
+    pub(super) fn next_in_series(&self, last: Offset, message: &Message) -> Option<Offset> {
+        let next = self
+            .index
+            .keys
+            .first_unleased(message.key?)
+            .filter(|it| it.role == Role::Ready)?
+            .offset;
+        (next > last && self.index.ready.place(next) > self.index.ready.place(last)).then_some(next)
+    }
+
+    fn first_of_key(&self, message: &Message, rank: Rank) -> Option<Offset> {
+        self.index.keys.first_of(message.key?, rank, Offset::ZERO)
+    }
+
+    /// Whether a message follows one of its key that has this rank.
+    pub(super) fn follows(&self, offset: Offset, message: &Message, rank: Rank) -> bool {
+        self.first_of_key(message, rank).is_some_and(|first| first < offset)
+    }
+
+    /// Whether an earlier message of a series has returned to the queue, or is with another worker.
+    pub(super) fn is_overtaking(&self, offset: Offset, message: &Message) -> bool {
+        let ranks: &[Rank] = match message.state {
+            State::Leased { .. } => &[Rank::Started],
+            State::Dead { .. } => &[],
+            _ => &[Rank::Leased, Rank::Started],
+        };
+        let mut earlier = ranks
+            .iter()
+            .filter_map(|rank| self.first_of_key(message, *rank))
+            .filter(|first| *first < offset);
+        // A redriven dead letter was skipped, so the later messages do not wait for it.
+        earlier.any(|first| self.message(first).is_some_and(|it| it.redrives == 0))
+    }
+
+    /// Ends a lease without counting a failure.
+    pub(super) fn revoke(&mut self, round: &mut Round<'_>, offset: Offset, message: Message) {
+        self.set(round, offset, Message { state: State::Ready, is_unanswered: false, ..message });
+    }
+
+    /// Takes back the later messages of a series, if they must wait for a message that has failed.
+    pub(super) fn break_series(&mut self, round: &mut Round<'_>, failed: Offset) {
+        let waiting = self.message(failed).filter(|it| self.policy.is_ordered(it));
+        let Some(key) = waiting.and_then(|it| it.key) else { return };
+        while let Some(offset) = self.index.keys.first_of(key, Rank::Leased, failed)
+            && let Some(message) = self.message(offset)
+        {
+            self.revoke(round, offset, message);
+        }
+    }
+
+    /// Ends the messages that were finished early, after one of their key was settled or has expired.
+    pub(super) fn continue_series(&mut self, round: &mut Round<'_>, settled: &Message) {
+        while let Some(offset) = self.first_of_key(settled, Rank::Leased)
+            && self.index.leases.get(offset).is_some_and(|lease| lease.is_done)
+        {
+            if self.follows(offset, settled, Rank::Started)
+                && let Some(message) = self.message(offset)
+            {
+                self.revoke(round, offset, message);
+            } else {
+                self.end(round, offset, End::Done);
+            }
+        }
+    }
+
+    /// Whether the worker whose lease has expired can have the message back.
+    pub(super) fn can_resume(&self, offset: Offset, message: &Message) -> bool {
+        let own = self.series.get(offset);
+        let is_own = |leased| own.is_some() && self.series.get(leased) == own;
+        message.is_unanswered
+            && self.lease_room() > 0
+            && self.first_of_key(message, Rank::Leased).is_none_or(is_own)
+    }
+}
