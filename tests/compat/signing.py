@@ -11,13 +11,13 @@ from confluent_kafka import Producer
 from secured import PATIENCE, PROGRAM, wait_for
 
 
-def run(cluster, line):
+def run(cluster, line, check=True):
     """Runs a command, as the administrator if the cluster is secured. Returns its output."""
     line += f" --servers {cluster.grpc}"
     if "ca" in cluster.ready:
         line += f" --tls-ca {cluster.ready['ca']} --token-file {cluster.ready['token_file']}"
     done = subprocess.run([PROGRAM, *line.split()], capture_output=True, text=True, timeout=PATIENCE)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == 0 or not check, done.stderr
     return done.stdout
 
 

@@ -197,12 +197,17 @@ def test_fifo_queue_orders_groups_and_skips_duplicates(sqs):
     sent = [queue.send(body, MessageGroupId=body[0]) for body in ["a1", "a2", "a1", "b1"]]
     queue.send("a1", MessageGroupId="a", MessageDeduplicationId="again")
     assert sent[0]["MessageId"] == sent[2]["MessageId"] and sent[0]["SequenceNumber"] < sent[1]["SequenceNumber"]
-    for expected in [["a1", "b1"], ["a2"], ["a1"]]:
-        messages = queue.take(len(expected))
-        assert (bodies(messages), queue.poll()) == (expected, [])
-        for message in messages:
-            queue.delete(message)
-    assert (messages[0]["Attributes"]["MessageDeduplicationId"], queue.counts()) == ("again", [0, 0, 0])
+    assert queue.counts() == [4, 0, 0]
+    held = queue.poll(MaxNumberOfMessages=2) + queue.poll()
+    assert (bodies(held), queue.poll()) == (["a1", "a2", "b1"], [])
+    queue.hide(held[0], 0)
+    assert queue.poll() == []
+    queue.hide(held[1], 0)
+    messages = queue.poll()
+    assert bodies(messages) == ["a1", "a2", "a1"]
+    for message in [*messages, held[2]]:
+        queue.delete(message)
+    assert (messages[2]["Attributes"]["MessageDeduplicationId"], queue.counts()) == ("again", [0, 0, 0])
     with fails("MissingParameter"):
         queue.send("no group")
 
@@ -247,7 +252,7 @@ def test_canceled_or_failed_move_loses_no_message(sqs, cluster):
 
 def test_queues_have_attributes_tags_and_pages(sqs):
     queue = Queue(sqs, DelaySeconds="5")
-    assert sqs.create_queue(QueueName=queue.name, Attributes={"VisibilityTimeout": "30"})["QueueUrl"] == queue.url
+    assert sqs.create_queue(QueueName=queue.name, Attributes={"VisibilityTimeout": "30", "KmsDataKeyReusePeriodSeconds": "300"})["QueueUrl"] == queue.url
     with pytest.raises(sqs.exceptions.QueueNameExists):
         sqs.create_queue(QueueName=queue.name, Attributes={"DelaySeconds": "6"})
     changed = {"MaximumMessageSize": "1024", "VisibilityTimeout": "0"}
@@ -255,10 +260,6 @@ def test_queues_have_attributes_tags_and_pages(sqs):
     assert queue.attributes(*changed, "DelaySeconds", "RedrivePolicy") == changed | {"DelaySeconds": "5"}
     with fails("InvalidParameterValue"):
         queue.send("a" * 1025)
-    with fails("InvalidAttributeValue"):
-        queue.set_queue_attributes(Attributes={"KmsMasterKeyId": "alias/key"})
-    with fails("UnsupportedOperation"):
-        queue.add_permission(Label="a", AWSAccountIds=["1"], Actions=["*"])
     other = sqs.create_queue(QueueName=f"{queue.name}-2", tags={"a": "1", "b c": ""})["QueueUrl"]
     sqs.tag_queue(QueueUrl=other, Tags={"d": "2"})
     sqs.untag_queue(QueueUrl=other, TagKeys=["a"])
@@ -360,8 +361,10 @@ def test_messages_and_receipts_survive_a_killed_leader():
         messages = queue.take(VisibilityTimeout=600)
         queue.sqs = connect(kill_leader(cluster, queue.name)["sqs"])
         send(range(5, 15))
-        while queue.delete(messages[-1]) or len(messages) < 15:
-            messages += queue.take()
+        assert queue.poll() == []
+        for message in messages:
+            queue.delete(message)
+        messages += queue.take(5)
         assert (bodies(messages), queue.poll()) == ([str(it) for it in range(15)], [])
     finally:
         cluster.stop()
@@ -378,7 +381,7 @@ def test_secured_cluster_verifies_signatures_permissions_and_quotas(tmp_path):
         queue, body = Queue(login(key)), "a" * (1 << 20)
         # The first request of a connection is larger than what a stranger may send.
         login(key).send_message(QueueUrl=queue.url, MessageBody=body)
-        assert queue.url.startswith("https://") and bodies(queue.take()) == [body]
+        assert queue.url.startswith("https://") and [(it["Body"], it["Attributes"]["SenderId"]) for it in queue.take()] == [(body, "shop")]
         for wrong in [(key[0], "wrong"), ("any", key[1]), create_key(cluster, "shop", tmp_path / "plain", "")]:
             with fails("InvalidSecurity"):
                 login(wrong).list_queues()
@@ -409,3 +412,36 @@ def test_amqp_leaves_no_false_queues_and_no_invalid_attributes(sqs, cluster):
         sqs.delete_queue(QueueUrl=queue.url.replace(queue.name, f"amqp.exchange.{queue.name}"))
     [message] = sqs.receive_message(QueueUrl=queue.url, MessageAttributeNames=["All"], WaitTimeSeconds=20)["Messages"]
     sqs.send_message(QueueUrl=queue.url, MessageBody="again", MessageAttributes=message["MessageAttributes"])
+
+
+def test_late_heartbeat_keeps_a_message_and_its_system_attributes_stay(cluster):
+    sqs = connect(cluster.nodes[1]["sqs"])
+    sqs.meta.events.register("before-sign.sqs.SendMessage", lambda request, **_: request.headers.add_header("X-Amzn-Trace-Id", "Root=1"))
+    queue = Queue(sqs)
+    queue.send("a", MessageAttributes={"attr.1øßä": {"DataType": "String", "StringValue": "x"}})
+    queue.send("b", DelaySeconds=900)
+    assert queue.counts() == [1, 0, 1]
+    (first,) = queue.poll(VisibilityTimeout=1)
+    wait_for(lambda: queue.counts() == [1, 0, 1])
+    queue.hide(first, 600)
+    assert queue.poll() == []
+    queue.hide(first, 0)
+    (second,) = queue.poll()
+    assert second["Attributes"] == first["Attributes"] | {"ApproximateReceiveCount": "2", "AWSTraceHeader": "Root=1", "SenderId": "0" * 12}
+
+
+def test_policies_and_encryption_are_read_back_and_doctor_lists_them(sqs, cluster):
+    allowed = Queue(sqs)
+    sources = json.dumps({"redrivePermission": "byQueue", "sourceQueueArns": [allowed.arn]})
+    stored = dict(Policy='{"Id": "p"}', KmsMasterKeyId="k", KmsDataKeyReusePeriodSeconds="60", SqsManagedSseEnabled="true", RedriveAllowPolicy=sources)
+    dead = Queue(sqs, **stored)
+    assert dead.attributes(*stored) == stored
+    assert f"queue {dead.name}: Policy, KmsMasterKeyId, SqsManagedSseEnabled" in run(cluster, "doctor --json", check=False)
+    allowed.set_queue_attributes(Attributes={"RedrivePolicy": redrive_to(dead, 1)})
+    with fails("InvalidParameterValue"):
+        Queue(sqs, RedrivePolicy=redrive_to(dead, 1))
+    dead.add_permission(Label="a", AWSAccountIds=["1"], Actions=["*"])
+    statement = dict(Sid="a", Effect="Allow", Principal={"AWS": "arn:aws:iam::1:root"}, Action="SQS:*", Resource=dead.arn)
+    assert json.loads(dead.attributes()["Policy"]) == {"Id": "p", "Statement": [statement]}
+    dead.remove_permission(Label="a")
+    assert "Policy" not in dead.attributes()

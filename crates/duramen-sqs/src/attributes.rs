@@ -7,12 +7,12 @@ use duramen_broker::{BrokerError, Source};
 use duramen_metadata::Settings;
 use duramen_queue::Policy;
 use duramen_queue::keys::{self, ByKey, DeadLetters, Skip, Span};
-use duramen_queue::limits::{LEASE_MAX, LEASE_MIN, SETTING_BYTES_MAX};
+use duramen_queue::limits::{LEASE_MAX, LEASE_MIN};
 use serde_json::{Value, json};
 
 use crate::error::{Code, Failure, invalid};
 use crate::format::{self, Texts};
-use crate::limits;
+use crate::{limits, policies};
 
 const TAG_PREFIX: &str = "label.sqs.tag.";
 
@@ -50,6 +50,10 @@ pub(crate) const TIMES: [&str; 2] = ["CreatedTimestamp", "LastModifiedTimestamp"
 /// Attributes that not every queue shows.
 const OPTIONAL: [&str; 5] =
     ["FifoQueue", "KmsMasterKeyId", "Policy", "RedriveAllowPolicy", "RedrivePolicy"];
+
+/// Attributes that are shown as they were set, unless they are empty.
+const VERBATIM: [&str; 4] =
+    ["KmsMasterKeyId", "Policy", "RedriveAllowPolicy", "SqsManagedSseEnabled"];
 
 pub(crate) fn label(name: &str) -> String {
     format!("label.sqs.{name}")
@@ -110,7 +114,16 @@ impl Queue {
             (RETENTION.name, ttl.unwrap_or(*RETENTION.range.end()).to_string()),
         ];
         all.extend([DELAY, SIZE, WAIT].map(|it| (it.name, self.number(&it).to_string())));
-        all.extend(TIMES.iter().filter_map(|name| Some((*name, self.label(name)?.to_owned()))));
+        let stored = TIMES
+            .into_iter()
+            .chain(VERBATIM)
+            .filter_map(|name| Some((name, self.label(name)?.to_owned())));
+        all.extend(stored.filter(|(_, value)| !value.is_empty()));
+        if self.label("KmsMasterKeyId").is_some_and(|it| !it.is_empty())
+            || self.number(&KEY_REUSE) != KEY_REUSE.default
+        {
+            all.push((KEY_REUSE.name, self.number(&KEY_REUSE).to_string()));
+        }
         if let Some(target) = &self.policy.dead_letter_topic {
             let (arn, count) = (format::arn(region, target), self.policy.failures_max);
             let policy = json!({ "deadLetterTargetArn": arn, "maxReceiveCount": count });
@@ -196,10 +209,7 @@ fn translate(name: &str, text: &str, is_fifo: bool) -> Result<Vec<(String, Strin
             None => Err(wrong(&format!("must be {} or {}", values[0], values[1]))),
         };
     }
-    let allows_all = || {
-        text.is_empty()
-            || parse_policy(text).is_some_and(|it| it["redrivePermission"] == "allowAll")
-    };
+    let verbatim = || Ok(vec![(label(name), text.to_owned())]);
     match name {
         "RedrivePolicy" => {
             let (target, count) = redrive_policy(text).map_err(wrong)?;
@@ -207,19 +217,25 @@ fn translate(name: &str, text: &str, is_fifo: bool) -> Result<Vec<(String, Strin
         }
         "FifoQueue" if text.eq_ignore_ascii_case(&is_fifo.to_string()) => Ok(Vec::new()),
         "FifoQueue" => Err(wrong("must be true if the name ends with .fifo, and cannot change")),
-        "SqsManagedSseEnabled" if text.eq_ignore_ascii_case("false") => Ok(Vec::new()),
-        "KmsMasterKeyId" | "Policy" if text.is_empty() => Ok(Vec::new()),
-        "RedriveAllowPolicy" if allows_all() => Ok(Vec::new()),
-        "SqsManagedSseEnabled" | "KmsMasterKeyId" => {
-            Err(wrong("is not supported: Duramen does not encrypt stored messages"))
+        "SqsManagedSseEnabled" => {
+            let is_on: bool =
+                text.to_ascii_lowercase().parse().map_err(|_| wrong("must be true or false"))?;
+            Ok(vec![(label(name), is_on.to_string())])
         }
-        "Policy" | "RedriveAllowPolicy" => Err(wrong("is not supported: use `duramen acl`")),
+        "KmsMasterKeyId" => verbatim(),
+        "Policy" if text.is_empty() || policies::parse(text).is_some() => verbatim(),
+        "Policy" => Err(wrong(&format!(
+            "must be a JSON object of up to {} bytes",
+            limits::POLICY_BYTES_MAX
+        ))),
+        "RedriveAllowPolicy" if text.is_empty() || policies::allows_source(text, "").is_some() => {
+            verbatim()
+        }
+        "RedriveAllowPolicy" => {
+            Err(wrong("needs allowAll, denyAll, or byQueue with 1 to 10 sourceQueueArns"))
+        }
         _ => Err(Code::InvalidAttributeName.because(format!("{name:?} cannot be set"))),
     }
-}
-
-fn parse_policy(text: &str) -> Option<Value> {
-    (text.len() <= SETTING_BYTES_MAX).then(|| serde_json::from_str(text).ok())?
 }
 
 /// Returns the values of `dead.letters` and `max.deliveries`.
@@ -227,7 +243,7 @@ fn redrive_policy(text: &str) -> Result<(DeadLetters, u64), &'static str> {
     if text.is_empty() {
         return Ok((DeadLetters::Keep, DELIVERIES));
     }
-    let policy = parse_policy(text).ok_or("must be a short JSON object")?;
+    let policy = policies::parse(text).ok_or("must be a short JSON object")?;
     let arn = policy["deadLetterTargetArn"].as_str().unwrap_or_default();
     let target = format::queue_of_arn(arn).map_err(|_| "needs a deadLetterTargetArn")?;
     let target =
@@ -261,6 +277,10 @@ mod tests {
             ("DelaySeconds", "900"),
             ("DeduplicationScope", "messageGroup"),
             ("RedrivePolicy", redrive),
+            ("Policy", "{ }"),
+            ("KmsMasterKeyId", "alias/key"),
+            ("SqsManagedSseEnabled", "true"),
+            ("RedriveAllowPolicy", r#"{"redrivePermission":"denyAll"}"#),
         ];
         for (name, value) in cases {
             let mut all = defaults(true);
@@ -271,15 +291,14 @@ mod tests {
     }
 
     #[test]
-    fn invalid_and_unsupported_attributes_are_rejected() {
+    fn invalid_attributes_are_rejected() {
         let values = [
             ("VisibilityTimeout", "43201"),
             ("DelaySeconds", "-1"),
             ("FifoQueue", "true"),
-            ("Policy", "{}"),
-            ("KmsMasterKeyId", "alias/key"),
-            ("SqsManagedSseEnabled", "true"),
-            ("RedriveAllowPolicy", r#"{"redrivePermission":"denyAll"}"#),
+            ("Policy", "[]"),
+            ("SqsManagedSseEnabled", "yes"),
+            ("RedriveAllowPolicy", r#"{"redrivePermission":"byQueue"}"#),
             ("RedrivePolicy", r#"{"deadLetterTargetArn":"arn:aws:sqs:r:0:drop"}"#),
             ("RedrivePolicy", r#"{"deadLetterTargetArn":"arn:aws:sqs:r:0:d","maxReceiveCount":0}"#),
         ];

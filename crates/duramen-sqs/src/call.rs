@@ -19,12 +19,20 @@ pub(crate) struct Call {
     /// The start of the URLs of queues.
     pub(crate) base_url: String,
     pub(crate) region: String,
+    /// The header `X-Amzn-Trace-Id`.
+    pub(crate) trace: Option<String>,
 }
 
 impl Call {
     pub(crate) async fn open(&self, name: &str) -> Result<Queue, Failure> {
         let (definition, sources) = self.broker.queues().find_queue(&self.session, name).await?;
         Queue::new(definition.name, definition.settings, sources)
+    }
+
+    /// Opens a queue with all earlier changes of its attributes.
+    pub(crate) async fn open_fresh(&self, name: &str) -> Result<Queue, Failure> {
+        self.broker.housekeeping().refresh_metadata().await?;
+        self.open(name).await
     }
 
     /// Opens a queue that receives what is stored in the topic with its name.

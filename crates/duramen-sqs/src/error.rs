@@ -30,6 +30,7 @@ pub(crate) enum Code {
     InvalidSecurity,
     MessageNotInflight,
     MissingParameter,
+    OverLimit,
     QueueDeletedRecently,
     QueueDoesNotExist,
     QueueNameExists,
@@ -50,9 +51,10 @@ impl Code {
 
     const fn status(self) -> StatusCode {
         match self {
-            Self::AccessDenied | Self::InvalidSecurity | Self::RequestThrottled => {
-                StatusCode::FORBIDDEN
-            }
+            Self::AccessDenied
+            | Self::InvalidSecurity
+            | Self::OverLimit
+            | Self::RequestThrottled => StatusCode::FORBIDDEN,
             Self::ResourceNotFoundException => StatusCode::NOT_FOUND,
             Self::InternalFailure => StatusCode::INTERNAL_SERVER_ERROR,
             Self::ServiceUnavailable => StatusCode::SERVICE_UNAVAILABLE,

@@ -18,7 +18,7 @@ use crate::error::{Code, Failure, invalid};
 use crate::limits;
 
 /// The account in URLs and ARNs. Any other one means the same queue.
-const ACCOUNT: &str = "000000000000";
+pub(crate) const ACCOUNT: &str = "000000000000";
 
 /// The characters that RFC 3986 escapes.
 pub(crate) const ESCAPED: &AsciiSet =
@@ -30,12 +30,16 @@ pub(crate) type Texts = BTreeMap<String, String>;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "PascalCase")]
 pub(crate) struct Parameters {
+    #[serde(rename = "AWSAccountIds")]
+    pub(crate) accounts: Vec<String>,
+    pub(crate) actions: Vec<String>,
     pub(crate) attribute_names: Vec<String>,
     pub(crate) attributes: Texts,
     pub(crate) delay_seconds: Option<u64>,
     pub(crate) destination_arn: Option<String>,
     pub(crate) entries: Vec<Parameters>,
     pub(crate) id: String,
+    pub(crate) label: String,
     pub(crate) max_number_of_messages: Option<usize>,
     pub(crate) max_number_of_messages_per_second: Option<u32>,
     pub(crate) max_results: Option<usize>,

@@ -12,6 +12,7 @@ pub mod fuzz;
 pub mod limits;
 mod message;
 mod moves;
+mod policies;
 mod queues;
 mod receive;
 mod send;

@@ -57,3 +57,12 @@ pub const MOVE_SAVE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A move task that has stored no progress for this long counts as failed.
 pub const MOVE_SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// Size of a `Policy` or a `RedriveAllowPolicy`. SQS allows 8 KiB, without white space.
+pub const POLICY_BYTES_MAX: usize = 20 << 10;
+
+/// Actions in one statement of `AddPermission`, as in SQS.
+pub const STATEMENT_ACTIONS_MAX: usize = 7;
+
+/// Queues that a `RedriveAllowPolicy` lists, as in SQS.
+pub const ALLOWED_SOURCES_MAX: usize = 10;

@@ -22,6 +22,8 @@ const ESCAPE_PREFIX: &str = "sqs-attribute-";
 const TYPE_PREFIX: &str = "sqs-type-";
 pub(crate) const DEDUPLICATION_ID: &str = "sqs-deduplication-id";
 pub(crate) const TRACE: &str = "sqs-trace";
+/// The user who has sent a message, if it had a login.
+pub(crate) const SENDER: &str = "sqs-sender";
 /// The attribute that marks a body that is not UTF-8, and is therefore shown in base64.
 pub(crate) const BODY_ENCODING: &str = "sqs-body-encoding";
 
@@ -86,8 +88,12 @@ fn base_type(kind: &str) -> Option<&str> {
 }
 
 fn is_attribute_name(name: &str) -> bool {
+    // SQS also accepts Latin letters beyond ASCII, although its reference does not say so.
     let is_part = |part: &str| {
-        !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it))
+        !part.is_empty()
+            && part
+                .chars()
+                .all(|it| it.is_ascii_alphanumeric() || matches!(it, '_' | '-' | 'À'..='ſ'))
     };
     let is_amazon = |(first, _): (&str, _)| {
         first.eq_ignore_ascii_case("aws") || first.eq_ignore_ascii_case("amazon")

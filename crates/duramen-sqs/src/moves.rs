@@ -12,7 +12,7 @@ use duramen_broker::{OutputTopic, PlainRecord, ReceiveRequest, Received, random_
 use duramen_env::TaskHandle;
 use duramen_env::panics::lock;
 use duramen_net::Account;
-use duramen_queue::{Outcome, Output, Settled, Take, headers};
+use duramen_queue::{Outcome, Output, Series, Settled, Take, headers};
 use duramen_types::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -256,7 +256,7 @@ impl Mover {
             wait: PAUSE,
             lease: Some(limits::MOVE_SILENCE_MAX),
         };
-        let request = ReceiveRequest::from(take);
+        let request = ReceiveRequest { extras: Series::ByAge.into(), ..take.into() };
         // A move counts as written, not as read.
         Ok(broker.queues().receive(&session.self_metered(), &self.name, &request, account).await?)
     }

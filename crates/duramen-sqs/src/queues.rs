@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use crate::attributes::{self, Queue, TIMES, label};
 use crate::call::Call;
 use crate::error::{Code, Failure, invalid};
-use crate::format::{self, NAME_RULE, Parameters, is_name, required, unless_empty, within};
-use crate::limits;
+use crate::format::{self, NAME_RULE, Parameters, Texts, is_name, required, unless_empty, within};
+use crate::{limits, policies};
 
 /// The attributes that count visible, leased and delayed messages.
 const COUNTS: [&str; 3] = [
@@ -20,7 +20,7 @@ const COUNTS: [&str; 3] = [
 
 impl Call {
     pub(crate) async fn create_queue(&self, request: &Parameters) -> Result<Value, Failure> {
-        let name = required("QueueName", &request.queue_name)?;
+        let name = request.queue_name.as_str();
         let stem = name.strip_suffix(".fifo");
         if !is_name(stem.unwrap_or(name)) || name.len() > limits::NAME_BYTES_MAX {
             return Err(invalid(format!("QueueName {NAME_RULE}, and may end with .fifo")));
@@ -28,6 +28,11 @@ impl Call {
         let is_fifo = stem.is_some();
         if is_fifo && !request.attributes.contains_key("FifoQueue") {
             return Err(invalid("a name with .fifo needs the attribute FifoQueue"));
+        }
+        if !is_fifo
+            && request.attributes.get("FifoQueue").is_some_and(|it| it.eq_ignore_ascii_case("true"))
+        {
+            return Err(invalid("the name of a FIFO queue must end with .fifo"));
         }
         let requested = attributes::to_settings(&request.attributes, is_fifo)?;
         self.check_redrive(name, &requested, is_fifo).await?;
@@ -63,7 +68,18 @@ impl Call {
         let Some(target) = keys::DEAD_LETTERS.topic(set) else {
             return Ok(());
         };
+        self.broker.housekeeping().refresh_metadata().await?;
         match self.open_for_sending(target).await {
+            Ok(queue)
+                if queue
+                    .label("RedriveAllowPolicy")
+                    .and_then(|it| policies::allows_source(it, name))
+                    == Some(false) =>
+            {
+                Err(invalid(format!(
+                    "the RedriveAllowPolicy of {target:?} does not allow this queue"
+                )))
+            }
             Ok(queue) if queue.is_fifo() == is_fifo && target != name => Ok(()),
             Ok(_) => Err(invalid("the dead-letter queue must be another queue of the same type")),
             Err(failure) if failure.code == Code::QueueDoesNotExist => {
@@ -145,8 +161,7 @@ impl Call {
     /// Returns the numbers of visible, leased and delayed messages.
     pub(crate) async fn count(&self, name: &str) -> Result<[u64; 3], Failure> {
         let [mut visible, mut leased, mut delayed] = [0_u64; 3];
-        for (_, summary) in self.broker.queues().describe_queue(&self.session, name).await? {
-            let it = summary?;
+        for it in self.broker.queues().survey_queue(&self.session, name).await? {
             visible =
                 [it.backlog, it.ready, it.parked].into_iter().fold(visible, u64::saturating_add);
             leased = leased.saturating_add(it.leased);
@@ -156,8 +171,15 @@ impl Call {
     }
 
     pub(crate) async fn set_attributes(&self, request: &Parameters) -> Result<Value, Failure> {
-        let queue = self.open(&request.queue()?).await?;
-        let mut set = attributes::to_settings(&request.attributes, queue.is_fifo())?;
+        self.store_attributes(&self.open(&request.queue()?).await?, &request.attributes).await
+    }
+
+    pub(crate) async fn store_attributes(
+        &self,
+        queue: &Queue,
+        values: &Texts,
+    ) -> Result<Value, Failure> {
+        let mut set = attributes::to_settings(values, queue.is_fifo())?;
         self.check_redrive(&queue.name, &set, queue.is_fifo()).await?;
         set.extend([self.timestamp(TIMES[1])]);
         self.alter(&queue.name, set, Vec::new()).await?;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use duramen_broker::{BrokerError, OutputTopic, Receipt, Received};
-use duramen_queue::{Delivery, Outcome, Settled, Take};
+use duramen_broker::{BrokerError, OutputTopic, Receipt, ReceiveRequest, Received};
+use duramen_queue::{Delivery, Extras, Outcome, Series, Settled, Take};
 use serde_json::{Value, json};
 
 use crate::attributes::{Queue, VISIBILITY, WAIT};
@@ -13,7 +13,7 @@ use crate::call::Call;
 use crate::error::{Code, Failure, invalid};
 use crate::format::{self, Parameters, unless_empty, within};
 use crate::limits;
-use crate::message::{self, Attribute, Attributes, BODY_ENCODING, DEDUPLICATION_ID, TRACE};
+use crate::message::{self, Attribute, Attributes, BODY_ENCODING, DEDUPLICATION_ID, SENDER, TRACE};
 use crate::send::sequence_number;
 
 type Settlement = Result<(Receipt, Outcome<OutputTopic>), Failure>;
@@ -32,17 +32,27 @@ impl Call {
             wait: Duration::from_secs(wait.unwrap_or_else(|| queue.number(&WAIT))),
             lease: lease.or((queue.visibility() == 0).then_some(0)).map(Duration::from_secs),
         };
+
+        let wanted = ReceiveRequest {
+            extras: Extras { series: Series::ByKey, wants_first_times: true },
+            ..take.into()
+        };
         let mut messages = Vec::new();
-        for part in
-            self.broker.queues().poll_queue(&self.session, &queue.name, take, &self.account).await?
+        for part in self
+            .broker
+            .queues()
+            .poll_queue(&self.session, &queue.name, wanted, &self.account)
+            .await?
         {
-            let deliveries = part.taken.deliveries.iter();
-            messages.extend(deliveries.map(|it| self.show(&queue, request, &part, it)));
+            messages.extend(
+                (0..part.taken.deliveries.len()).map(|at| self.show(&queue, request, &part, at)),
+            );
         }
         Ok(unless_empty("Messages", messages))
     }
 
-    fn show(&self, queue: &Queue, request: &Parameters, part: &Received, it: &Delivery) -> Value {
+    fn show(&self, queue: &Queue, request: &Parameters, part: &Received, at: usize) -> Value {
+        let it = &part.taken.deliveries[at];
         let mut attributes = Attributes::of(&it.record);
         attributes.0.retain(|name, _| {
             request.message_attribute_names.iter().any(|pattern| selects(pattern, name))
@@ -63,7 +73,8 @@ impl Call {
             message["MessageAttributes"] = attributes.to_json();
         }
         let names = request.attribute_names.iter().chain(&request.message_system_attribute_names);
-        let mut system = self.system_attributes(queue, it);
+        let first_ms = part.first_times.get(at).map_or_else(|| self.now_ms(), |it| it.as_millis());
+        let mut system = self.system_attributes(queue, it, first_ms);
         system.retain(|(name, _)| names.clone().any(|it| it == "All" || it == name));
         if !system.is_empty() {
             message["Attributes"] = Value::from_iter(system);
@@ -71,7 +82,12 @@ impl Call {
         message
     }
 
-    fn system_attributes(&self, queue: &Queue, it: &Delivery) -> Vec<(&'static str, String)> {
+    fn system_attributes(
+        &self,
+        queue: &Queue,
+        it: &Delivery,
+        first_ms: i64,
+    ) -> Vec<(&'static str, String)> {
         let text = |bytes: &bytes::Bytes| {
             str::from_utf8(bytes).map_or_else(|_| STANDARD.encode(bytes), str::to_owned)
         };
@@ -79,7 +95,11 @@ impl Call {
         let all = [
             ("SentTimestamp", Some(it.record.timestamp.as_millis().to_string())),
             ("ApproximateReceiveCount", Some(it.id.number.to_string())),
-            ("ApproximateFirstReceiveTimestamp", Some(self.now_ms().to_string())),
+            ("ApproximateFirstReceiveTimestamp", Some(first_ms.to_string())),
+            (
+                "SenderId",
+                Some(it.record.header(SENDER).map_or_else(|| format::ACCOUNT.to_owned(), text)),
+            ),
             ("SequenceNumber", queue.is_fifo().then(|| sequence_number(it.id.offset))),
             ("MessageGroupId", it.record.key.as_ref().map(text)),
             ("MessageDeduplicationId", it.record.header(DEDUPLICATION_ID).map(text)),
@@ -150,7 +170,7 @@ pub(crate) fn deletion(entry: &Parameters) -> Settlement {
 pub(crate) fn extension(entry: &Parameters) -> Settlement {
     let seconds = within("VisibilityTimeout", entry.visibility_timeout, VISIBILITY.range)?;
     let missing = || Code::MissingParameter.because("the request needs VisibilityTimeout");
-    Ok((entry.receipt()?, Outcome::Extend(Some(Duration::from_secs(seconds.ok_or_else(missing)?)))))
+    Ok((entry.receipt()?, Outcome::Resume(Duration::from_secs(seconds.ok_or_else(missing)?))))
 }
 
 /// Whether an element of `MessageAttributeNames` selects an attribute.

@@ -12,7 +12,7 @@ use crate::call::Call;
 use crate::error::{Code, Failure, invalid};
 use crate::format::{self, Parameters, required, within};
 use crate::limits;
-use crate::message::{Attributes, DEDUPLICATION_ID, TRACE, check_text, md5};
+use crate::message::{Attributes, DEDUPLICATION_ID, SENDER, TRACE, check_text, md5};
 
 impl Call {
     pub(crate) async fn send_message(&self, request: Parameters) -> Result<Value, Failure> {
@@ -22,6 +22,8 @@ impl Call {
 
     pub(crate) async fn send_batch(&self, mut request: Parameters) -> Result<Value, Failure> {
         let (ids, entries) = request.take_entries()?;
+        // `send` does not count the entries that it rejects.
+        check_batch_size(entries.iter().map(|it| it.message_body.len()).sum())?;
         Ok(format::batch(ids, self.send(&request.queue()?, entries).await?))
     }
 
@@ -32,18 +34,17 @@ impl Call {
         entries: Vec<Parameters>,
     ) -> Result<Vec<Result<Value, Failure>>, Failure> {
         let queue = self.open_for_sending(name).await?;
+        // As in SQS, a missing id fails the whole batch, so that no group gets a gap.
+        entries.iter().try_for_each(|entry| require_ids(&queue, entry))?;
         let (mut records, mut results, mut bytes) = (Vec::new(), Vec::new(), 0);
         for entry in entries {
             results.push(Outgoing::new(&queue, entry, &*self.env.random).map(|outgoing| {
                 bytes += outgoing.bytes;
-                records.push(outgoing.record);
+                records.push(self.with_origin(outgoing.record));
                 outgoing.result
             }));
         }
-        if bytes > limits::MESSAGE_BYTES_MAX {
-            let reason = format!("a batch has at most {} bytes", limits::MESSAGE_BYTES_MAX);
-            return Err(Code::BatchRequestTooLong.because(reason));
-        }
+        check_batch_size(bytes)?;
         if records.is_empty() {
             return Ok(results);
         }
@@ -56,6 +57,38 @@ impl Call {
         }
         Ok(results)
     }
+
+    fn with_origin(&self, mut record: PlainRecord) -> PlainRecord {
+        if !self.session.is_anonymous() {
+            record.set_header(SENDER, self.session.name().to_owned());
+        }
+        if let Some(trace) = self.trace.clone().filter(|_| record.header(TRACE).is_none()) {
+            record.set_header(TRACE, trace);
+        }
+        record
+    }
+}
+
+fn check_batch_size(bytes: usize) -> Result<(), Failure> {
+    if bytes > limits::MESSAGE_BYTES_MAX {
+        let reason = format!("a batch has at most {} bytes", limits::MESSAGE_BYTES_MAX);
+        return Err(Code::BatchRequestTooLong.because(reason));
+    }
+    Ok(())
+}
+
+fn require_ids(queue: &Queue, entry: &Parameters) -> Result<(), Failure> {
+    if queue.is_fifo() {
+        required("MessageGroupId", entry.message_group_id.as_deref().unwrap_or_default())?;
+        if entry.message_deduplication_id.is_none()
+            && queue.label("ContentBasedDeduplication") != Some("true")
+        {
+            return Err(invalid(
+                "a FIFO queue needs MessageDeduplicationId or ContentBasedDeduplication",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns a number that rises within a group, whether it is compared as a number or as a text.
@@ -118,20 +151,10 @@ fn identify(
 ) -> Result<Option<String>, Failure> {
     let group = checked_id("MessageGroupId", entry.message_group_id.as_deref())?;
     let explicit = checked_id("MessageDeduplicationId", entry.message_deduplication_id.as_deref())?;
-    if queue.is_fifo() {
-        required("MessageGroupId", group.unwrap_or_default())?;
-    }
     let id = match explicit {
         Some(id) => id.to_owned(),
         None if !queue.is_fifo() => return Ok(None),
-        None if queue.label("ContentBasedDeduplication") == Some("true") => {
-            Digest::of(entry.message_body.as_bytes()).to_hex()
-        }
-        None => {
-            return Err(invalid(
-                "a FIFO queue needs MessageDeduplicationId or ContentBasedDeduplication",
-            ));
-        }
+        None => Digest::of(entry.message_body.as_bytes()).to_hex(),
     };
     if queue.policy.duplicate_window_ms.is_none() {
         return Err(invalid("MessageDeduplicationId needs a FIFO queue, or one with dedup.window"));
@@ -171,6 +194,7 @@ mod tests {
         settings.insert(label("DeduplicationScope"), scope.to_owned());
         let queue = Queue::new(name.to_owned(), settings, Vec::new()).unwrap();
         let entry = Parameters::parse(entry.to_string().as_bytes()).unwrap();
+        require_ids(&queue, &entry).ok()?;
         let outgoing = Outgoing::new(&queue, entry, &SeededRandom::new(1)).ok()?;
         Some(outgoing.result["MessageId"].clone())
     }

@@ -64,6 +64,10 @@ impl Handler for Server {
                     session,
                     account: request.account.clone(),
                     base_url: request.base_url(),
+                    trace: request
+                        .header("x-amzn-trace-id")
+                        .filter(|it| !it.is_empty())
+                        .map(str::to_owned),
                     region: signature.map_or_else(|| REGION.to_owned(), |it| it.region),
                 };
                 let result = self.execute(&call, &request, &body).await;
@@ -144,9 +148,6 @@ impl Server {
                 "only the JSON protocol of SQS is supported: use an SDK from 2024 or later",
             ));
         };
-        if matches!(action, "AddPermission" | "RemovePermission") {
-            return Err(Code::UnsupportedOperation.because("use `duramen acl` for permissions"));
-        }
         let it = if body.len() <= limits::INLINE_PARSE_BYTES {
             Parameters::parse(body)?
         } else {
@@ -181,6 +182,8 @@ impl Server {
             "GetQueueAttributes" => call.queue_attributes(&it).await,
             "SetQueueAttributes" => call.set_attributes(&it).await,
             "TagQueue" | "UntagQueue" => call.change_tags(&it).await,
+            "AddPermission" => call.add_permission(&it).await,
+            "RemovePermission" => call.remove_permission(&it).await,
             "ListQueueTags" => call.list_tags(&it).await,
             "StartMessageMoveTask" => self.moves.start(call, &it).await,
             "ListMessageMoveTasks" => call.list_moves(&it).await,
