@@ -139,8 +139,7 @@ def test_queues_have_metadata_and_pages(service):
     assert queue.get_queue_properties().metadata == {"b": "2"}
     with fails("InvalidResourceName"):
         service.create_queue("Upper")
-    with fails("UnsupportedQueryParameter"):
-        queue.get_queue_access_policy()
+    assert queue.get_queue_access_policy() == {}
 
 
 def test_one_response_has_the_records_of_all_partitions(cluster, name):

@@ -18,6 +18,9 @@ use crate::limits;
 pub(crate) enum Code {
     AuthenticationFailed,
     AuthorizationPermissionMismatch,
+    AuthorizationResourceTypeMismatch,
+    AuthorizationServiceMismatch,
+    AuthorizationSourceIPMismatch,
     InternalError,
     InvalidInput,
     InvalidMetadata,
@@ -25,6 +28,7 @@ pub(crate) enum Code {
     InvalidResourceName,
     InvalidUri,
     InvalidXmlDocument,
+    InvalidXmlNodeValue,
     MessageNotFound,
     MetadataTooLarge,
     MissingRequiredHeader,
@@ -49,9 +53,11 @@ impl Code {
 
     const fn status(self) -> StatusCode {
         match self {
-            Self::AuthenticationFailed | Self::AuthorizationPermissionMismatch => {
-                StatusCode::FORBIDDEN
-            }
+            Self::AuthenticationFailed
+            | Self::AuthorizationPermissionMismatch
+            | Self::AuthorizationResourceTypeMismatch
+            | Self::AuthorizationServiceMismatch
+            | Self::AuthorizationSourceIPMismatch => StatusCode::FORBIDDEN,
             Self::MessageNotFound | Self::QueueNotFound => StatusCode::NOT_FOUND,
             Self::UnsupportedHttpVerb => StatusCode::METHOD_NOT_ALLOWED,
             Self::QueueAlreadyExists | Self::QueueBeingDeleted => StatusCode::CONFLICT,

@@ -71,6 +71,10 @@ impl Xml {
         }
     }
 
+    pub(crate) fn into_text(self) -> String {
+        self.0
+    }
+
     pub(crate) fn response(self, status: StatusCode) -> Response<Bytes> {
         let mut response = empty(status).map(|_| self.0.into());
         set_header(&mut response, "content-type", "application/xml");
@@ -136,6 +140,12 @@ pub(crate) fn date(time: Timestamp) -> String {
 
 pub(crate) fn parse_date(text: &str) -> Option<Timestamp> {
     Some(Timestamp::from_millis(DateTimeParser::new().parse_timestamp(text).ok()?.as_millisecond()))
+}
+
+/// Parses the time of a signature or a policy: ISO 8601, perhaps only a date.
+pub(crate) fn parse_time(text: &str) -> Option<Timestamp> {
+    let time: jiff::Timestamp = text.parse().or_else(|_| format!("{text}T00:00Z").parse()).ok()?;
+    Some(Timestamp::from_millis(time.as_millisecond()))
 }
 
 /// Returns the broker's receipt and four bytes of the hash of the message's id, in base64 for URLs.

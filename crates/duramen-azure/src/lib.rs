@@ -4,6 +4,7 @@
 //! with that name. `docs/use/azure.md` lists the differences from the original service.
 
 mod call;
+mod document;
 mod error;
 mod format;
 #[cfg(feature = "fuzz")]
@@ -11,8 +12,12 @@ pub mod fuzz;
 pub mod limits;
 mod message;
 mod messages;
+mod operation;
+mod policies;
 mod queues;
 mod server;
+mod service;
+mod shared_access;
 mod signature;
 mod target;
 mod update;

@@ -31,3 +31,24 @@ pub const VISIBILITY_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// The time to live of a message unless its sender chooses one, as in Azure.
 pub const TTL_DEFAULT: Duration = VISIBILITY_MAX;
+
+/// Size of the access policies of a queue, or of the service's properties.
+pub const DOCUMENT_BYTES_MAX: usize = 16 << 10;
+
+/// Nested elements in such a document. Azure's have four levels.
+pub const DOCUMENT_DEPTH_MAX: usize = 6;
+
+/// Stored access policies of a queue, as in Azure.
+pub const POLICIES_MAX: usize = 5;
+
+/// Length of a policy's id, as in Azure.
+pub const POLICY_ID_CHARACTERS_MAX: usize = 64;
+
+/// CORS rules of the service, as in Azure.
+pub const CORS_RULES_MAX: usize = 5;
+
+/// Length of a client's request id that is echoed, as in Azure.
+pub const REQUEST_ID_BYTES_MAX: usize = 1_024;
+
+/// A time to live that ends after the year 9999, the last that a response can show.
+pub const TTL_FOREVER_SECONDS: u64 = 1 << 38;

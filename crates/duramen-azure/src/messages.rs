@@ -18,10 +18,12 @@ impl Call<'_> {
     pub(crate) async fn put(&self, name: &str) -> Reply {
         let ttl = match self.query.get("messagettl") {
             Some("-1") => None,
-            _ => {
-                let seconds = self.query.number("messagettl", 1..=u32::MAX)?;
-                Some(seconds.map_or(limits::TTL_DEFAULT, |it| Duration::from_secs(it.into())))
-            }
+            _ => match self.query.number("messagettl", 1..=u64::MAX)? {
+                None => Some(limits::TTL_DEFAULT),
+                Some(seconds) => {
+                    (seconds < limits::TTL_FOREVER_SECONDS).then(|| Duration::from_secs(seconds))
+                }
+            },
         };
         let (id, value) = (random_id(&*self.env.random), Some(message_text(self.body)?.into()));
         let mut record = PlainRecord { value, ..PlainRecord::default() };
@@ -87,7 +89,7 @@ impl Call<'_> {
         let parts = self
             .broker
             .queues()
-            .poll_queue(self.session, name, take, &self.request.account)
+            .poll_queue(self.session, name, take.into(), &self.request.account)
             .await?;
         for part in &parts {
             messages.extend(part.taken.deliveries.iter().map(|it| Message {

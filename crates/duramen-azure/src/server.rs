@@ -7,17 +7,20 @@ use duramen_broker::{Broker, BrokerError, Session, random_id};
 use duramen_env::{Boxed, Env, Listener};
 use duramen_net::Incoming;
 use duramen_net::http1::{self, Handler, Request, RequestError};
-use http::Response;
 use http::header::ACCEPT_LANGUAGE;
+use http::{Response, StatusCode};
 
 use crate::call::Call;
 use crate::error::{Code, Failure, Reply};
 use crate::format::set_header;
 use crate::limits;
+use crate::operation::Operation;
+use crate::shared_access::SharedAccess;
 use crate::signature::{SCHEME, Signature};
 use crate::target::{Query, Resource};
 
 const VERSION: &str = "x-ms-version";
+const CLIENT_ID: &str = "x-ms-client-request-id";
 
 /// Serves clients until `shutdown` completes.
 pub fn serve<'a>(
@@ -43,31 +46,51 @@ struct Server {
 impl Handler for Server {
     async fn answer(self: &Arc<Self>, mut request: Request) -> Response<Bytes> {
         let mut response = self.try_answer(&mut request).await.unwrap_or_else(|it| it.response());
-        set_header(&mut response, "x-ms-request-id", &random_id(&*self.env.random));
-        set_header(&mut response, VERSION, request.header(VERSION).unwrap_or_default());
-        response
+        if let Some(id) =
+            request.header(CLIENT_ID).filter(|it| it.len() <= limits::REQUEST_ID_BYTES_MAX)
+        {
+            set_header(&mut response, CLIENT_ID, id);
+        }
+        if let Some(version) = request.header(VERSION) {
+            set_header(&mut response, VERSION, version);
+        }
+        self.with_id(response)
     }
 
     fn reject(&self, error: RequestError) -> Response<Bytes> {
-        Failure::from(error).response()
+        self.with_id(Failure::from(error).response())
     }
 }
 
 impl Server {
+    fn with_id(&self, mut response: Response<Bytes>) -> Response<Bytes> {
+        set_header(&mut response, "x-ms-request-id", &random_id(&*self.env.random));
+        response
+    }
+
     async fn try_answer(&self, request: &mut Request) -> Reply {
         if is_from_browser(request) {
             return Err(RequestError::FromBrowser.into());
         }
+        let query = &Query::parse(&request.head.uri)?;
+        let shared = SharedAccess::of(request, query);
         // A link in a web page cannot set this header, so it cannot get messages.
-        if request.header(VERSION).is_none() {
+        if request.header(VERSION).is_none() && shared.is_none() {
             return Err(Code::MissingRequiredHeader.because(format!("{VERSION} is missing")));
         }
-        let query = &Query::parse(&request.head.uri)?;
-        let session = &self.log_in(request, query).await?;
+        let resource = Resource::parse(request.head.uri.path())?;
+        let session = &match shared {
+            Some(it) => it.log_in(self.broker.gate(), request, &resource, self.env.clock.now())?,
+            None => self.log_in(request, query).await?,
+        };
         let body = &request.read_body(limits::BODY_BYTES_MAX).await?;
         session.requests().admit(1).await?;
         let call = Call { env: &self.env, broker: &self.broker, session, request, query, body };
-        Box::pin(execute(&call)).await
+        let operation = Operation::of(&resource, request.head.method.as_str(), query)?;
+        if let Some(shared) = shared {
+            shared.authorize(&call, operation, &resource).await?;
+        }
+        Box::pin(execute(&call, operation, &resource)).await
     }
 
     async fn log_in(&self, request: &Request, query: &Query) -> Result<Session, BrokerError> {
@@ -84,13 +107,6 @@ impl Server {
                 .gate()
                 .finish_signed_login(remote, login, |key| signature.verify(key.expose(), query));
         }
-        if remote.is_encrypted && query.get("sig").is_some() {
-            return Err(broker.gate().reject_login(
-                remote,
-                "",
-                "shared access signatures are not supported",
-            ));
-        }
         let session =
             broker.gate().login_with_header(remote, authorization.map(str::as_bytes)).await?;
         session.require_identity()?;
@@ -106,38 +122,26 @@ fn is_from_browser(request: &Request) -> bool {
             || request.header("user-agent").is_some_and(|it| it.starts_with("Mozilla/")))
 }
 
-async fn execute(call: &Call<'_>) -> Reply {
-    let Call { request, query, .. } = call;
-    let is_peek = match query.get("peekonly").map(str::to_ascii_lowercase).as_deref() {
-        None | Some("false") => false,
-        Some("true") => true,
-        Some(_) => return Err(Code::InvalidQueryParameterValue.because("peekonly is invalid")),
-    };
-    let resource = Resource::parse(request.head.uri.path())?;
-    match (&resource, request.head.method.as_str(), query.get("comp")) {
-        (Resource::Account, "GET", Some("list")) => call.list_queues(),
-        (Resource::Queue(name), "PUT", None) => call.create_queue(name).await,
-        (Resource::Queue(name), "GET" | "HEAD", Some("metadata")) => call.properties(name).await,
-        (Resource::Queue(name), "PUT", Some("metadata")) => call.set_metadata(name).await,
-        (Resource::Messages(name), "POST", None) => call.put(name).await,
-        (Resource::Messages(name), "GET", None) if is_peek => call.peek(name).await,
-        (Resource::Messages(name), "GET", None) => call.get(name).await,
-        // With a pop receipt, the client means one message whose id the path has lost.
-        (Resource::Messages(_) | Resource::Queue(_), "DELETE", None)
-            if query.get("popreceipt").is_some() =>
-        {
-            Err(Code::InvalidUri.because("the id of the message is missing"))
+async fn execute(call: &Call<'_>, operation: Operation, resource: &Resource) -> Reply {
+    let (name, id) = (resource.queue(), resource.message());
+    match operation {
+        Operation::ListQueues => call.list_queues(),
+        Operation::GetService => {
+            Ok(call.service_properties().await?.to_xml().response(StatusCode::OK))
         }
-        (Resource::Queue(name), "DELETE", None) => call.delete_queue(name).await,
-        (Resource::Messages(name), "DELETE", None) => call.clear(name).await,
-        (Resource::Message { queue, id }, "PUT", None) => call.update(queue, id).await,
-        (Resource::Message { queue, id }, "DELETE", None) => call.delete(queue, id).await,
-        (_, _, Some(part)) => {
-            Err(Code::UnsupportedQueryParameter.because(format!("comp={part} is not supported")))
-        }
-        (_, method, None) => {
-            Err(Code::UnsupportedHttpVerb
-                .because(format!("{method} is not supported for this path")))
-        }
+        Operation::SetService => call.set_service_properties().await,
+        Operation::GetStatistics => call.statistics().await,
+        Operation::CreateQueue => call.create_queue(name).await,
+        Operation::DeleteQueue => call.delete_queue(name).await,
+        Operation::GetMetadata => call.properties(name).await,
+        Operation::SetMetadata => call.set_metadata(name).await,
+        Operation::GetPolicies => Ok(call.policies(name).await?.to_xml().response(StatusCode::OK)),
+        Operation::SetPolicies => call.set_policies(name).await,
+        Operation::Put => call.put(name).await,
+        Operation::Peek => call.peek(name).await,
+        Operation::Get => call.get(name).await,
+        Operation::Clear => call.clear(name).await,
+        Operation::Update => call.update(name, id).await,
+        Operation::Delete => call.delete(name, id).await,
     }
 }

@@ -20,6 +20,19 @@ pub(crate) enum Resource {
 }
 
 impl Resource {
+    /// Returns the queue's name; empty for the account.
+    pub(crate) fn queue(&self) -> &str {
+        match self {
+            Self::Account => "",
+            Self::Queue(queue) | Self::Messages(queue) | Self::Message { queue, .. } => queue,
+        }
+    }
+
+    /// Returns the message's id; empty for other resources.
+    pub(crate) fn message(&self) -> &str {
+        if let Self::Message { id, .. } = self { id } else { "" }
+    }
+
     pub(crate) fn parse(path: &str) -> Result<Self, Failure> {
         match path.trim_matches('/').splitn(4, '/').collect::<Vec<_>>()[..] {
             [_] => Ok(Self::Account),

@@ -162,6 +162,6 @@ fn check(settled: Settled) -> Result<(), Failure> {
         Settled::Accepted => Ok(()),
         Settled::AlreadyEnded => Err(not_found()),
         Settled::LeaseLost => Err(Code::PopReceiptMismatch.because("the pop receipt is outdated")),
-        Settled::OutboxFull => Err(BrokerError::Overloaded.into()),
+        Settled::OutboxFull | Settled::Early => Err(BrokerError::Overloaded.into()),
     }
 }

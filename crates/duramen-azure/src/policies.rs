@@ -1,0 +1,69 @@
+//! The stored access policies of a queue, to which shared access signatures can refer.
+
+use std::collections::BTreeSet;
+
+use duramen_broker::QueueEdit;
+use http::StatusCode;
+
+use crate::call::Call;
+use crate::document::Element;
+use crate::error::{Code, Failure, Reply};
+use crate::format::{empty, parse_time};
+use crate::limits::{POLICIES_MAX, POLICY_ID_CHARACTERS_MAX};
+
+const LABEL: &str = "label.azure.policies";
+const ROOT: &str = "SignedIdentifiers";
+
+impl Call<'_> {
+    pub(crate) async fn policies(&self, name: &str) -> Result<Element, Failure> {
+        let (queue, _) = self.broker.queues().find_queue(self.session, name).await?;
+        Ok(queue
+            .settings
+            .get(LABEL)
+            .and_then(|it| Element::parse(it, ROOT))
+            .unwrap_or_else(|| Element::named(ROOT)))
+    }
+
+    pub(crate) async fn set_policies(&self, name: &str) -> Reply {
+        let mut all = if self.body.is_empty() {
+            Element::named(ROOT)
+        } else {
+            Element::of_body(self.body, ROOT)?
+        };
+        if all.children.len() > POLICIES_MAX {
+            return Err(Code::InvalidXmlDocument
+                .because(format!("a queue has at most {POLICIES_MAX} policies")));
+        }
+        if !all.children.iter().all(is_valid)
+            || all.children.iter().map(|it| it.text(&["Id"])).collect::<BTreeSet<_>>().len()
+                < all.children.len()
+        {
+            let rule = "each policy needs a unique Id of up to 64 characters, times in ISO 8601, \
+                        and only the permissions r, a, u and p";
+            return Err(Code::InvalidXmlNodeValue.because(rule));
+        }
+        // Azure omits an empty `AccessPolicy`.
+        for policy in &mut all.children {
+            policy.children.retain(|it| it.name == "Id" || !it.children.is_empty());
+        }
+        let set = [(LABEL.to_owned(), all.to_xml().into_text())].into();
+        self.broker
+            .queues()
+            .alter_queue(
+                self.session,
+                QueueEdit { name: name.to_owned(), set, ..QueueEdit::default() },
+            )
+            .await?;
+        // A removed policy revokes its signatures at every node.
+        self.broker.housekeeping().spread_metadata().await;
+        Ok(empty(StatusCode::NO_CONTENT))
+    }
+}
+
+fn is_valid(policy: &Element) -> bool {
+    let field = |name| policy.text(&["AccessPolicy", name]);
+    policy.name == "SignedIdentifier"
+        && policy.text(&["Id"]).is_some_and(|id| id.chars().count() <= POLICY_ID_CHARACTERS_MAX)
+        && ["Start", "Expiry"].into_iter().filter_map(field).all(|it| parse_time(it).is_some())
+        && field("Permission").unwrap_or_default().chars().all(|it| "raup".contains(it))
+}
